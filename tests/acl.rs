@@ -2,18 +2,15 @@
 //!
 //! `acl_matrix.rs` has every route, and `acl_login.rs` the logins.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::acl::{self, MANAGEMENT};
-use support::dns::{self, A};
-use support::{Api, World, keys, said};
+
+use crate::support::acl::{self, MANAGEMENT};
+use crate::support::dns::{self, A};
+use crate::support::{Api, World, keys, said};
 
 /// No token has this secret.
 const UNKNOWN: &str = "11111111-2222-4333-8444-555555555555";

@@ -1,14 +1,11 @@
 //! Logins with an OpenID provider, while it works, replaces its key, and stops.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::process::Output;
 
 use serde_json::{Value, json};
-use support::issuer::TokenIssuer;
-use support::{World, acl, said};
+
+use crate::support::issuer::TokenIssuer;
+use crate::support::{World, acl, said};
 
 /// In the year 2126.
 const IN_A_CENTURY: u64 = 4_922_899_200;

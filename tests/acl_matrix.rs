@@ -3,15 +3,9 @@
 //!
 //! A new route or call without a sample fails these tests.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-#[path = "acl_matrix/agent_calls.rs"]
 mod agent_calls;
-#[path = "acl_matrix/samples.rs"]
 mod samples;
-#[path = "acl_matrix/stage.rs"]
 mod stage;
-mod support;
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,5 @@
 //! Gateways get their certificates from a certificate authority by themselves.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
@@ -15,9 +11,11 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::{Value, json};
-use support::authority::TestAuthority;
-use support::mesh::{Application, proxy, register};
-use support::{Api, World};
+
+use crate::support;
+use crate::support::authority::TestAuthority;
+use crate::support::mesh::{Application, proxy, register};
+use crate::support::{Api, World};
 
 const HOST: &str = "api.shop.example";
 /// The gateway's name in the DNS of its own agent.

@@ -1,17 +1,14 @@
 //! What should not be, and is: each is named, nothing hangs, nothing is taken away.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use support::keys::init;
-use support::{Api, World};
 use weft_identity::pki;
 use weft_proto::ids::UnixMillis;
+
+use crate::support::keys::init;
+use crate::support::{Api, World};
 
 /// The sum of a metric's rows; none yet is nothing.
 fn metric(at: &Api, name: &str) -> Option<f64> {

@@ -1,13 +1,9 @@
 //! Starts that cannot work: each ends with a reason and a remedy, and harms nobody.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::net::TcpListener;
 use std::process::Command;
 
-use support::{WEFT, World, said};
+use crate::support::{WEFT, World, said};
 
 #[test]
 fn two_processes_cannot_share_a_data_dir() {

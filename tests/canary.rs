@@ -1,9 +1,5 @@
 //! A new version gets more requests while it answers well, and none once it fails.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -12,8 +8,9 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::mesh::{proxy, register};
-use support::{Api, World, said};
+
+use crate::support::mesh::{proxy, register};
+use crate::support::{Api, World, said};
 
 /// Few requests and short steps. Latencies mean nothing on a busy machine.
 const SETTINGS: [&str; 4] = [

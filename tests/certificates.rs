@@ -1,16 +1,13 @@
 //! The mesh's certificates: one root on all servers, leaves at every agent, rotation with nobody noticing.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
-use support::{Api, World, said, times};
 use weft_identity::ca::{TrustDomain, verify_client_chain};
 use weft_proto::clock::{Clock as _, SystemClock};
+
+use crate::support::{Api, World, said, times};
 
 fn roots(at: &Api) -> Value {
     at.get("/v1/agent/connect/ca/roots").unwrap().ok().json()

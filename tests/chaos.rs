@@ -2,19 +2,16 @@
 //!
 //! The long form is `weft-chaos`, with many histories and more faults.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::time::Duration;
 
-use support::WEFT;
-use support::netns::inside_namespaces;
 use weft_chaos::{ChaosPlan, FaultKind, FaultLengths, run};
+
+use crate::support::WEFT;
+use crate::support::netns::inside_namespaces;
 
 #[test]
 fn what_clients_see_under_faults_is_linearizable() {
-    if !inside_namespaces("what_clients_see_under_faults_is_linearizable") {
+    if !inside_namespaces() {
         return;
     }
     let mut faults = vec![

@@ -1,12 +1,9 @@
 //! `weft check` on a cluster that is well, and on one that is not.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::Value;
-use support::mesh::{Application, ask, proxy, register};
-use support::{World, said};
+
+use crate::support::mesh::{Application, ask, proxy, register};
+use crate::support::{World, said};
 
 /// What an agent's check finds: exit code, and ids by status.
 fn checked(world: &World, n: usize, more: &[&str]) -> (Option<i32>, Vec<(String, String)>) {

@@ -1,10 +1,6 @@
 //! Health checks of a running server: every type against a peer of its own, who may run commands,
 //! what hangs or floods, where redirects may lead, and what a restart remembers.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::convert::Infallible;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -19,7 +15,8 @@ use hyper::body::{Bytes, Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
-use support::{Api, World, said};
+
+use crate::support::{Api, World, said};
 
 /// Answers every HTTP/1 request with `answer` and closes.
 fn http_peer(answer: String) -> String {

@@ -1,9 +1,5 @@
 //! The command line as its help tells it: every example that can be run is, and every verb speaks JSON.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -11,8 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use support::fake::FakeAgent;
-use support::{WEFT, World, said};
+
+use crate::support::fake::FakeAgent;
+use crate::support::{WEFT, World, said};
 
 /// Examples that are not run here, by how they begin, and why.
 const NOT_RUN: &[(&str, &str)] = &[

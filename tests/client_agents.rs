@@ -1,14 +1,10 @@
 //! Agents that are no servers: they answer everything a server does, by asking one.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use support::{Api, World, said};
+use crate::support::{Api, World, said};
 
 /// Three servers and one agent, `c11`.
 fn three_and_one() -> World {

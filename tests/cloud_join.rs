@@ -3,15 +3,12 @@
 //! The cloud is a Kubernetes API that the test serves. It is the one provider whose address has no default, so nothing
 //! else can be called; the others are tested in `agent/discovery/tests`.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::process::Command;
 
 use serde_json::{Value, json};
-use support::fake::FakeAgent;
-use support::{WEFT, World, said};
+
+use crate::support::fake::FakeAgent;
+use crate::support::{WEFT, World, said};
 
 #[test]
 fn a_server_finds_itself_and_a_client_agent_finds_the_server() {

@@ -1,10 +1,6 @@
 //! Three servers, one cluster: forming it, and asking any of its servers.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
-use support::World;
+use crate::support::World;
 
 #[test]
 fn three_servers_form_a_cluster_and_each_answers() {

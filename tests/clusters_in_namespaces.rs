@@ -1,9 +1,5 @@
 //! Two peered clusters whose machines cannot reach each other: only their mesh gateways have a network in common.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -13,13 +9,14 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::capture::PacketCapture;
-use support::machines::{api, say};
-use support::mesh::{Application, Call, ask, counted, proxy, register};
-use support::netns::{Network, at, inside_namespaces};
-use support::peer::{Leaf, Peer};
-use support::{PATIENCE, WEFT, dns, said};
 use weft_proto::clock::{Clock, SystemClock};
+
+use crate::support::capture::PacketCapture;
+use crate::support::machines::{api, say};
+use crate::support::mesh::{Application, Call, ask, counted, proxy, register};
+use crate::support::netns::{Network, at, inside_namespaces};
+use crate::support::peer::{Leaf, Peer};
+use crate::support::{PATIENCE, WEFT, dns, said};
 
 /// The clusters, each with the first three octets of its own network. `orders` is a service of both.
 const CLUSTERS: [(&str, &str); 2] = [("east", "10.81.1"), ("west", "10.81.2")];
@@ -44,7 +41,7 @@ const IN_CLEAR: &str = "a-word-that-everybody-may-read";
 
 #[test]
 fn clusters_share_services_through_their_gateways() {
-    if !inside_namespaces("clusters_share_services_through_their_gateways") {
+    if !inside_namespaces() {
         return;
     }
     let mut clusters = PeeredClusters::start();

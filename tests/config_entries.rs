@@ -1,14 +1,11 @@
 //! Config entries on three servers: written by the command line, seen everywhere, watched, refused
 //! when they break others, kept over a restart and brought back by a snapshot.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::time::Duration;
 
 use serde_json::Value;
-use support::{Api, World, said};
+
+use crate::support::{Api, World, said};
 
 const SPLIT: &str = r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":90,"ServiceSubset":"v1"},{"Weight":10,"ServiceSubset":"v2"}]}"#;
 const SUBSETS: &str = r#"

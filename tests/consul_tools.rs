@@ -1,9 +1,5 @@
 //! Scripts, files and test suites that were written for Consul, and find weft under its name.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -11,7 +7,9 @@ use std::process::{Command, Output};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use support::{WEFT, World, said};
+
+use crate::support;
+use crate::support::{WEFT, World, said};
 
 /// weft under the name that such programs look for.
 fn consul(w: &World) -> PathBuf {

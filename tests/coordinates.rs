@@ -1,11 +1,8 @@
 //! Network coordinates: every node gets one, the time between two can be told, and the nearest comes first.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::Value;
-use support::{World, said};
+
+use crate::support::{World, said};
 
 fn coordinates(w: &World, n: usize) -> Vec<Value> {
     let all = w.at(n).get("/v1/coordinate/nodes").unwrap().ok().json();

@@ -1,14 +1,11 @@
 //! A data directory that was copied to another machine: the copy refuses to start, and says why.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::path::Path;
 use std::process::Command;
 
-use support::World;
-use support::load::Load;
+use crate::support;
+use crate::support::World;
+use crate::support::load::Load;
 
 fn copy(from: &Path, to: &Path) {
     let done = Command::new("cp").arg("-a").arg(from).arg(to).status();

@@ -1,13 +1,9 @@
 //! What was acknowledged survives kill -9, frozen leaders and the whole cluster going down.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::time::Duration;
 
-use support::load::Load;
-use support::{World, times};
+use crate::support::load::Load;
+use crate::support::{World, times};
 
 #[test]
 fn acknowledged_writes_survive_losing_the_leader() {

@@ -1,16 +1,13 @@
 //! A server that is cut off, from all others or from one of them, or frozen: answers go on, at it and at its agents.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use support::machines::{Machines, api, say};
-use support::netns::{at, inside_namespaces};
-use support::said;
+
+use crate::support::machines::{Machines, api, say};
+use crate::support::netns::{at, inside_namespaces};
+use crate::support::said;
 
 const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 const AGENT: &str = "c11";
@@ -23,7 +20,7 @@ const SOON: Duration = Duration::from_secs(6);
 
 #[test]
 fn answers_arrive_although_a_server_is_cut_off() {
-    if !inside_namespaces("answers_arrive_although_a_server_is_cut_off") {
+    if !inside_namespaces() {
         return;
     }
     let mut world = Machines::new(&SERVERS, &[AGENT]);

@@ -1,12 +1,9 @@
 //! Two datacenters whose servers have joined: each answers for the other, over HTTP and DNS, and one may go and return.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::{Value, json};
-use support::dns::{self, A};
-use support::{Api, World, acl, said};
+
+use crate::support::dns::{self, A};
+use crate::support::{Api, World, acl, said};
 
 /// Probes between datacenters are slow by default.
 const FAST: &str = "-hcl=gossip_wan { gossip_interval = \"50ms\" probe_interval = \"200ms\" probe_timeout = \"100ms\" suspicion_mult = 2 }";

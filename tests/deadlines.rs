@@ -3,15 +3,12 @@
 //!
 //! Clocks appear only one way: nothing may happen *earlier* than promised, counted from before the request.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::process::Stdio;
 use std::time::Duration;
 
-use support::keys::secured;
-use support::{Api, World, times};
+use crate::support;
+use crate::support::keys::secured;
+use crate::support::{Api, World, times};
 
 /// Restarted in each round, after nothing was written for [`QUIET`].
 const RESTARTED: usize = 1;

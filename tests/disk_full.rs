@@ -2,14 +2,11 @@
 //!
 //! Mounts a small ext4 on a loop device, which only root may do; without that it says so and ends.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use support::World;
+use crate::support;
+use crate::support::World;
 
 const MIB: u64 = 1 << 20;
 

@@ -1,14 +1,11 @@
 //! DNS of a running server: names of ours, names of others through recursors, and what does not fit.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::collections::BTreeSet;
 
 use rustix::process::Signal;
-use support::dns::{self, A, AAAA, ANY, Does, PTR, Recursor, SRV, TXT};
-use support::{Api, World};
+
+use crate::support::dns::{self, A, AAAA, ANY, Does, PTR, Recursor, SRV, TXT};
+use crate::support::{Api, World};
 
 fn register(at: &Api, node: &str, address: &str, service: &str) {
     let body = format!(

@@ -1,18 +1,14 @@
 //! DNS on all addresses of a machine: each answer comes from the address that was asked.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::process::Command;
 
-use support::World;
-use support::dns::{self, A, AAAA, Does, Recursor};
-use support::netns::inside_namespaces;
+use crate::support::World;
+use crate::support::dns::{self, A, AAAA, Does, Recursor};
+use crate::support::netns::inside_namespaces;
 
 #[test]
 fn an_answer_comes_from_the_address_that_was_asked() {
-    if !inside_namespaces("an_answer_comes_from_the_address_that_was_asked") {
+    if !inside_namespaces() {
         return;
     }
     for line in [

@@ -1,13 +1,9 @@
 //! What is no question, or no name, over UDP and TCP: its code, its counter, and nothing else disturbed.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::time::Duration;
 
-use support::World;
-use support::dns::{self, A, PTR};
+use crate::support::World;
+use crate::support::dns::{self, A, PTR};
 
 /// The labels of a name, whatever they hold.
 fn labels(labels: &[&[u8]]) -> Vec<u8> {

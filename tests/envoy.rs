@@ -1,9 +1,5 @@
 //! The agent configures external Envoys. Here a client speaks their protocol; tests/clients/mesh_xds.py has real ones.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::convert::Infallible;
 
 use bytes::Bytes;
@@ -12,9 +8,10 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::Value;
-use support::mesh::{Application, ask, problems, proxy, register};
-use support::{World, said};
 use tokio::runtime::Runtime;
+
+use crate::support::mesh::{Application, ask, problems, proxy, register};
+use crate::support::{World, said};
 
 const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const METHOD: &str =

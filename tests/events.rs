@@ -1,11 +1,9 @@
 //! User events: fired at one server, heard by all it is for, once.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::Value;
-use support::{World, said};
+
+use crate::support;
+use crate::support::{World, said};
 
 /// The payloads of the events of this name that server `n` heard, as base64.
 fn heard(w: &World, n: usize, name: &str) -> Vec<Value> {

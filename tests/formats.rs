@@ -1,14 +1,11 @@
 //! Data of every released format opens whole: `tests/data/v*/`, each made by its release with `tests/data/make.sh`.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use support::{World, said};
+
+use crate::support::{World, said};
 
 /// Fields that follow the address of the agent, its own re-registration, the time at which it renews something, or the
 /// stored form of a config entry.

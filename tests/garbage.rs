@@ -1,15 +1,11 @@
 //! Garbage on every port, and connections that say nothing: nothing hangs, nothing crashes.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::Write as _;
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
-use support::World;
-use support::dns::{self, SRV};
+use crate::support::World;
+use crate::support::dns::{self, SRV};
 
 const PORTS: [u16; 4] = [8300, 8301, 8500, 8600];
 /// Silent connections to each port at once; below the bounds on connections of one address.

@@ -1,9 +1,5 @@
 //! Clients outside the mesh reach its services through a gateway.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -14,9 +10,11 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::{Value, json};
-use support::issuer::TokenIssuer;
-use support::mesh::{Application, intend, problems, proxy, register};
-use support::{Api, World};
+
+use crate::support;
+use crate::support::issuer::TokenIssuer;
+use crate::support::mesh::{Application, intend, problems, proxy, register};
+use crate::support::{Api, World};
 
 const HOST: &str = "api.shop.example";
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,12 +1,8 @@
 //! The pool's keys and names: rotation while it works, accounts of members, two nodes of one name.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::os::unix::fs::PermissionsExt as _;
 
-use support::{World, said};
+use crate::support::{World, said};
 
 const OLD: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const NEW: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";

@@ -2,10 +2,6 @@
 //!
 //! The root is one that the operator gave by the configuration file, so certificates can be made that no CA should sign.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -15,10 +11,11 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 use serde_json::json;
-use support::World;
-use support::mesh::{Application, proxy, register};
-use support::peer::{Leaf, Peer};
 use weft_proto::clock::{Clock as _, SystemClock};
+
+use crate::support::World;
+use crate::support::mesh::{Application, proxy, register};
+use crate::support::peer::{Leaf, Peer};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

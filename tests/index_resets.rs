@@ -1,12 +1,8 @@
 //! Blocking queries whose index is not of this cluster, or is of a moment that a server has yet to reach.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::time::Duration;
 
-use support::{Api, World};
+use crate::support::{Api, World};
 
 /// A wait that no test sits through.
 const LONG: &str = "wait=9m";

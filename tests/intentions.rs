@@ -1,11 +1,8 @@
 //! Who may call whom: written anywhere, decided everywhere alike, also where no server is left to ask.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::{Value, json};
-use support::{Api, World, said};
+
+use crate::support::{Api, World, said};
 
 fn allowed(at: &Api, source: &str, destination: &str) -> (bool, String) {
     let path = format!("/v1/connect/intentions/check?source={source}&destination={destination}");

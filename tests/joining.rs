@@ -1,18 +1,15 @@
 //! A new machine comes with a token: it gets its certificate, and with it everything else; once, in time, under its
 //! own name.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::keys::secured;
-use support::{Api, WEFT, World};
+
+use crate::support::keys::secured;
+use crate::support::{Api, WEFT, World};
 
 /// A machine outside the cluster.
 struct Machine {

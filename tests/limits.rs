@@ -1,13 +1,9 @@
 //! Rates and bounds of the API: who goes beyond is told the knob, is counted, and a reload changes it.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use support::{World, said};
+use crate::support::{World, said};
 
 /// A world whose agent `n` reads `limits.hcl` beside its flags, so that a reload can change it.
 fn with_file(w: &mut World, n: usize) -> impl Fn(&str) + use<> {
@@ -187,4 +183,46 @@ fn bounds_of_values_and_connections_are_taken_by_a_reload() {
         (metric(&w, 1, "weft_server_connections_refused_total", "") >= 1.0).then_some(())
     });
     assert!(w.log(1).contains("limits.rpc_max_conns_per_client reached"));
+}
+
+#[test]
+fn writes_beyond_those_in_progress_wait_and_are_refused() {
+    let mut w = World::servers(3)
+        .with(r#"-hcl=performance { rpc_hold_timeout = "80s" }"#)
+        .with("-hcl=limits { http_max_conns_per_client = 1000 }")
+        .start();
+    w.kill(2);
+    w.kill(3);
+    w.until("no leader", || {
+        let leader = w.at(1).get("/v1/status/leader").ok()?;
+        (leader.json() == "").then_some(())
+    });
+    let write = |number: usize| {
+        let mut stream = TcpStream::connect((w.address(1), 8500)).unwrap();
+        let request = format!("PUT /v1/kv/{number} HTTP/1.0\r\nContent-Length: 1\r\n\r\nx");
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    };
+    // These wait for a leader.
+    let running: Vec<_> = (0..512).map(write).collect();
+    w.until("512 writes in progress", || {
+        (metric(&w, 1, "weft_http_requests_in_flight", "") > 512.0).then_some(())
+    });
+
+    let refused = w.until("a refusal", || {
+        let reply = w.at(1).put("/v1/kv/refused", "x").ok()?;
+        (reply.status == 429).then_some(reply)
+    });
+    assert_eq!(refused.header("X-Weft-Reason"), Some("raft.overloaded"));
+    assert!(refused.text().contains("nothing was written"));
+    assert_eq!(metric(&w, 1, "weft_http_writes_refused_total", ""), 1.0);
+
+    w.launch(2);
+    for mut stream in running {
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.ends_with("true"), "{response}");
+    }
+    assert_eq!(w.at(1).kv_get("refused", ""), None);
+    w.at(1).kv_put("later", "x");
 }

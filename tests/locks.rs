@@ -1,9 +1,5 @@
 //! `weft lock`: one at a time or n of them, whose child hears signals and ends when the lock is lost.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +7,9 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use support::fake::FakeAgent;
-use support::{WEFT, World, said};
+
+use crate::support::fake::FakeAgent;
+use crate::support::{WEFT, World, said};
 
 /// `weft lock …` at server 1, in the world's directory.
 fn lock(w: &World, arguments: &[&str]) -> Child {

@@ -1,12 +1,8 @@
 //! Servers that leave, die, come back, are removed, or hand leadership on.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::collections::BTreeMap;
 
-use support::{World, said};
+use crate::support::{World, said};
 
 #[test]
 fn a_follower_that_leaves_is_no_longer_counted() {

@@ -1,12 +1,9 @@
 //! Two services that call each other through the mesh: on one host, and from host to host.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::json;
-use support::mesh::{Application, Call, ask, counted, intend, proxy, register};
-use support::{World, said};
+
+use crate::support::mesh::{Application, Call, ask, counted, intend, proxy, register};
+use crate::support::{World, said};
 
 /// `web` calls `db`, in one world on one host and in the other from an agent that is no server.
 fn web_calls_db(db_at: usize, web_at: usize) {

@@ -1,15 +1,12 @@
 //! What a proxy must not let in or cannot do: each is refused by name in log, metric and status, and disturbs nothing.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::json;
-use support::World;
-use support::mesh::{Application, Call, ask, counted, problems, proxy, register};
+
+use crate::support::World;
+use crate::support::mesh::{Application, Call, ask, counted, problems, proxy, register};
 
 #[test]
 fn what_is_amiss_has_a_name_and_disturbs_nobody() {

@@ -1,9 +1,5 @@
 //! What an application has done is not lost: its answer arrives, also when its service is deregistered meanwhile.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -11,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use serde_json::json;
-use support::mesh::{proxy, register};
-use support::{Api, PATIENCE, World};
+
+use crate::support::mesh::{proxy, register};
+use crate::support::{Api, PATIENCE, World};
 
 /// An application that answers at once, but for `/slow`: it says that it was asked, and waits for the test.
 struct Slow {

@@ -1,13 +1,10 @@
 //! Connections reach services through mesh gateways.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::json;
-use support::mesh::{Application, counted, problems, proxy, register};
-use support::peer::{Leaf, Peer};
-use support::{World, said};
+
+use crate::support::mesh::{Application, counted, problems, proxy, register};
+use crate::support::peer::{Leaf, Peer};
+use crate::support::{World, said};
 
 #[test]
 fn a_gateway_forwards_connections_by_server_name() {

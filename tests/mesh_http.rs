@@ -1,12 +1,10 @@
 //! Services that speak HTTP: an intention may allow one request and deny another.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::{Value, json};
-use support::mesh::{counted, proxy, register, web_calls_keys};
-use support::{Api, World};
+
+use crate::support;
+use crate::support::mesh::{counted, proxy, register, web_calls_keys};
+use crate::support::{Api, World};
 
 #[test]
 fn an_intention_allows_some_requests_and_no_others() {

@@ -1,10 +1,6 @@
 //! The mesh of three servers and four agents, each on a machine of its own: denied unless allowed, changes that reach
 //! open connections, endpoints and machines that come and go, a time without servers.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -16,11 +12,12 @@ use std::time::Duration;
 use rustix::process::Uid;
 use rustix::thread::set_thread_uid;
 use serde_json::{Value, json};
-use support::dns;
-use support::machines::{Machines, api, say};
-use support::mesh::{Application, Call, ask, counted, intend, problems, proxy, register};
-use support::netns::{at, enter, inside_namespaces};
-use support::said;
+
+use crate::support::dns;
+use crate::support::machines::{Machines, api, say};
+use crate::support::mesh::{Application, Call, ask, counted, intend, problems, proxy, register};
+use crate::support::netns::{at, enter, inside_namespaces};
+use crate::support::said;
 
 const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 /// `web` is on the first, `db` on the next two, `report` on the last.
@@ -32,7 +29,7 @@ const DB: &str = "127.0.0.1:9191";
 
 #[test]
 fn services_call_each_other_from_machine_to_machine() {
-    if !inside_namespaces("services_call_each_other_from_machine_to_machine") {
+    if !inside_namespaces() {
         return;
     }
     let mut mesh = Mesh(Machines::new(&SERVERS, &AGENTS));

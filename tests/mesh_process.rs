@@ -1,9 +1,5 @@
 //! The proxies have a process of their own: connections live through whatever happens to the agent.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -15,8 +11,10 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use support::World;
-use support::mesh::{Application, Call, ask, counted, intend, proxy, register};
+
+use crate::support;
+use crate::support::World;
+use crate::support::mesh::{Application, Call, ask, counted, intend, proxy, register};
 
 /// The node of `db` is a server, that of `web` is none.
 const DB: usize = 1;

@@ -3,17 +3,14 @@
 //! Leaves live for 6 s here (`UnsafeShortTTL`) and the root is rotated again and again, while connections are made all the
 //! time: by an application through its proxy, and by a TLS client that reads what the other proxy shows.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::mesh::{Application, ask, proxy, register};
-use support::peer::{Leaf, Peer};
-use support::{World, times};
+
+use crate::support::mesh::{Application, ask, proxy, register};
+use crate::support::peer::{Leaf, Peer};
+use crate::support::{World, times};
 
 const LEAF_TTL: Duration = Duration::from_secs(6);
 

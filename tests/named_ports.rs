@@ -1,12 +1,9 @@
 //! A service with several ports: callers say which one they mean.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::{Value, json};
-use support::World;
-use support::mesh::{Application, ask, problems, proxy, register};
+
+use crate::support::World;
+use crate::support::mesh::{Application, ask, problems, proxy, register};
 
 /// `web` calls the ports of `db`, which runs at another agent if `db_at` says so.
 fn web_calls_each_port(db_at: usize) {

@@ -1,12 +1,9 @@
 //! Two clusters share services. `east` makes tokens and exports, `west` connects and imports.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::{Value, json};
-use support::dns::{self, A, SRV};
-use support::{Api, World, said};
+
+use crate::support::dns::{self, A, SRV};
+use crate::support::{Api, World, said};
 
 /// Size of DNS responses that the tests accept.
 const EDNS: Option<u16> = Some(4_096);

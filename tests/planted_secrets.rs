@@ -1,9 +1,5 @@
 //! Known secrets are used in a running cluster. Then they are searched for wherever it writes.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::fmt::Write as _;
 use std::fs::Permissions;
 use std::net::TcpStream;
@@ -15,7 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::KeyPair;
 use serde_json::json;
-use support::{Api, World, acl, keys, said};
+
+use crate::support::{Api, World, acl, keys, said};
 
 const GOSSIP_KEY: &[u8; 32] = b"a gossip key with 32 bytes, yes!";
 const SEALING_KEY: &str = "the sealing key itself, which must not be copied anywhere";

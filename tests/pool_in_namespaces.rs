@@ -3,10 +3,6 @@
 //!
 //! `WEFT_LONG=1` keeps the servers away for a whole minute.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -15,10 +11,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use serde_json::Value;
-use support::dns::{self, A};
-use support::machines::{Machines, api, metric, say};
-use support::netns::{at, enter, inside_namespaces};
-use support::{keys, said, times};
+
+use crate::support::dns::{self, A};
+use crate::support::machines::{Machines, api, metric, say};
+use crate::support::netns::{at, enter, inside_namespaces};
+use crate::support::{keys, said, times};
 
 const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 const AGENTS: [&str; 5] = ["c11", "c12", "c13", "c14", "c15"];
@@ -26,7 +23,7 @@ const CACHED: &str = "/v1/health/service/web?cached";
 
 #[test]
 fn a_pool_of_machines_lives_through_it_all() {
-    if !inside_namespaces("a_pool_of_machines_lives_through_it_all") {
+    if !inside_namespaces() {
         return;
     }
     let servers: Vec<_> = SERVERS.into_iter().chain(["s4"]).collect();

@@ -1,12 +1,9 @@
 //! Prepared queries of running servers: written anywhere, executed over HTTP and DNS, gone with their session.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::{Value, json};
-use support::dns::{self, A, SRV};
-use support::{Api, World};
+
+use crate::support::dns::{self, A, SRV};
+use crate::support::{Api, World};
 
 fn create(at: &Api, query: &Value) -> String {
     let made = at

@@ -1,13 +1,10 @@
 //! Servers lost for ever: the last one goes on with everything it has, and the cluster grows again around it.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::process::{Command, Output};
 
 use serde_json::Value;
-use support::{WEFT, World, said};
+
+use crate::support::{WEFT, World, said};
 
 /// `weft recover` on the files of server `n`.
 fn recover(w: &World, n: usize, arguments: &[&str]) -> Output {

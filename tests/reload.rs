@@ -1,11 +1,8 @@
 //! SIGHUP: service files and the log level are taken anew; a bad file changes nothing.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use rustix::process::Signal;
-use support::{World, said};
+
+use crate::support::{World, said};
 
 #[test]
 fn a_reload_takes_new_services_and_the_log_level_and_refuses_bad_files() {

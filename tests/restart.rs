@@ -1,13 +1,9 @@
 //! One server: what it is told is there again after a restart, and `-dev` to try it out.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-use support::{Api, WEFT, World};
+use crate::support::{Api, WEFT, World};
 
 #[test]
 fn everything_is_there_again_after_a_restart() {

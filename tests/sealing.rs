@@ -1,13 +1,10 @@
 //! Secrets in a data directory: with a sealing key, a copy of it reveals none of them, and the key can be changed.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::path::Path;
 
-use support::World;
 use weft_identity::files;
+
+use crate::support::World;
 
 const GOSSIP_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const AGENT_TOKEN: &str = "5ea1ed00-7007-4a11-8bad-c0ffee000001";

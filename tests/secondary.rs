@@ -1,14 +1,11 @@
 //! A secondary datacenter follows the primary one, and goes on without it.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::json;
-use support::acl::{self, MANAGEMENT};
-use support::{Api, World};
 use weft_identity::ca::{TrustDomain, verify_client_chain};
 use weft_proto::clock::{Clock as _, SystemClock};
+
+use crate::support::acl::{self, MANAGEMENT};
+use crate::support::{Api, World};
 
 /// A server of `dc2`. All its tokens come from `primary`, also its own.
 fn secondary(primary: &World) -> World {

@@ -1,9 +1,5 @@
 //! Under a service manager: what systemd hears of the agent, and sockets that it holds over a restart.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -14,7 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use support::World;
+
+use crate::support;
+use crate::support::World;
 
 /// The socket of a service manager, and all it has heard.
 struct Manager {
@@ -374,8 +372,7 @@ fn the_package_can_be_removed_when_a_unit_does_not_stop() {
 
 #[test]
 fn address_templates_find_the_default_route_where_only_processes_are_seen() {
-    let name = "address_templates_find_the_default_route_where_only_processes_are_seen";
-    if !support::netns::inside_namespaces(name) {
+    if !support::netns::inside_namespaces() {
         return;
     }
     // As the unit has it (`ProcSubset=pid`), with one way out.

@@ -2,13 +2,9 @@
 //!
 //! Nothing may happen earlier than promised, counted from before the request. An upper limit has room for a slow machine.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::time::Duration;
 
-use support::{Api, World, times};
+use crate::support::{Api, World, times};
 
 #[test]
 fn a_session_nobody_renews_gives_its_lock_back_after_its_ttl_and_the_delay() {

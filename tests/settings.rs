@@ -1,15 +1,12 @@
 //! What is accepted is done, named or refused: settings without effect are named by the answer to the write, by the status of
 //! the proxies that they are about, and by `weft check`.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::net::TcpStream;
 
 use serde_json::json;
-use support::mesh::{Application, ask, problems, proxy, register};
-use support::{Api, World, said};
+
+use crate::support::mesh::{Application, ask, problems, proxy, register};
+use crate::support::{Api, World, said};
 
 const WARNINGS: &str = "x-weft-warnings";
 

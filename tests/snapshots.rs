@@ -1,15 +1,11 @@
 //! Saving the state to a file, and restoring it into the same cluster, an older and a younger one.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use support::{Api, World, said, times};
+use crate::support::{Api, World, said, times};
 
 #[test]
 fn restoring_brings_back_what_was_saved() {

@@ -1,14 +1,11 @@
 //! Metrics sent to a statsd, a statsite and a dogstatsd, and the names they go out under.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;
 
-use support::{World, said};
+use crate::support;
+use crate::support::{World, said};
 
 /// Waits for a line that begins and ends so.
 fn hear(w: &World, socket: &UdpSocket, begins: &str, ends: &str) -> Vec<String> {

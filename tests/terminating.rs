@@ -1,9 +1,5 @@
 //! Services of the mesh call services outside it through a terminating gateway.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -16,10 +12,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
-use support::dns::{Does, Recursor};
-use support::mesh::{Application, ask, intend, problems, proxy, register};
-use support::{Api, World, said};
 use weft_identity::CertificateFields;
+
+use crate::support::dns::{Does, Recursor};
+use crate::support::mesh::{Application, ask, intend, problems, proxy, register};
+use crate::support::{Api, World, said};
 
 const BANK: &str = "api.bank.example";
 

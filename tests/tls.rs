@@ -1,14 +1,10 @@
 //! Keys and certificates: `weft init` makes a cluster that speaks TLS only, and lets nobody else in.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::path::Path;
 use std::process::Command;
 
-use support::keys::{gossip_key, init, secured};
-use support::{WEFT, said};
+use crate::support::keys::{gossip_key, init, secured};
+use crate::support::{WEFT, said};
 
 #[test]
 fn servers_with_the_keys_of_weft_init_form_a_cluster_and_answer_https() {

@@ -1,13 +1,10 @@
 //! Intentions that require JSON Web Tokens, while their issuer works, replaces its key, and stops.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use serde_json::{Value, json};
-use support::World;
-use support::issuer::TokenIssuer;
-use support::mesh::{problems, web_calls_keys};
+
+use crate::support::World;
+use crate::support::issuer::TokenIssuer;
+use crate::support::mesh::{problems, web_calls_keys};
 
 /// In the year 2126.
 const IN_A_CENTURY: u64 = 4_922_899_200;

@@ -1,16 +1,12 @@
 //! Everything that can happen to servers, in random order under load: nothing acknowledged is lost,
 //! no linearizable read is stale.
 //!
-//! The order comes from a seed, printed at the start: `WEFT_SEED=… cargo test --test trouble`.
-
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
+//! The order comes from a seed, printed at the start: `WEFT_SEED=… cargo test --test end_to_end trouble::`.
 
 use std::time::Duration;
 
-use support::load::Load;
-use support::{World, said, times};
+use crate::support::load::Load;
+use crate::support::{World, said, times};
 
 #[test]
 fn no_order_of_troubles_loses_a_write() {
@@ -126,7 +122,7 @@ impl Dice {
             Ok(text) => text.parse().expect("WEFT_SEED is a number"),
             Err(_) => u64::from(std::process::id()),
         };
-        println!("replay: WEFT_SEED={seed} cargo test --test trouble");
+        println!("replay: WEFT_SEED={seed} cargo test --test end_to_end trouble::");
         Self(seed)
     }
 

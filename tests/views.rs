@@ -1,17 +1,13 @@
 //! What an agent without the server role answers by itself: from views, with and without servers.
-#![expect(
-    clippy::unwrap_used,
-    reason = "helpers of tests, outside #[test] functions"
-)]
-
-mod support;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
-use support::World;
-use support::dns::{self, A, PTR, SRV};
+
+use crate::support;
+use crate::support::World;
+use crate::support::dns::{self, A, PTR, SRV};
 
 fn register(world: &World, n: usize, node: &str, id: &str, tags: &[&str]) {
     let body = json!({

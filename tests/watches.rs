@@ -1,15 +1,12 @@
 //! Watches: `weft watch` with and without a command, and those the agent runs by itself.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use support::{WEFT, World, said};
+
+use crate::support::{WEFT, World, said};
 
 /// `weft watch …` at server 1, in the world's directory.
 fn watch(w: &World, arguments: &[&str]) -> Child {

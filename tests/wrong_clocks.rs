@@ -1,17 +1,14 @@
 //! An agent whose clock is wrong gets no certificate, and takes nothing from the others by asking for one.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use serde_json::json;
-use support::World;
 use weft_identity::ca::create_request;
 use weft_proto::clock::{Clock as _, SystemClock, rfc3339};
 use weft_proto::ids::UnixMillis;
+
+use crate::support::World;
 
 const TEN_DAYS: u64 = 10 * 86_400_000;
 

@@ -4,7 +4,7 @@
 tools/run_tests.py [--jobs N] [FILTER…]    only test programs whose name contains a FILTER
 
 Cargo runs one test program after the other. This script lets cargo build them, then runs them as cargo would, the slowest
-first, and shows the output of those that failed.
+first, and shows the output of those that failed. Each module of the end-to-end tests counts as a program.
 """
 
 import argparse
@@ -13,10 +13,12 @@ import os
 import subprocess
 import sys
 import time
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import NamedTuple
 
+END_TO_END = "end_to_end"
 TIMEOUT_SECONDS = 1800
 """Longer than any test program takes; one that hangs must not hide the results of the others."""
 
@@ -27,6 +29,8 @@ class TestProgram(NamedTuple):
     name: str
     path: str
     folder: str
+    tests: tuple[str, ...] = ()
+    """The tests to run; empty: all."""
 
 
 class TestRun(NamedTuple):
@@ -52,8 +56,19 @@ def build() -> list[TestProgram]:
             continue
         folder = str(Path(artifact["manifest_path"]).parent)
         name = f"{Path(folder).name}/{artifact['target']['name']}"
-        programs.append(TestProgram(name, artifact["executable"], folder))
+        program = TestProgram(name, artifact["executable"], folder)
+        programs += modules(program) if artifact["target"]["name"] == END_TO_END else [program]
     return programs
+
+
+def modules(program: TestProgram) -> list[TestProgram]:
+    """Divides the tests of a program by their top-level modules."""
+    listed = subprocess.run([program.path, "--list", "--format=terse"], stdout=subprocess.PIPE, text=True, check=True)
+    tests: dict[str, list[str]] = defaultdict(list)
+    for line in listed.stdout.splitlines():
+        test = line.removesuffix(": test")
+        tests[test.split("::")[0]].append(test)
+    return [program._replace(name=f"{END_TO_END}/{module}", tests=tuple(names)) for module, names in tests.items()]
 
 
 def run(program: TestProgram) -> TestRun:
@@ -62,7 +77,7 @@ def run(program: TestProgram) -> TestRun:
     environment = os.environ | {"CARGO_MANIFEST_DIR": program.folder}
     try:
         done = subprocess.run(
-            [program.path, "--quiet"],
+            [program.path, "--quiet", "--exact", *program.tests],
             cwd=program.folder,
             env=environment,
             stdin=subprocess.DEVNULL,

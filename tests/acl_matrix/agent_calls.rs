@@ -20,8 +20,8 @@ use weft_proto::v1::subscribe_request::Request;
 use weft_proto::v1::views_client::ViewsClient;
 use weft_server::ServerTransport;
 
-use crate::UNKNOWN;
-use crate::stage::Stage;
+use super::UNKNOWN;
+use super::stage::Stage;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The definitions of the calls, in which a new one would be.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use crate::samples::{LOGIN, Sample, Without};
+use super::samples::{LOGIN, Sample, Without};
 use crate::support::issuer::TokenIssuer;
 use crate::support::{Api, World, acl};
 

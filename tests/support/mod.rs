@@ -3,11 +3,6 @@
 //! Owns: addresses nobody else uses, data directories, child processes, and the logs shown when a test fails.
 //! Never: decides by the clock; a wait has a generous deadline and names what it waited for.
 
-#![allow(
-    dead_code,
-    reason = "each test file is a crate of its own and uses a part of this vocabulary"
-)]
-
 pub(crate) mod acl;
 pub(crate) mod authority;
 pub(crate) mod capture;

@@ -21,10 +21,12 @@ const USUAL: (&str, &str) = ("br0", "10.77.0");
 ///
 /// Without the right to make namespaces nothing can be shown: the test says so on the real standard error and passes,
 /// or fails when `WEFT_NAMESPACES=required`.
-pub(crate) fn inside_namespaces(test: &str) -> bool {
+pub(crate) fn inside_namespaces() -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
+    let thread = std::thread::current();
+    let test = thread.name().expect("a test's thread has its name");
     let own: &[&str] = &[
         "--net",
         "--mount",
@@ -63,6 +65,7 @@ pub(crate) fn inside_namespaces(test: &str) -> bool {
         .expect("unshare runs, as it did a moment ago");
     print!("{}", said(&done));
     assert!(done.status.success(), "the run in namespaces failed");
+    assert!(said(&done).contains(" 1 passed"), "no test is named {test}");
     false
 }
 
