@@ -29,11 +29,13 @@ need_deb() {
 TOOLS_DIR=${WEFT_TOOLS_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/weft-tools}
 PATH=$TOOLS_DIR/bin:$PATH
 
-# need_cargo BINARY CRATE VERSION builds a cargo tool once.
+# need_cargo NAME VERSION [OPTION...] builds a cargo tool once; the options are those of `cargo install`. These tools run for
+# seconds, and optimizing them would take minutes. Only their C code is optimized, which compresses the packages.
 need_cargo() {
   command -v "$1" >/dev/null && return 0
-  echo "building $2 $3 once into $TOOLS_DIR (takes some minutes)"
-  CARGO_TARGET_DIR=$TOOLS_DIR/target cargo install --quiet --locked --root "$TOOLS_DIR" "$2@$3"
+  echo "building $1 $2 once into $TOOLS_DIR"
+  CARGO_TARGET_DIR=$TOOLS_DIR/target CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false CFLAGS=-O1 \
+    cargo install --quiet --locked --debug --root "$TOOLS_DIR" "$1@$2" "${@:3}"
 }
 
 # need_pip NAME==VERSION... installs Python tools into an environment of their own; its programs are then on PATH.

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 [ $# = 2 ] && [ -x "$1/weft" ] || die "usage: tools/package.sh BUILD-FOLDER OUT, with a built weft in BUILD-FOLDER"
 weft=$(realpath "$1/weft") out=$(realpath -m "$2")
 need_deb strip:binutils dpkg-shlibdeps:dpkg-dev
-need_cargo cargo-deb cargo-deb 3.8.0
+need_cargo cargo-deb 3.8.0
 VERSION=${VERSION:-$(cargo pkgid | sed 's/.*[#@]//')}
 
 # Both tools read `target/release/…` of Cargo.toml from the target folder: here it is one that has only what they need.
@@ -41,6 +41,6 @@ cargo deb --no-build --no-strip --quiet ${QUICK:+--fast} --deb-version "$VERSION
 [ -z "${QUICK:-}" ] || exit 0
 
 step "rpm"
-need_cargo cargo-generate-rpm cargo-generate-rpm 0.21.1
+need_cargo cargo-generate-rpm 0.21.1
 cargo generate-rpm --auto-req builtin --set-metadata "version = \"$VERSION\"" --output "$out"
 ls -l "$out"

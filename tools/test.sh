@@ -9,6 +9,7 @@ cd "$(dirname "$0")/.."
 . tools/lib.sh
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 export CARGO_INCREMENTAL=0   # one build, thrown away or cached whole: incremental files only cost time here
+export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}   # panics name their line without it, and the build is shorter
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 WEFT=$TARGET/debug/weft
@@ -31,12 +32,12 @@ install_for() {
     scripts)
       need_deb shellcheck:shellcheck python3:python3
       need_pip ruff==0.17.8 mypy==2.5.0 ;;
-    deny) need_cargo cargo-deny cargo-deny 0.20.2 ;;
+    deny) need_cargo cargo-deny 0.20.2 ;;
     unit)
       need_deb ip:iproute2 unshare:util-linux nft:nftables python3:python3 pebble:pebble \
         vde_switch:vde-switch wirefilter:vde-wirefilter ;;   # tests/*_in_namespaces.rs, tests/acme.rs, tests/chaos.rs
     docs)
-      need_cargo mdbook mdbook 0.5.4
+      need_cargo mdbook 0.5.4 --no-default-features --features search
       need_deb python3:python3 curl:curl dig:bind9-dnsutils unshare:util-linux ;;
     differential | clients | mesh) tools/setup-peers.sh "$1" ;;
     ui)
@@ -90,7 +91,6 @@ stage_unit() {
 
 stage_docs() {
   RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
-  mdbook build docs --dest-dir "$(mktemp -d)"
   programs
   tests/docs/run.sh "$WEFT"
 }
