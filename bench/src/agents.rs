@@ -22,7 +22,7 @@ use crate::figures::RowFigures;
 use crate::http::{self, BenchConnection};
 use crate::load::{self, LoadSettings};
 use crate::peer::{ReadMode, SystemKind};
-use crate::procfs;
+use crate::procfs::{self, ThreadTimes};
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 
@@ -273,15 +273,14 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
             board.begin();
             board.wait_all(count, CHANGE_LIMIT).await?;
             board.reset();
-            let pids = agents.pids();
-            let cpu = procfs::cpu_sum(&pids)?;
+            let threads = ThreadTimes::of(&agents.pids())?;
             for change in 1..=CHANGES {
                 tokio::time::sleep(CHANGE_PAUSE).await;
                 board.begin();
                 rows::touch(cluster, leader, 10, change).await?;
                 board.wait_all(count, CHANGE_LIMIT).await?;
             }
-            anyhow::Ok(procfs::cpu_sum(&pids)? - cpu)
+            threads.used_since()
         })
         .await?;
     let changes = f64::from(CHANGES) * f64::from(MANY);

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Parser, ValueEnum};
 
 use crate::cluster::{BenchCluster, BenchFeature, BenchSystem};
-use crate::figures::{RowFigures, RowSample};
+use crate::figures::{EARLIER, RowFigures, RowSample};
 use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
 use crate::{
@@ -35,6 +35,9 @@ struct BenchArguments {
     /// Path of the weft executable; without it only the other systems run.
     #[arg(long)]
     weft: Option<PathBuf>,
+    /// Folder with `weft` and `examples/pair` of an earlier build, which then takes its turns like another system.
+    #[arg(long)]
+    earlier: Option<PathBuf>,
     /// Number of times that the failover row kills the leader, per round.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=500))]
     kills: u16,
@@ -57,7 +60,14 @@ struct BenchArguments {
     /// Proxies to compare weft's with in the mesh and gateway rows.
     #[arg(long, value_delimiter = ',', default_value = "envoy,haproxy,consul")]
     beside: Vec<String>,
-    /// Mesh and gateway rows to run, as prefixes of their names after `mesh.` and `gateway.` [default: all].
+    /// Other configurations of weft's proxies to measure in the mesh rows; empty for none.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "one-node,watched,access-log"
+    )]
+    variants: Vec<String>,
+    /// Mesh, gateway and overload rows to run, as prefixes of their names after the first dot [default: all].
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// Path of weft-proxy's example `pair` [default: examples/pair beside this program].
@@ -239,10 +249,12 @@ impl BenchmarkRunner<'_> {
             Some(pair) => pair.canonicalize()?,
             None => std::env::current_exe()?.with_file_name("examples/pair"),
         };
+        let earlier = self.arguments.earlier.as_deref();
         Ok(mesh::MeshBenchmark {
             pair,
             peers: peers_folder()?,
-            beside: self.arguments.beside.clone(),
+            earlier_pair: earlier.map(|folder| folder.join("examples/pair")),
+            beside: [&self.arguments.beside[..], &self.arguments.variants].concat(),
             rows: self.arguments.rows.clone(),
             time: Duration::from_secs(u64::from(self.arguments.seconds)),
         })
@@ -263,7 +275,7 @@ impl BenchmarkRunner<'_> {
         }
         let cluster = match BenchCluster::ready(system, &self.arguments.hosts, &self.data).await {
             Ok(cluster) => cluster,
-            Err(error) => return self.fail(system.kind.name(), "three servers", &error),
+            Err(error) => return self.fail(system.name, "three servers", &error),
         };
         for (what, _) in wanted.into_iter().filter(|(_, wants)| *wants) {
             if matches!(what, BenchmarkGroup::Health | BenchmarkGroup::Dns)
@@ -272,9 +284,8 @@ impl BenchmarkRunner<'_> {
                 continue;
             }
             let time = Duration::from_secs(u64::from(self.arguments.seconds));
-            let mut found = |row: String, figures: RowFigures| {
-                self.note(round, system.kind.name(), row, figures)
-            };
+            let mut found =
+                |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
             let ended = match what {
                 BenchmarkGroup::Idle => rows::idle(&cluster, &mut found).await,
                 BenchmarkGroup::Kv => rows::kv(&cluster, time, &mut found).await,
@@ -286,11 +297,7 @@ impl BenchmarkRunner<'_> {
                 _ => rows::dns(&cluster, time, &mut found).await,
             };
             if let Err(error) = ended {
-                self.fail(
-                    system.kind.name(),
-                    &format!("{what:?}").to_lowercase(),
-                    &error,
-                );
+                self.fail(system.name, &format!("{what:?}").to_lowercase(), &error);
             }
         }
     }
@@ -328,13 +335,12 @@ impl BenchmarkRunner<'_> {
             let ready = BenchCluster::ready(system, &self.arguments.hosts, &self.data).await;
             let cluster = match ready {
                 Ok(cluster) => cluster,
-                Err(error) => return self.fail(system.kind.name(), "three servers", &error),
+                Err(error) => return self.fail(system.name, "three servers", &error),
             };
             let time = Duration::from_secs(u64::from(self.arguments.seconds));
             let data = self.data.clone();
-            let mut found = |row: String, figures: RowFigures| {
-                self.note(round, system.kind.name(), row, figures)
-            };
+            let mut found =
+                |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
             let ended = match what {
                 BenchmarkGroup::Acl => acl::reads(&cluster, time, &mut found).await,
                 BenchmarkGroup::Audit => acl::audited_writes(&cluster, time, &mut found).await,
@@ -349,11 +355,7 @@ impl BenchmarkRunner<'_> {
                 _ => catalog::load_many(&cluster, 10_000, &mut found).await,
             };
             if let Err(error) = ended {
-                self.fail(
-                    system.kind.name(),
-                    &format!("{what:?}").to_lowercase(),
-                    &error,
-                );
+                self.fail(system.name, &format!("{what:?}").to_lowercase(), &error);
             }
         }
     }
@@ -366,6 +368,7 @@ impl BenchmarkRunner<'_> {
             self.arguments.keys,
             usize::from(self.arguments.kills),
         );
+        let wanted = &self.arguments.rows;
         let minutes = u64::from(self.arguments.minutes);
         let time = Duration::from_secs(u64::from(self.arguments.seconds));
         for what in [
@@ -387,9 +390,8 @@ impl BenchmarkRunner<'_> {
             if !asked {
                 continue;
             }
-            let mut found = |row: String, figures: RowFigures| {
-                self.note(round, system.kind.name(), row, figures)
-            };
+            let mut found =
+                |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
             let ended = match what {
                 BenchmarkGroup::Start => failover::start(system, hosts, &data, &mut found).await,
                 BenchmarkGroup::Restart => {
@@ -401,7 +403,7 @@ impl BenchmarkRunner<'_> {
                 }
                 BenchmarkGroup::Scale => scale::scale(system, hosts, &data, time, &mut found).await,
                 BenchmarkGroup::Overload => {
-                    overload::overload(system, hosts, &data, &mut found).await
+                    overload::overload(system, hosts, &data, wanted, &mut found).await
                 }
                 BenchmarkGroup::Streams => {
                     view_streams::agents(system, hosts, &data, &mut found).await
@@ -412,11 +414,7 @@ impl BenchmarkRunner<'_> {
                 _ => failover::failover(system, hosts, &data, kills, &mut found).await,
             };
             if let Err(error) = ended {
-                self.fail(
-                    system.kind.name(),
-                    &format!("{what:?}").to_lowercase(),
-                    &error,
-                );
+                self.fail(system.name, &format!("{what:?}").to_lowercase(), &error);
             }
         }
     }
@@ -449,6 +447,18 @@ fn systems(arguments: &BenchArguments) -> Result<Vec<BenchSystem>> {
     if let Some(binary) = &arguments.weft {
         systems.push(BenchSystem {
             kind: SystemKind::Weft,
+            name: SystemKind::Weft.name(),
+            binary: binary
+                .canonicalize()
+                .with_context(|| binary.display().to_string())?,
+            feature: None,
+        });
+    }
+    if let Some(folder) = &arguments.earlier {
+        let binary = folder.join("weft");
+        systems.push(BenchSystem {
+            kind: SystemKind::Weft,
+            name: EARLIER,
             binary: binary
                 .canonicalize()
                 .with_context(|| binary.display().to_string())?,
@@ -463,6 +473,7 @@ fn systems(arguments: &BenchArguments) -> Result<Vec<BenchSystem>> {
         };
         systems.push(BenchSystem {
             kind,
+            name: kind.name(),
             binary: peer_binary(kind)?,
             feature: None,
         });

@@ -27,6 +27,8 @@ const WEFT_CONFIG: &str = r#"{"performance":{"raft_multiplier":1},"limits":{"htt
 #[derive(Debug, Clone)]
 pub(crate) struct BenchSystem {
     pub(crate) kind: SystemKind,
+    /// Its name in the results.
+    pub(crate) name: &'static str,
     pub(crate) binary: PathBuf,
     /// What the measured servers have enabled in addition.
     pub(crate) feature: Option<BenchFeature>,

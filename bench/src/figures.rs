@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+/// Name in the results of an earlier build of weft.
+pub(crate) const EARLIER: &str = "weft, earlier";
+
 /// Results of one row of one system in one round, by name; the names contain the units.
 pub(crate) type RowFigures = BTreeMap<&'static str, f64>;
 
@@ -54,6 +57,24 @@ pub(crate) fn over_rounds(
     these
         .filter_map(|s| s.figures.get(figure).copied())
         .collect()
+}
+
+/// A figure of `system` divided by that of `other`, for each round that has both. The speed of a shared machine drifts,
+/// and the samples of one round have about the same.
+pub(crate) fn ratios_by_round(
+    samples: &[RowSample],
+    row: &str,
+    (system, other): (&str, &str),
+    figure: &str,
+) -> Vec<f64> {
+    let these = || samples.iter().filter(|s| s.row == row);
+    let ratio = |ours: &RowSample| {
+        let theirs = these().find(|s| s.system == other && s.round == ours.round)?;
+        let theirs = theirs.figures.get(figure).filter(|value| **value > 0.0)?;
+        Some(ours.figures.get(figure)? / theirs)
+    };
+    let ours = these().filter(|s| s.system == system);
+    ours.filter_map(ratio).collect()
 }
 
 #[cfg(test)]

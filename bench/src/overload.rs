@@ -78,16 +78,22 @@ impl OverloadKind {
     ];
 }
 
-/// Measures one kind of request after the other, each with new servers.
+/// Measures one kind of request after the other, each with new servers. `wanted`: prefixes of the rows' names after
+/// `overload.`; empty for all.
 pub(crate) async fn overload(
     system: &BenchSystem,
     hosts: &[IpAddr],
     data: &Path,
+    wanted: &[String],
     found: RowSink<'_>,
 ) -> Result<()> {
     let cpus = CpuShares::new()?;
     let mut failed = Ok(());
     for (kind, name) in OverloadKind::ALL {
+        let is_named = |prefix: &String| name.starts_with(&format!("overload.{prefix}"));
+        if !wanted.is_empty() && !wanted.iter().any(is_named) {
+            continue;
+        }
         let measured = async {
             cpus.run_on(&cpus.servers)?;
             let cluster = BenchCluster::ready(system, hosts, data).await?;

@@ -2,6 +2,8 @@
 //!
 //! Source: proc(5), `/proc/PID/stat` fields 14 and 15, `/proc/PID/status`, `/proc/PID/smaps_rollup`.
 
+use std::collections::HashMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -23,22 +25,47 @@ pub(crate) fn cpu(pid: u32) -> Result<Duration> {
         .context("/proc/PID/stat has an unknown format")
 }
 
-/// CPU time of the current threads with the scheduler's resolution of a nanosecond, for processes that use less than a
-/// clock tick. Threads that have ended are not included.
+/// CPU time of the current threads of a process. Threads that have ended are not included.
+pub(crate) fn cpu_of_threads(pid: u32) -> Result<Duration> {
+    Ok(ThreadTimes::of(&[pid])?.used.values().sum())
+}
+
+/// CPU times of threads with the scheduler's resolution of a nanosecond, for processes that use only a few clock ticks.
 ///
 /// Source: Linux, Documentation/scheduler/sched-stats.rst, `/proc/PID/schedstat`.
-pub(crate) fn cpu_of_threads(pid: u32) -> Result<Duration> {
-    let mut all = Duration::ZERO;
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
-        .with_context(|| format!("process {pid} is gone"))?;
-    for thread in threads {
-        let path = thread?.path().join("schedstat");
-        // The file is missing if the thread has ended in the meantime.
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        let nanos = text.split(' ').next().and_then(|text| text.parse().ok());
-        all += Duration::from_nanos(nanos.unwrap_or(0));
+pub(crate) struct ThreadTimes {
+    pids: Vec<u32>,
+    /// By the directory of the thread.
+    used: HashMap<PathBuf, Duration>,
+}
+
+impl ThreadTimes {
+    /// The times of all threads that these processes have now.
+    pub(crate) fn of(pids: &[u32]) -> Result<Self> {
+        let mut used = HashMap::new();
+        for pid in pids {
+            let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+                .with_context(|| format!("process {pid} is gone"))?;
+            for thread in threads {
+                let thread = thread?.path();
+                // The file is missing if the thread has ended in the meantime.
+                let text = std::fs::read_to_string(thread.join("schedstat")).unwrap_or_default();
+                let nanos = text.split(' ').next().and_then(|text| text.parse().ok());
+                used.insert(thread, Duration::from_nanos(nanos.unwrap_or(0)));
+            }
+        }
+        let pids = pids.to_vec();
+        Ok(Self { pids, used })
     }
-    Ok(all)
+
+    /// CPU time that the processes have used since, without that of threads that have ended.
+    pub(crate) fn used_since(&self) -> Result<Duration> {
+        let now = Self::of(&self.pids)?.used;
+        let since = now.into_iter().map(|(thread, used)| {
+            used.saturating_sub(self.used.get(&thread).copied().unwrap_or_default())
+        });
+        Ok(since.sum())
+    }
 }
 
 /// Total CPU time of several processes.

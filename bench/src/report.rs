@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use crate::figures::{RowSample, median, over_rounds};
+use crate::figures::{EARLIER, RowSample, median, over_rounds, ratios_by_round};
 use crate::scale;
 
 /// A complete run: its environment and all results.
@@ -150,6 +150,7 @@ impl BenchmarkRun {
         systems.sort_by_key(|s| {
             let order = [
                 "weft",
+                EARLIER,
                 "weft, one node",
                 "weft, watched",
                 "weft, access log",
@@ -229,7 +230,29 @@ impl BenchmarkRun {
             };
             parts.push(format!("{name} {better:.2}×"));
         }
+        parts.extend(self.cpu_beside_weft(row, system));
         parts.join(", ")
+    }
+
+    /// The CPU time of weft as a multiple of the earlier build's, and that of another configuration as a multiple of
+    /// weft's.
+    fn cpu_beside_weft(&self, row: &str, system: &str) -> Option<String> {
+        let (other, label) = match system {
+            "weft" => (EARLIER, "the earlier build's"),
+            "weft, watched" | "weft, access log" => ("weft", "weft's"),
+            _ => return None,
+        };
+        let figures = [
+            "cpu_us_per_op",
+            "cpu_s_per_gib",
+            "cpu_percent_per_server",
+            "cpu_ms",
+        ];
+        let mut ratios = figures
+            .into_iter()
+            .map(|figure| ratios_by_round(&self.samples, row, (system, other), figure));
+        let ratios = ratios.find(|ratios| !ratios.is_empty())?;
+        Some(format!("uses {:.2} of {label} CPU", median(&ratios)))
     }
 
     pub(crate) fn to_json(&self) -> Value {
@@ -328,6 +351,33 @@ mod tests {
         assert!(text.contains("| kv.put.64 | weft | rate/s 6,000, CPU µs/op 90.0 (min 80.0) | CPU 2.89×, rate 1.00× |"), "{text}");
         assert!(
             text.contains("| idle | weft | not measured: it ended | |"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn an_earlier_build_is_compared_round_by_round() {
+        let samples = vec![
+            sample("weft", 1, 90.0),
+            sample(EARLIER, 1, 100.0),
+            sample("weft", 2, 180.0),
+            sample(EARLIER, 2, 200.0),
+            sample("weft", 3, 300.0),
+            sample(EARLIER, 3, 100.0),
+            sample("weft", 4, 500.0),
+        ];
+        let run = BenchmarkRun {
+            date: String::new(),
+            commit: String::new(),
+            command: String::new(),
+            machine: String::new(),
+            rounds: 4,
+            samples,
+            failures: Vec::new(),
+        };
+        let text = run.to_markdown();
+        assert!(
+            text.contains("| uses 0.90 of the earlier build's CPU |"),
             "{text}"
         );
     }

@@ -14,7 +14,7 @@ use crate::figures::{RowFigures, percentile};
 use crate::http;
 use crate::load::{self, LoadSettings};
 use crate::peer::ReadMode;
-use crate::procfs;
+use crate::procfs::{self, ThreadTimes};
 use crate::stopwatch::BenchStopwatch;
 
 /// Number of keys that the rows write and read.
@@ -43,9 +43,9 @@ pub(crate) fn key(number: u64) -> String {
 pub(crate) async fn idle(cluster: &BenchCluster, found: RowSink<'_>) -> Result<()> {
     tokio::time::sleep(SETTLE).await;
     let pids = cluster.pids();
-    let (cpu, clock) = (procfs::cpu_sum(&pids)?, BenchStopwatch::start());
+    let (threads, clock) = (ThreadTimes::of(&pids)?, BenchStopwatch::start());
     tokio::time::sleep(IDLE_WATCH).await;
-    let share = (procfs::cpu_sum(&pids)? - cpu).as_secs_f64() / clock.elapsed().as_secs_f64();
+    let share = threads.used_since()?.as_secs_f64() / clock.elapsed().as_secs_f64();
     let memory = pids
         .iter()
         .map(|pid| procfs::memory(*pid))

@@ -19,7 +19,7 @@ use crate::cluster::BenchCluster;
 use crate::figures::{RowFigures, percentile};
 use crate::http;
 use crate::load::{self, LoadSettings};
-use crate::procfs;
+use crate::procfs::{self, ThreadTimes};
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 
@@ -146,10 +146,9 @@ pub(crate) async fn many(cluster: &BenchCluster, time: Duration, found: RowSink<
             start_watchers(target, paths, &board).await?;
             tokio::time::sleep(SETTLE).await;
             let answered = board.answered.get();
-            let (cpu, clock) = (procfs::cpu_sum(&cluster.pids())?, BenchStopwatch::start());
+            let (threads, clock) = (ThreadTimes::of(&cluster.pids())?, BenchStopwatch::start());
             tokio::time::sleep(Duration::from_secs(5)).await;
-            let idle = (procfs::cpu_sum(&cluster.pids())? - cpu).as_secs_f64()
-                / clock.elapsed().as_secs_f64();
+            let idle = threads.used_since()?.as_secs_f64() / clock.elapsed().as_secs_f64();
             let watched = write().await?;
             let spurious = board.answered.get() - answered;
             #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]

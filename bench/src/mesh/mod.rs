@@ -32,9 +32,11 @@ const QUIET: usize = 2_000;
 pub(crate) struct MeshBenchmark {
     /// Path of the compiled example `proxy/examples/pair`.
     pub(crate) pair: PathBuf,
+    /// Path of that example in an earlier build.
+    pub(crate) earlier_pair: Option<PathBuf>,
     /// Directory with Envoy and Consul.
     pub(crate) peers: PathBuf,
-    /// Names of the proxies to compare weft with.
+    /// Names of the proxies to compare weft with, and of its own other configurations.
     pub(crate) beside: Vec<String>,
     /// Rows to measure, as prefixes of their names after `mesh.` or `gateway.`; empty for all.
     pub(crate) rows: Vec<String>,
@@ -125,7 +127,11 @@ async fn turns(
     let site = ProxyTestbed::new(plan, data, application)?;
     let mut pairs = Vec::new();
     for kind in BenchProxyKind::ALL {
-        let is_wanted = kind.is_weft() || plan.beside.iter().any(|name| name == kind.name());
+        let is_wanted = match kind {
+            BenchProxyKind::Weft => true,
+            BenchProxyKind::WeftEarlier => plan.earlier_pair.is_some(),
+            _ => plan.beside.iter().any(|name| name == kind.option()),
+        };
         if !is_wanted || !kind.carries(speech) {
             continue;
         }

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use super::MeshBenchmark;
 use super::application::{ApplicationProtocol, BenchApplication, BenchCaller};
+use crate::figures::EARLIER;
 use crate::http;
 use crate::stopwatch::BenchStopwatch;
 
@@ -32,11 +33,14 @@ pub(super) enum BenchProxyKind {
     Envoy,
     Haproxy,
     Consul,
+    /// An earlier build.
+    WeftEarlier,
 }
 
 impl BenchProxyKind {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Weft,
+        Self::WeftEarlier,
         Self::Envoy,
         Self::Haproxy,
         Self::Consul,
@@ -48,6 +52,7 @@ impl BenchProxyKind {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Weft => "weft",
+            Self::WeftEarlier => EARLIER,
             Self::WeftOneNode => "weft, one node",
             Self::WeftWatched => "weft, watched",
             Self::WeftAllLogged => "weft, access log",
@@ -57,14 +62,20 @@ impl BenchProxyKind {
         }
     }
 
-    pub(super) fn is_weft(self) -> bool {
-        !matches!(self, Self::Envoy | Self::Haproxy | Self::Consul)
+    /// Its name on the command line.
+    pub(super) fn option(self) -> &'static str {
+        match self {
+            Self::WeftOneNode => "one-node",
+            Self::WeftWatched => "watched",
+            Self::WeftAllLogged => "access-log",
+            other => other.name(),
+        }
     }
 
     /// Whether the proxy supports the protocol, and the result would be of interest.
     pub(super) fn carries(self, speech: ApplicationProtocol) -> bool {
         match self {
-            Self::Weft | Self::WeftOneNode | Self::Envoy => true,
+            Self::Weft | Self::WeftEarlier | Self::WeftOneNode | Self::Envoy => true,
             // Access log and traces concern HTTP requests.
             Self::WeftWatched | Self::WeftAllLogged => speech == ApplicationProtocol::Http,
             Self::Haproxy => matches!(
@@ -86,6 +97,7 @@ impl BenchProxyKind {
 pub(super) struct ProxyTestbed {
     pub(super) dir: TempDir,
     pub(super) pair: PathBuf,
+    earlier_pair: Option<PathBuf>,
     peers: PathBuf,
     pub(super) application: SocketAddr,
     pub(super) speech: ApplicationProtocol,
@@ -119,6 +131,7 @@ impl ProxyTestbed {
         Ok(Self {
             dir,
             pair: plan.pair.clone(),
+            earlier_pair: plan.earlier_pair.clone(),
             peers: plan.peers.clone(),
             application: application.address,
             speech: application.speech,
@@ -180,6 +193,11 @@ impl ProxyPair {
         };
         let mut commands = match kind {
             BenchProxyKind::Weft => weft(site, entry, between),
+            BenchProxyKind::WeftEarlier => {
+                let program = site.earlier_pair.as_deref().context("no earlier build")?;
+                let both = weft(site, entry, between);
+                both.iter().map(|one| with_program(one, program)).collect()
+            }
             BenchProxyKind::WeftWatched | BenchProxyKind::WeftAllLogged => {
                 let told = if kind == BenchProxyKind::WeftAllLogged {
                     "all"
@@ -239,6 +257,15 @@ pub(super) fn pair_of(
         command.env("PAIR_HTTP", version.to_string());
     }
     command
+}
+
+/// The arguments and the environment of `command`, for another program.
+fn with_program(command: &Command, program: &Path) -> Command {
+    let variables = command.get_envs();
+    let mut other = Command::new(program);
+    other.args(command.get_args());
+    other.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    other
 }
 
 fn weft(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Vec<Command> {
