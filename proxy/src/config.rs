@@ -261,6 +261,10 @@ impl LoggedAddress for TcpOrUnixAddress {
             Self::Unix(..) => drop(write!(line, "{self}")),
         }
     }
+
+    fn is_ip(&self) -> bool {
+        matches!(self, Self::Tcp(_))
+    }
 }
 
 /// Reason id: an intention denies the connection or request, but audit mode lets it pass.

@@ -28,6 +28,15 @@ const SECRET_PARAMETERS: [&str; 10] = [
     "ticket",
     "token",
 ];
+/// The result of [`letters_of`] for each of [`SECRET_PARAMETERS`].
+const SECRET_LETTERS: [u32; SECRET_PARAMETERS.len()] = {
+    let (mut letters, mut at) = ([0; SECRET_PARAMETERS.len()], 0);
+    while at < letters.len() {
+        letters[at] = letters_of(SECRET_PARAMETERS[at].as_bytes());
+        at += 1;
+    }
+    letters
+};
 /// Length of a time in RFC 3339, and the position of its milliseconds.
 const TIME_BYTES: usize = "0000-00-00T00:00:00.000Z".len();
 const MILLIS_AT: usize = "0000-00-00T00:00:00.".len();
@@ -41,6 +50,9 @@ thread_local! {
 pub trait LoggedAddress: Display {
     /// Appends the same text as `Display`, but faster.
     fn write_to(&self, line: &mut Vec<u8>);
+
+    /// Whether it is an IP address with a port, and not a path.
+    fn is_ip(&self) -> bool;
 }
 
 impl LoggedAddress for SocketAddr {
@@ -60,6 +72,10 @@ impl LoggedAddress for SocketAddr {
             begin = put_number(&mut text[..begin], octet.into());
         }
         line.extend_from_slice(&text[begin..]);
+    }
+
+    fn is_ip(&self) -> bool {
+        true
     }
 }
 
@@ -144,6 +160,7 @@ impl<'a> LoggedValue<'a> {
         let begin = line.len();
         self.write_unescaped(line);
         match place {
+            _ if self.is_plain() => {}
             // Control characters are replaced, so that an entry stays one line.
             ValuePlace::Line => {
                 for byte in &mut line[begin..] {
@@ -157,6 +174,15 @@ impl<'a> LoggedValue<'a> {
         }
     }
 
+    /// Whether no value of this kind has characters that need escaping.
+    fn is_plain(&self) -> bool {
+        match self {
+            Self::None | Self::Number(_) | Self::Time(_) => true,
+            Self::Address(address) => address.is_ip(),
+            Self::Text(_) | Self::Target(..) => false,
+        }
+    }
+
     fn write_unescaped(&self, line: &mut Vec<u8>) {
         match self {
             Self::None => {}
@@ -167,7 +193,7 @@ impl<'a> LoggedValue<'a> {
             Self::Target(path, query) => {
                 line.extend_from_slice(path.as_bytes());
                 let mut before = b'?';
-                for parameter in query.split('&') {
+                for parameter in query.as_bytes().split(|byte| *byte == b'&') {
                     line.push(before);
                     write_parameter(line, parameter);
                     before = b'&';
@@ -216,23 +242,34 @@ fn write_time(line: &mut Vec<u8>, time: UnixMillis) {
 }
 
 /// Appends a parameter of a query, without its value if that may be a secret.
-fn write_parameter(line: &mut Vec<u8>, parameter: &str) {
-    match parameter.split_once('=') {
-        Some((name, _)) if is_secret(name) => {
-            line.extend_from_slice(name.as_bytes());
-            line.push(b'=');
+fn write_parameter(line: &mut Vec<u8>, parameter: &[u8]) {
+    match parameter.iter().position(|byte| *byte == b'=') {
+        Some(at) if is_secret(&parameter[..at]) => {
+            line.extend_from_slice(&parameter[..=at]);
             line.extend_from_slice(HIDDEN.as_bytes());
         }
-        _ => line.extend_from_slice(parameter.as_bytes()),
+        _ => line.extend_from_slice(parameter),
     }
 }
 
-fn is_secret(name: &str) -> bool {
-    let name = name.as_bytes();
-    SECRET_PARAMETERS.iter().any(|word| {
+fn is_secret(name: &[u8]) -> bool {
+    // Most names lack a letter of each word, which is much quicker to find out than searching for it.
+    let letters = letters_of(name);
+    let mut words = SECRET_PARAMETERS.iter().zip(SECRET_LETTERS);
+    words.any(|(word, needed)| {
         let mut parts = name.windows(word.len());
-        parts.any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+        letters & needed == needed && parts.any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
     })
+}
+
+/// A bit for each letter of `text`, whatever its case. Other characters share these bits.
+const fn letters_of(text: &[u8]) -> u32 {
+    let (mut letters, mut at) = (0, 0);
+    while at < text.len() {
+        letters |= 1 << (text[at] % 32);
+        at += 1;
+    }
+    letters
 }
 
 /// Escapes what follows `begin` for a JSON string.

@@ -151,7 +151,7 @@ pub fn response(
     } = answered;
     out.reserve(bytes.len() + GROWTH);
     out.extend_from_slice(b"HTTP/1.1 ");
-    out.extend_from_slice(head.status.to_string().as_bytes());
+    out.extend_from_slice(itoa::Buffer::new().format(head.status).as_bytes());
     out.extend_from_slice(b" ");
     out.extend_from_slice(&bytes[head.phrase.clone()]);
     out.extend_from_slice(b"\r\n");
@@ -329,7 +329,11 @@ fn put(out: &mut BytesMut, name: &[u8], value: &[u8]) {
 
 fn put_length(out: &mut BytesMut, length: BodyLength, was_said: bool) {
     match length {
-        BodyLength::Bytes(bytes) => put(out, b"content-length", bytes.to_string().as_bytes()),
+        BodyLength::Bytes(bytes) => put(
+            out,
+            b"content-length",
+            itoa::Buffer::new().format(bytes).as_bytes(),
+        ),
         BodyLength::Chunked => put(out, b"transfer-encoding", b"chunked"),
         // Some applications require the header even for an empty body.
         BodyLength::None if was_said => put(out, b"content-length", b"0"),

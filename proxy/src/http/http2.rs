@@ -76,7 +76,10 @@ fn put_fields(out: &mut impl HeaderSink, fields: &HeaderMap, length: BodyLength)
         out.put(b"cookie", &crumbs.join(&b"; "[..]));
     }
     match length {
-        BodyLength::Bytes(bytes) => out.put(b"content-length", bytes.to_string().as_bytes()),
+        BodyLength::Bytes(bytes) => out.put(
+            b"content-length",
+            itoa::Buffer::new().format(bytes).as_bytes(),
+        ),
         BodyLength::Chunked => out.put(b"transfer-encoding", b"chunked"),
         BodyLength::None | BodyLength::UntilClose => {}
     }

@@ -276,11 +276,11 @@ impl ParsedRequest {
         by: impl FnOnce(&request_conditions::RequestAttributes<'_>) -> T,
     ) -> T {
         let target = self.target();
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (path, query) = split_query(target);
         by(&request_conditions::RequestAttributes {
             method: self.method(),
             path,
-            query,
+            query: query.get(1..).unwrap_or_default(),
             field: &|name| self.values(name),
         })
     }
@@ -307,33 +307,43 @@ impl ParsedRequest {
     }
 
     fn values(&self, name: &str) -> Vec<&[u8]> {
-        self.each_value(name).collect()
+        let mut values = Vec::new();
+        self.find_value(name, |value| {
+            values.push(value);
+            false
+        });
+        values
     }
 
     /// The first value of a header.
     fn value(&self, name: &str) -> Option<&[u8]> {
-        self.each_value(name).next()
+        self.find_value(name, |_| true)
     }
 
-    fn each_value<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a [u8]> {
+    /// The first value of a header that `is_wanted`.
+    fn find_value<'a>(
+        &'a self,
+        name: &str,
+        mut is_wanted: impl FnMut(&'a [u8]) -> bool,
+    ) -> Option<&'a [u8]> {
         // A host in the request line takes precedence over the header, as in the forwarded head.
-        let authority = &self.bytes[self.head.authority.clone()];
-        let is_host = name.eq_ignore_ascii_case("host") && !authority.is_empty();
-        let fields = match !is_host && self.head.names.may_have(name) {
-            true => self.head.fields.iter(),
-            false => [].iter(),
-        };
-        // Hop-by-hop headers are not forwarded, so the application will not see them.
-        let same = fields.filter(move |field| {
-            field.known != KnownHeader::HopByHop
-                && self.bytes[field.name.clone()].eq_ignore_ascii_case(name.as_bytes())
-        });
-        let same = same.map(move |field| &self.bytes[field.value.clone()]);
-        let set = self.forwarded.fields(&self.bytes);
-        let set = set.filter(move |(other, _)| other.eq_ignore_ascii_case(name));
-        let set = set.map(|(_, value)| value.as_bytes());
-        let host = is_host.then_some(authority).into_iter();
-        host.chain(same).chain(set)
+        if name.eq_ignore_ascii_case("host") && !self.head.authority.is_empty() {
+            return Some(&self.bytes[self.head.authority.clone()]).filter(|host| is_wanted(host));
+        }
+        if self.head.names.may_have(name) {
+            // Hop-by-hop headers are not forwarded, so the application will not see them.
+            let same = self.head.fields.iter().filter(|field| {
+                field.name.len() == name.len()
+                    && field.known != KnownHeader::HopByHop
+                    && self.bytes[field.name.clone()].eq_ignore_ascii_case(name.as_bytes())
+            });
+            let mut values = same.map(|field| &self.bytes[field.value.clone()]);
+            if let Some(value) = values.find(|value| is_wanted(value)) {
+                return Some(value);
+            }
+        }
+        let set = self.forwarded.value(name, &self.bytes);
+        set.filter(|value| is_wanted(value))
     }
 
     fn has(&self, name: &str) -> bool {
@@ -341,8 +351,8 @@ impl ParsedRequest {
     }
 
     fn is_grpc(&self) -> bool {
-        let mut kinds = self.each_value("content-type");
-        kinds.any(|kind| kind.starts_with(b"application/grpc"))
+        let is_grpc = |kind: &[u8]| kind.starts_with(b"application/grpc");
+        self.find_value("content-type", is_grpc).is_some()
     }
 
     /// Whether nothing follows the head.
@@ -352,8 +362,10 @@ impl ParsedRequest {
 
     /// Whether the method is idempotent (RFC 9110 §9.2.2).
     fn is_idempotent(&self) -> bool {
-        let idempotent = ["GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"];
-        idempotent.contains(&self.method())
+        matches!(
+            &self.bytes[self.head.method.clone()],
+            b"GET" | b"HEAD" | b"OPTIONS" | b"TRACE" | b"PUT" | b"DELETE"
+        )
     }
 
     /// Reads the next request; `false`: the connection was closed or idle for too long.
@@ -430,7 +442,7 @@ impl ParsedRequest {
         if target == "*" {
             return Ok(());
         }
-        let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
+        let (path, query) = split_query(target);
         let canonical = path::canonical(path, rules).map_err(|_| MessageRefusal {
             status: 400,
             reason: "http.path",
@@ -443,6 +455,12 @@ impl ParsedRequest {
         self.rewritten = rewritten;
         Ok(())
     }
+}
+
+/// The path of a target, and its query with the question mark.
+fn split_query(target: &str) -> (&str, &str) {
+    let at = target.bytes().position(|byte| byte == b'?');
+    target.split_at(at.unwrap_or(target.len()))
 }
 
 /// Reads until the head is complete. `is_first`: no request was received on the connection yet, so that the client may

@@ -42,7 +42,6 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::task::LocalSet;
 use tokio_util::sync::CancellationToken;
 use weft_catalog::intention::{CallingService, IntentionDecision};
 use weft_identity::ca::{MeshVerifier, PeerRole as PeerSide, RefusalReason, SpiffeId};
@@ -60,6 +59,7 @@ use crate::config::{ConcurrencyLimit, MeshService, RunningConfig, TcpOrUnixAddre
 use crate::jwt::VerifiedTokenCache;
 use crate::observed::ObservationWriter;
 use crate::relay::RelayHandle;
+use crate::task::spawn_runtime;
 use crate::telemetry::{ProxyMetrics, ServicePair};
 use crate::tls::ProxyTls;
 use crate::tunnel::{ShardClock, Tunnel};
@@ -337,14 +337,10 @@ impl ShardHandle {
         outbox: Option<Arc<LineQueue>>,
     ) -> std::io::Result<Self> {
         let (orders, inbox) = mpsc::channel(ORDERS_MAX);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
         let verifier = tls.callers();
-        let thread = std::thread::Builder::new().name(format!("proxy-{number}"));
         let last = Arc::new(Mutex::default());
         let its_last = last.clone();
-        let thread = thread.spawn(move || {
+        let thread = spawn_runtime(format!("proxy-{number}"), move |runtime| {
             let shard = Rc::new_cyclic(|itself| ProxyShard {
                 itself: itself.clone(),
                 clock,
@@ -378,7 +374,9 @@ impl ShardHandle {
                 upstream_h2_pool: RefCell::default(),
             });
             let running = shard.clone().run(number == 0, (ports, given), inbox);
-            LocalSet::new().block_on(&runtime, running);
+            runtime.block_on(running);
+            // This ends the remaining connections, which are counted then.
+            drop(runtime);
             *its_last.lock() = shard.telemetry.take();
         })?;
         Ok(Self {

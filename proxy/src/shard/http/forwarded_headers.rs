@@ -53,6 +53,20 @@ impl ForwardedHeaders {
         ];
         fields.into_iter().filter(|(_, value)| !value.is_empty())
     }
+
+    /// The value of one of the [`fields`](Self::fields).
+    pub(super) fn value<'a>(&'a self, name: &str, bytes: &'a [u8]) -> Option<&'a [u8]> {
+        let value = if name.eq_ignore_ascii_case(FORWARDED_FOR) {
+            self.addresses.as_bytes()
+        } else if name.eq_ignore_ascii_case(FORWARDED_PROTO) {
+            self.scheme.as_bytes()
+        } else if name.eq_ignore_ascii_case(FORWARDED_HOST) {
+            bytes.get(self.host.clone())?
+        } else {
+            return None;
+        };
+        Some(value).filter(|value| !value.is_empty())
+    }
 }
 
 impl ParsedRequest {

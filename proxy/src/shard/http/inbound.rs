@@ -501,8 +501,8 @@ impl ProxyShard {
         inbound: &InboundListener,
         request: &ParsedRequest,
     ) -> Result<ConcurrencyPermit, ErrorResponse> {
-        let rate =
-            request.with_view(|seen| inbound.rates.iter().find(|rate| rate.applies_to(seen)));
+        let mut rates = inbound.rates.iter();
+        let rate = rates.find(|rate| request.with_view(|seen| rate.applies_to(seen)));
         if let Some(Err(early)) = rate.map(|rate| rate.take(self.clock.monotonic())) {
             let detail = format!("{} has reached its rate limit", service.name);
             let mut refused = ErrorResponse::new(429, "proxy.rate", detail);

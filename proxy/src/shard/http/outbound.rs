@@ -1,7 +1,7 @@
 //! HTTP connections of local applications to their upstreams.
 //!
 //! Owns: reading the requests of a connection, and whether it can be reused after each response.
-//! Never: routes or retries a request; [`super::outbound_request`] does.
+//! Never: routes or retries a request; [`super::request_retries`] does.
 
 use std::net::SocketAddr;
 use std::pin::pin;

@@ -2,7 +2,7 @@
 //!
 //! Owns: the head of the forwarded request, the choice of a connection, and whether an application may have received
 //! the request.
-//! Never: chooses an endpoint; [`super::outbound_request`] does.
+//! Never: chooses an endpoint; [`super::request_retries`] does.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -156,13 +156,15 @@ impl ProxyShard {
         let left = (!call.limit.is_zero()).then(|| call.limit.saturating_sub(took));
         let try_timeout = Some(call.route.try_timeout).filter(|time| !time.is_zero());
         let left = left.into_iter().chain(try_timeout).min();
-        let millis = left.map(|left| left.as_millis().max(1).to_string());
+        let mut digits = itoa::Buffer::new();
+        let millis = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+        let millis = millis.map(|millis| digits.format(millis.max(1)));
         let grpc = left.filter(|_| request.has(deadline::GRPC_TIMEOUT));
         let grpc = grpc.map(deadline::text);
         let original = matches!(call.target, Cow::Owned(_)).then(|| request.target());
         let fields = [
             ("x-request-id", call.id.as_deref()),
-            (EXPECTED, millis.as_deref()),
+            (EXPECTED, millis),
             (deadline::GRPC_TIMEOUT, grpc.as_deref()),
             (ORIGINAL_PATH, original),
         ];

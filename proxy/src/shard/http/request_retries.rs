@@ -10,7 +10,7 @@
 //! more was sent, the request is not retried.
 //!
 //! Owns: the choice of a route and of the endpoints, the retries, and the metrics of the request.
-//! Never: sends it; [`super::upstream_request`] does.
+//! Never: sends it; [`super::request_attempt`] does.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -245,7 +245,7 @@ impl ProxyShard {
     ) -> ConnectionReuse {
         let _under_way = self.requests_in_progress.clone();
         let began = self.clock.monotonic();
-        let mut call = self.route(service, outbound, http, client, request);
+        let mut call = self.route((service, outbound), http, client, request, began);
         let pair = call.pair;
         let refusal = match self.verify_route_tokens(&call, client).await {
             Ok(tokens) => {
@@ -380,18 +380,21 @@ impl ProxyShard {
 
     fn route<'a>(
         &self,
-        service: &'a Arc<MeshService>,
-        outbound: &'a OutboundListener,
+        (service, outbound): (&'a Arc<MeshService>, &'a OutboundListener),
         http: HttpSettings,
         client: &'a DownstreamClient,
         request: &'a ParsedRequest,
+        began: Duration,
     ) -> RoutedRequest<'a> {
         let source = client.address.map(|address| address.ip());
         let trace = self.trace_context(service, request);
         let mut rng = self.rng.borrow_mut();
         let (straight, all, nowhere) = &*DEFAULT_ROUTE;
         let routes = &outbound.routes;
-        let found = request.with_view(|seen| routes.iter().position(|route| route.takes(seen)));
+        let found = match routes.is_empty() {
+            true => None,
+            false => request.with_view(|seen| routes.iter().position(|route| route.takes(seen))),
+        };
         let route = found.map_or(straight, |at| &routes[at]);
         let mut new_cookies = Vec::new();
         let mut hash = |on: &[RequestHashPolicy], rng: &mut SmallRng| match on {
@@ -441,7 +444,7 @@ impl ProxyShard {
             target: route
                 .rewritten(target)
                 .map_or(Cow::Borrowed(target), Cow::Owned),
-            began: self.clock.monotonic(),
+            began,
             limit: deadline::sooner(route.timeout, client_timeout.unwrap_or_default()),
             fault: fault.unwrap_or_default(),
             mirror: mirror.and_then(|plan| self.mirror_permit(pair, plan)),
