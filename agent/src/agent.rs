@@ -54,8 +54,8 @@ use super::settings::views::views_config;
 use super::tls::ConfiguredTls;
 use super::watch::{WatchManager, WatchMetrics};
 use super::{
-    client_role, coordinate_reporter, envoy_ports, gossip_metrics, join, leadership, logging,
-    proxy_process, server_backend,
+    client_role, coordinate_reporter, envoy_ports, gossip_metrics, health_thread, join, leadership,
+    logging, proxy_process, server_backend,
 };
 
 /// Time for a leaving node's message to spread through the gossip pool.
@@ -99,7 +99,8 @@ pub(crate) struct RunningAgent {
 }
 
 impl RunningAgent {
-    /// Starts the server or client role, gossip, local registrations, HTTP and DNS.
+    /// Starts the server or client role, gossip, local registrations, HTTP and DNS. `health`: runtime of
+    /// [`health_thread`].
     ///
     /// Errors: which component failed, and the remedy.
     pub(crate) async fn start(
@@ -108,6 +109,7 @@ impl RunningAgent {
         control: Arc<dyn ProcessControl>,
         manager: &ServiceManager,
         mut sockets: ActivatedSockets,
+        health: &tokio::runtime::Handle,
     ) -> anyhow::Result<Self> {
         let data_dir = node::lock_data_dir(config.data_dir.as_deref())?;
         let sealing = sealing_key(&config)?;
@@ -144,7 +146,7 @@ impl RunningAgent {
             ))
         };
         let gossip = gossip_config(&config, &id, role.raft_id().as_deref(), &sealing)?;
-        let gossip = Arc::new(Gossip::start(gossip, clock.clone()).await?);
+        let gossip = Arc::new(health_thread::start_gossip(health, gossip, clock.clone()).await?);
         role.attach_gossip(&gossip, &config.datacenter);
         let settings = local_config(&config, &tls, &sealing, &id, seed);
         let local = LocalState::open(settings, clock.clone())?;
@@ -158,6 +160,7 @@ impl RunningAgent {
         let settings = access_settings(&config, &sealing);
         let access = AccessControl::open(settings, seams.tokens, clock.clone());
         role.attach_access(&access);
+        local.probe_on(health.clone());
         let running = local.start(seams.backend.clone(), registration_tokens(&access));
         let events = UserEvents::new(local.clone());
         tokio::spawn(coordinate_reporter::report_coordinates(
@@ -177,6 +180,7 @@ impl RunningAgent {
             tls: &tls,
             role: &role,
             lan: gossip.clone(),
+            health,
             sealing: &sealing,
             access: access.clone(),
             clock: clock.clone(),

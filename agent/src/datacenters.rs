@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Limited};
 use prometheus_client::registry::Registry;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use weft_acl::{AccessControl, TokenSlot};
 use weft_client::datacenters::{
@@ -30,6 +31,7 @@ use weft_proto::v1;
 use weft_server::{Server, ServerTransport};
 
 use super::client_role::{self, ViewStreams};
+use super::health_thread;
 use super::node::WAN_PORT_TAG;
 use super::role::AgentRole;
 use super::server_backend::GossipMembership;
@@ -65,6 +67,8 @@ pub(crate) struct LinkDependencies<'a> {
     pub(crate) role: &'a AgentRole,
     /// The gossip pool of this datacenter.
     pub(crate) lan: Arc<Gossip>,
+    /// The runtime for gossip.
+    pub(crate) health: &'a Handle,
     pub(crate) sealing: &'a SealingKey,
     pub(crate) access: AccessControl,
     pub(crate) clock: Arc<dyn Clock>,
@@ -91,7 +95,7 @@ impl DatacenterLinks {
                     keyring: deps.lan.keyring().or(settings.keyring),
                     ..settings
                 });
-                let pool = start_pool(config, settings, deps.clock).await;
+                let pool = start_pool(config, settings, deps.health, deps.clock).await;
                 if let Some(pool) = &pool {
                     let following = PoolFollower {
                         pool: pool.clone(),
@@ -182,9 +186,10 @@ fn remote_datacenters(deps: &LinkDependencies<'_>) -> RemoteDatacenters {
 async fn start_pool(
     config: &RuntimeConfig,
     settings: Option<GossipDriverConfig>,
+    health: &Handle,
     clock: Arc<dyn Clock>,
 ) -> Option<Arc<Gossip>> {
-    match Gossip::start(settings?, clock).await {
+    match health_thread::start_gossip(health, settings?, clock).await {
         Ok(pool) => return Some(Arc::new(pool)),
         Err(cause) if !joins_others(config) => {
             tracing::info!(reason = "gossip.wan_off", error = %cause, "other datacenters cannot join this server; if there are any, set ports.serf_wan to a free port");

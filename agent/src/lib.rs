@@ -14,6 +14,7 @@ mod debug_config;
 pub mod enrolment;
 mod envoy_ports;
 mod gossip_metrics;
+mod health_thread;
 mod hostnames;
 mod in_process_request;
 mod join;
@@ -84,24 +85,31 @@ pub fn run(config: RuntimeConfig, load: LoadConfig) -> ExitCode {
         }
         return ExitCode::from(EXIT_CONFIG);
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread()
+    let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("weft")
-        .build()
-    {
-        Ok(runtime) => runtime,
+        .build();
+    let (runtime, health) = match runtime.and_then(|main| Ok((main, health_thread::start()?))) {
+        Ok(both) => both,
         Err(cause) => {
             weft_config::stderr::note!("error: cannot start threads: {cause}");
             return ExitCode::from(EXIT_FATAL);
         }
     };
-    let code = runtime.block_on(run_async(config, load, sockets));
+    let code = runtime.block_on(run_async(config, load, sockets, health.handle()));
     // Blocking work that is no longer needed (such as a snapshot without a reader) must not delay the exit.
-    runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+    for runtime in [runtime, health] {
+        runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+    }
     code
 }
 
-async fn run_async(config: RuntimeConfig, load: LoadConfig, sockets: ActivatedSockets) -> ExitCode {
+async fn run_async(
+    config: RuntimeConfig,
+    load: LoadConfig,
+    sockets: ActivatedSockets,
+    health: &tokio::runtime::Handle,
+) -> ExitCode {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     if let Err(cause) = logging::start(&config.log, clock.clone()) {
         weft_config::stderr::note!("error: {cause:#}");
@@ -113,7 +121,8 @@ async fn run_async(config: RuntimeConfig, load: LoadConfig, sockets: ActivatedSo
     sockets.log_sockets();
     let manager = ServiceManager::from_env();
     let (process, mut stop_requests) = AgentProcess::new(load, manager.clone());
-    let started = RunningAgent::start(config, clock, process.clone(), &manager, sockets).await;
+    let started =
+        RunningAgent::start(config, clock, process.clone(), &manager, sockets, health).await;
     let parts = match started {
         Ok(parts) => Arc::new(parts),
         Err(cause) => {

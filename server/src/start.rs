@@ -57,6 +57,8 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 const RPC_MESSAGE_MAX_BYTES: usize = 16 << 20;
 /// Maximum number of accepted connections that wait for the RPC service.
 const RPC_BACKLOG: usize = 64;
+/// Length of the kernel's queue of connections to be accepted: all agents of a failed server may arrive at once.
+const LISTEN_BACKLOG: i32 = 4_096;
 
 impl Server {
     /// Starts the server role. It serves stale reads immediately; everything else needs a leader.
@@ -349,6 +351,7 @@ fn count_acl_rows(metrics: &ServerMetrics, state: &CatalogState) {
 /// Opens a listening socket that is not yet registered with a runtime.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
+    rustix::net::listen(&listener, LISTEN_BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }

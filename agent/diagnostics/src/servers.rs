@@ -145,11 +145,19 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         condition: "the server can accept all writes",
         hint: "find the programs that write the most, and set limits.request_limits",
         evaluate: |facts| {
-            let name = "weft_raft_proposals_total";
-            facts.warn_about_events(name, "outcome", |outcome, count| {
-                (outcome == "overloaded")
-                    .then(|| format!("{count} writes were refused because too many were in flight"))
-            })
+            let proposals = facts.events_by("weft_raft_proposals_total", "outcome")?;
+            // Agents of earlier versions do not have this metric.
+            let waiting = facts
+                .metric("weft_http_writes_refused_total")
+                .unwrap_or_default();
+            Ok(
+                match proposals.get("overloaded").unwrap_or(&0.0) + waiting {
+                    0.0 => CheckVerdict::passed(),
+                    count => CheckVerdict::warning(format!(
+                        "{count} writes were refused because too many were in flight"
+                    )),
+                },
+            )
         },
     },
     DiagnosticCheck {

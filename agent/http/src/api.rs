@@ -28,6 +28,7 @@ use super::quantiles::RecentHistograms;
 use super::rates::{HttpRateLimits, RateLimiter};
 use super::route::ApiRoute;
 use super::waiting::BlockingQueryLimiter;
+use super::write_queue::WriteQueues;
 
 /// State and settings shared by all requests.
 pub(super) struct HttpApi {
@@ -40,6 +41,7 @@ pub(super) struct HttpApi {
     pub(super) nothing_allowed: Arc<dyn Authorizer>,
     pub(super) explainer: DecisionExplainer,
     pub(super) blocking_queries: BlockingQueryLimiter,
+    pub(super) writes: WriteQueues,
     log_throttle: HttpLogThrottle,
     limits: ArcSwap<HttpLimits>,
     pub(super) rates: RateLimiter,
@@ -77,6 +79,7 @@ impl HttpApi {
             nothing_allowed: without_permissions(),
             explainer: DecisionExplainer::default(),
             blocking_queries: BlockingQueryLimiter::new(metrics.waiting()),
+            writes: WriteQueues::new(&metrics.writes),
             log_throttle: HttpLogThrottle::default(),
             limits: ArcSwap::from_pointee(config.limits),
             rates,

@@ -240,17 +240,20 @@ impl ApiCall {
         })
     }
 
-    /// Reads the body as JSON, within `limits.http_max_request_body_size`.
-    pub(super) async fn json(&mut self) -> Result<Value, ApiError> {
+    /// Reads the body within `limits.http_max_request_body_size`, without parsing it.
+    pub(super) async fn json_text(&mut self) -> Result<Bytes, ApiError> {
         let max = self.api.limits().max_body_bytes;
-        let body = self.body(max, "limits.http_max_request_body_size").await?;
-        Ok(decode::parse(&body)?)
+        self.body(max, "limits.http_max_request_body_size").await
+    }
+
+    /// Reads the body as JSON.
+    pub(super) async fn json(&mut self) -> Result<Value, ApiError> {
+        Ok(decode::parse(&self.json_text().await?)?)
     }
 
     /// Reads the body as JSON; `null` if it is empty.
     pub(super) async fn optional_json(&mut self) -> Result<Value, ApiError> {
-        let max = self.api.limits().max_body_bytes;
-        let body = self.body(max, "limits.http_max_request_body_size").await?;
+        let body = self.json_text().await?;
         if body.is_empty() {
             Ok(Value::Null)
         } else {

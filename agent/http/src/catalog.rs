@@ -5,17 +5,21 @@
 //! Source: Consul HTTP API, "Catalog".
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use http::header::{AGE, HeaderValue};
+use serde_json::Value;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::mesh::GatewayService;
 use weft_catalog::{IndexedResult, ServiceInstance};
 use weft_client::datacenters::RemoteDatacenters;
 use weft_config::definition::ServiceDefinition;
 use weft_config::definition::service_parse::check_meta;
-use weft_proto::json::{JsonObject, JsonWriter, input, records};
+use weft_proto::json::{JsonObject, JsonWriter, decode, input, records};
 use weft_proto::v1::{self, stamped::Command};
 
+use super::api::HttpApi;
 use super::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use super::call::ApiCall;
 use super::catalog_permissions::{authorize_deregister, authorize_register};
@@ -24,12 +28,14 @@ use super::health::{InstanceScope, version};
 use super::merge_central_config;
 use super::reply::{ApiReply, X_CACHE};
 use super::rows::RowSelection;
+use super::write_queue::WriteTurn;
 
 pub(super) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
-    if let Some(answer) = call.forward_by_body(&body).await {
-        return answer;
-    }
+    let api = Arc::clone(&call.api);
+    let (body, _turn) = match body_in_turn(&api, &mut call).await? {
+        ControlFlow::Continue(here) => here,
+        ControlFlow::Break(forwarded) => return Ok(forwarded),
+    };
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
     let mut register = input::register(&object)?;
@@ -72,10 +78,11 @@ pub(super) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 pub(super) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
-    if let Some(answer) = call.forward_by_body(&body).await {
-        return answer;
-    }
+    let api = Arc::clone(&call.api);
+    let (body, _turn) = match body_in_turn(&api, &mut call).await? {
+        ControlFlow::Continue(here) => here,
+        ControlFlow::Break(forwarded) => return Ok(forwarded),
+    };
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
     let deregister = input::deregister(&object)?;
@@ -88,6 +95,24 @@ pub(super) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> 
     authorize_deregister(&call, &deregister).await?;
     call.write(Command::Deregister(deregister)).await?;
     Ok(ApiReply::json_bool(true))
+}
+
+/// Reads the body of a change, and parses it once the change has its turn. `Break`: the response of the datacenter that
+/// the body names.
+async fn body_in_turn<'a>(
+    api: &'a HttpApi,
+    call: &mut ApiCall,
+) -> Result<ControlFlow<ApiReply, (Value, WriteTurn<'a>)>, ApiError> {
+    let text = call.json_text().await?;
+    let turn = api.writes.catalog.turn(text.len()).await?;
+    let body = decode::parse(&text)?;
+    let Some(datacenter) = call.datacenter_of_body(&body) else {
+        return Ok(ControlFlow::Continue((body, turn)));
+    };
+    // A datacenter that is slow must not hold up the writes of this one.
+    drop(turn);
+    let forwarded = call.write_to(&datacenter, &body).await?;
+    Ok(ControlFlow::Break(forwarded))
 }
 
 fn check_datacenter(call: &ApiCall, object: &JsonObject<'_>) -> Result<(), ApiError> {

@@ -84,16 +84,26 @@ impl HttpApi {
 impl ApiCall {
     /// Forwards a write whose body names another datacenter. `None`: it is for this one, or `dc` has decided already.
     pub(super) async fn forward_by_body(&self, body: &Value) -> Option<Result<ApiReply, ApiError>> {
+        let datacenter = self.datacenter_of_body(body)?;
+        Some(self.write_to(&datacenter, body).await)
+    }
+
+    /// The other datacenter that the body of a write names. `None`: as for [`Self::forward_by_body`].
+    pub(super) fn datacenter_of_body(&self, body: &Value) -> Option<String> {
         if self.query.has("dc") {
             return None;
         }
         let datacenter = JsonObject::root(body).and_then(|object| object.text("Datacenter"));
         // The handler reports a body that is not an object.
-        let datacenter = datacenter.ok().filter(|name| self.api.is_other(name))?;
-        Some(self.write_to(&datacenter, body).await)
+        datacenter.ok().filter(|name| self.api.is_other(name))
     }
 
-    async fn write_to(&self, datacenter: &str, body: &Value) -> Result<ApiReply, ApiError> {
+    /// Forwards a write with this body to another datacenter.
+    pub(super) async fn write_to(
+        &self,
+        datacenter: &str,
+        body: &Value,
+    ) -> Result<ApiReply, ApiError> {
         let relay = self.api.datacenter_relay(datacenter)?;
         let origin = (self.client_address(), self.forwarding_node());
         let mut head = self

@@ -6,7 +6,6 @@
 //! (hyper's own header timeout includes idle time and creates a timer for each request; here one exists only while data
 //! is overdue.) Bodies are handled in [`super::body_timeout`].
 
-use std::future::Future as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,6 +18,22 @@ use tokio::time::Sleep;
 /// Length of the preface that an HTTP/2 client sends first (RFC 9113 §3.4). Pings detect later silence.
 const PREFACE_BYTES: usize = 24;
 
+tokio::task_local! {
+    /// The progress of the HTTP/1 connection that the current task serves.
+    static PROGRESS: RequestProgress;
+}
+
+/// Drops the current request if its client has reset the connection. hyper notices that by itself, unless the client has
+/// sent further requests ahead: then it does not read.
+pub(super) async fn end_if_client_is_gone() {
+    let request =
+        |progress: &RequestProgress| progress.0.wants_probe.store(true, Ordering::Relaxed);
+    if PROGRESS.try_with(request).is_ok() {
+        // hyper flushes the stream whenever a request waits.
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Number of requests begun, and whether one is being answered. Data that arrives meanwhile is not a request head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestProgress(Arc<RequestCounters>);
@@ -27,9 +42,19 @@ pub(super) struct RequestProgress(Arc<RequestCounters>);
 struct RequestCounters {
     busy: AtomicBool,
     begun: AtomicU64,
+    /// The next flush has to find out whether the connection was reset.
+    wants_probe: AtomicBool,
 }
 
 impl RequestProgress {
+    /// Serves the connection, so that its requests can call [`end_if_client_is_gone`].
+    pub(super) fn scope<F: Future>(
+        &self,
+        connection: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        PROGRESS.scope(self.clone(), connection)
+    }
+
     /// Notes that a request head is complete. The request counts as being answered until the guard is dropped.
     pub(super) fn begin(&self) -> RequestProgressGuard {
         self.0.busy.store(true, Ordering::Relaxed);
@@ -210,6 +235,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
+        if let ExpectedData::Heads(answering) = &this.wait
+            && answering.0.wants_probe.swap(false, Ordering::Relaxed)
+        {
+            // Sends nothing, but fails after a reset. If it has to wait, the connection is open.
+            let _ = Pin::new(&mut this.stream).poll_write(cx, &[])?;
+        }
         let result = Pin::new(&mut this.stream).poll_flush(cx);
         this.watch_write(result, cx)
     }
@@ -237,6 +268,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
@@ -278,6 +312,40 @@ mod tests {
         drop(answering.begin());
         let idle = tokio::time::timeout(PATIENCE.head * 3, watched.read_u8()).await;
         assert!(idle.is_err(), "an idle connection was ended: {idle:?}");
+    }
+
+    /// Whether the first of two pipelined requests goes on after a wait, during which its client may reset the
+    /// connection.
+    async fn goes_on_after_waiting(is_reset: bool) -> bool {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
+        let mut client = client.await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let requests = "PUT / HTTP/1.1\r\nconnection: close\r\n\r\n".repeat(2);
+        client.write_all(requests.as_bytes()).await.unwrap();
+        client.set_zero_linger().unwrap();
+
+        let (client, went_on) = (RefCell::new(Some(client)), Cell::new(false));
+        let service = hyper::service::service_fn(|_| async {
+            tokio::task::yield_now().await;
+            client.borrow_mut().take_if(|_| is_reset);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            end_if_client_is_gone().await;
+            went_on.set(true);
+            Ok::<_, std::io::Error>(http::Response::new(String::new()))
+        });
+        let progress = RequestProgress::default();
+        let stream = TokioIo::new(TimeoutStream::new(stream, progress.clone(), PATIENCE));
+        let connection =
+            hyper::server::conn::http1::Builder::new().serve_connection(stream, service);
+        assert_eq!(progress.scope(connection).await.is_err(), is_reset);
+        went_on.get()
+    }
+
+    #[tokio::test]
+    async fn a_request_ends_if_its_client_has_reset_the_connection() {
+        assert!(goes_on_after_waiting(false).await);
+        assert!(!goes_on_after_waiting(true).await);
     }
 
     #[tokio::test(start_paused = true)]

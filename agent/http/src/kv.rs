@@ -218,6 +218,7 @@ pub(super) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 async fn run(call: &ApiCall, verb: KvVerb, entry: v1::KvEntry) -> Result<ApiReply, ApiError> {
+    let _turn = call.api.writes.keys.turn(entry.value.len()).await?;
     let command = v1::KvCommand {
         verb: verb.into(),
         entry: Some(entry),

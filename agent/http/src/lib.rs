@@ -110,6 +110,7 @@ mod views_endpoint;
 mod waiting;
 mod web_page;
 mod web_ui;
+mod write_queue;
 
 pub use config::{
     AgentInfo, HttpApiConfig, HttpDependencies, HttpLimits, ListenAddress, LogLines,

@@ -16,6 +16,7 @@ use prometheus_client::registry::Registry;
 use weft_proto::duration_histogram::DurationHistogram;
 
 use super::route::ApiRoute;
+use super::write_queue::WriteQueueMetrics;
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
@@ -64,6 +65,7 @@ pub(super) struct HttpMetrics {
     in_flight: Gauge,
     waiting: Gauge,
     pub(super) connections: Gauge,
+    pub(super) writes: WriteQueueMetrics,
     refused: Family<RefusedConnectionLabels, Counter>,
     limited: Family<RateLimitLabels, Counter>,
     pushes: Family<PushLabels, Counter>,
@@ -86,6 +88,7 @@ impl HttpMetrics {
             in_flight: Gauge::default(),
             waiting: Gauge::default(),
             connections: Gauge::default(),
+            writes: WriteQueueMetrics::default(),
             refused: Family::default(),
             limited: Family::default(),
             pushes: Family::default(),
@@ -110,6 +113,16 @@ impl HttpMetrics {
             "weft_http_blocking_queries",
             "Blocking queries that wait for a change",
             metrics.waiting.clone(),
+        );
+        registry.register(
+            "weft_http_writes_waiting",
+            "Writes of keys and of the catalog that wait until earlier ones are done",
+            metrics.writes.waiting.clone(),
+        );
+        registry.register(
+            "weft_http_writes_refused",
+            "Writes that were refused because too many were waiting, or had waited too long",
+            metrics.writes.refused.clone(),
         );
         registry.register(
             "weft_http_connections",

@@ -14,8 +14,9 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -42,6 +43,8 @@ const PING_AFTER: Duration = Duration::from_secs(20);
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 const PROBES: u32 = 3;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
+/// Length of the queue of connections to be accepted. A client that finds it full tries again only after a second.
+const BACKLOG: u32 = 4_096;
 /// Pause after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Consul's text for too many connections from one client.
@@ -175,13 +178,14 @@ enum HttpListener {
 impl HttpListener {
     async fn bind(listen: &ListenAddress) -> std::io::Result<Self> {
         Ok(match listen {
-            ListenAddress::Tcp(address) => Self::Tcp(TcpListener::bind(address).await?, None),
+            ListenAddress::Tcp(address) => Self::Tcp(bind_tcp(*address)?, None),
             ListenAddress::Tls(address, tls) => {
-                Self::Tcp(TcpListener::bind(address).await?, Some(Arc::clone(tls)))
+                Self::Tcp(bind_tcp(*address)?, Some(Arc::clone(tls)))
             }
             ListenAddress::InheritedTcp { socket, tls } => {
                 let socket = socket.try_clone()?;
                 socket.set_nonblocking(true)?;
+                tune(&SockRef::from(&socket))?;
                 Self::Tcp(TcpListener::from_std(socket)?, tls.clone())
             }
             ListenAddress::InheritedUnix(socket) => {
@@ -199,6 +203,17 @@ impl HttpListener {
             Self::Unix(_) => None,
         }
     }
+}
+
+fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    tune(&SockRef::from(&socket))?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 /// Binds a unix socket. An existing socket file is replaced only if it refuses connections.
@@ -221,14 +236,14 @@ async fn bind_unix(path: &Path, mode: Option<u32>) -> std::io::Result<UnixListen
     Ok(listener)
 }
 
-/// Sets the options of a TCP connection.
-fn tune(stream: &tokio::net::TcpStream) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
+/// Sets the options of TCP connections on their listener, from which they inherit them.
+fn tune(listener: &SockRef<'_>) -> std::io::Result<()> {
+    listener.set_tcp_nodelay(true)?;
     let probes = socket2::TcpKeepalive::new()
         .with_time(PROBE_AFTER)
         .with_interval(PROBE_EVERY)
         .with_retries(PROBES);
-    socket2::SockRef::from(stream).set_tcp_keepalive(&probes)
+    listener.set_tcp_keepalive(&probes)
 }
 
 /// Accepts connections and enforces the limits on their number.
@@ -301,11 +316,6 @@ impl ConnectionAcceptor {
             }
             HttpListener::Tcp(listener, tls) => {
                 let (stream, peer) = listener.accept().await?;
-                if let Err(error) = tune(&stream) {
-                    // The connection is already broken. This does not concern the listener.
-                    tracing::debug!(peer.addr = %peer, error = %error, "connection ended early");
-                    return Ok(());
-                }
                 let source = ConnectionSource {
                     client: Some(peer.ip()),
                     is_loopback,
@@ -442,6 +452,7 @@ async fn serve_h1(
     let first = Arc::new(Notify::new());
     let received = Arc::clone(&first);
     let stream = TimeoutStream::new(stream, answering.clone(), client_timeouts(api));
+    let progress = answering.clone();
     let service = service_fn(move |request| {
         let guard = answering.begin();
         received.notify_one();
@@ -466,7 +477,7 @@ async fn serve_h1(
         let _ = tokio::time::timeout(FIRST_REQUEST, first.notified()).await;
     };
     let result = tokio::select! {
-        result = connection.as_mut() => result,
+        result = progress.scope(connection.as_mut()) => result,
         () = draining => {
             connection.as_mut().graceful_shutdown();
             tokio::time::timeout(DRAIN, connection).await.unwrap_or(Ok(()))
@@ -524,13 +535,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_system_asks_a_silent_peer_for_a_sign_of_life() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = bind_tcp(([127, 0, 0, 1], 0).into()).unwrap();
         let _client = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        tune(&stream).unwrap();
-        let socket = socket2::SockRef::from(&stream);
+        let socket = SockRef::from(&stream);
         assert!(socket.keepalive().unwrap() && socket.tcp_nodelay().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap(), PROBE_AFTER);
         assert_eq!(socket.tcp_keepalive_interval().unwrap(), PROBE_EVERY);

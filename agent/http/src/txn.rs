@@ -48,6 +48,12 @@ pub(super) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if ops.iter().all(weft_catalog::is_read) {
         return read_only(&call, &ops).await;
     }
+    let is_key = |op: &v1::TxnOp| matches!(op.op, Some(v1::txn_op::Op::Kv(_)));
+    let queue = match ops.iter().any(is_key) {
+        true => &call.api.writes.keys,
+        false => &call.api.writes.catalog,
+    };
+    let _turn = queue.turn(body.len()).await?;
     let outcome = call.write(Command::Txn(v1::Txn { ops })).await?;
     match outcome.result {
         Some(v1::outcome::Result::Txn(outcome)) => Ok(reply(&call, outcome, None)),

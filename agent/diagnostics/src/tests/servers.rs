@@ -70,6 +70,9 @@ pub(super) const FAULTS: &[Fault] = &[
         let labels = json!({"outcome": "overloaded"});
         counted(facts, "weft_raft_proposals_total", labels, 2);
     }),
+    (&["servers.overloaded"], |facts| {
+        counted(facts, "weft_http_writes_refused_total", json!({}), 2);
+    }),
     (&["servers.connections"], |facts| {
         measured(facts, "weft_server_connections_refused_total", 2);
     }),

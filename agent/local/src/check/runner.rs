@@ -45,6 +45,8 @@ pub(crate) struct CheckRunner {
     settings: Arc<CheckRunSettings>,
     /// `None` until checks are enabled.
     runtime: Option<Handle>,
+    /// Runs the checks that probe something at an interval; `None`: `runtime` does.
+    probe_runtime: Option<Handle>,
     /// Used by alias checks of other nodes.
     backend: Option<Arc<dyn Backend>>,
     permits: Arc<Semaphore>,
@@ -57,6 +59,7 @@ impl CheckRunner {
         Self {
             settings: Arc::new(settings),
             runtime: None,
+            probe_runtime: None,
             backend: None,
             permits: Arc::new(Semaphore::new(RUNS_AT_ONCE)),
             process_permits: Arc::new(Semaphore::new(PROCESSES_AT_ONCE)),
@@ -68,6 +71,11 @@ impl CheckRunner {
     pub(crate) fn enable(&mut self, runtime: Handle, backend: Option<Arc<dyn Backend>>) {
         self.runtime = Some(runtime);
         self.backend = backend;
+    }
+
+    /// Sets the runtime of the checks that probe something and are started from now on.
+    pub(crate) fn probe_on(&mut self, runtime: Handle) {
+        self.probe_runtime = Some(runtime);
     }
 
     /// Whether a task with the same id but a different definition is running.
@@ -110,7 +118,13 @@ impl CheckRunner {
                 &self.permits
             }),
         };
-        let handle = runtime.spawn(task.run(offset)).abort_handle();
+        // The others depend on requests and on the catalog. If those are late, so must they be.
+        let probes = !matches!(check.kind, CheckKind::Ttl { .. } | CheckKind::Alias(_));
+        let own = self.probe_runtime.as_ref().filter(|_| probes);
+        let handle = own
+            .unwrap_or(&runtime)
+            .spawn(task.run(offset))
+            .abort_handle();
         self.tasks.insert(&check.id, (Arc::clone(check), handle));
     }
 

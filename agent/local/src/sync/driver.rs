@@ -66,6 +66,12 @@ impl Drop for LocalStateTasks {
 }
 
 impl LocalState {
+    /// Runs the checks that probe something on `runtime`, where no other work delays them. Call it before
+    /// [`Self::start`].
+    pub fn probe_on(&self, runtime: tokio::runtime::Handle) {
+        self.inner.runners.lock().probe_on(runtime);
+    }
+
     /// Starts checks and anti-entropy on the current tokio runtime. `tokens`: the agent's tokens, for registrations
     /// without one.
     #[must_use]
