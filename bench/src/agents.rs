@@ -136,21 +136,31 @@ impl Drop for ClientAgents {
     }
 }
 
-/// Measures a single agent.
+/// Measures a single agent. `wanted`: see [`rows::is_wanted`].
 pub(crate) async fn one(
     cluster: &BenchCluster,
     time: Duration,
     data: &Path,
+    wanted: &[String],
     found: RowSink<'_>,
 ) -> Result<()> {
     let agents = ClientAgents::ready(cluster, 1, data).await?;
-    idle(&agents, found).await?;
+    if rows::is_wanted("idle", wanted) {
+        idle(&agents, found).await?;
+    }
     let leader = rows::leader(cluster).await?;
     rows::register(cluster, leader, 10).await?;
     rows::register(cluster, leader, 100).await?;
-    health(&agents, time, found).await?;
-    names(&agents, time, found).await?;
-    keys(cluster, &agents, time, found).await
+    if rows::is_wanted("health", wanted) {
+        health(&agents, time, found).await?;
+    }
+    if rows::is_wanted("dns", wanted) {
+        names(&agents, time, found).await?;
+    }
+    if rows::is_wanted("kv", wanted) {
+        keys(cluster, &agents, time, found).await?;
+    }
+    Ok(())
 }
 
 async fn idle(agents: &ClientAgents, found: RowSink<'_>) -> Result<()> {

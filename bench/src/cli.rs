@@ -67,7 +67,7 @@ struct BenchArguments {
         default_value = "one-node,watched,access-log"
     )]
     variants: Vec<String>,
-    /// Mesh, gateway and overload rows to run, as prefixes of their names after the first dot [default: all].
+    /// Mesh, gateway, overload and agent rows to run, as prefixes of their names after the first dot [default: all].
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// Path of weft-proxy's example `pair` [default: examples/pair beside this program].
@@ -338,14 +338,16 @@ impl BenchmarkRunner<'_> {
                 Err(error) => return self.fail(system.name, "three servers", &error),
             };
             let time = Duration::from_secs(u64::from(self.arguments.seconds));
-            let data = self.data.clone();
+            let (data, wanted) = (self.data.clone(), &self.arguments.rows);
             let mut found =
                 |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
             let ended = match what {
                 BenchmarkGroup::Acl => acl::reads(&cluster, time, &mut found).await,
                 BenchmarkGroup::Audit => acl::audited_writes(&cluster, time, &mut found).await,
                 BenchmarkGroup::Lease => rows::lease_reads(&cluster, time, &mut found).await,
-                BenchmarkGroup::Agent => agents::one(&cluster, time, &data, &mut found).await,
+                BenchmarkGroup::Agent => {
+                    agents::one(&cluster, time, &data, wanted, &mut found).await
+                }
                 BenchmarkGroup::Views => agents::changes(&cluster, &data, &mut found).await,
                 BenchmarkGroup::Register => catalog::register(&cluster, time, &mut found).await,
                 BenchmarkGroup::Watch => match watch::watchers(&cluster, &mut found).await {

@@ -78,8 +78,7 @@ impl OverloadKind {
     ];
 }
 
-/// Measures one kind of request after the other, each with new servers. `wanted`: prefixes of the rows' names after
-/// `overload.`; empty for all.
+/// Measures one kind of request after the other, each with new servers. `wanted`: see [`rows::is_wanted`].
 pub(crate) async fn overload(
     system: &BenchSystem,
     hosts: &[IpAddr],
@@ -90,8 +89,7 @@ pub(crate) async fn overload(
     let cpus = CpuShares::new()?;
     let mut failed = Ok(());
     for (kind, name) in OverloadKind::ALL {
-        let is_named = |prefix: &String| name.starts_with(&format!("overload.{prefix}"));
-        if !wanted.is_empty() && !wanted.iter().any(is_named) {
+        if !rows::is_wanted(name.trim_start_matches("overload."), wanted) {
             continue;
         }
         let measured = async {

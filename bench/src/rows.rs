@@ -30,6 +30,11 @@ const SRV: u16 = 33;
 /// Receives the name and figures of each finished row.
 pub(crate) type RowSink<'f> = &'f mut dyn FnMut(String, RowFigures);
 
+/// Whether to measure a row, by its name after the first dot. `wanted`: prefixes of such names; empty for all.
+pub(crate) fn is_wanted(name: &str, wanted: &[String]) -> bool {
+    wanted.is_empty() || wanted.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// A value of 128 bytes that is different for each number, because writing the same value again would change nothing.
 pub(crate) fn value(number: u64) -> String {
     format!("{number:0>VALUE_BYTES$}")
