@@ -43,8 +43,9 @@ const PING_AFTER: Duration = Duration::from_secs(20);
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 const PROBES: u32 = 3;
 const PROBE_EVERY: Duration = Duration::from_secs(10);
-/// Length of the queue of connections to be accepted. A client that finds it full tries again only after a second.
-const BACKLOG: u32 = 4_096;
+/// Length of the queue of connections to be accepted. A client that finds it full tries again only after a second, so
+/// bursts have to fit. A longer queue would admit more clients during an overload than can be answered before they give up.
+const BACKLOG: u32 = 1_024;
 /// Pause after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Consul's text for too many connections from one client.
