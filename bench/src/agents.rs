@@ -18,7 +18,7 @@ use tokio::task::LocalSet;
 use crate::change_board::ChangeBoard;
 use crate::cluster::BenchCluster;
 use crate::dnsload;
-use crate::figures::RowFigures;
+use crate::figures::{EARLIER, RowFigures};
 use crate::http::{self, BenchConnection};
 use crate::load::{self, LoadSettings};
 use crate::peer::{ReadMode, SystemKind};
@@ -70,7 +70,9 @@ impl ClientAgents {
     }
 
     fn start(&mut self, cluster: &BenchCluster, number: u8, config: &Path) -> Result<()> {
-        let address = IpAddr::V4(Ipv4Addr::new(127, 0, 40, number));
+        // Two builds may run at once.
+        let net = if cluster.name() == EARLIER { 41 } else { 40 };
+        let address = IpAddr::V4(Ipv4Addr::new(127, 0, net, number));
         let name = format!("agent{number}");
         let log = File::create(self.dir.path().join(format!("{name}.log")))?;
         let mut command = Command::new(cluster.binary());

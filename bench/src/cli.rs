@@ -1,6 +1,7 @@
 //! The command line, and the order of a run: in each round, every system takes its turn.
 
-use std::net::IpAddr;
+use std::cell::RefCell;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -12,10 +13,17 @@ use crate::cluster::{BenchCluster, BenchFeature, BenchSystem};
 use crate::figures::{EARLIER, RowFigures, RowSample};
 use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
+use crate::turns::in_turns;
 use crate::{
     acl, agents, catalog, control_plane, failover, mesh, overload, rows, scale, soak, view_streams,
     watch,
 };
+
+const EARLIER_HOSTS: [IpAddr; 3] = [
+    IpAddr::V4(Ipv4Addr::new(127, 0, 42, 1)),
+    IpAddr::V4(Ipv4Addr::new(127, 0, 42, 2)),
+    IpAddr::V4(Ipv4Addr::new(127, 0, 42, 3)),
+];
 
 /// Runs weft, Consul and etcd alternately and prints what an operation costs.
 #[derive(Debug, Parser)]
@@ -35,7 +43,7 @@ struct BenchArguments {
     /// Path of the weft executable; without it only the other systems run.
     #[arg(long)]
     weft: Option<PathBuf>,
-    /// Folder with `weft` and `examples/pair` of an earlier build, which then takes its turns like another system.
+    /// Folder with `weft` and `examples/pair` of an earlier build, which then alternates with this one ten times a second.
     #[arg(long)]
     earlier: Option<PathBuf>,
     /// Number of times that the failover row kills the leader, per round.
@@ -148,7 +156,7 @@ pub(crate) fn main() -> Result<ExitCode> {
 struct BenchmarkRunner<'a> {
     arguments: &'a BenchArguments,
     data: PathBuf,
-    run: BenchmarkRun,
+    run: RefCell<BenchmarkRun>,
 }
 
 async fn bench(arguments: &BenchArguments) -> Result<BenchmarkRun> {
@@ -182,15 +190,15 @@ async fn bench(arguments: &BenchArguments) -> Result<BenchmarkRun> {
         samples: Vec::new(),
         failures: Vec::new(),
     };
-    let mut bench = BenchmarkRunner {
+    let bench = BenchmarkRunner {
         arguments,
         data,
-        run,
+        run: RefCell::new(run),
     };
     for round in 1..=usize::from(arguments.rounds) {
         bench.round(round, &systems).await?;
     }
-    Ok(bench.run)
+    Ok(bench.run.into_inner())
 }
 
 impl BenchmarkRunner<'_> {
@@ -198,7 +206,15 @@ impl BenchmarkRunner<'_> {
         self.arguments.what.contains(&BenchmarkGroup::All) || self.arguments.what.contains(&what)
     }
 
-    async fn round(&mut self, round: usize, systems: &[BenchSystem]) -> Result<()> {
+    /// Addresses of the servers. Those of an earlier build run beside this one's.
+    fn hosts(&self, system: &BenchSystem) -> &[IpAddr] {
+        match system.name {
+            EARLIER => &EARLIER_HOSTS,
+            _ => &self.arguments.hosts,
+        }
+    }
+
+    async fn round(&self, round: usize, systems: &[BenchSystem]) -> Result<()> {
         eprintln!("round {round} of {}", self.arguments.rounds);
         if self.wants(BenchmarkGroup::Fsync) || self.wants(BenchmarkGroup::Kv) {
             let figures = rows::fsync(&self.data, Duration::from_secs(2))?;
@@ -213,17 +229,29 @@ impl BenchmarkRunner<'_> {
             self.gateways(round, weft).await?;
         }
         // Another system begins in each round, so that none always runs on the warmest or busiest machine.
-        for offset in 0..systems.len() {
-            let system = &systems[(round - 1 + offset) % systems.len()];
-            self.loads(round, system).await;
-            self.catalogs(round, system).await;
+        let mut systems: Vec<_> = systems.iter().collect();
+        let first = (round - 1) % systems.len();
+        systems.rotate_left(first);
+        if self.arguments.earlier.is_some() {
+            // Two builds differ too little to be measured one after the other.
+            let builds = systems
+                .iter()
+                .filter(|system| system.kind == SystemKind::Weft);
+            in_turns(builds.clone().map(|build| self.loads(round, build))).await;
+            in_turns(builds.map(|build| self.catalogs(round, build))).await;
+        }
+        for system in systems {
+            if self.arguments.earlier.is_none() || system.kind != SystemKind::Weft {
+                self.loads(round, system).await;
+                self.catalogs(round, system).await;
+            }
             self.troubles(round, system).await;
         }
         Ok(())
     }
 
     /// Runs the mesh rows.
-    async fn proxies(&mut self, round: usize) -> Result<()> {
+    async fn proxies(&self, round: usize) -> Result<()> {
         let (plan, data) = (self.mesh_benchmark()?, self.data.clone());
         let mut found = |system, row: String, figures| match figures {
             Ok(figures) => self.note(round, system, row, figures),
@@ -233,7 +261,7 @@ impl BenchmarkRunner<'_> {
     }
 
     /// Runs the gateway rows.
-    async fn gateways(&mut self, round: usize, weft: Option<&BenchSystem>) -> Result<()> {
+    async fn gateways(&self, round: usize, weft: Option<&BenchSystem>) -> Result<()> {
         let (plan, data) = (self.mesh_benchmark()?, self.data.clone());
         let arguments = self.arguments;
         let weft = weft.map(|system| (system, &arguments.hosts[..]));
@@ -261,7 +289,7 @@ impl BenchmarkRunner<'_> {
     }
 
     /// Runs the rows that share one cluster of three servers.
-    async fn loads(&mut self, round: usize, system: &BenchSystem) {
+    async fn loads(&self, round: usize, system: &BenchSystem) {
         let wanted = [
             BenchmarkGroup::Idle,
             BenchmarkGroup::Kv,
@@ -273,7 +301,7 @@ impl BenchmarkRunner<'_> {
         if wanted.iter().all(|(_, wants)| !wants) {
             return;
         }
-        let cluster = match BenchCluster::ready(system, &self.arguments.hosts, &self.data).await {
+        let cluster = match BenchCluster::ready(system, self.hosts(system), &self.data).await {
             Ok(cluster) => cluster,
             Err(error) => return self.fail(system.name, "three servers", &error),
         };
@@ -303,7 +331,7 @@ impl BenchmarkRunner<'_> {
     }
 
     /// Runs the rows that fill the catalog or need other settings, each with a new cluster.
-    async fn catalogs(&mut self, round: usize, system: &BenchSystem) {
+    async fn catalogs(&self, round: usize, system: &BenchSystem) {
         let rows = [
             BenchmarkGroup::Acl,
             BenchmarkGroup::Audit,
@@ -332,7 +360,7 @@ impl BenchmarkRunner<'_> {
                 },
                 ..system.clone()
             };
-            let ready = BenchCluster::ready(system, &self.arguments.hosts, &self.data).await;
+            let ready = BenchCluster::ready(system, self.hosts(system), &self.data).await;
             let cluster = match ready {
                 Ok(cluster) => cluster,
                 Err(error) => return self.fail(system.name, "three servers", &error),
@@ -363,7 +391,7 @@ impl BenchmarkRunner<'_> {
     }
 
     /// Runs the rows that start, kill and restart servers.
-    async fn troubles(&mut self, round: usize, system: &BenchSystem) {
+    async fn troubles(&self, round: usize, system: &BenchSystem) {
         let (hosts, data, keys, kills) = (
             &self.arguments.hosts,
             self.data.clone(),
@@ -421,13 +449,13 @@ impl BenchmarkRunner<'_> {
         }
     }
 
-    fn note(&mut self, round: usize, system: &'static str, row: String, figures: RowFigures) {
+    fn note(&self, round: usize, system: &'static str, row: String, figures: RowFigures) {
         let shown: Vec<String> = figures
             .iter()
             .map(|(name, value)| format!("{name} {value:.1}"))
             .collect();
         eprintln!("  {system:<7} {row:<28} {}", shown.join("  "));
-        self.run.samples.push(RowSample {
+        self.run.borrow_mut().samples.push(RowSample {
             row,
             system,
             round,
@@ -435,9 +463,10 @@ impl BenchmarkRunner<'_> {
         });
     }
 
-    fn fail(&mut self, system: &'static str, row: &str, error: &anyhow::Error) {
+    fn fail(&self, system: &'static str, row: &str, error: &anyhow::Error) {
         eprintln!("  {system:<7} {row:<28} NOT MEASURED: {error:#}");
         self.run
+            .borrow_mut()
             .failures
             .push((row.to_owned(), system, format!("{error:#}")));
     }

@@ -347,6 +347,11 @@ impl BenchCluster {
         SocketAddr::new(self.servers[number].address, 8600)
     }
 
+    /// Name of the system in the results.
+    pub(crate) fn name(&self) -> &'static str {
+        self.system.name
+    }
+
     /// Path of the servers' executable.
     pub(crate) fn binary(&self) -> &Path {
         &self.system.binary

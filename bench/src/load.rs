@@ -13,6 +13,7 @@ use crate::figures::{RowFigures, percentile};
 use crate::http::BenchConnection;
 use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
+use crate::turns;
 
 /// Maximum number of latencies kept for a row (4 MiB); rows end long before.
 const LATENCIES_MAX: usize = 1 << 20;
@@ -84,28 +85,16 @@ pub(crate) async fn measure(
     tally: &LoadTally,
     load: &LoadSettings,
 ) -> Result<RowFigures> {
-    let figures = local
-        .run_until(async {
-            tokio::time::sleep(WARM_UP).await;
-            let (cpu, own) = (
-                procfs::cpu_sum(&load.pids)?,
-                procfs::cpu(std::process::id())?,
-            );
-            let clock = BenchStopwatch::start();
-            tally.measuring.set(true);
-            tokio::time::sleep(load.time).await;
-            tally.measuring.set(false);
-            let took = clock.elapsed();
-            let (cpu, own) = (
-                procfs::cpu_sum(&load.pids)? - cpu,
-                procfs::cpu(std::process::id())? - own,
-            );
-            tally.over.set(true);
-            figures(tally, took, cpu, own, &load.pids)
-        })
-        .await;
-    drop(local);
-    figures
+    let times = (WARM_UP, load.time);
+    let measured = turns::measure(&local, times, &load.pids, &tally.measuring).await?;
+    tally.over.set(true);
+    figures(
+        tally,
+        measured.elapsed,
+        measured.cpu,
+        measured.own_cpu,
+        &load.pids,
+    )
 }
 
 fn figures(

@@ -30,6 +30,7 @@ mod rows;
 mod scale;
 mod soak;
 mod stopwatch;
+mod turns;
 mod view_streams;
 mod watch;
 

@@ -23,8 +23,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::http2;
 use crate::figures::{RowFigures, percentile};
 use crate::pacer::Pacer;
-use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
+use crate::turns;
 
 pub(super) const MESSAGE_BYTES: usize = 128;
 const PIECE_BYTES: usize = 256 << 10;
@@ -243,21 +243,12 @@ pub(super) async fn run(
             }
         }));
     }
-    let measuring = async {
-        tokio::time::sleep(WARM_UP).await;
-        let (cpu, clock) = (threads_cpu(pids)?, BenchStopwatch::start());
-        tally.measuring.set(true);
-        tokio::time::sleep(time).await;
-        tally.measuring.set(false);
-        let used = threads_cpu(pids)?.saturating_sub(cpu);
-        let took = clock.elapsed();
-        tally.over.set(true);
-        for caller in callers {
-            caller.await?;
-        }
-        anyhow::Ok((used, took))
-    };
-    let (used, took) = local.run_until(measuring).await?;
+    let measured = turns::measure(&local, (WARM_UP, time), pids, &tally.measuring).await?;
+    let (used, took) = (measured.cpu, measured.elapsed);
+    tally.over.set(true);
+    for caller in callers {
+        local.run_until(caller).await?;
+    }
     if let Some(error) = tally.failed.take() {
         return Err(error);
     }
@@ -477,8 +468,4 @@ pub(super) async fn hold(target: SocketAddr, count: usize) -> Result<Vec<BenchCa
         }
     }
     Ok(held)
-}
-
-fn threads_cpu(pids: &[u32]) -> Result<Duration> {
-    pids.iter().map(|pid| procfs::cpu_of_threads(*pid)).sum()
 }

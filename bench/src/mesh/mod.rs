@@ -23,6 +23,7 @@ use self::application::{ApplicationProtocol, BenchApplication, MeshLoad};
 use self::proxies::{BenchProxyKind, ProxyPair, ProxyTestbed};
 use crate::figures::RowFigures;
 use crate::procfs;
+use crate::turns::in_turns;
 
 /// Number of idle connections in the row that measures their memory.
 const QUIET: usize = 2_000;
@@ -146,8 +147,19 @@ async fn turns(
     let turns = pairs.len();
     pairs.rotate_left((round - 1) % turns);
     for (name, _, row) in rows {
-        for pair in &pairs {
-            let figures = measure(*row, (pair, speech), plan.time).await;
+        let each = pairs
+            .iter()
+            .map(|pair| measure(*row, (pair, speech), plan.time));
+        let mut results = Vec::new();
+        if let MeshRow::Load(MeshLoad::Long { .. } | MeshLoad::Connect { .. }) = row {
+            results = in_turns(each).await;
+        } else {
+            // Requests at a fixed rate would pile up between two turns, and bulk data would fill buffers.
+            for one in each {
+                results.push(one.await);
+            }
+        }
+        for (pair, figures) in pairs.iter().zip(results) {
             found(pair.kind.name(), format!("mesh.{name}"), figures);
         }
     }

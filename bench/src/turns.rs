@@ -1,0 +1,118 @@
+//! Lets measurements take turns in short slices.
+//!
+//! The speed of a shared machine changes by a third within seconds. Programs that are measured one after the other then
+//! differ by as much, and small differences between them cannot be seen.
+//!
+//! Owns: which measurement runs, and the time and CPU time of its slices. Never: sends a request.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::task::LocalSet;
+
+use crate::procfs::ThreadTimes;
+use crate::stopwatch::BenchStopwatch;
+
+const SLICE: Duration = Duration::from_millis(100);
+/// Time before each further slice, in which the requests that were interrupted end.
+const RESUMING: Duration = Duration::from_millis(25);
+
+tokio::task_local! {
+    /// The turn of the current measurement; empty while it waits for the next one.
+    static TURN: Rc<RefCell<Option<OwnedMutexGuard<()>>>>;
+}
+
+/// Runs one of `measurements` at a time. The next one continues when it ends, and after each slice of [`measure`].
+pub(crate) async fn in_turns<F: Future>(
+    measurements: impl IntoIterator<Item = F>,
+) -> Vec<F::Output> {
+    let turns = Arc::new(Mutex::new(()));
+    let all = measurements.into_iter().map(|measurement| async {
+        let turn = Arc::clone(&turns).lock_owned().await;
+        // Gives the others time to queue up.
+        tokio::task::yield_now().await;
+        TURN.scope(Rc::new(RefCell::new(Some(turn))), measurement)
+            .await
+    });
+    futures::future::join_all(all).await
+}
+
+async fn pass_turn() {
+    let Ok(own) = TURN.try_with(Rc::clone) else {
+        return;
+    };
+    let turns = own
+        .take()
+        .map(|turn| Arc::clone(OwnedMutexGuard::mutex(&turn)));
+    if let Some(turns) = turns {
+        let next = turns.lock_owned().await;
+        own.replace(Some(next));
+    }
+}
+
+/// What the slices of a measurement have taken together.
+#[derive(Default)]
+pub(crate) struct MeasuredTime {
+    pub(crate) elapsed: Duration,
+    /// CPU time of the measured processes.
+    pub(crate) cpu: Duration,
+    /// CPU time of this process.
+    pub(crate) own_cpu: Duration,
+}
+
+/// Runs the tasks of `load` for `warm_up`, and then for `time`, during which `measuring` is set. Within [`in_turns`], that
+/// time is divided into slices.
+pub(crate) async fn measure(
+    load: &LocalSet,
+    (warm_up, time): (Duration, Duration),
+    pids: &[u32],
+    measuring: &Cell<bool>,
+) -> Result<MeasuredTime> {
+    let slice = TURN.try_with(|_| SLICE).unwrap_or(time);
+    let (mut all, mut before) = (MeasuredTime::default(), warm_up);
+    while all.elapsed < time {
+        pass_turn().await;
+        load.run_until(tokio::time::sleep(before)).await;
+        let threads = ThreadTimes::of(pids)?;
+        let (own, clock) = (
+            ThreadTimes::of(&[std::process::id()])?,
+            BenchStopwatch::start(),
+        );
+        measuring.set(true);
+        load.run_until(tokio::time::sleep(slice)).await;
+        measuring.set(false);
+        all.elapsed += clock.elapsed();
+        all.cpu += threads.used_since()?;
+        all.own_cpu += own.used_since()?;
+        before = RESUMING;
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn measurements_alternate_and_never_run_together() {
+        let order = RefCell::new(String::new());
+        let steps = |name: char| {
+            let order = &order;
+            async move {
+                for _ in 0..3 {
+                    order.borrow_mut().push(name);
+                    tokio::task::yield_now().await;
+                    order.borrow_mut().push(name);
+                    pass_turn().await;
+                }
+                name
+            }
+        };
+        assert_eq!(in_turns(['a', 'b'].map(steps)).await, ['a', 'b']);
+        assert_eq!(order.take(), "aabbaabbaabb");
+    }
+}
