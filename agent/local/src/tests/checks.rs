@@ -408,6 +408,25 @@ async fn tcp_checks_try_every_address() {
 }
 
 #[tokio::test]
+async fn probes_run_while_the_main_runtime_is_busy() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let probes = tokio::runtime::Runtime::new().unwrap();
+    let local = open(None);
+    local.probe_on(probes.handle().clone());
+    local.start_checks(None);
+    let web = json!({"Name": "web", "Check": {"TCP": address, "Interval": "1s"}});
+    local.register_service(service(web), API).await.unwrap();
+    // Blocks the only thread of the test's runtime.
+    let passes = (0..6_000).any(|_| {
+        std::thread::sleep(Duration::from_millis(10));
+        local.counts().passing == 1
+    });
+    probes.shutdown_background();
+    assert!(passes);
+}
+
+#[tokio::test]
 async fn polled_checks_run_and_end_with_their_registration() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
