@@ -353,10 +353,12 @@ impl ReadFreshness {
             "false"
         };
         headers.insert(KNOWN_LEADER, HeaderValue::from_static(known));
-        headers.insert(
-            LAST_CONTACT,
-            HeaderValue::from(millis(self.meta.last_contact)),
-        );
+        let last_contact = match millis(self.meta.last_contact) {
+            // Always at a leader; saves an allocation.
+            0 => HeaderValue::from_static("0"),
+            millis => HeaderValue::from(millis),
+        };
+        headers.insert(LAST_CONTACT, last_contact);
         let mode = match self.mode {
             ReadConsistency::Default => "leader",
             ReadConsistency::Consistent => "consistent",

@@ -17,6 +17,8 @@ use tokio::time::Sleep;
 
 /// Length of the preface that an HTTP/2 client sends first (RFC 9113 §3.4). Pings detect later silence.
 const PREFACE_BYTES: usize = 24;
+/// The parts of a response up to this size are copied together: the system call for one part is cheaper by more than that.
+const JOINED_BYTES_MAX: usize = 1_024;
 
 tokio::task_local! {
     /// The progress of the HTTP/1 connection that the current task serves.
@@ -236,8 +238,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
         if let ExpectedData::Heads(answering) = &this.wait
-            && answering.0.wants_probe.swap(false, Ordering::Relaxed)
+            && answering.0.wants_probe.load(Ordering::Relaxed)
         {
+            answering.0.wants_probe.store(false, Ordering::Relaxed);
             // Sends nothing, but fails after a reset. If it has to wait, the connection is open.
             let _ = Pin::new(&mut this.stream).poll_write(cx, &[])?;
         }
@@ -257,7 +260,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
         slices: &[std::io::IoSlice<'_>],
     ) -> Poll<std::io::Result<usize>> {
         let this = self.get_mut();
-        let result = Pin::new(&mut this.stream).poll_write_vectored(cx, slices);
+        let stream = Pin::new(&mut this.stream);
+        let length: usize = slices.iter().map(|slice| slice.len()).sum();
+        let result = if length <= JOINED_BYTES_MAX {
+            let (mut joined, mut end) = ([0; JOINED_BYTES_MAX], 0);
+            for slice in slices {
+                joined[end..end + slice.len()].copy_from_slice(slice);
+                end += slice.len();
+            }
+            stream.poll_write(cx, &joined[..end])
+        } else {
+            stream.poll_write_vectored(cx, slices)
+        };
         this.watch_write(result, cx)
     }
 
@@ -312,6 +326,21 @@ mod tests {
         drop(answering.begin());
         let idle = tokio::time::timeout(PATIENCE.head * 3, watched.read_u8()).await;
         assert!(idle.is_err(), "an idle connection was ended: {idle:?}");
+    }
+
+    #[tokio::test]
+    async fn parts_arrive_in_order_whatever_their_size() {
+        for size in [0, 1, JOINED_BYTES_MAX - 4, JOINED_BYTES_MAX - 3] {
+            let (ours, mut theirs) = tokio::io::duplex(4 * JOINED_BYTES_MAX);
+            let mut watched = TimeoutStream::new(ours, RequestProgress::default(), PATIENCE);
+            let body = vec![b'x'; size];
+            let parts = [b"head".as_slice(), &body].map(std::io::IoSlice::new);
+            assert_eq!(watched.write_vectored(&parts).await.unwrap(), size + 4);
+            drop(watched);
+            let mut received = Vec::new();
+            theirs.read_to_end(&mut received).await.unwrap();
+            assert_eq!(received, [b"head".as_slice(), &body].concat());
+        }
     }
 
     /// Whether the first of two pipelined requests goes on after a wait, during which its client may reset the

@@ -3,6 +3,7 @@
 //! Owns: the `weft_http_*` metrics. A series of requests appears with its first request.
 //! Never: formats them; [`super::telemetry`] does.
 
+use std::borrow::Borrow;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -148,8 +149,11 @@ impl HttpMetrics {
     }
 
     /// Counts a request as in flight until the result is dropped.
-    pub(super) fn enter(&self) -> GaugeGuard {
-        GaugeGuard::increment(&self.in_flight)
+    pub(super) fn enter(&self) -> GaugeGuard<&Gauge> {
+        self.in_flight.inc();
+        GaugeGuard {
+            gauge: &self.in_flight,
+        }
     }
 
     /// Counts a response and its duration. `route`: index into the routes; `None` if the request has none.
@@ -219,8 +223,8 @@ impl HttpMetrics {
 
 /// Counts in a gauge until dropped.
 #[derive(Debug)]
-pub(super) struct GaugeGuard {
-    gauge: Gauge,
+pub(super) struct GaugeGuard<G: Borrow<Gauge> = Gauge> {
+    gauge: G,
 }
 
 impl GaugeGuard {
@@ -232,8 +236,8 @@ impl GaugeGuard {
     }
 }
 
-impl Drop for GaugeGuard {
+impl<G: Borrow<Gauge>> Drop for GaugeGuard<G> {
     fn drop(&mut self) {
-        self.gauge.dec();
+        self.gauge.borrow().dec();
     }
 }

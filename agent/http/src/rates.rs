@@ -159,7 +159,8 @@ impl RateLimiter {
             .store(any, std::sync::atomic::Ordering::Release);
     }
 
-    fn is_on(&self) -> bool {
+    /// Whether any limit is enabled.
+    pub(super) fn is_on(&self) -> bool {
         self.is_enabled.load(std::sync::atomic::Ordering::Acquire)
     }
 

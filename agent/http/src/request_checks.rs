@@ -79,6 +79,9 @@ impl HttpApi {
 
     /// Enforces `http_config.block_endpoints`.
     pub(super) fn check_not_blocked(&self, path: &str) -> Result<(), ApiError> {
+        if self.config.block_endpoints.is_empty() {
+            return Ok(());
+        }
         // Compare the decoded path, as the handler uses it: `%73` is an `s`. The handler refuses paths that cannot be
         // decoded.
         let decoded = percent_decode(path.as_bytes()).unwrap_or_default();
@@ -152,6 +155,9 @@ impl HttpApi {
         client: Option<IpAddr>,
         is_forwarded: bool,
     ) -> Result<(), ApiError> {
+        if !self.rates.is_on() {
+            return Ok(());
+        }
         let request = (&head.method, head.uri.path());
         let now = self.deps.clock.monotonic();
         if !is_forwarded {

@@ -447,7 +447,8 @@ async fn serve_h1(
 ) {
     let api = &place.acceptor.api;
     let router = place.acceptor.router.for_connection(place.source);
-    let stopping = api.stopping.clone();
+    // It is polled with each request, and threads would compete for the lock of a shared one.
+    let stopping = api.stopping.child_token();
     let head_max = max_head_bytes(api);
     let answering = RequestProgress::default();
     let first = Arc::new(Notify::new());
@@ -478,6 +479,7 @@ async fn serve_h1(
         let _ = tokio::time::timeout(FIRST_REQUEST, first.notified()).await;
     };
     let result = tokio::select! {
+        biased;
         result = progress.scope(connection.as_mut()) => result,
         () = draining => {
             connection.as_mut().graceful_shutdown();
