@@ -33,7 +33,7 @@ guide() {
 says() { "${@:2}" 2>&1 | grep -q -- "$1"; }
 
 step "packages are made"
-tools/package.sh "$1" "$packages/old"
+COMPRESS=no tools/package.sh "$1" "$packages/old"
 QUICK=yes VERSION=99.0.0 tools/package.sh "$1" "$packages/new"
 expect "lintian finds no error, and no warning without a reason" \
   lintian --allow-root --fail-on error,warning "$packages"/old/*.deb

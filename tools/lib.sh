@@ -38,6 +38,13 @@ need_cargo() {
     cargo install --quiet --locked --debug --root "$TOOLS_DIR" "$1@$2" "${@:3}"
 }
 
+# Installs what tools/package.sh needs.
+need_packaging_tools() {
+  need_deb strip:binutils dpkg-shlibdeps:dpkg-dev
+  need_cargo cargo-deb 3.8.0
+  need_cargo cargo-generate-rpm 0.21.1
+}
+
 # need_pip NAME==VERSION... installs Python tools into an environment of their own; its programs are then on PATH.
 need_pip() {
   local python=$TOOLS_DIR/python wanted="$*"

@@ -2,7 +2,8 @@
 # Makes a .deb and an .rpm of a weft that is already built; it compiles nothing of weft.
 #   cargo build --profile dist --bin weft && tools/package.sh target/dist out
 #   VERSION=0.2.0~rc1 tools/package.sh target/dist out      another version than Cargo.toml's
-#   QUICK=yes tools/package.sh target/debug out             a .deb alone, larger and made in seconds: for tests
+#   COMPRESS=no tools/package.sh target/debug out           larger packages, made in seconds instead of minutes: for tests
+#   QUICK=yes tools/package.sh target/debug out             the same, and a .deb alone
 # What is in them: [package.metadata.deb] and [package.metadata.generate-rpm] in Cargo.toml.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -10,8 +11,11 @@ cd "$(dirname "$0")/.."
 
 [ $# = 2 ] && [ -x "$1/weft" ] || die "usage: tools/package.sh BUILD-FOLDER OUT, with a built weft in BUILD-FOLDER"
 weft=$(realpath "$1/weft") out=$(realpath -m "$2")
-need_deb strip:binutils dpkg-shlibdeps:dpkg-dev
-need_cargo cargo-deb 3.8.0
+need_packaging_tools
+deb_options=() rpm_options=()
+if [ -n "${QUICK:-}" ] || [ "${COMPRESS:-}" = no ]; then
+  deb_options=(--fast) rpm_options=(--payload-compress none)
+fi
 VERSION=${VERSION:-$(cargo pkgid | sed 's/.*[#@]//')}
 
 # Both tools read `target/release/…` of Cargo.toml from the target folder: here it is one that has only what they need.
@@ -37,10 +41,9 @@ gzip -9n "$share"/man/man1/*
 } | gzip -9n >"$share-deb/doc/weft/changelog.Debian.gz"
 
 step "deb"
-cargo deb --no-build --no-strip --quiet ${QUICK:+--fast} --deb-version "$VERSION-1" --output "$out"
+cargo deb --no-build --no-strip --quiet "${deb_options[@]}" --deb-version "$VERSION-1" --output "$out"
 [ -z "${QUICK:-}" ] || exit 0
 
 step "rpm"
-need_cargo cargo-generate-rpm 0.21.1
-cargo generate-rpm --auto-req builtin --set-metadata "version = \"$VERSION\"" --output "$out"
+cargo generate-rpm --auto-req builtin "${rpm_options[@]}" --set-metadata "version = \"$VERSION\"" --output "$out"
 ls -l "$out"

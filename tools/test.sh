@@ -50,6 +50,7 @@ install_for() {
     observability)
       tools/setup-peers.sh observability
       need_deb docker-compose:docker-compose dig:bind9-dnsutils ip:iproute2 unshare:util-linux ;;
+    packages) need_packaging_tools ;;
     powercut) need_deb xfs_io:xfsprogs mkfs.ext4:e2fsprogs ;;
   esac
 }
@@ -89,8 +90,11 @@ stage_unit() {
   tools/run_tests.py
 }
 
-stage_docs() {
+stage_rustdoc() {
   RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
+}
+
+stage_docs() {
   programs
   tests/docs/run.sh "$WEFT"
 }
@@ -163,13 +167,14 @@ run_stage() {
   trap - ERR
 }
 
-# Runs the stages of one lane, each in a process of its own, and prints the output of each when it has ended.
+# run_lane STAGES [WRAPPER...] runs the stages of one lane, each in a process of its own, and prints the output of each
+# when it has ended.
 run_lane() {
   local stage output status
   for stage in $1; do
     output=$(mktemp)
     status=0
-    WEFT_IS_BUILT=1 tools/test.sh "$stage" >"$output" 2>&1 || status=$?
+    WEFT_IS_BUILT=1 "${@:2}" tools/test.sh "$stage" >"$output" 2>&1 || status=$?
     # Whole blocks, although lanes end their stages at any time.
     flock "$LOGS" cat "$output"
     printf '%s: %s s after the start\n' "$stage" "$SECONDS"
@@ -199,8 +204,11 @@ programs
 wait $installing || { cat "$LOGS"; die "not everything that the tests need could be installed"; }
 run_stage scripts
 run_stage deny
-run_stage unit   # alone: it needs the processors, and the other stages have time limits
-lanes=()
+# The end-to-end tests leave the processors idle for some minutes. rustdoc gets that time and no other. It begins when
+# the tests have been listed, for which they need cargo's lock.
+(sleep 30 && run_lane rustdoc nice -n 19) &
+lanes=($!)
+run_stage unit   # without the other stages: it needs the processors, and they have time limits
 for lane in "${LANES[@]}"; do
   run_lane "$lane" &
   lanes+=($!)
