@@ -42,7 +42,8 @@ need_cargo() {
 need_packaging_tools() {
   need_deb strip:binutils dpkg-shlibdeps:dpkg-dev
   need_cargo cargo-deb 3.8.0
-  need_cargo cargo-generate-rpm 0.21.1
+  # It hashes the package several times.
+  need_cargo cargo-generate-rpm 0.21.1 --config=profile.dev.package.{sha2,sha3,keccak}.opt-level=3
 }
 
 # need_pip NAME==VERSION... installs Python tools into an environment of their own; its programs are then on PATH.
