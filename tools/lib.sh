@@ -38,10 +38,12 @@ need_cargo() {
     cargo install --quiet --locked --debug --root "$TOOLS_DIR" "$1@$2" "${@:3}"
 }
 
-# Installs what tools/package.sh needs.
-need_packaging_tools() {
+need_deb_builder() {
   need_deb strip:binutils dpkg-shlibdeps:dpkg-dev
   need_cargo cargo-deb 3.8.0
+}
+
+need_rpm_builder() {
   # It hashes the package several times.
   need_cargo cargo-generate-rpm 0.21.1 --config=profile.dev.package.{sha2,sha3,keccak}.opt-level=3
 }

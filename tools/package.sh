@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 
 [ $# = 2 ] && [ -x "$1/weft" ] || die "usage: tools/package.sh BUILD-FOLDER OUT, with a built weft in BUILD-FOLDER"
 weft=$(realpath "$1/weft") out=$(realpath -m "$2")
-need_packaging_tools
+need_deb_builder
 deb_options=() rpm_options=()
 if [ -n "${QUICK:-}" ] || [ "${COMPRESS:-}" = no ]; then
   deb_options=(--fast) rpm_options=(--payload-compress none)
@@ -45,5 +45,6 @@ cargo deb --no-build --no-strip --quiet "${deb_options[@]}" --deb-version "$VERS
 [ -z "${QUICK:-}" ] || exit 0
 
 step "rpm"
+need_rpm_builder
 cargo generate-rpm --auto-req builtin "${rpm_options[@]}" --set-metadata "version = \"$VERSION\"" --output "$out"
 ls -l "$out"

@@ -50,7 +50,9 @@ install_for() {
     observability)
       tools/setup-peers.sh observability
       need_deb docker-compose:docker-compose dig:bind9-dnsutils ip:iproute2 unshare:util-linux ;;
-    packages) need_packaging_tools ;;
+    packages)
+      need_deb_builder
+      need_rpm_builder ;;
     powercut) need_deb xfs_io:xfsprogs mkfs.ext4:e2fsprogs ;;
   esac
 }
