@@ -30,6 +30,9 @@ const TIME_MAX: u64 = 1 << 62;
 /// Maximum advance of the clock at once, so that a faulty peer cannot exhaust the range of times.
 const LEAP_MAX: u64 = 1 << 32;
 
+/// Time after the start in which gossip may still carry events that were fired before it, in milliseconds.
+const EARLIER_EVENTS_MS: i64 = 10_000;
+
 /// Initial clock. As in Serf, the first event has the time 2.
 const FIRST_TIME: u64 = 1;
 
@@ -73,6 +76,8 @@ pub(crate) struct UserEventLog {
     now_ms: i64,
     /// Start of this member. Events that others received earlier are not delivered here.
     started_ms: i64,
+    /// A state exchange has reported which events precede the start.
+    knows_earlier_events: bool,
     /// Events dropped because they were too old to be recognized as duplicates.
     pub(crate) late: u64,
 }
@@ -96,6 +101,7 @@ impl UserEventLog {
             received: BTreeMap::new(),
             now_ms: millis(now),
             started_ms: millis(now),
+            knows_earlier_events: false,
             late: 0,
         }
     }
@@ -117,6 +123,13 @@ impl UserEventLog {
         }
         let time = self.time + 1;
         Ok(UserEvent { id, time, body })
+    }
+
+    /// Whether events that arrive by gossip may be delivered. They carry no age, so before the first state exchange an
+    /// event from before the start would count as new. A state exchange delivers the later ones that are ignored meanwhile.
+    pub(crate) fn accepts_gossip(&self) -> bool {
+        self.knows_earlier_events
+            || self.now_ms.saturating_sub(self.started_ms) >= EARLIER_EVENTS_MS
     }
 
     /// Whether `event` is new; remembers it if so.
@@ -204,6 +217,8 @@ impl UserEventLog {
         if self.is_valid_time(told.time) {
             self.time = self.time.max(told.time);
         }
+        // An exchange without an events part has the time 0.
+        self.knows_earlier_events |= told.time >= FIRST_TIME;
         let skipped = told.events.len().saturating_sub(HANDED_OVER_MAX);
         let mut missed = Vec::new();
         for AgedUserEvent { event, age_ms } in told.events.into_iter().skip(skipped) {

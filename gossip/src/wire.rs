@@ -459,10 +459,15 @@ impl BroadcastHandler<SwimIdentity> for NoticeHandler {
     fn receive_item(
         &mut self,
         data: &[u8],
-        _sender: Option<&SwimIdentity>,
+        sender: Option<&SwimIdentity>,
     ) -> Result<Option<NoticeKey>, postcard::Error> {
         let notice = GossipNotice::decode(data)?;
-        Ok(lock(&self.shared).receive(notice))
+        let mut shared = lock(&self.shared);
+        let is_gossiped_event = sender.is_some() && matches!(notice, GossipNotice::Event(_));
+        if is_gossiped_event && !shared.events.accepts_gossip() {
+            return Ok(None);
+        }
+        Ok(shared.receive(notice))
     }
 }
 

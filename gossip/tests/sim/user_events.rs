@@ -1,5 +1,7 @@
 //! User events reach every member once, also after packet loss and partitions.
 
+use std::time::Duration;
+
 use crate::world::{World, is_failed, seconds};
 
 #[test]
@@ -47,6 +49,28 @@ fn a_late_joiner_receives_only_later_events() {
     world.run(seconds(90));
     assert_eq!(world.heard(4), ["alone", "after"]);
     assert!(world.heard(1).ends_with(&["after".to_owned()]));
+}
+
+#[test]
+fn gossip_that_overtakes_the_reply_to_a_join_delivers_no_earlier_event() {
+    let mut world = World::seed(46);
+    world.servers(2);
+    world.run_until(seconds(15), |w| w.all_see_alive(&[1, 2]));
+    world.fire(1, "before").unwrap();
+    world.run(Duration::from_millis(10));
+    world.start(3, World::config(3, 3), None);
+    let (request, from) = (
+        world.act(3, |core, now| core.sync_state(now)),
+        world.nodes[&3].address,
+    );
+    // The reply is lost, and the event is still being repeated.
+    let merged = world.act(1, |core, now| core.merge(now, from, request));
+    merged.unwrap();
+    world.run(seconds(2));
+    assert!(world.status(3, 1).is_some(), "gossip has reached it");
+    world.fire(2, "after").unwrap();
+    world.run(seconds(90));
+    assert_eq!(world.heard(3), ["after"]);
 }
 
 #[test]
