@@ -38,6 +38,19 @@ need_cargo() {
     cargo install --quiet --locked --debug --root "$TOOLS_DIR" "$1@$2" "${@:3}"
 }
 
+# need_prebuilt NAME VERSION [OPTION...] is need_cargo for a tool that conda-forge has. With micromamba, it is not built.
+need_prebuilt() {
+  command -v "$1" >/dev/null && return 0
+  local prefix=$TOOLS_DIR/conda/$1
+  if command -v micromamba >/dev/null &&
+    micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$1=$2" >/dev/null; then
+    mkdir -p "$TOOLS_DIR/bin"
+    ln -sf "$prefix/bin/$1" "$TOOLS_DIR/bin/$1"
+  else
+    need_cargo "$@"
+  fi
+}
+
 need_deb_builder() {
   need_deb strip:binutils dpkg-shlibdeps:dpkg-dev
   need_cargo cargo-deb 3.8.0

@@ -16,8 +16,9 @@ WEFT=$TARGET/debug/weft
 
 # These mostly wait, and run side by side: one line after the other, the stages of a line in order.
 LANES=(
-  "docs differential explain mesh clients"
-  "packages ui demo observability powercut"
+  "differential mesh clients"
+  "packages demo observability"
+  "ui docs explain powercut"
 )
 
 # All programs, from the very pieces that the tests are made of: with `-p` or `--bin` cargo would choose other features, and
@@ -32,12 +33,12 @@ install_for() {
     scripts)
       need_deb shellcheck:shellcheck python3:python3
       need_pip ruff==0.17.8 mypy==2.5.0 ;;
-    deny) need_cargo cargo-deny 0.20.2 ;;
+    deny) need_prebuilt cargo-deny 0.19.0 ;;
     unit)
       need_deb ip:iproute2 unshare:util-linux nft:nftables python3:python3 pebble:pebble \
         vde_switch:vde-switch wirefilter:vde-wirefilter ;;   # tests/*_in_namespaces.rs, tests/acme.rs, tests/chaos.rs
     docs)
-      need_cargo mdbook 0.5.4 --no-default-features --features search
+      need_prebuilt mdbook 0.5.2 --no-default-features --features search
       need_deb python3:python3 curl:curl dig:bind9-dnsutils unshare:util-linux ;;
     differential | clients | mesh) tools/setup-peers.sh "$1" ;;
     ui)
@@ -93,7 +94,8 @@ stage_unit() {
 }
 
 stage_rustdoc() {
-  RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
+  # With the examples, dependencies have the features that they had for clippy, and are not checked again.
+  RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib --bins --examples --no-deps --quiet
 }
 
 stage_docs() {
@@ -190,7 +192,7 @@ if [ $# -gt 0 ]; then
   exit
 fi
 
-# Meanwhile the lints and the build run.
+# Meanwhile the build runs.
 LOGS=$(mktemp)
 trap 'rm -f "$LOGS"' EXIT
 (
@@ -200,15 +202,14 @@ trap 'rm -f "$LOGS"' EXIT
 ) >"$LOGS" 2>&1 &
 installing=$!
 run_stage format
-run_stage lints
 step "build"
 programs
 wait $installing || { cat "$LOGS"; die "not everything that the tests need could be installed"; }
 run_stage scripts
 run_stage deny
-# The end-to-end tests leave the processors idle for some minutes. rustdoc gets that time and no other. It begins when
-# the tests have been listed, for which they need cargo's lock.
-(sleep 30 && run_lane rustdoc nice -n 19) &
+# The tests leave the processors idle for much of their time. clippy and rustdoc get that time and no other. They begin
+# when the tests have been listed, for which they need cargo's lock.
+(sleep 30 && run_lane "lints rustdoc" chrt --idle 0) &
 lanes=($!)
 run_stage unit   # without the other stages: it needs the processors, and they have time limits
 for lane in "${LANES[@]}"; do
