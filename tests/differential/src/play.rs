@@ -390,5 +390,6 @@ fn holds(until: &Until, outcome: &Value, raw: &str) -> bool {
         Until::Status(status) => outcome["status"] == *status,
         Until::Contains(text) => raw.contains(text.as_str()),
         Until::Lacks(text) => !raw.contains(text.as_str()),
+        Until::Items(count) => outcome["body"].as_array().map(Vec::len) == Some(*count),
     }
 }

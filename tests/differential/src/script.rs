@@ -129,6 +129,8 @@ pub(crate) enum Until {
     Status(u16),
     Contains(String),
     Lacks(String),
+    /// The body is a list of this length.
+    Items(usize),
 }
 
 /// Reads one case file. Errors name the line.
@@ -342,7 +344,8 @@ fn parse_until(rest: &str) -> Result<Until> {
         Some(("status", code)) => Until::Status(code.parse()?),
         Some(("contains", text)) => Until::Contains(text.to_owned()),
         Some(("lacks", text)) => Until::Lacks(text.to_owned()),
-        _ => bail!("until status N | until contains TEXT | until lacks TEXT"),
+        Some(("items", count)) => Until::Items(count.parse()?),
+        _ => bail!("until status N | until contains TEXT | until lacks TEXT | until items N"),
     })
 }
 
