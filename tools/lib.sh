@@ -25,6 +25,9 @@ need_deb() {
   as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
 
+# With huge pages, the compiler's allocator saves most of its page faults.
+cargo() { MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} command cargo "$@"; }
+
 # Cargo tools live outside the tree, so that a fresh clone finds them again.
 TOOLS_DIR=${WEFT_TOOLS_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/weft-tools}
 PATH=$TOOLS_DIR/bin:$PATH

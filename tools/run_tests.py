@@ -44,7 +44,7 @@ class TestRun(NamedTuple):
 
 def build() -> list[TestProgram]:
     """Builds all tests and returns their programs."""
-    command = ["cargo", "test", "--workspace", "--all-targets", "--no-run", "--quiet"]
+    command = ["cargo", "test", "--workspace", "--tests", "--no-run", "--quiet"]
     command.append("--message-format=json-render-diagnostics")
     built = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
     if built.returncode != 0:

@@ -16,9 +16,8 @@ WEFT=$TARGET/debug/weft
 
 # These mostly wait, and run side by side: one line after the other, the stages of a line in order.
 LANES=(
-  "differential mesh clients"
-  "packages demo observability"
-  "ui docs explain powercut"
+  "differential mesh clients docs demo explain"
+  "packages ui observability powercut"
 )
 
 # All programs, from the very pieces that the tests are made of: with `-p` or `--bin` cargo would choose other features, and
@@ -94,8 +93,10 @@ stage_unit() {
 }
 
 stage_rustdoc() {
-  # With the examples, dependencies have the features that they had for clippy, and are not checked again.
-  RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib --bins --examples --no-deps --quiet
+  # No crate is checked again after `lints`: the examples give dependencies the same features as there, and the two
+  # variables are those that `cargo clippy` sets.
+  RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib --examples --bin=weft{,-bench,-demo,-differential} --no-deps --quiet
 }
 
 stage_docs() {
@@ -209,7 +210,7 @@ run_stage scripts
 run_stage deny
 # The tests leave the processors idle for much of their time. clippy and rustdoc get that time and no other. They begin
 # when the tests have been listed, for which they need cargo's lock.
-(sleep 30 && run_lane "lints rustdoc" chrt --idle 0) &
+(sleep 10 && run_lane "lints rustdoc" chrt --idle 0) &
 lanes=($!)
 run_stage unit   # without the other stages: it needs the processors, and they have time limits
 for lane in "${LANES[@]}"; do
