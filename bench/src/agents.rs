@@ -25,6 +25,7 @@ use crate::peer::{ReadMode, SystemKind};
 use crate::procfs::{self, ThreadTimes};
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
+use crate::turns;
 
 const READY_LIMIT: Duration = Duration::from_secs(60);
 /// Pause before the idle row, and duration of its measurement.
@@ -36,6 +37,8 @@ const SRV: u16 = 33;
 /// Number of agents, and of changes, in the row that measures changes.
 const MANY: u8 = 50;
 const CHANGES: u32 = 40;
+/// Pause before the changes. For so long after their start, agents release memory, which is no part of a change's cost.
+const STARTING: Duration = Duration::from_secs(24);
 const CHANGE_PAUSE: Duration = Duration::from_millis(150);
 const CHANGE_LIMIT: Duration = Duration::from_secs(20);
 
@@ -166,11 +169,9 @@ pub(crate) async fn one(
 }
 
 async fn idle(agents: &ClientAgents, found: RowSink<'_>) -> Result<()> {
-    tokio::time::sleep(SETTLE).await;
+    turns::wait_together(SETTLE).await;
     let pid = agents.pids()[0];
-    let (cpu, clock) = (procfs::cpu_of_threads(pid)?, BenchStopwatch::start());
-    tokio::time::sleep(IDLE_WATCH).await;
-    let share = (procfs::cpu_of_threads(pid)? - cpu).as_secs_f64() / clock.elapsed().as_secs_f64();
+    let share = turns::idle_cpu_share(&[pid], IDLE_WATCH).await?;
     let memory = procfs::memory(pid)?;
     #[expect(clippy::cast_precision_loss, reason = "sizes far below 2^52")]
     let figures = RowFigures::from([
@@ -284,15 +285,22 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
         .run_until(async {
             board.begin();
             board.wait_all(count, CHANGE_LIMIT).await?;
-            board.reset();
-            let threads = ThreadTimes::of(&agents.pids())?;
-            for change in 1..=CHANGES {
-                tokio::time::sleep(CHANGE_PAUSE).await;
+            turns::wait_together(STARTING).await;
+            let mut cpu = Duration::ZERO;
+            for change in 1..=1 + CHANGES {
+                turns::pass_turn().await;
+                let threads = ThreadTimes::of(&agents.pids())?;
                 board.begin();
                 rows::touch(cluster, leader, 10, change).await?;
                 board.wait_all(count, CHANGE_LIMIT).await?;
+                tokio::time::sleep(CHANGE_PAUSE).await;
+                // The first change maps the released pages again.
+                match change {
+                    1 => board.reset(),
+                    _ => cpu += threads.used_since()?,
+                }
             }
-            threads.used_since()
+            anyhow::Ok(cpu)
         })
         .await?;
     let changes = f64::from(CHANGES) * f64::from(MANY);

@@ -170,6 +170,9 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
                 ("terms_passed", terms as f64),
                 ("contact_max_ms", board.contact_max_ms.get() as f64),
                 ("unhealthy", board.unhealthy.get() as f64),
+                ("ttl_expired", board.ttl_expired.get() as f64),
+                ("unanswered", board.unanswered.get() as f64),
+                ("report_gap_ms", board.report_gap.get().as_secs_f64() * 1e3),
                 ("rss_peak_mib", memory as f64 / 1024.0),
             ]);
             Ok(figures)
@@ -342,6 +345,11 @@ struct HealthBoard {
     contact_max_ms: Cell<u64>,
     /// Number of polls that did not show both checks as passing.
     unhealthy: Cell<u64>,
+    /// Number of those polls that showed an expired TTL, and of those without a response.
+    ttl_expired: Cell<u64>,
+    unanswered: Cell<u64>,
+    /// Longest time between two accepted reports of the TTL check.
+    report_gap: Cell<Duration>,
 }
 
 /// Registers a service with a TTL check and an HTTP check at the leader. Two tasks then watch them at the followers, and
@@ -381,7 +389,14 @@ async fn report_health(target: SocketAddr, board: Rc<HealthBoard>) {
     let mut request = Vec::new();
     let path = "/v1/agent/check/pass/overloaded-ttl";
     http::request(&mut request, "PUT", path, b"");
-    repeat(target, &request, REPORT_EVERY, &board, |_| {}).await;
+    let accepted = Cell::new(BenchStopwatch::start());
+    repeat(target, &request, REPORT_EVERY, &board, |connection| {
+        if connection.is_some() {
+            let gap = accepted.replace(BenchStopwatch::start()).elapsed();
+            board.report_gap.update(|longest| longest.max(gap));
+        }
+    })
+    .await;
 }
 
 async fn watch_follower(target: SocketAddr, board: Rc<HealthBoard>) {
@@ -391,8 +406,15 @@ async fn watch_follower(target: SocketAddr, board: Rc<HealthBoard>) {
         let contact = connection.and_then(|it| it.number(b"x-consul-lastcontact:"));
         let longest = board.contact_max_ms.get().max(contact.unwrap_or_default());
         board.contact_max_ms.set(longest);
-        if !connection.is_some_and(|it| are_passing(it.body())) {
-            board.unhealthy.set(board.unhealthy.get() + 1);
+        let count = |polls: &Cell<u64>| polls.update(|before| before + 1);
+        let body = connection.map(BenchConnection::body);
+        if !body.is_some_and(are_passing) {
+            count(&board.unhealthy);
+            match body.map(String::from_utf8_lossy) {
+                Some(text) if text.contains("TTL expired") => count(&board.ttl_expired),
+                Some(_) => {}
+                None => count(&board.unanswered),
+            }
         }
     })
     .await;

@@ -25,11 +25,6 @@ pub(crate) fn cpu(pid: u32) -> Result<Duration> {
         .context("/proc/PID/stat has an unknown format")
 }
 
-/// CPU time of the current threads of a process. Threads that have ended are not included.
-pub(crate) fn cpu_of_threads(pid: u32) -> Result<Duration> {
-    Ok(ThreadTimes::of(&[pid])?.used.values().sum())
-}
-
 /// CPU times of threads with the scheduler's resolution of a nanosecond, for processes that use only a few clock ticks.
 ///
 /// Source: Linux, Documentation/scheduler/sched-stats.rst, `/proc/PID/schedstat`.
@@ -132,6 +127,7 @@ mod tests {
         assert!(memory(pid).unwrap().rss_kib > 0);
         assert!(peak_rss_kib(pid).unwrap() > 0);
         assert!(cpu(pid).is_ok());
-        assert!(cpu_of_threads(pid).unwrap() > Duration::ZERO);
+        let threads = ThreadTimes::of(&[pid]).unwrap();
+        assert!(threads.used.values().sum::<Duration>() > Duration::ZERO);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct BenchmarkRun {
 }
 
 /// Columns: heading, name of the figure, number of decimals.
-const COLUMNS: [(&str, &str, usize); 51] = [
+const COLUMNS: [(&str, &str, usize); 54] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
     ("p99 µs", "p99_us", 0),
@@ -71,6 +71,9 @@ const COLUMNS: [(&str, &str, usize); 51] = [
     ("normal after s", "recovery_s", 1),
     ("last contact max ms", "contact_max_ms", 0),
     ("polls without healthy checks", "unhealthy", 0),
+    ("of them: TTL expired", "ttl_expired", 0),
+    ("of them: no response", "unanswered", 0),
+    ("TTL reports apart max ms", "report_gap_ms", 0),
     ("peak RSS MiB", "rss_peak_mib", 1),
     ("KiB/instance", "kib_per_instance", 2),
     ("read CPU µs", "read_cpu_us", 1),

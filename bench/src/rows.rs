@@ -14,8 +14,9 @@ use crate::figures::{RowFigures, percentile};
 use crate::http;
 use crate::load::{self, LoadSettings};
 use crate::peer::ReadMode;
-use crate::procfs::{self, ThreadTimes};
+use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
+use crate::turns;
 
 /// Number of keys that the rows write and read.
 pub(crate) const KEYS: u64 = 10_000;
@@ -46,11 +47,9 @@ pub(crate) fn key(number: u64) -> String {
 
 /// Memory and CPU usage of idle servers.
 pub(crate) async fn idle(cluster: &BenchCluster, found: RowSink<'_>) -> Result<()> {
-    tokio::time::sleep(SETTLE).await;
+    turns::wait_together(SETTLE).await;
     let pids = cluster.pids();
-    let (threads, clock) = (ThreadTimes::of(&pids)?, BenchStopwatch::start());
-    tokio::time::sleep(IDLE_WATCH).await;
-    let share = threads.used_since()?.as_secs_f64() / clock.elapsed().as_secs_f64();
+    let share = turns::idle_cpu_share(&pids, IDLE_WATCH).await?;
     let memory = pids
         .iter()
         .map(|pid| procfs::memory(*pid))

@@ -41,7 +41,8 @@ pub(crate) async fn in_turns<F: Future>(
     futures::future::join_all(all).await
 }
 
-async fn pass_turn() {
+/// Lets the other measurements continue first. Does nothing outside [`in_turns`].
+pub(crate) async fn pass_turn() {
     let Ok(own) = TURN.try_with(Rc::clone) else {
         return;
     };
@@ -52,6 +53,23 @@ async fn pass_turn() {
         let next = turns.lock_owned().await;
         own.replace(Some(next));
     }
+}
+
+/// Waits for `time`, while the other measurements wait too.
+pub(crate) async fn wait_together(time: Duration) {
+    let waited = BenchStopwatch::start();
+    pass_turn().await;
+    tokio::time::sleep(time.saturating_sub(waited.elapsed())).await;
+}
+
+/// The share of a CPU that idle processes use within `time`.
+pub(crate) async fn idle_cpu_share(pids: &[u32], time: Duration) -> Result<f64> {
+    let (threads, clock) = (ThreadTimes::of(pids)?, BenchStopwatch::start());
+    wait_together(time).await;
+    let share = threads.used_since()?.as_secs_f64() / clock.elapsed().as_secs_f64();
+    // The others have to end their measurements before this one sends load.
+    pass_turn().await;
+    Ok(share)
 }
 
 /// What the slices of a measurement have taken together.

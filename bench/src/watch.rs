@@ -22,6 +22,7 @@ use crate::load::{self, LoadSettings};
 use crate::procfs::{self, ThreadTimes};
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
+use crate::turns;
 
 const SCRATCH_BYTES: usize = 256 << 10;
 /// Number of connections opened at once.
@@ -82,19 +83,22 @@ async fn one(cluster: &BenchCluster, count: usize, instances: usize) -> Result<R
     local
         .run_until(async {
             start_watchers(target, paths, &board).await?;
-            tokio::time::sleep(SETTLE).await;
+            turns::wait_together(SETTLE).await;
             let waiting = largest_rss(cluster)?;
             let mut last = Vec::new();
-            let cpu = procfs::cpu_sum(&cluster.pids())?;
+            let mut cpu = Duration::ZERO;
             for change in 1..=CHANGES {
+                turns::pass_turn().await;
+                let threads = ThreadTimes::of(&cluster.pids())?;
                 board.answered.set(0);
                 board.changed.set(Some(BenchStopwatch::start()));
                 rows::touch(cluster, leader, instances, change).await?;
                 let took = all_answered(&board, count).await?;
                 last.push(u32::try_from(took.as_micros())?);
                 tokio::time::sleep(Duration::from_millis(300)).await;
+                cpu += threads.used_since()?;
             }
-            let cpu = procfs::cpu_sum(&cluster.pids())? - cpu;
+            turns::pass_turn().await;
             spread.push((waiting, last, cpu));
             anyhow::Ok(())
         })
@@ -144,11 +148,9 @@ pub(crate) async fn many(cluster: &BenchCluster, time: Duration, found: RowSink<
     let figures = local
         .run_until(async {
             start_watchers(target, paths, &board).await?;
-            tokio::time::sleep(SETTLE).await;
+            turns::wait_together(SETTLE).await;
             let answered = board.answered.get();
-            let (threads, clock) = (ThreadTimes::of(&cluster.pids())?, BenchStopwatch::start());
-            tokio::time::sleep(Duration::from_secs(5)).await;
-            let idle = threads.used_since()?.as_secs_f64() / clock.elapsed().as_secs_f64();
+            let idle = turns::idle_cpu_share(&cluster.pids(), Duration::from_secs(5)).await?;
             let watched = write().await?;
             let spurious = board.answered.get() - answered;
             #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
