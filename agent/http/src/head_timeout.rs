@@ -19,6 +19,9 @@ use tokio::time::Sleep;
 const PREFACE_BYTES: usize = 24;
 /// The parts of a response up to this size are copied together: the system call for one part is cheaper by more than that.
 const JOINED_BYTES_MAX: usize = 1_024;
+/// Number of pipelined requests after which other connections have their turn. hyper's own 16 let thousands of pipelining
+/// clients delay all others for seconds, and reports to TTL checks among them.
+const REQUESTS_PER_TURN: u64 = 4;
 
 tokio::task_local! {
     /// The progress of the HTTP/1 connection that the current task serves.
@@ -44,6 +47,8 @@ pub(super) struct RequestProgress(Arc<RequestCounters>);
 struct RequestCounters {
     busy: AtomicBool,
     begun: AtomicU64,
+    /// Value of `begun` when data was last received.
+    begun_at_read: AtomicU64,
     /// The next flush has to find out whether the connection was reset.
     wants_probe: AtomicBool,
 }
@@ -68,6 +73,16 @@ impl RequestProgress {
 /// Marks a request as being answered; see [`RequestProgress::begin`].
 #[derive(Debug)]
 pub(super) struct RequestProgressGuard(RequestProgress);
+
+impl RequestProgressGuard {
+    /// Whether the connection has used up its turn with requests that were received together.
+    pub(super) fn has_to_yield(&self) -> bool {
+        let counters = &self.0.0;
+        let together =
+            counters.begun.load(Ordering::Relaxed) - counters.begun_at_read.load(Ordering::Relaxed);
+        together > 0 && together.is_multiple_of(REQUESTS_PER_TURN)
+    }
+}
 
 impl Drop for RequestProgressGuard {
     fn drop(&mut self) {
@@ -151,7 +166,10 @@ impl<S> TimeoutStream<S> {
             (self.silent, self.read_deadline) = (false, None);
         }
         self.in_head = match &mut self.wait {
-            ExpectedData::Heads(answering) => !answering.0.busy.load(Ordering::Relaxed),
+            ExpectedData::Heads(RequestProgress(counters)) => {
+                (counters.begun_at_read).store(self.requests, Ordering::Relaxed);
+                !counters.busy.load(Ordering::Relaxed)
+            }
             ExpectedData::Preface(left) => {
                 *left = left.saturating_sub(bytes);
                 *left > 0

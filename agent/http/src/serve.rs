@@ -460,6 +460,9 @@ async fn serve_h1(
         received.notify_one();
         let response = router.answer(request);
         async move {
+            if guard.has_to_yield() {
+                tokio::task::yield_now().await;
+            }
             let response = response.await;
             drop(guard);
             response

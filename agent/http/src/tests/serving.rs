@@ -23,6 +23,42 @@ async fn a_connection_carries_many_requests() {
 }
 
 #[tokio::test]
+async fn a_client_that_pipelines_requests_lets_other_tasks_run() {
+    use std::io::{Read as _, Write as _};
+    const REQUESTS: usize = 64;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("http.sock");
+    let listen = ListenAddress::Unix {
+        path: path.clone(),
+        mode: None,
+    };
+    let world = World::with(|config| config.addresses = vec![listen]).await;
+    let mut stream = std::os::unix::net::UnixStream::connect(&path).unwrap();
+    let request = "GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    stream
+        .write_all(request.repeat(REQUESTS).as_bytes())
+        .unwrap();
+    stream.set_nonblocking(true).unwrap();
+    // This task shares a thread with the server, and counts the responses between two of its turns.
+    let turns = tokio::spawn(async move {
+        let (mut turns, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
+        while turns.iter().sum::<usize>() < REQUESTS {
+            tokio::task::yield_now().await;
+            if let Ok(size) = stream.read(&mut buffer) {
+                assert!(size > 0, "the connection was closed");
+                let responses = String::from_utf8_lossy(&buffer[..size]);
+                turns.push(responses.matches("HTTP/1.1 200").count());
+            }
+        }
+        turns
+    });
+    let turns = turns.await.unwrap();
+    // Four in a turn, and the server may have two turns in a row.
+    assert!(turns.iter().all(|responses| *responses <= 8), "{turns:?}");
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn a_unix_socket_is_served_and_a_left_over_one_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("http.sock");
