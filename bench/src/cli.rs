@@ -13,7 +13,7 @@ use crate::cluster::{BenchCluster, BenchFeature, BenchSystem};
 use crate::figures::{EARLIER, RowFigures, RowSample};
 use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
-use crate::turns::in_turns;
+use crate::turns::{in_turns, uninterrupted};
 use crate::{
     acl, agents, catalog, control_plane, failover, mesh, overload, rows, scale, soak, view_streams,
     watch,
@@ -379,7 +379,8 @@ impl BenchmarkRunner<'_> {
                 BenchmarkGroup::Views => agents::changes(&cluster, &data, &mut found).await,
                 BenchmarkGroup::Register => catalog::register(&cluster, time, &mut found).await,
                 BenchmarkGroup::Watch => match watch::watchers(&cluster, &mut found).await {
-                    Ok(()) => watch::many(&cluster, time, &mut found).await,
+                    // The connections of two builds together would exceed the usual limit of open files.
+                    Ok(()) => uninterrupted(watch::many(&cluster, time, &mut found)).await,
                     failed => failed,
                 },
                 _ => catalog::load_many(&cluster, 10_000, &mut found).await,

@@ -55,6 +55,11 @@ pub(crate) async fn pass_turn() {
     }
 }
 
+/// Runs `measurement` without passing the turn.
+pub(crate) async fn uninterrupted<F: Future>(measurement: F) -> F::Output {
+    TURN.scope(Rc::default(), measurement).await
+}
+
 /// Waits for `time`, while the other measurements wait too.
 pub(crate) async fn wait_together(time: Duration) {
     let waited = BenchStopwatch::start();

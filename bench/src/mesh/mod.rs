@@ -168,7 +168,7 @@ async fn turns(
 
 impl MeshBenchmark {
     fn wants(&self, row: &str) -> bool {
-        self.rows.is_empty() || self.names(row)
+        crate::rows::is_wanted(row, &self.rows)
     }
 
     /// Whether the row was requested by name. Some rows take long and run only then.
