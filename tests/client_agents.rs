@@ -124,6 +124,31 @@ fn an_agent_says_what_it_is_and_serves_every_command() {
 }
 
 #[test]
+fn an_agent_registers_again_what_a_restored_snapshot_lacks() {
+    let w = World::servers(1).clients(1).start();
+    let archive = w.path("backup.snap");
+    let run = |verb: &str| {
+        let done = w.cli(1, &["snapshot", verb, archive.to_str().unwrap()]);
+        assert!(done.status.success(), "{}", said(&done));
+    };
+    let wait_for_service = || {
+        w.until("the service to be in the catalog", || {
+            let rows = w.at(1).get("/v1/catalog/service/web").ok()?.json();
+            rows.as_array()?.first().cloned()
+        })
+    };
+    run("save");
+    let registered = w
+        .at(11)
+        .put("/v1/agent/service/register", r#"{"Name":"web"}"#);
+    registered.unwrap().ok();
+    wait_for_service();
+    run("restore");
+    wait_for_service();
+    assert_eq!(metric(&w.at(11), "weft_agent_user_events_total"), 1.0);
+}
+
+#[test]
 fn locks_are_held_through_an_agent() {
     let w = three_and_one();
     let at = w.at(11);

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use http::StatusCode;
 use http::header::{HeaderName, HeaderValue};
+use rand::RngExt as _;
 use tokio::sync::mpsc;
 use weft_cluster::{ReadConsistency, SnapshotSource, SnapshotStream};
+use weft_local::events::{encode, restore_notice};
 
 use super::blocking::{KNOWN_LEADER, LAST_CONTACT, millis};
 use super::body_timeout::PacedBody;
@@ -84,10 +86,22 @@ pub(super) async fn restore(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let restored = call.api.deps.operator.snapshot_restore(source).await;
     feeding.abort();
     match (restored, stalled.get()) {
-        (Ok(()), _) => Ok(ApiReply::empty()),
+        (Ok(()), _) => {
+            announce_restore(&call).await;
+            Ok(ApiReply::empty())
+        }
         // Return the stalled upload as the cause, not the server role's error about an incomplete archive.
         (Err(_), Some(failure)) => Err(failure.clone()),
         (Err(error), None) => Err(error.into()),
+    }
+}
+
+/// Tells all agents to register again what the snapshot lacks. Those that miss it do so at their next full comparison.
+async fn announce_restore(call: &ApiCall) {
+    let id: [u8; 16] = call.api.rng.lock().random();
+    let pool = &call.api.deps.membership;
+    if let Err(error) = pool.send_user_event(id, encode(&restore_notice())).await {
+        tracing::warn!(%error, "cannot tell the agents about the restore; they correct their registrations within minutes");
     }
 }
 

@@ -25,6 +25,8 @@ use super::registration::LocalService;
 pub const EVENTS_KEPT: usize = 256;
 /// Maximum size of a compiled filter in bytes.
 const FILTER_BYTES_MAX: usize = 1 << 20;
+/// Name of the event of [`restore_notice`].
+const RESTORED: &str = "weft:restored";
 
 /// An event that was meant for this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,6 +170,13 @@ impl UserEvents {
     pub fn receive(&self, id: [u8; 16], time: u64, body: &[u8]) {
         let id = Uuid::from_bytes(id);
         let outcome = match v1::UserEvent::decode(body) {
+            Ok(said) if said == restore_notice() => {
+                tracing::info!(
+                    "a snapshot was restored; comparing this agent's registrations with the catalog"
+                );
+                self.inner.local.compare_after_restore();
+                "restore"
+            }
             Ok(said) if !said.name.is_empty() => self.take(AgentUserEvent {
                 id,
                 time,
@@ -223,6 +232,17 @@ impl UserEvents {
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.inner.changed.subscribe()
+    }
+}
+
+/// The event that tells all agents that a snapshot has replaced the catalog. No node name matches its filter, so agents
+/// of earlier versions ignore it.
+#[must_use]
+pub fn restore_notice() -> v1::UserEvent {
+    v1::UserEvent {
+        name: RESTORED.to_owned(),
+        node_filter: "^$".to_owned(),
+        ..Default::default()
     }
 }
 

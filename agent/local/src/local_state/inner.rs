@@ -38,6 +38,8 @@ pub(crate) struct LocalStateInner {
     pub(crate) write_speed: CatalogWriteSpeed,
     /// Wakes anti-entropy after a change.
     pub(crate) sync_needed: Notify,
+    /// Wakes anti-entropy after a snapshot was restored.
+    pub(crate) catalog_restored: Notify,
     /// Set when anti-entropy starts. Never locked together with another lock.
     pub(crate) token_source: Mutex<RegistrationTokenSource>,
 }

@@ -95,6 +95,7 @@ impl LocalState {
             changed: watch::channel(0).0,
             write_speed: CatalogWriteSpeed::default(),
             sync_needed: Notify::new(),
+            catalog_restored: Notify::new(),
             token_source: Mutex::new(Arc::new(RegistrationTokens::default)),
         };
         Ok(Self {

@@ -31,6 +31,8 @@ const RETRY_MAX: Duration = Duration::from_secs(15);
 /// Delay before the first retry of a failed sync. Short, so that a sync succeeds within 3 s after the servers
 /// recover.
 const RETRY_MIN: Duration = Duration::from_secs(1);
+/// Time for each node of the cluster over which the agents spread their comparisons after a restore.
+const RESTORE_DELAY_PER_NODE: Duration = Duration::from_millis(5);
 /// Interval at which the agent's tokens are read again while writes are denied.
 const TOKENS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between searches for services to deregister (`deregister_critical_service_after`).
@@ -91,6 +93,11 @@ impl LocalState {
             tasks,
             local: self.clone(),
         }
+    }
+
+    /// Brings the next full comparison forward: the catalog has this node's entries as they were in a snapshot.
+    pub(crate) fn compare_after_restore(&self) {
+        self.inner.catalog_restored.notify_one();
     }
 
     /// Starts the checks. Without a backend, alias checks of other nodes do not run.
@@ -204,6 +211,10 @@ impl AntiEntropyDriver {
                     }
                 }
                 () = self.local.sync_needed.notified() => self.failing = false,
+                () = self.local.catalog_restored.notified() => {
+                    let nodes = u32::try_from(self.backend.nodes()).unwrap_or(u32::MAX);
+                    self.compare_soon(RETRY_MIN.max(RESTORE_DELAY_PER_NODE * nodes));
+                }
                 () = tokio::time::sleep(due.saturating_sub(now)) => {}
             }
         }

@@ -13,6 +13,7 @@ use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
 use super::world::{API, Cluster, NODE, check, no_tokens, node, open, service, until};
+use crate::events::{EventAudience, UserEvents, encode, restore_notice};
 use crate::ids::same_id;
 use crate::sync::compare::{self, CatalogNodeRows};
 use crate::sync::plan::{self, EntriesInProgress, WRITES_AT_ONCE, WrittenEntry};
@@ -124,6 +125,24 @@ async fn what_others_wrote_under_this_node_is_undone() {
     tokio::time::sleep(Duration::from_secs(125)).await;
     assert_eq!(cluster.service("web").unwrap().port, 80);
     assert!(cluster.check("serfHealth").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_notice_of_a_restore_brings_the_comparison_forward() {
+    let (cluster, local) = (Cluster::new(), open(None));
+    let _running = local.start(cluster.clone(), no_tokens());
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.register_elsewhere(foreign("ghost"), None);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.service_ids(), ["ghost"]);
+
+    let events = UserEvents::new(local.clone());
+    events.receive([1; 16], 1, &encode(&restore_notice()));
+    tokio::time::sleep(Duration::from_millis(2_100)).await;
+    assert!(cluster.service_ids().is_empty());
+    assert!(events.list().is_empty(), "it is no event of a user");
+    let audience = EventAudience::of(&restore_notice()).unwrap();
+    assert!(!audience.includes(NODE, []), "earlier versions ignore it");
 }
 
 #[tokio::test(start_paused = true)]
