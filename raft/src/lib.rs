@@ -20,6 +20,7 @@ mod net;
 mod node;
 mod offline;
 mod peer;
+mod proposal_batches;
 mod proposal_permits;
 mod read_index;
 mod runtime;

@@ -29,6 +29,7 @@ use crate::net::{
     PeerLinkFactory, PeerTransport, RaftAcceptor, RaftDialer, RaftStream,
 };
 use crate::peer::{Peer, RaftId};
+use crate::proposal_batches::ProposalQueue;
 use crate::proposal_permits::{ProposalPermits, ProposalPriority};
 use crate::read_index::{self, LeaderReads, ReadIndexQueue, ReadRoundRunner};
 use crate::runtime::{spawn, spawn_on};
@@ -76,6 +77,7 @@ pub(crate) struct RaftNodeInner {
     transport: Arc<PeerTransport>,
     status: watch::Receiver<Arc<RaftNodeStatus>>,
     permits: ProposalPermits,
+    proposals: ProposalQueue,
     /// Number of membership changes in progress on this server.
     pub(crate) changing: AtomicUsize,
     stopping: AtomicBool,
@@ -462,7 +464,7 @@ impl RaftNodeInner {
         }
         let _permit = self.permits.take(body.len(), priority)?;
         self.wait_quorum_contact().await?;
-        let write = self.raft.client_write(OpaqueBytes(body));
+        let write = self.proposals.write(OpaqueBytes(body));
         let limit = self.config.proposal_timeout;
         let written = self.while_quorum_responds(write, limit, LOST_HEARTBEATS);
         let written = written.await.map_err(|error| {
@@ -476,20 +478,19 @@ impl RaftNodeInner {
             })
         })?;
         match written {
-            Ok(written) => Ok(AppliedProposal {
+            Some(Ok(written)) => Ok(AppliedProposal {
                 index: written.log_id.index,
                 reply: written.data.0,
             }),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(ProposeError::NotLeader {
-                    leader: self.other_leader(forward),
-                })
-            }
+            Some(Err(ClientWriteError::ForwardToLeader(forward))) => Err(ProposeError::NotLeader {
+                leader: self.other_leader(forward),
+            }),
             // For example, a new leader has replaced the entry in this server's log. Another server may still have it,
             // and commit it if it becomes the leader.
-            Err(RaftError::APIError(error)) => Err(ProposeError::Unknown(error.to_string())),
-            Err(RaftError::Fatal(fatal)) => Err(ProposeError::Unknown(format!(
-                "raft stopped during the proposal: {fatal}"
+            Some(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
+            None => Err(ProposeError::Unknown(format!(
+                "raft stopped during the proposal: {}",
+                self.stopped().as_deref().unwrap_or("see the server's log")
             ))),
         }
     }
@@ -742,6 +743,8 @@ impl RaftNodeStartup {
             progress.clone(),
         ));
         elect_only_voter(&raft, &config).await;
+        let (proposals, batcher) = ProposalQueue::new();
+        spawn(batcher.run(raft.clone()));
         let permits = ProposalPermits::new(config.proposals_max);
         let leader_query = LeaderQuery::new(transport.clone(), &config);
         let inner = RaftNodeInner {
@@ -759,6 +762,7 @@ impl RaftNodeStartup {
             leadership,
             status,
             permits,
+            proposals,
             changing: AtomicUsize::new(0),
             stopping: AtomicBool::new(false),
             stop: Mutex::new(Some(stop)),
