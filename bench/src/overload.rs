@@ -16,7 +16,7 @@ use tokio::task::{LocalSet, spawn_local};
 use crate::catalog;
 use crate::cluster::{BenchCluster, BenchSystem};
 use crate::dnsload;
-use crate::figures::{RowFigures, percentile};
+use crate::figures::{RowFigures, median, percentile};
 use crate::http::{self, BenchConnection};
 use crate::mesh::application::{ApplicationProtocol, BenchApplication};
 use crate::openloop::{
@@ -34,6 +34,11 @@ const STEPS_MAX: usize = 20;
 /// Duration of a step, and the part before the servers are measured.
 const STEP_TIME: Duration = Duration::from_secs(2);
 const STEP_WARM_UP: Duration = Duration::from_millis(500);
+/// Number of steps that measure the peak, both before and after the surge. The peak is their median: the best step of the
+/// search is partly luck, and the speed of a shared machine changes within a minute.
+const PEAK_SAMPLES: usize = 3;
+/// Rate of these steps, relative to the most that the search has seen served.
+const PEAK_EXCESS: f64 = 1.2;
 /// Numbers of connections at the peak, and in a surge of ten times the peak.
 const PEAK_CONNECTIONS: u32 = 500;
 const SURGE_CONNECTIONS: u32 = 5_000;
@@ -151,14 +156,18 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
     let traffic = OverloadTraffic::new(cluster, kind, leader).await?;
     LocalSet::new()
         .run_until(async {
-            let peak = traffic.peak().await;
+            let rate = traffic.saturating_rate().await;
+            let mut peaks = traffic.peak_samples(rate).await;
+            let peak = median(&peaks);
             if peak == 0.0 {
                 bail!("no request was served");
             }
             let board = watch_health(cluster, leader).await?;
             let term = cluster.term(leader).await?;
-            let mut figures = traffic.surge(peak).await?;
+            let (served, mut figures) = traffic.surge(peak).await?;
             board.over.set(true);
+            peaks.extend(traffic.peak_samples(rate).await);
+            let peak = median(&peaks);
             let leader = rows::leader(cluster).await?;
             let terms = cluster.term(leader).await?.saturating_sub(term);
             let mut memory = 0;
@@ -167,6 +176,8 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
             }
             #[expect(clippy::cast_precision_loss, reason = "numbers far below 2^52")]
             figures.extend([
+                ("peak_per_s", peak),
+                ("goodput_percent", 100.0 * served / peak),
                 ("terms_passed", terms as f64),
                 ("contact_max_ms", board.contact_max_ms.get() as f64),
                 ("unhealthy", board.unhealthy.get() as f64),
@@ -251,24 +262,38 @@ impl OverloadTraffic {
         (tally, task)
     }
 
-    /// The highest number of requests that are served per second, at any load.
-    async fn peak(&self) -> f64 {
+    /// Number of requests that are served per second while this many are sent.
+    async fn step(&self, rate: f64) -> f64 {
+        let (tally, task) = self.start(self.load(rate, PEAK_CONNECTIONS, STEP_TIME));
+        // An error would mean that the task panicked, which the rate shows.
+        let _ = task.await;
+        tally.served_per_second(STEP_WARM_UP, STEP_TIME)
+    }
+
+    /// A rate of requests that is a little more than the servers can serve, so that they are never idle.
+    async fn saturating_rate(&self) -> f64 {
         let (mut rate, mut best) = (FIRST_RATE, 0.0_f64);
         for _ in 0..STEPS_MAX {
-            let (tally, task) = self.start(self.load(rate, PEAK_CONNECTIONS, STEP_TIME));
-            // An error would mean that the task panicked, which the rate shows.
-            let _ = task.await;
-            let served = tally.served_per_second(STEP_WARM_UP, STEP_TIME);
+            let served = self.step(rate).await;
             best = best.max(served);
             if served < 0.7 * rate {
                 break;
             }
             rate *= STEP;
         }
-        best
+        best * PEAK_EXCESS
     }
 
-    async fn surge(&self, peak: f64) -> Result<RowFigures> {
+    async fn peak_samples(&self, rate: f64) -> Vec<f64> {
+        let mut samples = Vec::new();
+        for _ in 0..PEAK_SAMPLES {
+            samples.push(self.step(rate).await);
+        }
+        samples
+    }
+
+    /// Returns the number of requests served per second during the surge, and its other figures.
+    async fn surge(&self, peak: f64) -> Result<(f64, RowFigures)> {
         let steady = self.load(
             STEADY_SHARE * peak,
             STEADY_CONNECTIONS,
@@ -297,16 +322,15 @@ impl OverloadTraffic {
         let (sent, refused) = surge.sent_and_refused();
         let (windows, seconds) = (steady.windows(), SURGE_TIME.as_secs_f64());
         let recovery = recovery(&windows, window_at(from), window_at(to));
-        Ok(RowFigures::from([
-            ("peak_per_s", peak),
+        let figures = RowFigures::from([
             (
                 "sent_per_s",
                 f64::from(sent) / seconds + STEADY_SHARE * peak,
             ),
             ("refused_per_s", f64::from(refused) / seconds),
-            ("goodput_percent", 100.0 * served / peak),
             ("recovery_s", recovery.unwrap_or(AFTER).as_secs_f64()),
-        ]))
+        ]);
+        Ok((served, figures))
     }
 }
 
