@@ -4,7 +4,9 @@
     tools/fuzz.py                            every target for an hour, one after the other
     tools/fuzz.py --minutes 5 hcl filter     only these targets
     tools/fuzz.py --jobs 4 -o json           four targets at a time; the result as JSON
+    tools/fuzz.py --minutes 2 --until 60     turns of two minutes, until every target has had 60 minutes of CPU time
 
+fuzz/totals.json adds up the CPU time and the inputs of all runs, so that a long search can be interrupted and continued.
 A few inputs that reach more code are added to fuzz/corpus/TARGET, and those that are no longer needed are removed. Inputs
 with a name of their own, instead of a hash, are kept. All inputs that were found stay in fuzz/found/TARGET for the next run.
 Inputs that break a check are in fuzz/artifacts/TARGET, and the exit code is 1.
@@ -23,6 +25,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
@@ -30,6 +33,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FUZZ = ROOT / "fuzz"
+TOTALS = FUZZ / "totals.json"
 INPUT_BYTES_MAX = 4096
 INPUTS_MAX = 200
 CORPUS_BYTES_MAX = 96 << 10
@@ -59,10 +63,40 @@ class TargetResult:
 
     target: str
     minutes: float
+    cpu_seconds: int
     runs: int
     runs_per_second: int
     corpus: int
     findings: int
+
+
+class Totals:
+    """The sums of all runs by target, and the choice of the next target. Threads share it."""
+
+    def __init__(self) -> None:
+        self.rows: dict[str, dict[str, int]] = json.loads(TOTALS.read_text()) if TOTALS.exists() else {}
+        self.taken: set[str] = set()
+        self.lock = threading.Lock()
+
+    def take(self, targets: list[str], until_minutes: float) -> str | None:
+        """The free target with the least CPU time; None if all have reached `until_minutes`."""
+        with self.lock:
+            free = [(self.rows.get(name, {}).get("cpu_seconds", 0), name) for name in targets if name not in self.taken]
+            if not free or min(free)[0] >= until_minutes * 60:
+                return None
+            self.taken.add(min(free)[1])
+            return min(free)[1]
+
+    def add(self, result: TargetResult) -> None:
+        """Saves a result. A target with findings gets no further turn: it would repeat them."""
+        with self.lock:
+            row = self.rows.setdefault(result.target, {"cpu_seconds": 0, "runs": 0})
+            row["cpu_seconds"] += result.cpu_seconds
+            row["runs"] += result.runs
+            lines = [f"  {json.dumps(name)}: {json.dumps(row)}" for name, row in sorted(self.rows.items())]
+            TOTALS.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+            if not result.findings:
+                self.taken.discard(result.target)
 
 
 def build(targets: list[str]) -> dict[str, Path]:
@@ -82,6 +116,16 @@ def build(targets: list[str]) -> dict[str, Path]:
     return {artifact["target"]["name"]: Path(artifact["executable"]) for artifact in artifacts if artifact.get("executable")}
 
 
+def run_fuzzer(command: list[str], environment: dict[str, str]) -> tuple[bool, str, float]:
+    """Whether the fuzzer has ended regularly, its output, and its CPU time in seconds."""
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, env=environment, stdout=pipe, stderr=subprocess.STDOUT, text=True, errors="replace") as process:
+        output = process.stdout.read() if process.stdout else ""
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+    return status == 0, output, usage.ru_utime + usage.ru_stime
+
+
 def run_target(target: str, program: Path, minutes: float) -> TargetResult:
     """Runs a target until its time is over, then reduces its corpus."""
     corpus = FUZZ / "corpus" / target
@@ -91,6 +135,7 @@ def run_target(target: str, program: Path, minutes: float) -> TargetResult:
     artifacts.mkdir(parents=True, exist_ok=True)
     found.mkdir(parents=True, exist_ok=True)
     runs = failures = 0
+    cpu_seconds = 0.0
     findings: set[str] = set()
     begin = time.monotonic()
     end = begin + minutes * 60
@@ -99,26 +144,26 @@ def run_target(target: str, program: Path, minutes: float) -> TargetResult:
         while failures < FAILURES_MAX and (left := int(end - time.monotonic())) > 0:
             options = [*LIMITS, f"-max_total_time={left}", f"-artifact_prefix={artifacts}/", "-print_final_stats=1"]
             command = [str(program), *options, "-report_slow_units=1", str(found), str(corpus)]
-            done = subprocess.run(
-                command, env=environment, capture_output=True, text=True, errors="replace", check=False
-            )
-            runs += sum(int(count) for count in EXECUTED.findall(done.stderr))
-            written = {Path(path) for path in WRITTEN.findall(done.stderr)}
+            is_regular, output, used = run_fuzzer(command, environment)
+            cpu_seconds += used
+            runs += sum(int(count) for count in EXECUTED.findall(output))
+            written = {Path(path) for path in WRITTEN.findall(output)}
             for path in written:
                 if path.name.startswith(("slow-unit-", "timeout-")) and not is_slow(program, path):
                     path.unlink()
                 else:
                     findings.add(path.name)
-            if done.returncode == 0:
+            if is_regular:
                 break
-            message = done.stderr[max(0, done.stderr.rfind("\nthread ")) :]
+            message = output[max(0, output.rfind("\nthread ")) :]
             print(f"{target} failed:\n{message[:MESSAGE_CHARACTERS_MAX]}", file=sys.stderr)
             failures += 1
             if not written:
                 sys.exit(f"{target} ended without an input that explains it")
         seconds = time.monotonic() - begin
         count = reduce_corpus(program, corpus, found)
-    return TargetResult(target, round(seconds / 60, 1), runs, round(runs / seconds), count, len(findings))
+    minutes = round(seconds / 60, 1)
+    return TargetResult(target, minutes, int(cpu_seconds), runs, round(runs / seconds), count, len(findings))
 
 
 def is_slow(program: Path, path: Path) -> bool:
@@ -166,6 +211,7 @@ def main() -> None:
     known = sorted(path.stem for path in (FUZZ / "src" / "bin").glob("*.rs"))
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60, help="time for each target (default: 60)")
+    parser.add_argument("--until", type=float, metavar="MINUTES", help="repeat until each target has this CPU time in total")
     parser.add_argument("--jobs", type=int, default=1, help="number of targets that run at a time (default: 1)")
     parser.add_argument("--built", type=Path, metavar="FOLDER", help="run the targets in this folder, and build nothing")
     parser.add_argument("-o", dest="output", choices=["table", "json"], default="table", help="format of the result")
@@ -179,18 +225,25 @@ def main() -> None:
     if missing := [target for target in targets if not programs[target].is_file()]:
         parser.error(f"{built} has no {', '.join(missing)}: build them first, or name other targets")
 
-    is_table = arguments.output == "table"
+    is_table, totals = arguments.output == "table", Totals()
 
     def run(target: str) -> TargetResult:
         result = run_target(target, programs[target], arguments.minutes)
+        totals.add(result)
         if is_table:
             print_row(result)
         return result
 
+    def run_turns(_job: int) -> list[TargetResult]:
+        return [run(target) for target in iter(lambda: totals.take(targets, arguments.until), None) if target]
+
     if is_table:
         print(f"{'Target':<20} {'Minutes':>8} {'Runs':>12} {'Runs/s':>8} {'Corpus':>7} {'Findings':>9}", flush=True)
     with ThreadPoolExecutor(arguments.jobs) as pool:
-        results = list(pool.map(run, targets))
+        if arguments.until is None:
+            results = list(pool.map(run, targets))
+        else:
+            results = [result for turns in pool.map(run_turns, range(arguments.jobs)) for result in turns]
     if not is_table:
         print(json.dumps([asdict(result) for result in results], indent=2))
     sys.exit(1 if any(result.findings for result in results) else 0)
