@@ -20,7 +20,14 @@ sys.path.extend(str(TESTS / folder) for folder in ("clients", "docs", "explain",
 
 from agents import until
 from applications import read_head, request
-from machines import DENIED_PORT, SERVERS, SOON, UPSTREAM_PORT, Machine, start_applications
+from machines import (
+    DENIED_PORT,
+    SERVERS,
+    SOON,
+    UPSTREAM_PORT,
+    Machine,
+    start_applications,
+)
 from pages import isolated, raise_loopback
 from stage import Report
 from use import ENTRIES, call
