@@ -165,7 +165,10 @@ async fn snapshots_stream_out_and_in() {
     world
         .check(&[("PUT /v1/snapshot", "bad", 500, "checksum mismatch")])
         .await;
-    assert_eq!(*world.cluster.asked.lock(), ["restore 300000 bytes"]);
+    assert_eq!(
+        *world.cluster.asked.lock(),
+        ["restore 300000 bytes", "fire"]
+    );
     world.stop().await;
 }
 

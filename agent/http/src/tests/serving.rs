@@ -253,7 +253,7 @@ async fn a_body_that_stalls_is_given_up_and_a_slow_one_is_taken() {
         );
     }
     assert_eq!(world.get("/v1/kv/slow").await.status, 200);
-    assert_eq!(*world.cluster.asked.lock(), ["restore 4000 bytes"]);
+    assert_eq!(*world.cluster.asked.lock(), ["restore 4000 bytes", "fire"]);
     world.stop().await;
 }
 
