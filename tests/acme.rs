@@ -20,7 +20,7 @@ use crate::support::{Api, World};
 const HOST: &str = "api.shop.example";
 /// The gateway's name in the DNS of its own agent.
 const DNS_HOST: &str = "edge.service.consul";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 fn write(agent: &Api, entry: Value) {
     agent.put("/v1/config", entry.to_string()).unwrap().ok();
@@ -74,8 +74,8 @@ fn get(address: &str, host: &str, path: &str, root: &str) -> io::Result<(String,
         .with_no_client_auth();
     let name = ServerName::try_from(host.to_owned()).unwrap();
     let tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
-    let stream = TcpStream::connect_timeout(&address.parse().unwrap(), PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let stream = TcpStream::connect_timeout(&address.parse().unwrap(), TIME_LIMIT)?;
+    stream.set_read_timeout(Some(TIME_LIMIT))?;
     let mut stream = StreamOwned::new(tls, stream);
     write!(
         stream,

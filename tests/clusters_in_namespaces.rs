@@ -16,7 +16,7 @@ use crate::support::machines::{api, say};
 use crate::support::mesh::{Application, Call, ask, counted, proxy, register};
 use crate::support::netns::{Network, at, inside_namespaces};
 use crate::support::peer::{Leaf, Peer};
-use crate::support::{PATIENCE, WEFT, dns, said};
+use crate::support::{TIME_LIMIT, WEFT, dns, said};
 
 /// The clusters, each with the first three octets of its own network. `orders` is a service of both.
 const CLUSTERS: [(&str, &str); 2] = [("east", "10.81.1"), ("west", "10.81.2")];
@@ -390,7 +390,7 @@ impl PeeredClusters {
                 return found;
             }
             let waited = self.now() - begun;
-            assert!(waited < PATIENCE, "waited {waited:?} for {what}");
+            assert!(waited < TIME_LIMIT, "waited {waited:?} for {what}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }

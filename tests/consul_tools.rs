@@ -210,7 +210,7 @@ fn a_client_of_the_log_gets_a_line_at_once() {
     for (query, begin) in [("", "20"), ("?logjson", "{\"@level\":\"info\"")] {
         let address = format!("{}:8500", w.address(1));
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(support::PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(support::TIME_LIMIT)).unwrap();
         let head = format!("GET /v1/agent/monitor{query} HTTP/1.0\r\n\r\n");
         stream.write_all(head.as_bytes()).unwrap();
         let mut lines = BufReader::new(stream).lines().map(Result::unwrap);

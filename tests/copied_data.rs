@@ -113,7 +113,7 @@ fn of_two_that_start_at_one_moment_one_ends() {
         if let Some((n, status)) = ended {
             break (n, status.code());
         }
-        assert!(w.now() - begun < support::PATIENCE, "both stay");
+        assert!(w.now() - begun < support::TIME_LIMIT, "both stay");
         std::thread::sleep(std::time::Duration::from_millis(50));
     };
     // Before it said a word, or as soon as the two met.

@@ -33,7 +33,7 @@ fn an_event_fired_at_one_server_is_heard_by_all_it_is_for() {
     let before = w.at(3).get("/v1/event/list").unwrap().ok();
     assert_eq!(before.index(), 1);
     let waiting = {
-        let at = w.at(3).within(support::PATIENCE);
+        let at = w.at(3).within(support::TIME_LIMIT);
         std::thread::spawn(move || at.get("/v1/event/list?index=1&wait=80s").unwrap().ok())
     };
     let fired = w.cli(1, &["event", "-name=deploy", "1.4.2"]);

@@ -17,7 +17,7 @@ use crate::support::mesh::{Application, intend, problems, proxy, register};
 use crate::support::{Api, World};
 
 const HOST: &str = "api.shop.example";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// A response: its status, where it redirects to, and its body.
 #[derive(Debug, PartialEq, Eq)]
@@ -74,8 +74,8 @@ impl WebClient<StreamOwned<ClientConnection, TcpStream>> {
 
 fn connect(address: &str) -> io::Result<TcpStream> {
     let address = address.parse().map_err(io::Error::other)?;
-    let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let stream = TcpStream::connect_timeout(&address, TIME_LIMIT)?;
+    stream.set_read_timeout(Some(TIME_LIMIT))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

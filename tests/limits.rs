@@ -153,8 +153,8 @@ fn bounds_of_values_and_connections_are_taken_by_a_reload() {
     let refusal = w.until("a refusal", || {
         let mut text = String::new();
         let mut one = TcpStream::connect(&at).ok()?;
-        let patience = Some(std::time::Duration::from_secs(1));
-        one.set_read_timeout(patience).ok()?;
+        let time_limit = Some(std::time::Duration::from_secs(1));
+        one.set_read_timeout(time_limit).ok()?;
         one.read_to_string(&mut text).ok()?;
         text.starts_with("HTTP/1.1 429").then_some(text)
     });

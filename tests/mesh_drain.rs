@@ -9,7 +9,7 @@ use std::thread;
 use serde_json::json;
 
 use crate::support::mesh::{proxy, register};
-use crate::support::{Api, PATIENCE, World};
+use crate::support::{Api, TIME_LIMIT, World};
 
 /// An application that answers at once, but for `/slow`: it says that it was asked, and waits for the test.
 struct Slow {
@@ -57,7 +57,7 @@ fn answer(
     if first.contains("/slow") {
         tells.send(()).unwrap();
         let waiting = may_answer.lock().unwrap();
-        waiting.recv_timeout(PATIENCE).unwrap();
+        waiting.recv_timeout(TIME_LIMIT).unwrap();
     }
     let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\nConnection: close\r\n\r\ndone";
     stream.write_all(answer)
@@ -82,10 +82,10 @@ fn a_request_under_way_is_answered_when_its_service_is_deregistered() {
         });
 
         let mut client = TcpStream::connect(&upstream).unwrap();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TIME_LIMIT)).unwrap();
         let request = b"POST /slow HTTP/1.1\r\nHost: db\r\nConnection: close\r\n\r\n";
         client.write_all(request).unwrap();
-        db.asked.recv_timeout(PATIENCE).unwrap();
+        db.asked.recv_timeout(TIME_LIMIT).unwrap();
         for id in ["db-sidecar-proxy", "db"] {
             let path = format!("/v1/agent/service/deregister/{id}");
             there.put(&path, "").unwrap().ok();

@@ -272,7 +272,7 @@ fn a_restart_with_sockets_of_the_manager_refuses_no_connection() {
 /// One request on a connection of its own; its answer may take as long as a restart.
 fn call(at: &str) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(at)?;
-    stream.set_read_timeout(Some(support::PATIENCE))?;
+    stream.set_read_timeout(Some(support::TIME_LIMIT))?;
     stream.write_all(
         b"GET /v1/agent/version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n",
     )?;

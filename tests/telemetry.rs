@@ -70,7 +70,7 @@ fn figures_are_sent_in_each_form_under_consuls_names() {
         "method:PUT,path:v1.kv._,team:blue",
     );
     let (stream, _) = statsite.accept().unwrap();
-    stream.set_read_timeout(Some(support::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(support::TIME_LIMIT)).unwrap();
     let mut told = BufReader::new(stream).lines().map(Result::unwrap);
     assert!(told.any(|line| line == "acme.server.isLeader:1|g"));
 

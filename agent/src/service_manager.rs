@@ -89,10 +89,10 @@ impl ServiceManager {
         spawn_until(stop, async move {
             manager.report_status(status, joined).await;
         });
-        if let Some(patience) = self.watchdog_timeout {
+        if let Some(time_limit) = self.watchdog_timeout {
             let manager = self.clone();
             spawn_until(stop, async move {
-                manager.watchdog(patience, probe).await;
+                manager.watchdog(time_limit, probe).await;
             });
         }
     }
@@ -143,12 +143,12 @@ impl ServiceManager {
         }
     }
 
-    /// Sends two watchdog pings per `patience`, each only after `probe` has succeeded.
-    async fn watchdog<F>(&self, patience: Duration, probe: impl Fn() -> F)
+    /// Sends two watchdog pings per `time_limit`, each only after `probe` has succeeded.
+    async fn watchdog<F>(&self, time_limit: Duration, probe: impl Fn() -> F)
     where
         F: Future<Output = Result<(), String>>,
     {
-        let every = patience / 2;
+        let every = time_limit / 2;
         loop {
             match tokio::time::timeout(every, probe()).await {
                 Ok(Ok(())) => {
@@ -232,26 +232,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_does_not_answer_shows_no_sign_of_life() {
         let manager = manager();
-        let patience = Duration::from_secs(30);
-        let attend = manager.watchdog(patience, std::future::pending);
-        assert!(tokio::time::timeout(patience * 4, attend).await.is_err());
+        let time_limit = Duration::from_secs(30);
+        let attend = manager.watchdog(time_limit, std::future::pending);
+        assert!(tokio::time::timeout(time_limit * 4, attend).await.is_err());
         assert_eq!(manager.pings_sent.get(), 0);
         assert!(
             manager.pings_missed.get() >= 7,
             "{}",
             manager.pings_missed.get()
         );
-        let failing = manager.watchdog(patience, async || Err("broken".into()));
-        assert!(tokio::time::timeout(patience * 4, failing).await.is_err());
+        let failing = manager.watchdog(time_limit, async || Err("broken".into()));
+        assert!(tokio::time::timeout(time_limit * 4, failing).await.is_err());
         assert_eq!(manager.pings_sent.get(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_answers_shows_two_within_the_managers_patience() {
+    async fn a_healthy_agent_sends_two_pings_per_watchdog_timeout() {
         let manager = manager();
-        let patience = Duration::from_secs(30);
-        let attend = manager.watchdog(patience, async || Ok(()));
-        assert!(tokio::time::timeout(patience * 4, attend).await.is_err());
+        let time_limit = Duration::from_secs(30);
+        let attend = manager.watchdog(time_limit, async || Ok(()));
+        assert!(tokio::time::timeout(time_limit * 4, attend).await.is_err());
         assert!(
             manager.pings_sent.get() >= 8,
             "{}",

@@ -112,7 +112,7 @@ impl WatchHub {
     /// await the watch. A watch without topics never resolves.
     pub fn watch(&self, topics: &TopicSet) -> TopicWatch {
         let signal = Arc::new(WatchSignal::default());
-        let places = topics
+        let registrations = topics
             .iter()
             .map(|topic| self.inner.register(topic, &signal))
             .collect();
@@ -120,7 +120,7 @@ impl WatchHub {
         TopicWatch {
             inner: self.inner.clone(),
             signal,
-            registrations: places,
+            registrations,
         }
     }
 
@@ -248,14 +248,14 @@ impl WatchHubInner {
         woken.extend(prefixes.slots.into_values().map(|slot| slot.watchers));
     }
 
-    fn deregister(&self, place: &WatchRegistration) {
-        match &place.topic {
+    fn deregister(&self, registration: &WatchRegistration) {
+        match &registration.topic {
             WatchTopic::Prefix(prefix) => {
                 let mut prefixes = locked(&self.prefixes);
                 if prefixes
                     .slots
                     .get_mut(prefix)
-                    .is_some_and(|slot| slot.remove(place).is_break())
+                    .is_some_and(|slot| slot.remove(registration).is_break())
                 {
                     prefixes.remove(prefix);
                 }
@@ -264,7 +264,7 @@ impl WatchHubInner {
                 let mut shard = locked(self.shard(row));
                 if shard
                     .get_mut(row)
-                    .is_some_and(|slot| slot.remove(place).is_break())
+                    .is_some_and(|slot| slot.remove(registration).is_break())
                 {
                     shard.remove(row);
                 }
@@ -318,17 +318,17 @@ impl TopicWatchers {
     }
 
     /// Removes a watcher; `Break` if it was the last one.
-    fn remove(&mut self, place: &WatchRegistration) -> ControlFlow<()> {
-        if self.id != place.slot {
+    fn remove(&mut self, registration: &WatchRegistration) -> ControlFlow<()> {
+        if self.id != registration.slot {
             return ControlFlow::Continue(());
         }
         if self
             .watchers
-            .get_mut(place.position)
+            .get_mut(registration.position)
             .and_then(Option::take)
             .is_some()
         {
-            self.free.push(place.position);
+            self.free.push(registration.position);
         }
         if self.free.len() == self.watchers.len() {
             ControlFlow::Break(())
@@ -404,8 +404,8 @@ impl Future for TopicWatch {
 
 impl Drop for TopicWatch {
     fn drop(&mut self) {
-        for place in &self.registrations {
-            self.inner.deregister(place);
+        for registration in &self.registrations {
+            self.inner.deregister(registration);
         }
         self.inner.watches.fetch_sub(1, Ordering::Relaxed);
     }

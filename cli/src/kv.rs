@@ -320,7 +320,7 @@ async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
         .await?
         .text()
         == "true";
-    let said = match (done, args.cas, args.acquire, args.release) {
+    let summary = match (done, args.cas, args.acquire, args.release) {
         (true, _, true, _) => format!("Success! Lock acquired on: {key}"),
         (true, _, _, true) => format!("Success! Lock released on: {key}"),
         (true, ..) => format!("Success! Data written to: {key}"),
@@ -335,9 +335,9 @@ async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
             (_, true) => "lock released",
             _ => "written",
         };
-        output::print_result(client.format(), said, json!({"key": key, "done": done}))
+        output::print_result(client.format(), summary, json!({"key": key, "done": done}))
     } else {
-        Err(CliFailure::new(CliExit::Negative, said))
+        Err(CliFailure::new(CliExit::Negative, summary))
     }
 }
 

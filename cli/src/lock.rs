@@ -98,13 +98,13 @@ async fn lock(client: AgentHttpClient, args: &LockArgs) -> CliResult {
             "no command to run while holding the lock",
         ));
     }
-    let patience = args
+    let time_limit = args
         .r#try
         .as_deref()
         .or(args.timeout.as_deref())
         .map(duration::parse)
         .transpose();
-    let patience = patience
+    let time_limit = time_limit
         .map_err(|error| CliFailure::usage(format!("-try: {error}")))?
         .filter(|d| !d.is_zero());
     let prefix = args.words[0].trim_matches('/');
@@ -112,7 +112,7 @@ async fn lock(client: AgentHttpClient, args: &LockArgs) -> CliResult {
         return Err(CliFailure::usage("the prefix must not be empty"));
     }
     let session = create_session(&client, args, prefix).await?;
-    let result = run_with_lock(&client, args, prefix, &session, patience).await;
+    let result = run_with_lock(&client, args, prefix, &session, time_limit).await;
     // Destroying the session releases the lock in any case.
     result.and(destroy_session(&client, &session).await)
 }
@@ -183,7 +183,7 @@ async fn run_with_lock(
     args: &LockArgs,
     prefix: &str,
     session: &str,
-    patience: Option<Duration>,
+    time_limit: Option<Duration>,
 ) -> CliResult {
     let contest = LockContender {
         client,
@@ -204,7 +204,7 @@ async fn run_with_lock(
     let keep_alive = renew_session(client, session);
     tokio::pin!(keep_alive);
     tokio::select! {
-        won = contest.acquire(patience) => won?,
+        won = contest.acquire(time_limit) => won?,
         failure = &mut keep_alive => return Err(failure.hint("the session was lost before the lock was acquired")),
         name = signals.stop_requested() => {
             contest.release_in_time().await;

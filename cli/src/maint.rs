@@ -60,12 +60,12 @@ async fn maint(client: AgentHttpClient, args: &MaintArgs) -> CliResult {
     };
     client.put(&path, &query, "").await?;
     let now = if args.enable { "enabled" } else { "disabled" };
-    let said = match &args.service {
+    let summary = match &args.service {
         Some(service) => format!("Service maintenance is now {now} for {service:?}"),
         None => format!("Node maintenance is now {now}"),
     };
     let shown = json!({"service": args.service, "reason": args.reason, "maintenance": args.enable});
-    output::print_result(client.format(), said, shown)
+    output::print_result(client.format(), summary, shown)
 }
 
 async fn show(client: AgentHttpClient) -> CliResult {

@@ -200,17 +200,14 @@ impl ServerClient {
 
     async fn call_with_permit(
         &self,
-        place: Result<CallPermit, ServerCallError>,
+        permit: Result<CallPermit, ServerCallError>,
         call: ServerCall,
     ) -> Result<ServerResponse, ServerCallError> {
-        let made = match place {
-            Ok(place) => self
+        let made = match permit {
+            Ok(permit) => self
                 .call_servers(call)
                 .await
-                .map(|response| ServerResponse {
-                    response,
-                    permit: place,
-                }),
+                .map(|response| ServerResponse { response, permit }),
             Err(full) => Err(full),
         };
         if let Err(error) = &made {

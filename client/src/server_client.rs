@@ -48,13 +48,13 @@ impl ServerClient {
     pub fn new(config: ClientConfig, dial: Arc<dyn ServerDialer>, clock: Arc<dyn Clock>) -> Self {
         let metrics = Arc::new(ClientMetrics::default());
         let pool = Arc::new(ServerPool::new(dial, metrics.clone(), config.seed));
-        let places = config.max_calls.min(Semaphore::MAX_PERMITS);
+        let calls_max = config.max_calls.min(Semaphore::MAX_PERMITS);
         Self {
             inner: Arc::new(ServerClientInner {
                 pool,
                 clock,
                 metrics,
-                permits: Arc::new(Semaphore::new(places)),
+                permits: Arc::new(Semaphore::new(calls_max)),
                 node_cache: Arc::default(),
                 large_reads: LargeReads::default(),
                 agent_token: OnceLock::new(),

@@ -213,15 +213,15 @@ impl UserEventLog {
     ///
     /// Events that others received before this member started are only remembered, so that they do not count as new
     /// when they arrive by gossip: a restart must not execute old events again.
-    pub(crate) fn merge_exchange_state(&mut self, told: UserEventState) -> Vec<UserEvent> {
-        if self.is_valid_time(told.time) {
-            self.time = self.time.max(told.time);
+    pub(crate) fn merge_exchange_state(&mut self, received: UserEventState) -> Vec<UserEvent> {
+        if self.is_valid_time(received.time) {
+            self.time = self.time.max(received.time);
         }
         // An exchange without an events part has the time 0.
-        self.knows_earlier_events |= told.time >= FIRST_TIME;
-        let skipped = told.events.len().saturating_sub(HANDED_OVER_MAX);
+        self.knows_earlier_events |= received.time >= FIRST_TIME;
+        let skipped = received.events.len().saturating_sub(HANDED_OVER_MAX);
         let mut missed = Vec::new();
-        for AgedUserEvent { event, age_ms } in told.events.into_iter().skip(skipped) {
+        for AgedUserEvent { event, age_ms } in received.events.into_iter().skip(skipped) {
             let age_ms = i64::try_from(age_ms).unwrap_or(i64::MAX);
             let at_ms = self.now_ms.saturating_sub(age_ms);
             if at_ms < self.started_ms {
@@ -248,8 +248,12 @@ mod tests {
         }
     }
 
-    fn times(told: &UserEventState) -> Vec<u64> {
-        told.events.iter().map(|told| told.event.time).collect()
+    fn times(received: &UserEventState) -> Vec<u64> {
+        received
+            .events
+            .iter()
+            .map(|received| received.event.time)
+            .collect()
     }
 
     #[test]
@@ -351,15 +355,15 @@ mod tests {
     #[test]
     fn events_from_a_peer_are_bounded() {
         let mut events = UserEventLog::new(START);
-        let told = |n: u64| AgedUserEvent {
+        let received = |n: u64| AgedUserEvent {
             event: event(n / 4, (n % 4) as u8),
             age_ms: 0,
         };
-        let told = UserEventState {
+        let received = UserEventState {
             time: 9,
-            events: (0..2_000).map(told).collect(),
+            events: (0..2_000).map(received).collect(),
         };
-        assert_eq!(events.merge_exchange_state(told).len(), HANDED_OVER_MAX);
+        assert_eq!(events.merge_exchange_state(received).len(), HANDED_OVER_MAX);
     }
 
     #[test]
@@ -371,9 +375,9 @@ mod tests {
             event.time = 2 + n / 2;
             assert!(events.record_if_new(&event));
         }
-        let told = events.exchange_state();
-        assert_eq!(told.events.len(), HANDED_OVER_MAX);
-        assert_eq!(times(&told).last(), Some(&301));
+        let received = events.exchange_state();
+        assert_eq!(received.events.len(), HANDED_OVER_MAX);
+        assert_eq!(times(&received).last(), Some(&301));
     }
 
     #[test]
@@ -383,14 +387,14 @@ mod tests {
         assert_eq!(error.unwrap_err().reason(), "gossip.event_too_large");
         assert!(events.stamp([1; 16], vec![0; EVENT_MAX_BYTES]).is_ok());
         assert!(!events.record_if_new(&event(u64::MAX, 1)));
-        let told = UserEventState {
+        let received = UserEventState {
             time: u64::MAX,
             events: vec![AgedUserEvent {
                 event: event(TIME_MAX, 2),
                 age_ms: u64::MAX,
             }],
         };
-        assert!(events.merge_exchange_state(told).is_empty());
+        assert!(events.merge_exchange_state(received).is_empty());
         assert_eq!(events.time, 1);
         let leap = |time| UserEventState {
             time,

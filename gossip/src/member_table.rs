@@ -407,7 +407,7 @@ mod tests {
         }
     }
 
-    fn told(table: &mut MemberTable) -> Vec<String> {
+    fn reported_changes(table: &mut MemberTable) -> Vec<String> {
         let name = |event: &MemberEvent| match event {
             MemberEvent::Joined(m) => format!("joined {}", m.name),
             MemberEvent::Updated(m) => format!("updated {}", m.name),
@@ -424,10 +424,13 @@ mod tests {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         table.mark_up(NOW, &peer(2, "a", 1));
-        assert_eq!(told(&mut table), ["joined a"]);
+        assert_eq!(reported_changes(&mut table), ["joined a"]);
         assert_eq!(table.snapshot()[0].address.to_string(), "127.0.0.1");
         table.mark_down(NOW, &peer(1, "a", 1));
-        assert_eq!(told(&mut table), ["failed a", "reaped a", "joined a"]);
+        assert_eq!(
+            reported_changes(&mut table),
+            ["failed a", "reaped a", "joined a"]
+        );
         assert_eq!(table.snapshot()[0].address.to_string(), "127.0.0.2");
     }
 
@@ -488,7 +491,7 @@ mod tests {
         table.mark_down(NOW, &peer(2, "b", 1));
         table.leave(NOW, &[2; 16], 1, false);
         assert_eq!(
-            told(&mut table),
+            reported_changes(&mut table),
             [
                 "joined a",
                 "updated a",
@@ -506,7 +509,7 @@ mod tests {
         table.mark_up(NOW, &peer(1, "a", 2));
         table.leave(NOW, &[1; 16], 1, false);
         table.mark_down(NOW, &peer(1, "a", 1));
-        assert_eq!(told(&mut table), ["joined a"]);
+        assert_eq!(reported_changes(&mut table), ["joined a"]);
     }
 
     #[test]

@@ -252,7 +252,7 @@ impl CodecState {
         let key = self.record_notice_if_new(&notice)?;
         let passed_on = match &notice {
             GossipNotice::Event(_) => self.relays,
-            GossipNotice::Accuse(told) => told.id != self.own.id,
+            GossipNotice::Accuse(accusation) => accusation.id != self.own.id,
             _ => true,
         };
         self.inbox.push(notice);
@@ -260,25 +260,27 @@ impl CodecState {
     }
 
     /// Whether an accusation is new: only the first few accusers of each incarnation of a suspect count.
-    fn record_accusation_if_new(&mut self, told: &Accusation) -> bool {
-        let life = (told.incarnation, told.swim_incarnation);
-        if told.id == self.own.id {
+    fn record_accusation_if_new(&mut self, accusation: &Accusation) -> bool {
+        let life = (accusation.incarnation, accusation.swim_incarnation);
+        if accusation.id == self.own.id {
             // For this node only; the sender repeats it until we have refuted.
-            return told.incarnation == self.own.incarnation;
+            return accusation.incarnation == self.own.incarnation;
         }
         let mut against = self
             .accused
-            .range((told.id, [0; 16])..=(told.id, [0xff; 16]));
+            .range((accusation.id, [0; 16])..=(accusation.id, [0xff; 16]));
         let accusers = against.clone().filter(|(_, (known, _))| *known == life);
         if accusers.count() >= ACCUSERS_MAX
-            || against
-                .any(|((_, by), (known, _))| *known > life || (*by == told.by && *known == life))
+            || against.any(|((_, by), (known, _))| {
+                *known > life || (*by == accusation.by && *known == life)
+            })
             || self.accused.len() >= ACCUSATIONS_MAX
-            || !self.known.contains(&told.id)
+            || !self.known.contains(&accusation.id)
         {
             return false;
         }
-        self.accused.insert((told.id, told.by), (life, self.now));
+        self.accused
+            .insert((accusation.id, accusation.by), (life, self.now));
         true
     }
 
@@ -316,14 +318,16 @@ impl CodecState {
             | GossipNotice::NameTaken { .. } => {
                 return None;
             }
-            GossipNotice::Accuse(told) => {
+            GossipNotice::Accuse(accusation) => {
                 // The accuser is part of the key, so that accusations by different members do not replace each other.
-                let mut id = told.id;
-                id.iter_mut().zip(told.by).for_each(|(a, b)| *a ^= b);
-                return self.record_accusation_if_new(told).then_some(NoticeKey {
-                    kind: KIND_ACCUSE,
-                    id,
-                });
+                let mut id = accusation.id;
+                id.iter_mut().zip(accusation.by).for_each(|(a, b)| *a ^= b);
+                return self
+                    .record_accusation_if_new(accusation)
+                    .then_some(NoticeKey {
+                        kind: KIND_ACCUSE,
+                        id,
+                    });
             }
             GossipNotice::Event(event) => {
                 return self.events.record_if_new(event).then_some(NoticeKey {

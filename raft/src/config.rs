@@ -89,7 +89,7 @@ impl RaftNodeConfig {
             cluster_name: self.cluster.clone(),
             // heartbeats.rs sends them.
             enable_heartbeat: false,
-            heartbeat_interval: millis(self.reply_patience()),
+            heartbeat_interval: millis(self.reply_timeout()),
             election_timeout_min: millis(self.election_min * self.multiplier),
             election_timeout_max: millis(self.election_max_scaled()),
             enable_pre_vote: Some(true),
@@ -129,7 +129,7 @@ impl RaftNodeConfig {
 
     /// Maximum time for which a leader waits for the reply to a heartbeat. The next one to the same server is sent after
     /// that. So a quorum has replied to a heartbeat that is younger than the lease if replies take no longer than this.
-    pub(crate) fn reply_patience(&self) -> Duration {
+    pub(crate) fn reply_timeout(&self) -> Duration {
         self.heartbeat_scaled() * 3
     }
 

@@ -2,7 +2,7 @@
 //!
 //! openraft waits for the reply to a heartbeat only as long as its own heartbeat interval. With that interval, leaders
 //! whose packets take longer would lose their lease and refuse writes. Therefore openraft's interval is
-//! [`RaftNodeConfig::reply_patience`], and heartbeats are triggered here, more often.
+//! [`RaftNodeConfig::reply_timeout`], and heartbeats are triggered here, more often.
 //!
 //! Never: sends a heartbeat itself; openraft does, if this server leads.
 

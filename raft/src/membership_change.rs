@@ -23,9 +23,9 @@ use crate::types::Types;
 type MembershipChanges = ChangeMembers<RaftId, RaftServerData>;
 
 /// Timeout for a membership change: a joint change takes two commits, and longer if a follower must catch up first.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a leadership transfer.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl RaftNode {
     /// Adds `peer` as a learner, without a vote. It starts to receive the log; [`crate::RaftMember::matched`] shows its
@@ -133,11 +133,11 @@ impl RaftNode {
         .await?;
         let changed =
             watch.wait_for(|status| status.leader.as_ref().is_some_and(|leader| leader.id == to));
-        match tokio::time::timeout(TRANSFER_PATIENCE, changed).await {
+        match tokio::time::timeout(TRANSFER_TIMEOUT, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Stopped("shut down".into())),
             Err(_) => Err(ChangeError::Unknown(format!(
-                "{to} did not take over within {TRANSFER_PATIENCE:?}"
+                "{to} did not take over within {TRANSFER_TIMEOUT:?}"
             ))),
         }
     }
@@ -174,9 +174,9 @@ impl RaftNode {
         self.on_raft(move |raft| async move {
             let inner = &changing.0;
             let change = raft.change_membership(changes, keep_as_learner);
-            let Ok(changed) = tokio::time::timeout(CHANGE_PATIENCE, change).await else {
+            let Ok(changed) = tokio::time::timeout(CHANGE_TIMEOUT, change).await else {
                 return Err(ChangeError::Unknown(format!(
-                    "not committed within {CHANGE_PATIENCE:?}"
+                    "not committed within {CHANGE_TIMEOUT:?}"
                 )));
             };
             changed.map(drop).map_err(|error| match error {

@@ -252,18 +252,18 @@ impl RaftNode {
 
     /// Waits until entry `index` is applied here.
     ///
-    /// Errors: [`WaitError::Timeout`] after `patience`.
-    pub async fn wait_applied(&self, index: u64, patience: Duration) -> Result<(), WaitError> {
+    /// Errors: [`WaitError::Timeout`] after `time_limit`.
+    pub async fn wait_applied(&self, index: u64, time_limit: Duration) -> Result<(), WaitError> {
         let progress = &self.inner.progress;
         if progress.applied_next() > index {
             return Ok(());
         }
         let mut applied = progress.watch_applied_next();
-        match timeout(patience, applied.wait_for(|next| *next > index)).await {
+        match timeout(time_limit, applied.wait_for(|next| *next > index)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(WaitError::Stopped("shut down".into())),
             Err(_) => Err(WaitError::Timeout {
-                after: patience,
+                after: time_limit,
                 applied: progress.applied_next().saturating_sub(1),
                 wanted: index,
             }),
@@ -274,17 +274,17 @@ impl RaftNode {
     /// returns older data than a read before the restart.
     ///
     /// Errors: [`WaitError::Timeout`]; without a leader this cannot be determined.
-    pub async fn wait_recovered(&self, patience: Duration) -> Result<(), WaitError> {
+    pub async fn wait_recovered(&self, time_limit: Duration) -> Result<(), WaitError> {
         let raft = self.inner.raft.clone();
         let waiting = spawn_on(&self.inner.runtime, async move {
-            raft.wait_for_recovery(Some(patience)).await
+            raft.wait_for_recovery(Some(time_limit)).await
         });
         match waiting.await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(openraft::metrics::WaitError::Timeout(..))) => {
                 let status = self.status();
                 Err(WaitError::Timeout {
-                    after: patience,
+                    after: time_limit,
                     applied: status.applied,
                     wanted: status.last_log,
                 })
@@ -370,7 +370,7 @@ impl RaftNode {
     ///
     /// Errors: [`WaitError`] if it is not complete within ten minutes or Raft has stopped.
     pub async fn snapshot(&self) -> Result<u64, WaitError> {
-        const PATIENCE: Duration = Duration::from_mins(10);
+        const TIME_LIMIT: Duration = Duration::from_mins(10);
         /// Raft ignores the request while it builds a snapshot, which may cover less.
         const REPEAT_AFTER: Duration = Duration::from_secs(1);
         let wanted = self.applied();
@@ -380,7 +380,7 @@ impl RaftNode {
                 metrics.snapshot.is_some_and(|id| id.index >= wanted)
             };
             let mut waited = Duration::ZERO;
-            while waited < PATIENCE {
+            while waited < TIME_LIMIT {
                 raft.trigger()
                     .snapshot()
                     .await
@@ -393,7 +393,7 @@ impl RaftNode {
                 }
             }
             Err(WaitError::Timeout {
-                after: PATIENCE,
+                after: TIME_LIMIT,
                 applied: wanted,
                 wanted,
             })
@@ -729,7 +729,7 @@ impl RaftNodeStartup {
             leadership: Arc::downgrade(&leadership),
             followers: FollowerVotes::new(transport.clone(), &config),
             metrics: metrics.clone(),
-            patience: config.read_timeout,
+            time_limit: config.read_timeout,
         };
         let reads_on = self
             .reads_on

@@ -90,7 +90,7 @@ pub(crate) struct ReadRoundRunner {
     pub(crate) followers: FollowerVotes,
     pub(crate) metrics: Arc<RaftMetrics>,
     /// Maximum time of openraft's round.
-    pub(crate) patience: Duration,
+    pub(crate) time_limit: Duration,
 }
 
 impl ReadRoundRunner {
@@ -103,7 +103,7 @@ impl ReadRoundRunner {
             self.metrics.read_round(round.len());
             let answer = match self.ask_followers().await {
                 Some(index) => Ok(index),
-                None => confirm(&self.raft, self.patience).await,
+                None => confirm(&self.raft, self.time_limit).await,
             };
             for reader in round.drain(..) {
                 // An error means that the reader no longer waits.
@@ -124,9 +124,9 @@ impl ReadRoundRunner {
     }
 }
 
-async fn confirm(raft: &OpenraftHandle, patience: Duration) -> ReadIndexResult {
-    let policy = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(patience);
-    match timeout(patience, raft.get_read_log_id(policy)).await {
+async fn confirm(raft: &OpenraftHandle, time_limit: Duration) -> ReadIndexResult {
+    let policy = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(time_limit);
+    match timeout(time_limit, raft.get_read_log_id(policy)).await {
         Err(_) => Err(ReadIndexError::Timeout),
         Ok(Ok((read, _))) => Ok(read.index()),
         Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {

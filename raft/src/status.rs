@@ -93,11 +93,11 @@ pub struct RaftNodeStatus {
 }
 
 impl RaftNodeStatus {
-    /// `patience`: time without contact after which the leader counts as unknown.
+    /// `time_limit`: time without contact after which the leader counts as unknown.
     pub(crate) fn of(
         metrics: &OpenraftMetrics,
         since_leader_heard: Option<Duration>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Self {
         let membership = metrics.membership_config.membership();
         let leads = metrics.state == ServerState::Leader;
@@ -107,7 +107,7 @@ impl RaftNodeStatus {
             term: metrics.current_term,
             leader: metrics
                 .current_leader
-                .filter(|_| is_leader_current(metrics, since_leader_heard, patience))
+                .filter(|_| is_leader_current(metrics, since_leader_heard, time_limit))
                 .and_then(|id| Some(Peer::new(id, membership.get_node(&id)?.clone()))),
             last_log: metrics.last_log_index.unwrap_or(0),
             committed: metrics.local_committed.map_or(0, |id| id.index),
@@ -156,15 +156,15 @@ impl RaftNodeStatus {
 fn is_leader_current(
     metrics: &OpenraftMetrics,
     since_leader_heard: Option<Duration>,
-    patience: Duration,
+    time_limit: Duration,
 ) -> bool {
     if metrics.state != ServerState::Leader {
-        return since_leader_heard.is_some_and(|since| since <= patience);
+        return since_leader_heard.is_some_and(|since| since <= time_limit);
     }
     // A new leader has had no replies yet; the only voter never needs any.
     let alone = metrics.membership_config.membership().voter_ids().count() == 1;
     let acked = metrics.last_quorum_acked.as_ref();
-    alone || acked.is_none_or(|at| at.elapsed() <= patience)
+    alone || acked.is_none_or(|at| at.elapsed() <= time_limit)
 }
 
 /// Why Raft has failed; `None` after a regular shutdown.
@@ -284,9 +284,9 @@ impl StatusPublisher {
     }
 
     fn publish(&self, metrics: &OpenraftMetrics, running: bool) {
-        let patience = self.every * SILENT_HEARTBEATS;
+        let time_limit = self.every * SILENT_HEARTBEATS;
         let mut status =
-            RaftNodeStatus::of(metrics, self.acceptor.since_leader_contact(), patience);
+            RaftNodeStatus::of(metrics, self.acceptor.since_leader_contact(), time_limit);
         if status.is_leader() {
             let voters = status.members.iter().filter(|member| member.voter);
             let others = voters.filter(|member| member.peer.id != status.id);

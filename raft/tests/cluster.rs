@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_raft::{BootstrapError, ChangeError, ProposeError, RaftRole, ReadIndexError, SavedVote};
-use world::{Options, PATIENCE, World, id};
+use world::{Options, TIME_LIMIT, World, id};
 
 const DISK: Options = Options {
     on_disk: true,
@@ -202,7 +202,7 @@ async fn a_follower_gets_the_index_of_a_read_from_the_leader() {
                     }
                 }
             };
-            let index = tokio::time::timeout(PATIENCE, index).await.unwrap();
+            let index = tokio::time::timeout(TIME_LIMIT, index).await.unwrap();
             assert!(index >= written, "{index} before {written}");
         }
         world.isolate(leader);
@@ -223,7 +223,7 @@ async fn a_lease_ends_before_there_is_another_leader() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let index = tokio::time::timeout(PATIENCE, leased).await.unwrap();
+    let index = tokio::time::timeout(TIME_LIMIT, leased).await.unwrap();
     assert!(index >= written);
     for n in (0..3).filter(|n| *n != old) {
         assert_eq!(world.node(n).lease(), None, "only a leader has one");
@@ -484,7 +484,7 @@ async fn everything_is_there_after_all_servers_restart() {
     }
     let leader = world.leader().await;
     for n in 0..3 {
-        world.node(n).wait_recovered(PATIENCE).await.unwrap();
+        world.node(n).wait_recovered(TIME_LIMIT).await.unwrap();
         world.agree(n, leader, index).await;
         assert_eq!(world.journal(n), before);
     }

@@ -204,8 +204,8 @@ fn live(
         under_way += u64::from(!matches!(call, Call::Committed(_)));
         life.calls.push(call);
         // Sometimes wait for all calls so far, sometimes let them queue up.
-        let patience = if dice.below(3) == 0 { under_way } else { 0 };
-        for _ in 0..patience {
+        let steps_to_wait = if dice.below(3) == 0 { under_way } else { 0 };
+        for _ in 0..steps_to_wait {
             under_way -= 1;
             let _ = acks.recv();
         }

@@ -141,7 +141,7 @@ impl SimulatedAgent {
     }
 
     fn note(&mut self, at: Duration, event: &MemberEvent) {
-        let (told, member) = match event {
+        let (kind, member) = match event {
             MemberEvent::Joined(m) => (MemberEventKind::Joined, m),
             MemberEvent::Updated(m) => (MemberEventKind::Updated, m),
             MemberEvent::Failed(m) => (MemberEventKind::Failed, m),
@@ -151,7 +151,7 @@ impl SimulatedAgent {
         };
         self.events.push(RecordedEvent {
             at,
-            kind: told,
+            kind,
             member: number(member),
             incarnation: member.incarnation,
         });

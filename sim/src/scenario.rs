@@ -33,30 +33,30 @@ pub fn pool(
     }
     // Two extra agents first collect the state of all others. Each agent then receives it in a single exchange, which
     // is much faster than simulating all joins.
-    let told = |by: u64| {
+    let member_list = |by: u64| {
         let mut config = agent::config(by);
         change(&mut config);
         let mut scribe = SimulatedAgent::start(config, now, by);
-        let mut told = None;
+        let mut member_list = None;
         for (n, agent) in (0..count).zip(&agents).filter(|(n, _)| *n != by) {
             let open = agent.core.exchange_open(now, true);
             // The response to an exchange does not contain the data just received, so the last exchange is repeated.
             for _ in 0..1 + usize::from(n + 2 >= count) {
-                told = scribe.core.exchange(now, agent::address(n), &open).frame;
+                member_list = scribe.core.exchange(now, agent::address(n), &open).frame;
             }
         }
-        told
+        member_list
     };
-    let by_first = told(0);
-    let by_second = told(1);
+    let by_first = member_list(0);
+    let by_second = member_list(1);
     for (n, mut agent) in (0..).zip(agents) {
-        let (by, told) = if n == 0 {
+        let (by, member_list) = if n == 0 {
             (1, &by_second)
         } else {
             (0, &by_first)
         };
-        if let Some(told) = told {
-            let taken = agent.core.exchange(now, agent::address(by), told);
+        if let Some(member_list) = member_list {
+            let taken = agent.core.exchange(now, agent::address(by), member_list);
             taken.outcome.expect("a state of the same pool");
         }
         let n = world.add(agent::address(n), agent);

@@ -23,7 +23,7 @@ use weft_server::ServerTransport;
 use super::UNKNOWN;
 use super::stage::Stage;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// The definitions of the calls, in which a new one would be.
 const DEFINITIONS: &[&str] = &[
     include_str!("../../proto/proto/weft/v1/agents.proto"),
@@ -105,12 +105,12 @@ impl ServerDialer for AgentDialer {
 
 fn connect(stage: &Stage) -> ServerClient {
     let config = ClientConfig {
-        hold_timeout: PATIENCE,
-        answer_limit: PATIENCE,
+        hold_timeout: TIME_LIMIT,
+        answer_limit: TIME_LIMIT,
         max_calls: 16,
         seed: 1,
     };
-    let dialer = AgentDialer(ServerTransport::new(None, PATIENCE));
+    let dialer = AgentDialer(ServerTransport::new(None, TIME_LIMIT));
     let client = ServerClient::new(config, Arc::new(dialer), Arc::new(SystemClock::new()));
     client.set_servers(vec![ServerAddress {
         address: format!("{}:8300", stage.world.address(1)),
@@ -315,6 +315,6 @@ async fn subscribe(client: &ServerClient, topic: v1::ViewTopic, token: &str) -> 
             }
         }
     };
-    let first = tokio::time::timeout(PATIENCE, first).await;
+    let first = tokio::time::timeout(TIME_LIMIT, first).await;
     first.unwrap_or_else(|_| Err("there was no content".to_owned()))
 }

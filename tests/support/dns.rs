@@ -8,7 +8,7 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 pub(crate) const A: u16 = 1;
 pub(crate) const PTR: u16 = 12;
@@ -39,7 +39,7 @@ pub(crate) fn udp(server: &str, name: &str, kind: u16, size: Option<u16>) -> Ans
         "127.0.0.1"
     };
     let socket = UdpSocket::bind((loopback, 0)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
     socket.connect((server, 8600)).unwrap();
     socket.send(&question(7, name, kind, size)).unwrap();
     let mut bytes = vec![0; 65_535];
@@ -50,7 +50,7 @@ pub(crate) fn udp(server: &str, name: &str, kind: u16, size: Option<u16>) -> Ans
 /// Asks by TCP.
 pub(crate) fn tcp(server: &str, name: &str, kind: u16) -> Answer {
     let mut stream = TcpStream::connect((server, 8600)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIME_LIMIT)).unwrap();
     stream
         .write_all(&framed(&question(7, name, kind, None)))
         .unwrap();
@@ -72,7 +72,7 @@ pub(crate) fn packet_by_udp(server: &str, packet: &[u8], wait: Duration) -> Opti
 /// What comes back for any bytes by TCP; none when the connection is closed instead.
 pub(crate) fn packet_by_tcp(server: &str, packet: &[u8]) -> Option<Vec<u8>> {
     let mut stream = TcpStream::connect(format!("{server}:8600")).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIME_LIMIT)).unwrap();
     stream.write_all(&framed(packet)).unwrap();
     take(&mut stream)
 }

@@ -17,7 +17,7 @@ use super::netns::{Network, at};
 use super::{Api, WEFT, keys};
 
 /// A machine under load does all of this more slowly; who waits this long has failed.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIME_LIMIT: Duration = Duration::from_secs(120);
 
 /// A machine with an agent on it, of either role.
 pub(crate) struct Machine {
@@ -219,7 +219,7 @@ impl Machines {
     }
 
     pub(crate) fn until<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
-        super::until(&self.clock, PATIENCE, what, look)
+        super::until(&self.clock, TIME_LIMIT, what, look)
     }
 
     /// Time since the world began.

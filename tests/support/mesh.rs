@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{Api, World};
 
 /// For an answer; who waits this long has failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// Answers `NAME WORD` to each line `WORD`, and `NAME` to each request of HTTP/1.1, until it is dropped.
 pub(crate) struct Application {
@@ -102,9 +102,9 @@ impl Call {
     /// Connects to an upstream's local address. That it is there says nothing yet of who answers.
     pub(crate) fn open(address: &str) -> io::Result<Self> {
         let address = address.parse().map_err(io::Error::other)?;
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
+        let stream = TcpStream::connect_timeout(&address, TIME_LIMIT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIME_LIMIT))?;
         Ok(Self(BufReader::new(stream)))
     }
 

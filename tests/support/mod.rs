@@ -33,7 +33,7 @@ pub(crate) use http::Api;
 /// The binary under test.
 pub(crate) const WEFT: &str = env!("CARGO_BIN_EXE_weft");
 /// Long enough for a slow machine under load; a test that waits this long has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(90);
 /// Lines of each server's log shown when a test fails.
 const LAST_LINES: usize = 60;
 
@@ -47,10 +47,10 @@ pub(crate) fn times(short: u32, long: u32) -> u32 {
     if long_form() { long } else { short }
 }
 
-/// Calls `look` until it returns something, for at most `patience`.
+/// Calls `look` until it returns something, for at most `time_limit`.
 fn until<T>(
     clock: &SystemClock,
-    patience: Duration,
+    time_limit: Duration,
     what: &str,
     mut look: impl FnMut() -> Option<T>,
 ) -> T {
@@ -60,7 +60,7 @@ fn until<T>(
             return found;
         }
         let waited = clock.monotonic().saturating_sub(begun);
-        assert!(waited < patience, "waited {waited:?} for {what}");
+        assert!(waited < time_limit, "waited {waited:?} for {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -401,9 +401,9 @@ impl World {
             .expect("more than one server")
     }
 
-    /// Asks `look` until it answers something, at most [`PATIENCE`] long.
+    /// Asks `look` until it answers something, at most [`TIME_LIMIT`] long.
     pub(crate) fn until<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
-        until(&self.clock, PATIENCE, what, look)
+        until(&self.clock, TIME_LIMIT, what, look)
     }
 
     /// Time since the world began.

@@ -90,25 +90,25 @@ impl MergedConfig {
         self.warned.contains(path)
     }
 
-    fn entries(&mut self, into: &mut HclObject, from: &HclObject, place: SchemaPosition<'_>) {
+    fn entries(&mut self, into: &mut HclObject, from: &HclObject, position: SchemaPosition<'_>) {
         for entry in &from.entries {
-            match schema::find(place.table, &entry.key, place.folded) {
+            match schema::find(position.table, &entry.key, position.folded) {
                 Some(key) if !matches!(entry.node.value, HclValue::Null) => {
-                    self.entry(into, entry, key, place)
+                    self.entry(into, entry, key, position)
                 }
                 Some(_) => {}
                 None if is_comment(&entry.key) => {}
-                None => self.unknown(entry, place),
+                None => self.unknown(entry, position),
             }
         }
     }
 
-    fn unknown(&mut self, entry: &HclEntry, place: SchemaPosition<'_>) {
-        let path = join(place.path, &entry.key);
+    fn unknown(&mut self, entry: &HclEntry, position: SchemaPosition<'_>) {
+        let path = join(position.path, &entry.key);
         let problem =
             AgentConfigProblem::new(ProblemCode::UnknownKey, format!("unknown key \"{path}\""))
                 .at(&entry.span);
-        let is_top = place.path.is_empty();
+        let is_top = position.path.is_empty();
         // The file holds a body of `PUT /v1/agent/service/register` instead of a configuration.
         if is_top && schema::find(&schema::SERVICE, &entry.key, true).is_some() {
             let hint =
@@ -116,10 +116,10 @@ impl MergedConfig {
             self.problems.push(problem.hint(hint.to_owned()));
             return;
         }
-        let hint = match schema::most_similar(place.table, &entry.key) {
+        let hint = match schema::most_similar(position.table, &entry.key) {
             Some(near) => format!("did you mean \"{near}\"?"),
             None if is_top => "no such key".to_owned(),
-            None => format!("\"{}\" has no such key", place.path),
+            None => format!("\"{}\" has no such key", position.path),
         };
         self.problems.push(problem.hint(hint));
     }
@@ -129,31 +129,31 @@ impl MergedConfig {
         into: &mut HclObject,
         entry: &HclEntry,
         key: &'static SchemaKey,
-        place: SchemaPosition<'_>,
+        position: SchemaPosition<'_>,
     ) {
-        let path = join(place.path, key.name);
+        let path = join(position.path, key.name);
         let inert = matches!(key.effect, KeyEffect::Inert | KeyEffect::Silent);
         match key.effect {
-            KeyEffect::Inert if !place.discard => {
+            KeyEffect::Inert if !position.discard => {
                 self.warn_once(&path, entry, ProblemCode::NoEffect)
             }
-            KeyEffect::Renamed(_) if !place.discard => {
+            KeyEffect::Renamed(_) if !position.discard => {
                 self.warn_once(&path, entry, ProblemCode::Deprecated)
             }
             _ => {}
         }
-        if let (KeyEffect::Renamed(new), false) = (key.effect, place.discard) {
+        if let (KeyEffect::Renamed(new), false) = (key.effect, position.discard) {
             if let Some(node) = self.scalar(&entry.node, key.kind, &path) {
-                self.rename(into, entry, node, new, place);
+                self.rename(into, entry, node, new, position);
             }
             return;
         }
-        let place = SchemaPosition {
+        let position = SchemaPosition {
             path: &path,
-            discard: place.discard || inert,
-            ..place
+            discard: position.discard || inert,
+            ..position
         };
-        self.value(into, entry, key, place);
+        self.value(into, entry, key, position);
     }
 
     /// Merges the value of an old key under `new`, the path of today's key, which is in the same section or below it.
@@ -164,9 +164,9 @@ impl MergedConfig {
         entry: &HclEntry,
         node: HclNode,
         new: &str,
-        place: SchemaPosition<'_>,
+        position: SchemaPosition<'_>,
     ) {
-        let section = format!("{}.", place.path);
+        let section = format!("{}.", position.path);
         let new = new.strip_prefix(&section).unwrap_or(new);
         let is_same_source = |other: &HclEntry| Arc::ptr_eq(&other.span.source, &entry.span.source);
         if entry_at(into, new).is_some_and(is_same_source) {
@@ -175,7 +175,7 @@ impl MergedConfig {
         let mut moved = nest(new, node);
         set_spans(&mut moved, &entry.span);
         if let HclValue::Object(object) = &moved.value {
-            self.entries(into, object, place);
+            self.entries(into, object, position);
         }
     }
 
@@ -203,37 +203,37 @@ impl MergedConfig {
         into: &mut HclObject,
         entry: &HclEntry,
         key: &'static SchemaKey,
-        place: SchemaPosition<'_>,
+        position: SchemaPosition<'_>,
     ) {
         match key.kind {
             ValueKind::Section(table) | ValueKind::Definition(table) => {
-                let folded = place.folded || matches!(key.kind, ValueKind::Definition(_));
+                let folded = position.folded || matches!(key.kind, ValueKind::Definition(_));
                 let mut section = take_object(into, key.name);
-                for object in self.objects(&entry.node, place.path) {
+                for object in self.objects(&entry.node, position.path) {
                     self.entries(
                         &mut section,
                         object,
                         SchemaPosition {
                             table,
                             folded,
-                            ..place
+                            ..position
                         },
                     );
                 }
-                self.store(into, entry, key, HclValue::Object(section), place);
+                self.store(into, entry, key, HclValue::Object(section), position);
             }
             ValueKind::NamedSections(table) => {
                 let mut sections = take_object(into, key.name);
-                for object in self.objects(&entry.node, place.path) {
+                for object in self.objects(&entry.node, position.path) {
                     for named in &object.entries {
-                        self.named_section(&mut sections, named, table, place);
+                        self.named_section(&mut sections, named, table, position);
                     }
                 }
-                self.store(into, entry, key, HclValue::Object(sections), place);
+                self.store(into, entry, key, HclValue::Object(sections), position);
             }
             ValueKind::Definitions(table) => {
                 let mut list = take_list(into, key.name);
-                for (item, object) in self.definitions(&entry.node, place.path, table) {
+                for (item, object) in self.definitions(&entry.node, position.path, table) {
                     let mut definition = HclObject::default();
                     self.entries(
                         &mut definition,
@@ -241,7 +241,7 @@ impl MergedConfig {
                         SchemaPosition {
                             table,
                             folded: true,
-                            ..place
+                            ..position
                         },
                     );
                     list.push(HclNode {
@@ -249,20 +249,22 @@ impl MergedConfig {
                         value: HclValue::Object(definition),
                     });
                 }
-                self.store(into, entry, key, HclValue::List(list), place);
+                self.store(into, entry, key, HclValue::List(list), position);
             }
             ValueKind::TextList => {
                 let mut list = take_list(into, key.name);
-                list.extend(self.texts(&entry.node, place.path));
-                self.store(into, entry, key, HclValue::List(list), place);
+                list.extend(self.texts(&entry.node, position.path));
+                self.store(into, entry, key, HclValue::List(list), position);
             }
             ValueKind::TextMap => {
                 let mut map = take_object(into, key.name);
-                for object in self.objects(&entry.node, place.path) {
+                for object in self.objects(&entry.node, position.path) {
                     for inner in &object.entries {
-                        if let Some(node) =
-                            self.scalar(&inner.node, ValueKind::Text, &join(place.path, &inner.key))
-                        {
+                        if let Some(node) = self.scalar(
+                            &inner.node,
+                            ValueKind::Text,
+                            &join(position.path, &inner.key),
+                        ) {
                             map.push(HclEntry {
                                 form: EntrySyntax::Attribute,
                                 node,
@@ -271,11 +273,11 @@ impl MergedConfig {
                         }
                     }
                 }
-                self.store(into, entry, key, HclValue::Object(map), place);
+                self.store(into, entry, key, HclValue::Object(map), position);
             }
             kind => {
-                if let Some(node) = self.scalar(&entry.node, kind, place.path) {
-                    self.store(into, entry, key, node.value, place);
+                if let Some(node) = self.scalar(&entry.node, kind, position.path) {
+                    self.store(into, entry, key, node.value, position);
                 }
             }
         }
@@ -286,17 +288,17 @@ impl MergedConfig {
         into: &mut HclObject,
         named: &HclEntry,
         table: &'static [SchemaKey],
-        place: SchemaPosition<'_>,
+        position: SchemaPosition<'_>,
     ) {
-        let path = join(place.path, &named.key);
+        let path = join(position.path, &named.key);
         let mut section = take_object(into, &named.key);
         for object in self.objects(&named.node, &path) {
-            let place = SchemaPosition {
+            let position = SchemaPosition {
                 table,
                 path: &path,
-                ..place
+                ..position
             };
-            self.entries(&mut section, object, place);
+            self.entries(&mut section, object, position);
         }
         into.push(HclEntry {
             key: named.key.clone(),
@@ -315,9 +317,9 @@ impl MergedConfig {
         entry: &HclEntry,
         key: &SchemaKey,
         value: HclValue,
-        place: SchemaPosition<'_>,
+        position: SchemaPosition<'_>,
     ) {
-        if !place.discard {
+        if !position.discard {
             let node = HclNode {
                 span: entry.node.span.clone(),
                 value,

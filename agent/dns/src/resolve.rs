@@ -89,7 +89,7 @@ enum WaitingFor {
     Data {
         missing: MissingData,
         progress: QueryProgress,
-        _place: OwnedSemaphorePermit,
+        _permit: OwnedSemaphorePermit,
     },
     /// The whole response, from recursors.
     Answer(RecursionPermit),
@@ -455,7 +455,7 @@ impl DnsResolver {
             wants: WaitingFor::Data {
                 missing,
                 progress,
-                _place: permit,
+                _permit: permit,
             },
         }))
     }
@@ -506,7 +506,7 @@ impl DnsResolver {
             WaitingFor::Data {
                 missing,
                 progress,
-                _place,
+                _permit,
             } => match self.receive_data(missing, progress).await {
                 Ok(progress) => {
                     let id = u64::from(question.metadata.id);

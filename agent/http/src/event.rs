@@ -21,22 +21,22 @@ const FORMAT: u64 = 1;
 pub(super) async fn fire(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let name = call.required_name("Missing name")?;
     let text = |key: &str| call.query.get(key).unwrap_or_default().to_owned();
-    let mut said = v1::UserEvent {
+    let mut content = v1::UserEvent {
         name,
         node_filter: text("node"),
         service_filter: text("service"),
         tag_filter: text("tag"),
         ..Default::default()
     };
-    EventAudience::of(&said)?;
+    EventAudience::of(&content)?;
     let max = call.api.limits().max_body_bytes;
-    said.payload = call.body(max, "limits.http_max_request_body_size").await?;
+    content.payload = call.body(max, "limits.http_max_request_body_size").await?;
     let random: [u8; 16] = call.api.rng.lock().random();
     let event = AgentUserEvent {
         id: uuid::Builder::from_random_bytes(random).into_uuid(),
         // The Lamport time is known only once the event was received. Consul returns 0 here as well.
         time: 0,
-        content: said,
+        content,
     };
     let pool = &call.api.deps.membership;
     pool.send_user_event(event.id.into_bytes(), encode(&event.content))
@@ -81,11 +81,11 @@ fn list_events(call: &ApiCall, name: &str) -> (u64, ApiReply) {
     call.guard.restart_count();
     let mut events = call.api.deps.events.list();
     events.retain(|event| {
-        let said = &event.content;
-        (name.is_empty() || said.name == name)
+        let content = &event.content;
+        (name.is_empty() || content.name == name)
             && call
                 .guard
-                .may_read(AclResource::Event, said.name.as_bytes())
+                .may_read(AclResource::Event, content.name.as_bytes())
     });
     let index = events.last().map_or(1, AgentUserEvent::index);
     let reply = ApiReply::json_from(|json| json.list(&events, write));
@@ -94,22 +94,18 @@ fn list_events(call: &ApiCall, name: &str) -> (u64, ApiReply) {
 }
 
 fn write(json: &mut JsonWriter, event: &AgentUserEvent) {
-    let AgentUserEvent {
-        id,
-        time,
-        content: said,
-    } = event;
+    let AgentUserEvent { id, time, content } = event;
     json.object(|json| {
         json.key("ID").string(&id.to_string());
-        json.key("Name").string(&said.name);
-        if said.payload.is_empty() {
+        json.key("Name").string(&content.name);
+        if content.payload.is_empty() {
             json.key("Payload").null();
         } else {
-            json.key("Payload").base64(&said.payload);
+            json.key("Payload").base64(&content.payload);
         }
-        json.key("NodeFilter").string(&said.node_filter);
-        json.key("ServiceFilter").string(&said.service_filter);
-        json.key("TagFilter").string(&said.tag_filter);
+        json.key("NodeFilter").string(&content.node_filter);
+        json.key("ServiceFilter").string(&content.service_filter);
+        json.key("TagFilter").string(&content.tag_filter);
         json.key("Version").number(FORMAT);
         json.key("LTime").number(*time);
     });

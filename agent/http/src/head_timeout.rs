@@ -126,13 +126,13 @@ pub(super) struct TimeoutStream<S> {
 
 impl<S> TimeoutStream<S> {
     /// For an HTTP/1 connection.
-    pub(super) fn new(stream: S, answering: RequestProgress, patience: ClientTimeouts) -> Self {
-        Self::waiting(stream, ExpectedData::Heads(answering), patience)
+    pub(super) fn new(stream: S, answering: RequestProgress, timeouts: ClientTimeouts) -> Self {
+        Self::waiting(stream, ExpectedData::Heads(answering), timeouts)
     }
 
     /// For an HTTP/2 connection.
-    pub(super) fn preface(stream: S, patience: ClientTimeouts) -> Self {
-        Self::waiting(stream, ExpectedData::Preface(PREFACE_BYTES), patience)
+    pub(super) fn preface(stream: S, timeouts: ClientTimeouts) -> Self {
+        Self::waiting(stream, ExpectedData::Preface(PREFACE_BYTES), timeouts)
     }
 
     fn waiting(stream: S, wait: ExpectedData, timeouts: ClientTimeouts) -> Self {
@@ -307,7 +307,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: ClientTimeouts = ClientTimeouts {
+    const TIMEOUTS: ClientTimeouts = ClientTimeouts {
         head: Duration::from_secs(10),
         stall: Duration::from_secs(30),
     };
@@ -315,7 +315,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_answer_nobody_takes_is_given_up_and_a_slow_taker_gets_all() {
         let (ours, _theirs) = tokio::io::duplex(16);
-        let mut watched = TimeoutStream::new(ours, RequestProgress::default(), PATIENCE);
+        let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
         let error = watched.write_all(&[0; 64]).await.unwrap_err();
         assert!(
             error.to_string().contains("http_config.stall_timeout"),
@@ -323,10 +323,10 @@ mod tests {
         );
 
         let (ours, mut theirs) = tokio::io::duplex(16);
-        let mut watched = TimeoutStream::new(ours, RequestProgress::default(), PATIENCE);
+        let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
         let taker = tokio::spawn(async move {
             for _ in 0..4 {
-                tokio::time::sleep(PATIENCE.stall * 2 / 3).await;
+                tokio::time::sleep(TIMEOUTS.stall * 2 / 3).await;
                 theirs.read_exact(&mut [0; 16]).await.unwrap();
             }
         });
@@ -338,11 +338,11 @@ mod tests {
     async fn a_head_answered_without_a_read_in_between_is_finished() {
         let (ours, mut theirs) = tokio::io::duplex(64);
         let answering = RequestProgress::default();
-        let mut watched = TimeoutStream::new(ours, answering.clone(), PATIENCE);
+        let mut watched = TimeoutStream::new(ours, answering.clone(), TIMEOUTS);
         theirs.write_all(b"head").await.unwrap();
         watched.read_exact(&mut [0; 4]).await.unwrap();
         drop(answering.begin());
-        let idle = tokio::time::timeout(PATIENCE.head * 3, watched.read_u8()).await;
+        let idle = tokio::time::timeout(TIMEOUTS.head * 3, watched.read_u8()).await;
         assert!(idle.is_err(), "an idle connection was ended: {idle:?}");
     }
 
@@ -350,7 +350,7 @@ mod tests {
     async fn parts_arrive_in_order_whatever_their_size() {
         for size in [0, 1, JOINED_BYTES_MAX - 4, JOINED_BYTES_MAX - 3] {
             let (ours, mut theirs) = tokio::io::duplex(4 * JOINED_BYTES_MAX);
-            let mut watched = TimeoutStream::new(ours, RequestProgress::default(), PATIENCE);
+            let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
             let body = vec![b'x'; size];
             let parts = [b"head".as_slice(), &body].map(std::io::IoSlice::new);
             assert_eq!(watched.write_vectored(&parts).await.unwrap(), size + 4);
@@ -382,7 +382,7 @@ mod tests {
             Ok::<_, std::io::Error>(http::Response::new(String::new()))
         });
         let progress = RequestProgress::default();
-        let stream = TokioIo::new(TimeoutStream::new(stream, progress.clone(), PATIENCE));
+        let stream = TokioIo::new(TimeoutStream::new(stream, progress.clone(), TIMEOUTS));
         let connection =
             hyper::server::conn::http1::Builder::new().serve_connection(stream, service);
         assert_eq!(progress.scope(connection).await.is_err(), is_reset);
@@ -398,7 +398,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn half_a_preface_is_not_waited_for() {
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let mut watched = TimeoutStream::preface(ours, PATIENCE);
+        let mut watched = TimeoutStream::preface(ours, TIMEOUTS);
         theirs.write_all(&[0; 20]).await.unwrap();
         let error = watched
             .read_exact(&mut [0; PREFACE_BYTES])
@@ -407,10 +407,10 @@ mod tests {
         assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
 
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let mut watched = TimeoutStream::preface(ours, PATIENCE);
+        let mut watched = TimeoutStream::preface(ours, TIMEOUTS);
         theirs.write_all(&[0; PREFACE_BYTES]).await.unwrap();
         watched.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
-        let later = tokio::time::timeout(PATIENCE.stall * 3, watched.read_u8()).await;
+        let later = tokio::time::timeout(TIMEOUTS.stall * 3, watched.read_u8()).await;
         assert!(later.is_err(), "pings judge from here on: {later:?}");
     }
 }

@@ -29,7 +29,7 @@ impl HttpLogThrottle {
     /// Returns `Some(n)` if the message should be logged now; `n` is the number suppressed since the last one.
     pub(super) fn admit(&self, reason: &str, now: Duration) -> Option<u64> {
         let mut by_reason = self.by_reason.lock();
-        let Some(said) = by_reason.get_mut(reason) else {
+        let Some(logged) = by_reason.get_mut(reason) else {
             let first = ThrottledMessage {
                 at: now,
                 left_out: 0,
@@ -40,12 +40,12 @@ impl HttpLogThrottle {
             by_reason.insert(reason.to_owned(), first);
             return Some(0);
         };
-        if now.saturating_sub(said.at) < EVERY {
-            said.left_out += 1;
+        if now.saturating_sub(logged.at) < EVERY {
+            logged.left_out += 1;
             return None;
         }
-        let left_out = std::mem::take(&mut said.left_out);
-        said.at = now;
+        let left_out = std::mem::take(&mut logged.left_out);
+        logged.at = now;
         Some(left_out)
     }
 }

@@ -81,9 +81,9 @@ impl InProcessApi {
     ///
     /// Errors: the text of the refusal, if there are too many connections.
     pub fn connect(&self) -> Result<tokio::io::DuplexStream, String> {
-        let place = self.0.acquire_permit(ConnectionSource::default())?;
+        let permit = self.0.acquire_permit(ConnectionSource::default())?;
         let (ours, theirs) = tokio::io::duplex(IN_PROCESS_BYTES);
-        self.0.serve(place, theirs, false);
+        self.0.serve(permit, theirs, false);
         Ok(ours)
     }
 
@@ -134,22 +134,22 @@ impl HttpServer {
         let bound = listeners.iter().filter_map(HttpListener::address).collect();
         let api = HttpApi::new(config, deps, table::routes(), shutdown);
         let tasks = TaskTracker::new();
-        let door = Arc::new(ConnectionAcceptor {
+        let acceptor = Arc::new(ConnectionAcceptor {
             router: ApiRouter::new(Arc::clone(&api)),
             api,
             tasks: tasks.clone(),
             clients: Mutex::default(),
         });
         for listener in listeners {
-            tasks.spawn(Arc::clone(&door).accept_all(listener));
+            tasks.spawn(Arc::clone(&acceptor).accept_all(listener));
         }
-        tasks.spawn(super::push::run(Arc::clone(&door.api)));
+        tasks.spawn(super::push::run(Arc::clone(&acceptor.api)));
         tasks.close();
-        let inside = InProcessApi(door);
+        let in_process = InProcessApi(acceptor);
         Ok(Self {
             bound,
             tasks,
-            in_process: inside,
+            in_process,
         })
     }
 
@@ -311,7 +311,7 @@ impl ConnectionAcceptor {
             HttpListener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
                 match self.acquire_permit(ConnectionSource::default()) {
-                    Ok(place) => self.serve(place, stream, false),
+                    Ok(permit) => self.serve(permit, stream, false),
                     Err(refusal) => self.refuse(stream, refusal),
                 }
             }
@@ -322,8 +322,8 @@ impl ConnectionAcceptor {
                     is_loopback,
                 };
                 match (self.acquire_permit(source), tls) {
-                    (Ok(place), None) => self.serve(place, stream, false),
-                    (Ok(place), Some(tls)) => self.serve_tls(place, stream, peer, tls()),
+                    (Ok(permit), None) => self.serve(permit, stream, false),
+                    (Ok(permit), Some(tls)) => self.serve_tls(permit, stream, peer, tls()),
                     (Err(refusal), None) => self.refuse(stream, refusal),
                     // A TLS client could not read a refusal in clear text.
                     (Err(_), Some(_)) => {}
@@ -393,18 +393,18 @@ impl ConnectionAcceptor {
 
     fn serve_tls(
         self: &Arc<Self>,
-        place: ConnectionPermit,
+        permit: ConnectionPermit,
         stream: tokio::net::TcpStream,
         peer: SocketAddr,
         tls: Arc<rustls::ServerConfig>,
     ) {
-        let door = Arc::clone(self);
+        let acceptor = Arc::clone(self);
         self.tasks.spawn(async move {
             let handshake = tokio_rustls::TlsAcceptor::from(tls).accept(stream);
-            match tokio::time::timeout(door.api.limits().handshake_timeout, handshake).await {
+            match tokio::time::timeout(acceptor.api.limits().handshake_timeout, handshake).await {
                 Ok(Ok(stream)) => {
                     let h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-                    door.serve(place, stream, h2);
+                    acceptor.serve(permit, stream, h2);
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(peer.addr = %peer, error = %error, "TLS handshake failed")
@@ -416,14 +416,14 @@ impl ConnectionAcceptor {
 
     fn serve(
         self: &Arc<Self>,
-        place: ConnectionPermit,
+        permit: ConnectionPermit,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         h2: bool,
     ) {
         if h2 {
-            self.tasks.spawn(serve_h2(place, stream));
+            self.tasks.spawn(serve_h2(permit, stream));
         } else {
-            self.tasks.spawn(serve_h1(place, stream));
+            self.tasks.spawn(serve_h1(permit, stream));
         }
     }
 }
@@ -442,11 +442,11 @@ fn client_timeouts(api: &HttpApi) -> ClientTimeouts {
 }
 
 async fn serve_h1(
-    place: ConnectionPermit,
+    permit: ConnectionPermit,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) {
-    let api = &place.acceptor.api;
-    let router = place.acceptor.router.for_connection(place.source);
+    let api = &permit.acceptor.api;
+    let router = permit.acceptor.router.for_connection(permit.source);
     // It is polled with each request, and threads would compete for the lock of a shared one.
     let stopping = api.stopping.child_token();
     let head_max = max_head_bytes(api);
@@ -490,7 +490,7 @@ async fn serve_h1(
         }
     };
     log_end(result);
-    drop(place);
+    drop(permit);
 }
 
 /// `head_max`: maximum bytes of a request's headers.
@@ -505,11 +505,11 @@ fn h2_builder(head_max: usize) -> http2::Builder<TokioExecutor> {
 }
 
 async fn serve_h2(
-    place: ConnectionPermit,
+    permit: ConnectionPermit,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) {
-    let api = &place.acceptor.api;
-    let router = place.acceptor.router.for_connection(place.source);
+    let api = &permit.acceptor.api;
+    let router = permit.acceptor.router.for_connection(permit.source);
     let stopping = api.stopping.clone();
     let head_max = max_head_bytes(api);
     let stream = TimeoutStream::preface(stream, client_timeouts(api));
@@ -524,7 +524,7 @@ async fn serve_h2(
         }
     };
     log_end(result);
-    drop(place);
+    drop(permit);
 }
 
 fn log_end(result: hyper::Result<()>) {

@@ -24,7 +24,7 @@ pub(super) struct BlockingQueryLimiter {
 /// Permit for a blocking query; released when dropped.
 #[derive(Debug)]
 pub(super) struct BlockingQueryPermit {
-    _place: GaugeGuard,
+    _counted: GaugeGuard,
     _share: Option<AgentPermit>,
 }
 
@@ -50,7 +50,7 @@ impl BlockingQueryLimiter {
         agent: Option<&str>,
     ) -> Result<BlockingQueryPermit, ApiError> {
         let max = limits.max_blocking_queries;
-        let place = GaugeGuard::increment(&self.gauge);
+        let counted = GaugeGuard::increment(&self.gauge);
         if !usize::try_from(self.gauge.get()).is_ok_and(|waiting| waiting <= max) {
             return Err(ApiError::too_many(
                 "http.blocking.too_many",
@@ -61,7 +61,7 @@ impl BlockingQueryLimiter {
         }
         let share = agent.map(|agent| self.share(agent, limits.max_blocking_queries_per_agent));
         Ok(BlockingQueryPermit {
-            _place: place,
+            _counted: counted,
             _share: share.transpose()?,
         })
     }

@@ -23,9 +23,9 @@ const RUNNING_MAX: usize = 512;
 /// Number of waiting writes that start together. One by one, they would keep Raft busy with small batches, and a batch
 /// costs the servers as much as dozens of writes.
 const GROUP: usize = RUNNING_MAX / 2;
-/// Maximum number of writes that wait in a queue. Each counts once more for each [`BYTES_PER_PLACE`] of its body.
+/// Maximum number of writes that wait in a queue. Each counts once more for each [`BYTES_PER_PERMIT`] of its body.
 const WAITING_MAX: usize = 8_192;
-const BYTES_PER_PLACE: usize = 16 * 1024;
+const BYTES_PER_PERMIT: usize = 16 * 1024;
 /// Maximum time that a write waits.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -106,9 +106,9 @@ impl WriteQueue {
     }
 
     async fn wait(&self, body_bytes: usize) -> Result<WriteTurn<'_>, String> {
-        let places = (1 + body_bytes / BYTES_PER_PLACE).min(WAITING_MAX);
-        let places = self.waiting.try_acquire_many(places as u32);
-        let _places = places.map_err(|_| "the queue is full".to_owned())?;
+        let permits = (1 + body_bytes / BYTES_PER_PERMIT).min(WAITING_MAX);
+        let permits = self.waiting.try_acquire_many(permits as u32);
+        let _permits = permits.map_err(|_| "the queue is full".to_owned())?;
         let _counted = GaugeGuard::increment(&self.metrics.waiting);
         let permit = tokio::time::timeout(WAIT_MAX, self.running.acquire()).await;
         let permit = permit.ok().and_then(Result::ok);

@@ -170,18 +170,16 @@ impl UserEvents {
     pub fn receive(&self, id: [u8; 16], time: u64, body: &[u8]) {
         let id = Uuid::from_bytes(id);
         let outcome = match v1::UserEvent::decode(body) {
-            Ok(said) if said == restore_notice() => {
+            Ok(content) if content == restore_notice() => {
                 tracing::info!(
                     "a snapshot was restored; comparing this agent's registrations with the catalog"
                 );
                 self.inner.local.compare_after_restore();
                 "restore"
             }
-            Ok(said) if !said.name.is_empty() => self.take(AgentUserEvent {
-                id,
-                time,
-                content: said,
-            }),
+            Ok(content) if !content.name.is_empty() => {
+                self.take(AgentUserEvent { id, time, content })
+            }
             _ => {
                 tracing::debug!(event.id = %id, "cannot decode a user event");
                 "malformed"

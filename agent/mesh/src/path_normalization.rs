@@ -95,7 +95,7 @@ mod tests {
                 underscores(UnderscoreHeaders::Drop),
             ),
         ];
-        let said = |http: &str| {
+        let settings_of = |http: &str| {
             let json = format!(r#"{{"Kind":"mesh","HTTP":{http}}}"#);
             super::http_settings(Some(
                 &ParsedConfigEntry::parse(&serde_json::from_str(&json).unwrap()).unwrap(),
@@ -103,9 +103,9 @@ mod tests {
         };
         for (normalization, expected) in cases {
             let http = format!(r#"{{"Incoming":{{"RequestNormalization":{normalization}}}}}"#);
-            assert_eq!(said(&http), expected, "{normalization}");
+            assert_eq!(settings_of(&http), expected, "{normalization}");
         }
-        assert!(said(r#"{"SanitizeXForwardedClientCert":true}"#).hides_caller);
+        assert!(settings_of(r#"{"SanitizeXForwardedClientCert":true}"#).hides_caller);
         assert_eq!(http_settings(None), HttpSettings::default());
     }
 }

@@ -90,11 +90,11 @@ impl RequestedServerNames {
             if std::mem::take(&mut name.is_reported) {
                 name.last_use = now;
             }
-            let patience = match name.leads_nowhere {
+            let time_limit = match name.leads_nowhere {
                 true => UNKNOWN_IDLE_TIME,
                 false => IDLE_TIME,
             };
-            now.saturating_sub(name.last_use) < patience
+            now.saturating_sub(name.last_use) < time_limit
         });
         names.is_full_logged &= known.len() >= NAMES_MAX;
         known.keys().cloned().collect()

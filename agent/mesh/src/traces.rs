@@ -103,7 +103,7 @@ impl TraceCollector {
     /// Sends spans of `service`, one per line, in a background task.
     pub(super) fn send(&self, endpoint: String, service: &str, lines: &[u8]) {
         let count = lines.iter().filter(|byte| **byte == b'\n').count() as u64;
-        let Ok(place) = self.permits.clone().try_acquire_owned() else {
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             self.lost.inc_by(count);
             return;
         };
@@ -137,7 +137,7 @@ impl TraceCollector {
                     );
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }

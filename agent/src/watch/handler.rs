@@ -115,8 +115,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_gets_the_data_and_the_index() {
-        let said = call(&shell("cat; echo $CONSUL_INDEX"), &news()).await;
-        assert_eq!(said.as_deref(), Ok("[{\"Node\":\"a\"}]\n7\n"));
+        let printed = call(&shell("cat; echo $CONSUL_INDEX"), &news()).await;
+        assert_eq!(printed.as_deref(), Ok("[{\"Node\":\"a\"}]\n7\n"));
         // One that does not read is no failure, however much there is to read.
         let large = WatchUpdate {
             json: "x".repeat(1 << 20).into(),
@@ -132,8 +132,11 @@ mod tests {
 
     #[tokio::test]
     async fn output_is_kept_in_part() {
-        let said = call(&shell("yes | head -c 100000"), &news()).await.unwrap();
-        assert!(said.len() < OUTPUT_MAX_BYTES + 100 && said.starts_with("Captured 4096 of 100000"));
+        let printed = call(&shell("yes | head -c 100000"), &news()).await.unwrap();
+        assert!(
+            printed.len() < OUTPUT_MAX_BYTES + 100
+                && printed.starts_with("Captured 4096 of 100000")
+        );
     }
 
     #[tokio::test]

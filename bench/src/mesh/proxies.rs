@@ -18,7 +18,7 @@ use crate::http;
 use crate::stopwatch::BenchStopwatch;
 
 const READY_LIMIT: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIME_LIMIT: Duration = Duration::from_secs(5);
 
 /// Kind of proxy, and its configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -240,7 +240,7 @@ impl ProxyPair {
 
 async fn answered(entry: SocketAddr, speech: ApplicationProtocol) -> Result<()> {
     let mut caller = BenchCaller::open(entry, speech).await?;
-    tokio::time::timeout(PATIENCE, caller.exchange()).await??;
+    tokio::time::timeout(TIME_LIMIT, caller.exchange()).await??;
     Ok(())
 }
 

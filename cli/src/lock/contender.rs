@@ -54,9 +54,9 @@ impl LockContender<'_> {
         format!("/v1/kv/{}/{}", self.prefix, self.session)
     }
 
-    /// Waits until the lock is acquired, for at most `patience`.
-    pub(super) async fn acquire(&self, patience: Option<Duration>) -> CliResult {
-        let deadline = patience.map(|patience| Instant::now() + patience);
+    /// Waits until the lock is acquired, for at most `time_limit`.
+    pub(super) async fn acquire(&self, time_limit: Option<Duration>) -> CliResult {
+        let deadline = time_limit.map(|time_limit| Instant::now() + time_limit);
         if self.limit > 1 {
             let query = [("acquire", self.session), ("flags", SEMAPHORE_FLAGS)];
             if self.client.put(&self.own_key(), &query, "").await?.text() != "true" {

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::LocalSet;
 
-const PATIENCE: Duration = Duration::from_secs(12);
+const TIME_LIMIT: Duration = Duration::from_secs(12);
 
 /// A response. `reason` is set if a proxy generated it, and `kind` is its content type.
 #[derive(Clone, Debug)]
@@ -116,6 +116,6 @@ pub(crate) async fn request(
             _ = connection => answering.await,
         }
     };
-    let asked = tokio::time::timeout(PATIENCE, asking).await;
+    let asked = tokio::time::timeout(TIME_LIMIT, asking).await;
     asked.with_context(|| format!("{address} does not respond"))?
 }

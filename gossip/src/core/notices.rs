@@ -34,13 +34,13 @@ impl GossipCore {
             Ok(GossipNotice::Newer { incarnation }) => {
                 // Treated like a gossiped incarnation; a forged one can do no more harm than a forged state row.
                 let mut shared = lock(&self.shared);
-                let told = (incarnation, shared.own.address);
+                let foreign = (incarnation, shared.own.address);
                 if incarnation >= shared.own.incarnation
                     && shared
                         .foreign_incarnation
                         .is_none_or(|(n, _)| n < incarnation)
                 {
-                    shared.foreign_incarnation = Some(told);
+                    shared.foreign_incarnation = Some(foreign);
                 }
                 true
             }
@@ -162,7 +162,7 @@ impl GossipCore {
             GossipNotice::TagsWanted { .. }
             | GossipNotice::Newer { .. }
             | GossipNotice::NameTaken { .. } => {}
-            GossipNotice::Accuse(told) => self.handle_accusation(told),
+            GossipNotice::Accuse(accusation) => self.handle_accusation(accusation),
             GossipNotice::Event(event) => self
                 .effects
                 .actions

@@ -200,9 +200,9 @@ impl GossipCore {
                 let errand = (target.id, *origin, *number);
                 self.failure_detector.indirect_probes.insert(errand);
                 // Early enough that the nack arrives before the requester's probe ends.
-                let patience = self.config.timing.probe_timeout.mul_f64(0.75);
+                let time_limit = self.config.timing.probe_timeout.mul_f64(0.75);
                 self.effects
-                    .after(patience, CoreTimer::NackDeadline(errand));
+                    .after(time_limit, CoreTimer::NackDeadline(errand));
             }
         }
         for id in &passed.indirect_acks {
@@ -353,51 +353,50 @@ impl GossipCore {
             s.witnesses + s.accusers.keys().filter(|by| **by != own).count()
         });
         let members = self.swim.num_members() + 1;
-        let patience = self.config.timing.suspicion_after(members, agreeing);
+        let time_limit = self.config.timing.suspicion_after(members, agreeing);
         // An unhealthy node waits longer unless enough other members confirm.
         if agreeing < CONFIRMATIONS {
-            since + patience * self.effects.probe_interval_factor
+            since + time_limit * self.effects.probe_interval_factor
         } else {
-            since + patience
+            since + time_limit
         }
     }
 
     /// Handles an accusation of another member, or of this node.
-    pub(super) fn handle_accusation(&mut self, told: Accusation) {
+    pub(super) fn handle_accusation(&mut self, accusation: Accusation) {
         let own = self.swim.identity().clone();
-        if told.id == own.id {
-            if told.incarnation == own.incarnation && self.phase == MembershipPhase::Running {
+        if accusation.id == own.id {
+            if accusation.incarnation == own.incarnation && self.phase == MembershipPhase::Running {
                 // foca refutes with a higher incarnation, unless it has already done so.
                 self.apply(
-                    foca::Member::new(own, told.swim_incarnation, foca::State::Suspect),
+                    foca::Member::new(own, accusation.swim_incarnation, foca::State::Suspect),
                     true,
                 );
             }
             return;
         }
-        let life = (told.incarnation, told.swim_incarnation);
-        let current = self
-            .table
-            .get(&told.id)
-            .is_some_and(|r| r.member.status.is_active() && r.peer.incarnation == told.incarnation);
+        let life = (accusation.incarnation, accusation.swim_incarnation);
+        let current = self.table.get(&accusation.id).is_some_and(|r| {
+            r.member.status.is_active() && r.peer.incarnation == accusation.incarnation
+        });
         if !current {
             return;
         }
         let now = self.effects.now;
-        let suspicion = self.suspicion_of(told.id, life);
+        let suspicion = self.suspicion_of(accusation.id, life);
         if suspicion.incarnations != life || suspicion.accusers.len() >= ACCUSERS_MAX {
             return;
         }
-        suspicion.accusers.insert(told.by, now);
+        suspicion.accusers.insert(accusation.by, now);
         let Some((since, key)) = suspicion.timer.take() else {
             return;
         };
         let Some(due) = self.effects.timers.remove(&key) else {
             return;
         };
-        let at = self.deadline(&told.id, since).max(now);
+        let at = self.deadline(&accusation.id, since).max(now);
         let key = self.effects.at(at, due);
-        self.suspicion_of(told.id, life).timer = Some((since, key));
+        self.suspicion_of(accusation.id, life).timer = Some((since, key));
     }
 
     /// Notifies the suspect together with the probe, so that it can refute as early as possible.

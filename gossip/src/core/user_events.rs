@@ -81,8 +81,8 @@ impl GossipCore {
         self.swim.num_members() > 0 && self.swim.custom_broadcast_backlog() < EVENTS_RELAYED_MAX
     }
 
-    pub(super) fn merge_events(&mut self, told: UserEventState, pass_on: bool) {
-        let missed = lock(&self.shared).events.merge_exchange_state(told);
+    pub(super) fn merge_events(&mut self, received: UserEventState, pass_on: bool) {
+        let missed = lock(&self.shared).events.merge_exchange_state(received);
         for event in missed {
             let notice = GossipNotice::Event(event);
             if pass_on {

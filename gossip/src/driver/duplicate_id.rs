@@ -120,7 +120,11 @@ pub async fn refuse_duplicate_id(
         .filter(|at| **at != own && !first.contains(at))
         .map(|at| query_id(*at, &framer, &id));
     let answers = join_all(elsewhere).await;
-    match answers.into_iter().flatten().find_map(|said| said.mine) {
+    match answers
+        .into_iter()
+        .flatten()
+        .find_map(|response| response.mine)
+    {
         Some(life) => Err(taken(&id, life.address, own)),
         None => Ok(()),
     }
@@ -257,15 +261,15 @@ mod tests {
         };
         let mut question = vec![ID_QUERY];
         question.extend_from_slice(id.as_bytes());
-        let told = |question: &[u8]| {
+        let response_to = |question: &[u8]| {
             let bytes = respond_to_query(question, &life(false, 1, 1), &own, &[])?;
             postcard::from_bytes::<IdQueryResponse>(&bytes).ok()
         };
-        assert!(told(&question).unwrap().mine.is_some());
+        assert!(response_to(&question).unwrap().mine.is_some());
         *question.last_mut().unwrap() ^= 1;
-        assert!(told(&question).unwrap().mine.is_none());
+        assert!(response_to(&question).unwrap().mine.is_none());
         question.pop();
-        assert!(told(&question).is_none());
-        assert!(told(&[]).is_none());
+        assert!(response_to(&question).is_none());
+        assert!(response_to(&[]).is_none());
     }
 }

@@ -108,13 +108,13 @@ impl Gossip {
             nodes: active.len(),
             ..KeyReport::default()
         };
-        let (places, own) = (Arc::new(Semaphore::new(ASKED_AT_ONCE)), self.local());
+        let (permits, own) = (Arc::new(Semaphore::new(ASKED_AT_ONCE)), self.local());
         let mut asked = JoinSet::new();
         for member in active {
-            let (places, published) = (Arc::clone(&places), Arc::clone(&self.published));
+            let (permits, published) = (Arc::clone(&permits), Arc::clone(&self.published));
             let (key, here) = (key.to_owned(), member.id == own.id);
             asked.spawn(async move {
-                let _place = places.acquire_owned().await;
+                let _permit = permits.acquire_owned().await;
                 let answer = if here {
                     apply_key_action(&published, action, key).await
                 } else {

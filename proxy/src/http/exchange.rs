@@ -491,7 +491,7 @@ pub async fn exchange<A, B>(
     upstream: &mut HttpConnection<B>,
     request: &mut MessageTransfer,
     summary: RequestSummary,
-    patience: ResponseTimeouts,
+    timeouts: ResponseTimeouts,
     answer: impl FnMut(ReceivedResponse<'_>, &mut ForwardedResponse) -> bool,
 ) -> Result<ExchangeOutcome, ExchangeError>
 where
@@ -525,12 +525,12 @@ where
             idle = None;
         }
         if exchange.awaits_upstream() {
-            connection_timer::start(&mut begin, patience.beginning);
+            connection_timer::start(&mut begin, timeouts.beginning);
         }
         if exchange.request_sent {
-            connection_timer::start(&mut whole, patience.whole);
+            connection_timer::start(&mut whole, timeouts.whole);
         }
-        connection_timer::start(&mut idle, patience.idle);
+        connection_timer::start(&mut idle, timeouts.idle);
         let first = [begin, whole, idle].into_iter().flatten().min();
         ready!(exchange.upstream.timer.poll(first, cx));
         Poll::Ready(Err(exchange.late(begin.is_some() && begin == first)))

@@ -75,8 +75,8 @@ impl ProxyProcessClient {
         let (say_last, last) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut frames = ControlFrames::new(read);
-            while let Ok(Some(ControlMessage { told })) = frames.next().await {
-                match told {
+            while let Ok(Some(ControlMessage { kind })) = frames.next().await {
+                match kind {
                     Some(ControlMessageKind::Line(line)) => {
                         log_forwarding::log_forwarded_line(&line)
                     }

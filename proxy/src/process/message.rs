@@ -85,7 +85,7 @@ pub(crate) struct ReplaceRequest {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ControlMessage {
     #[prost(oneof = "ControlMessageKind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
-    pub(crate) told: Option<ControlMessageKind>,
+    pub(crate) kind: Option<ControlMessageKind>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]

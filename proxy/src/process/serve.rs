@@ -34,7 +34,7 @@ use crate::telemetry::ProxyMetrics;
 /// Interval at which the process checks whether to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time for an agent to accept a message before its connection is closed.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Time for open connections when the process is ordered to end, or when its node's data directory was removed.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a process ends that no agent has configured.
@@ -238,10 +238,10 @@ impl ProxyServer {
 
     pub(super) async fn send_message(&mut self, message: ControlMessageKind) {
         let Some(link) = &mut self.link else { return };
-        let tell = ControlMessage {
-            told: Some(message),
+        let control = ControlMessage {
+            kind: Some(message),
         };
-        let sent = timeout(PATIENCE, send(&mut link.out, &tell)).await;
+        let sent = timeout(TIME_LIMIT, send(&mut link.out, &control)).await;
         if !matches!(sent, Ok(Ok(()))) {
             self.disconnect_agent();
         }

@@ -20,7 +20,7 @@ use super::message::HandOver;
 /// Command line arguments of the proxy process.
 const VERB: [&str; 2] = ["proxy", "run"];
 /// Time for the new process to read the initial message.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 /// Parameters of a new proxy process.
 pub struct ProxyProcessOptions<'a> {
@@ -57,7 +57,7 @@ pub(super) fn successor(program: &Path) -> io::Result<(Child, UnixStream)> {
 
 fn begin(mut command: Command) -> io::Result<(Child, UnixStream)> {
     let (ours, theirs) = UnixStream::pair()?;
-    ours.set_write_timeout(Some(PATIENCE))?;
+    ours.set_write_timeout(Some(TIME_LIMIT))?;
     command
         .args(VERB)
         .current_dir("/")

@@ -20,7 +20,7 @@ use super::message::{
     ApplyRequest, CommandResult, ControlMessageKind, ControlRequestKind, HandOver,
     PassedListenerMessage,
 };
-use super::serve::{ControlConnection, DRAIN_TIMEOUT, PATIENCE, ProxyServer, next_request};
+use super::serve::{ControlConnection, DRAIN_TIMEOUT, ProxyServer, TIME_LIMIT, next_request};
 use super::{convert, fd_passing, start};
 use crate::data_plane::DataPlane;
 use crate::shard::PassedListener;
@@ -49,7 +49,7 @@ impl ProcessStartup {
         let stdin = io::stdin().as_fd().try_clone_to_owned()?;
         let link = std::os::unix::net::UnixStream::from(stdin);
         let taken = link
-            .set_read_timeout(Some(PATIENCE))
+            .set_read_timeout(Some(TIME_LIMIT))
             .and_then(|()| fd_passing::receive_sockets(&link));
         let (what, control, sockets) = taken.map_err(|why| {
             let what = format!(

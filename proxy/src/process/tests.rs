@@ -455,7 +455,7 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
                     .await
                     .unwrap()
                     .unwrap()
-                    .told
+                    .kind
                     .unwrap(),
             );
         }
@@ -488,13 +488,13 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
         lines.push(line.clone());
         let first = frames.next::<wire::ControlMessage>().await.unwrap();
         let expected = wire::ControlMessageKind::Line(line);
-        assert_eq!(first.unwrap().told, Some(expected));
+        assert_eq!(first.unwrap().kind, Some(expected));
         let second = frames
             .next::<wire::ControlMessage>()
             .await
             .unwrap()
             .unwrap()
-            .told;
+            .kind;
         assert_eq!(
             second,
             Some(wire::ControlMessageKind::Counted(
@@ -601,8 +601,8 @@ fn what_a_later_version_was_told_locks_nobody_out() {
                 applied: Some(applied),
                 ..Default::default()
             };
-            let told = Some(wire::ControlMessageKind::Here(here));
-            send(&mut write, &wire::ControlMessage { told })
+            let kind = Some(wire::ControlMessageKind::Here(here));
+            send(&mut write, &wire::ControlMessage { kind })
                 .await
                 .unwrap();
         };

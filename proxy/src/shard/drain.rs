@@ -98,8 +98,8 @@ impl OutgoingConnection {
                 };
                 if is_late {
                     life.stop(ResetReason::Drained);
-                } else if let OutgoingHandle::Relay(_, patience) = self.what {
-                    end_if_idle(&life, patience);
+                } else if let OutgoingHandle::Relay(_, idle_max) = self.what {
+                    end_if_idle(&life, idle_max);
                 }
                 true
             }

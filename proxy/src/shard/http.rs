@@ -621,13 +621,13 @@ impl From<MessageRefusal> for ErrorResponse {
 
 /// Idle HTTP/1 connections by destination. The most recently used one is taken first.
 pub(super) struct IdleConnections<K> {
-    places: HashMap<K, Vec<(HttpConnection<HttpTransport>, u32)>>,
+    by_key: HashMap<K, Vec<(HttpConnection<HttpTransport>, u32)>>,
 }
 
 impl<K> Default for IdleConnections<K> {
     fn default() -> Self {
         Self {
-            places: HashMap::new(),
+            by_key: HashMap::new(),
         }
     }
 }
@@ -636,7 +636,7 @@ impl<K: Eq + Hash + Clone> IdleConnections<K> {
     /// Takes a connection that seems to be open still.
     async fn take(waiting: &RefCell<Self>, key: &K) -> Option<HttpConnection<HttpTransport>> {
         loop {
-            let (mut peer, _) = waiting.borrow_mut().places.get_mut(key)?.pop()?;
+            let (mut peer, _) = waiting.borrow_mut().by_key.get_mut(key)?.pop()?;
             // Unexpected data, a closed connection, or a closing tunnel: it cannot be reused.
             let is_quiet = poll_fn(|cx| Poll::Ready(peer.poll_more(cx).is_pending())).await;
             if is_quiet && peer.io.is_reusable() {
@@ -646,21 +646,21 @@ impl<K: Eq + Hash + Clone> IdleConnections<K> {
     }
 
     fn put(&mut self, key: &K, peer: HttpConnection<HttpTransport>, now: u32) {
-        let connections = match self.places.get_mut(key) {
+        let connections = match self.by_key.get_mut(key) {
             Some(connections) => connections,
-            None => self.places.entry(key.clone()).or_default(),
+            None => self.by_key.entry(key.clone()).or_default(),
         };
         if connections.len() < WAITING_MAX && peer.input.is_empty() {
             connections.push((peer, now));
         }
     }
 
-    /// Closes connections that were idle for `patience` seconds or cannot be reused, and all whose key is not
+    /// Closes connections that were idle for `idle_max` seconds or cannot be reused, and all whose key is not
     /// `is_current`.
-    pub(super) fn sweep(&mut self, now: u32, patience: u32, is_current: impl Fn(&K) -> bool) {
-        self.places.retain(|key, connections| {
+    pub(super) fn sweep(&mut self, now: u32, idle_max: u32, is_current: impl Fn(&K) -> bool) {
+        self.by_key.retain(|key, connections| {
             connections.retain(|(peer, since)| {
-                now.saturating_sub(*since) < patience && peer.io.is_reusable()
+                now.saturating_sub(*since) < idle_max && peer.io.is_reusable()
             });
             !connections.is_empty() && is_current(key)
         });

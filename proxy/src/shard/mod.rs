@@ -626,18 +626,18 @@ impl ProxyShard {
             let inbound = config
                 .service(&entry.service)
                 .and_then(|s| s.inbound.as_ref());
-            let patience = inbound.map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
+            let idle_max = inbound.map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
             if entry.absence.has_lasted(self.tick.get()) {
                 entry.what.expire();
             }
             match &entry.what {
                 IncomingHandle::Tunnel(tunnel) => {
-                    tunnel.check_timeouts(seconds(patience));
+                    tunnel.check_timeouts(seconds(idle_max));
                     tunnel.ended().is_none()
                 }
                 IncomingHandle::Requests(life) => life.strong_count() > 0,
                 IncomingHandle::Relay(life) => life.upgrade().is_some_and(|life| {
-                    end_if_idle(&life, patience);
+                    end_if_idle(&life, idle_max);
                     true
                 }),
             }
@@ -741,8 +741,8 @@ fn current(config: &RunningConfig) -> HashSet<TunnelKey> {
     keys.chain(outside_mesh).collect()
 }
 
-fn end_if_idle(life: &RelayHandle, patience: Duration) {
-    if !patience.is_zero() && life.idle_seconds() >= seconds(patience) {
+fn end_if_idle(life: &RelayHandle, idle_max: Duration) {
+    if !idle_max.is_zero() && life.idle_seconds() >= seconds(idle_max) {
         life.stop(ResetReason::Idle);
     }
 }

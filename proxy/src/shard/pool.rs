@@ -66,13 +66,13 @@ struct PooledTunnels {
 /// Tunnels of a shard.
 #[derive(Default)]
 pub(super) struct TunnelPool {
-    places: HashMap<TunnelKey, PooledTunnels>,
+    by_key: HashMap<TunnelKey, PooledTunnels>,
 }
 
 impl TunnelPool {
     /// A tunnel that accepts another stream.
     pub(super) fn get(&self, key: &TunnelKey) -> Option<Tunnel> {
-        let entry = self.places.get(key)?;
+        let entry = self.by_key.get(key)?;
         entry.tunnels.iter().find(|t| t.has_room()).cloned()
     }
 
@@ -98,7 +98,7 @@ impl TunnelPool {
     }
 
     fn place(&mut self, key: &TunnelKey) -> &mut PooledTunnels {
-        self.places
+        self.by_key
             .entry(key.clone())
             .or_insert_with(|| PooledTunnels {
                 tunnels: Vec::new(),
@@ -110,7 +110,7 @@ impl TunnelPool {
     /// Drains tunnels that are not in the current configuration, and removes those that have ended. Returns the others.
     pub(super) fn sweep(&mut self, is_current: impl Fn(&TunnelKey) -> bool) -> Vec<Tunnel> {
         let mut live = Vec::new();
-        self.places.retain(|key, entry| {
+        self.by_key.retain(|key, entry| {
             entry.tunnels.retain(|tunnel| tunnel.ended().is_none());
             let current = is_current(key);
             if !current {
@@ -126,7 +126,7 @@ impl TunnelPool {
     }
 
     pub(super) fn tunnels(&self) -> impl Iterator<Item = &Tunnel> {
-        self.places.values().flat_map(|entry| &entry.tunnels)
+        self.by_key.values().flat_map(|entry| &entry.tunnels)
     }
 }
 

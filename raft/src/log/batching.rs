@@ -52,7 +52,7 @@ pub(super) struct WriteBatch<'a> {
     /// The committed position to write at the end; `Some` only if it changed and its entry is in the log by then.
     pub(super) committed: Option<Option<LogPosition>>,
     /// Filled by the engine: one location per appended entry, in order.
-    pub(super) places: &'a mut Vec<RecordLocation>,
+    pub(super) locations: &'a mut Vec<RecordLocation>,
 }
 
 /// Makes batches durable. Runs on the writer thread.
@@ -69,11 +69,11 @@ pub(super) trait LogEngine: Send + 'static {
 
 /// Reads durable entries. Runs on the caller's thread.
 pub(super) trait EntryFetcher: Send + Sync + 'static {
-    /// Reads the entries at `places`, the first of which has index `first`, and appends them to `out`.
+    /// Reads the entries at `locations`, the first of which has index `first`, and appends them to `out`.
     fn fetch(
         &self,
         first: u64,
-        places: &[RecordLocation],
+        locations: &[RecordLocation],
         out: &mut Vec<LogEntry>,
     ) -> io::Result<()>;
 }
@@ -83,7 +83,7 @@ pub(super) trait EntryFetcher: Send + Sync + 'static {
 pub(super) struct RecoveredLog {
     pub(super) tail: LogBounds,
     /// One location per entry.
-    pub(super) places: VecDeque<RecordLocation>,
+    pub(super) locations: VecDeque<RecordLocation>,
 }
 
 /// The log without its entries: its bounds, vote and committed position.
@@ -174,7 +174,7 @@ struct FrontendShared {
 #[derive(Default)]
 struct FrontendState {
     tail: LogBounds,
-    places: VecDeque<RecordLocation>,
+    locations: VecDeque<RecordLocation>,
     body_bytes: u64,
     cache: VecDeque<LogEntry>,
     cache_bytes: usize,
@@ -379,7 +379,7 @@ impl LogFrontend {
         LogUsage {
             disk_bytes: self.stats.disk_bytes(),
             body_bytes: inner.body_bytes,
-            entries: inner.places.len() as u64,
+            entries: inner.locations.len() as u64,
         }
     }
 
@@ -426,7 +426,7 @@ impl Drop for LogFrontend {
 impl FrontendState {
     fn remember(&mut self, entry: &LogEntry) {
         let len = u32::try_from(entry.body.len()).expect("checked against MAX_BODY_BYTES");
-        self.places.push_back(RecordLocation {
+        self.locations.push_back(RecordLocation {
             len,
             ..RecordLocation::default()
         });
@@ -437,9 +437,9 @@ impl FrontendState {
 
     fn truncate(&mut self, last: Option<LogPosition>) {
         self.tail.truncate(last);
-        while self.places.len() as u64 > self.tail.len() {
-            let place = self.places.pop_back().unwrap_or_default();
-            self.body_bytes -= u64::from(place.len);
+        while self.locations.len() as u64 > self.tail.len() {
+            let location = self.locations.pop_back().unwrap_or_default();
+            self.body_bytes -= u64::from(location.len);
             if let Some(entry) = self.cache.pop_back() {
                 self.cache_bytes -= entry.body.len();
             }
@@ -452,10 +452,10 @@ impl FrontendState {
 
     fn purge(&mut self, up_to: LogPosition) {
         self.tail.purge(up_to);
-        while self.places.len() as u64 > self.tail.len() {
-            let place = self.places.pop_front().unwrap_or_default();
-            self.body_bytes -= u64::from(place.len);
-            if self.cache.len() > self.places.len()
+        while self.locations.len() as u64 > self.tail.len() {
+            let location = self.locations.pop_front().unwrap_or_default();
+            self.body_bytes -= u64::from(location.len);
+            if self.cache.len() > self.locations.len()
                 && let Some(entry) = self.cache.pop_front()
             {
                 self.cache_bytes -= entry.body.len();
@@ -482,23 +482,23 @@ impl FrontendState {
         }
         let from = usize::try_from(start - self.tail.first)
             .unwrap_or(usize::MAX)
-            .min(self.places.len());
+            .min(self.locations.len());
         let to = usize::try_from(end.min(self.tail.next()).max(start) - self.tail.first)
             .unwrap_or(usize::MAX)
             .max(from);
-        let to = to.min(self.places.len());
+        let to = to.min(self.locations.len());
         let mut bytes = 0_usize;
-        let fits = self.places.range(from..to).take_while(|place| {
+        let fits = self.locations.range(from..to).take_while(|location| {
             let first = bytes == 0;
-            bytes = bytes.saturating_add(place.len as usize);
+            bytes = bytes.saturating_add(location.len as usize);
             let keep = first || bytes <= max_bytes;
             bytes = bytes.max(1);
             keep
         });
         let to = from + fits.count();
-        let cached_from = self.places.len() - self.cache.len();
+        let cached_from = self.locations.len() - self.cache.len();
         let middle = cached_from.clamp(from, to);
-        let stored = self.places.range(from..middle).copied().collect();
+        let stored = self.locations.range(from..middle).copied().collect();
         let cached = if middle < to {
             self.cache
                 .range(middle - cached_from..to - cached_from)
@@ -511,8 +511,8 @@ impl FrontendState {
     }
 
     /// Stores the locations of entries that are durable now, except those truncated or purged since.
-    fn store_locations(&mut self, queued: &[QueuedChange], places: &[RecordLocation]) {
-        let mut places = places.iter();
+    fn store_locations(&mut self, queued: &[QueuedChange], locations: &[RecordLocation]) {
+        let mut locations = locations.iter();
         for one in queued {
             let LogChange::Append(entries) = &one.op else {
                 continue;
@@ -524,12 +524,12 @@ impl FrontendState {
                 return;
             };
             debug_assert_eq!(append.count, entries.len() as u64);
-            for (number, place) in (0..append.count).zip(places.by_ref()) {
+            for (number, location) in (0..append.count).zip(locations.by_ref()) {
                 let index = append.first + number;
                 if number < append.alive && index >= self.tail.first {
                     let slot = usize::try_from(index - self.tail.first).unwrap_or(usize::MAX);
-                    if let Some(slot) = self.places.get_mut(slot) {
-                        *slot = *place;
+                    if let Some(slot) = self.locations.get_mut(slot) {
+                        *slot = *location;
                     }
                 }
             }
@@ -538,8 +538,8 @@ impl FrontendState {
 
     fn evict(&mut self, limit_bytes: usize) {
         while self.cache_bytes > limit_bytes
-            && let oldest = self.places.len() - self.cache.len()
-            && self.places.get(oldest).is_some_and(|p| p.unit != 0)
+            && let oldest = self.locations.len() - self.cache.len()
+            && self.locations.get(oldest).is_some_and(|p| p.unit != 0)
             && let Some(entry) = self.cache.pop_front()
         {
             self.cache_bytes -= entry.body.len();
@@ -557,7 +557,7 @@ struct LogQueueWriter {
     shared: Arc<FrontendShared>,
     engine: Box<dyn LogEngine>,
     stats: Arc<LogStats>,
-    places: Vec<RecordLocation>,
+    locations: Vec<RecordLocation>,
 }
 
 enum WriterWork {
@@ -573,10 +573,10 @@ impl LogQueueWriter {
         limits: LogStoreLimits,
         stats: Arc<LogStats>,
     ) -> Self {
-        let body_bytes = recovered.places.iter().map(|p| u64::from(p.len)).sum();
+        let body_bytes = recovered.locations.iter().map(|p| u64::from(p.len)).sum();
         let inner = FrontendState {
             tail: recovered.tail,
-            places: recovered.places,
+            locations: recovered.locations,
             body_bytes,
             ..FrontendState::default()
         };
@@ -589,7 +589,7 @@ impl LogQueueWriter {
             shared,
             engine,
             stats,
-            places: Vec::new(),
+            locations: Vec::new(),
         }
     }
 
@@ -707,18 +707,18 @@ impl LogQueueWriter {
         if queued.is_empty() && committed.is_none() {
             return Ok(());
         }
-        self.places.clear();
+        self.locations.clear();
         self.engine.commit(WriteBatch {
             queued,
             committed,
-            places: &mut self.places,
+            locations: &mut self.locations,
         })?;
         let mut inner = self.shared.inner.lock();
-        inner.store_locations(queued, &self.places);
+        inner.store_locations(queued, &self.locations);
         inner.evict(self.shared.limits.cache_bytes);
         drop(inner);
-        if self.places.capacity() > CACHE_SHRINK_SLOTS {
-            self.places = Vec::new();
+        if self.locations.capacity() > CACHE_SHRINK_SLOTS {
+            self.locations = Vec::new();
         }
         Ok(())
     }

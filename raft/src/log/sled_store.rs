@@ -214,7 +214,7 @@ impl SledStore {
             .map_err(read)?
             .map(|vote| Bytes::copy_from_slice(&vote));
         tail.state.committed = position(COMMITTED)?;
-        let places = self.recover_entries(&mut tail)?;
+        let locations = self.recover_entries(&mut tail)?;
         match tail.state.committed {
             Some(committed) if committed.index >= tail.next() => Err(LogError::TailLost {
                 file: self.name(),
@@ -222,12 +222,12 @@ impl SledStore {
                 last: tail.state.last,
                 committed,
             }),
-            _ => Ok(RecoveredLog { tail, places }),
+            _ => Ok(RecoveredLog { tail, locations }),
         }
     }
 
     fn recover_entries(&self, tail: &mut LogBounds) -> Result<VecDeque<RecordLocation>, LogError> {
-        let mut places = VecDeque::new();
+        let mut locations = VecDeque::new();
         for item in self.db.range(key(tail.first, 0)..key(u64::MAX, u32::MAX)) {
             let (name, value) = item.map_err(|e| self.failed("read", e))?;
             let (index, chunk) =
@@ -248,13 +248,13 @@ impl SledStore {
                     index,
                 },
             );
-            places.push_back(RecordLocation {
+            locations.push_back(RecordLocation {
                 unit: 1,
                 offset: 0,
                 len: head.len,
             });
         }
-        Ok(places)
+        Ok(locations)
     }
 
     fn insert(&self, batch: &mut SledBatch, entry: &LogEntry) -> u64 {
@@ -313,20 +313,20 @@ impl EntryFetcher for SledStore {
     fn fetch(
         &self,
         first: u64,
-        places: &[RecordLocation],
+        locations: &[RecordLocation],
         out: &mut Vec<LogEntry>,
     ) -> io::Result<()> {
-        let end = first + places.len() as u64;
+        let end = first + locations.len() as u64;
         let mut items = self.db.range(key(first, 0)..key(end, 0));
-        for (index, place) in (first..).zip(places) {
+        for (index, location) in (first..).zip(locations) {
             let missing = || self.corrupt(index, "the entry is missing");
             let (name, value) = items.next().ok_or_else(missing)??;
             let head = SledEntryHeader::decode(&value)
-                .filter(|head| parse_key(&name) == Some((index, 0)) && head.len == place.len);
+                .filter(|head| parse_key(&name) == Some((index, 0)) && head.len == location.len);
             let head = head.ok_or_else(missing)?;
-            let mut body = BytesMut::with_capacity(place.len as usize);
+            let mut body = BytesMut::with_capacity(location.len as usize);
             body.extend_from_slice(&value[HEAD_BYTES..]);
-            while body.len() < place.len as usize {
+            while body.len() < location.len as usize {
                 let (_, chunk) = items.next().ok_or_else(missing)??;
                 body.extend_from_slice(&chunk);
             }
@@ -436,7 +436,7 @@ impl LogEngine for SledEngine {
                         bytes += self.store.insert(&mut batch, entry);
                         self.tail.append(entry.position.index, entry.position);
                         let len = u32::try_from(entry.body.len()).map_err(io::Error::other)?;
-                        work.places.push(RecordLocation {
+                        work.locations.push(RecordLocation {
                             unit: 1,
                             offset: 0,
                             len,

@@ -48,7 +48,7 @@ pub(super) struct AppendSession<'s, S> {
     in_flight: usize,
     /// Index of the last entry sent to the peer; a reply with a higher one is invalid.
     sent_upto: u64,
-    patience: Duration,
+    time_limit: Duration,
     /// When to check next whether the connection is dead.
     deadline: Pin<Box<Sleep>>,
     /// Whether the buffered output contains entries.
@@ -68,11 +68,13 @@ impl<'s, S> AppendSession<'s, S> {
         id: u64,
         input: S,
     ) -> Self {
-        let (patience, now) = (transport.patience(), Instant::now());
+        let (time_limit, now) = (transport.time_limit(), Instant::now());
         let silent = conn
             .as_ref()
             .map_or(Duration::ZERO, RaftConnection::silent_for);
-        let left = patience.saturating_sub(silent).min(LIVENESS_CHECK_INTERVAL);
+        let left = time_limit
+            .saturating_sub(silent)
+            .min(LIVENESS_CHECK_INTERVAL);
         Self {
             conn,
             transport,
@@ -81,7 +83,7 @@ impl<'s, S> AppendSession<'s, S> {
             input: Some(input),
             in_flight: 0,
             sent_upto: 0,
-            patience,
+            time_limit,
             deadline: Box::pin(sleep_until(now + left)),
             urgent: false,
             delay_timer: Box::pin(sleep_until(now)),
@@ -96,12 +98,13 @@ impl<'s, S> AppendSession<'s, S> {
                 .conn
                 .as_ref()
                 .map_or(Duration::ZERO, RaftConnection::silent_for);
-            if silent >= self.patience || silent >= LIVENESS_CHECK_INTERVAL && self.is_superseded()
+            if silent >= self.time_limit
+                || silent >= LIVENESS_CHECK_INTERVAL && self.is_superseded()
             {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let left = self
-                .patience
+                .time_limit
                 .saturating_sub(silent)
                 .min(LIVENESS_CHECK_INTERVAL);
             self.deadline.as_mut().reset(Instant::now() + left);

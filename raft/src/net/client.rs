@@ -68,7 +68,7 @@ pub(crate) struct PeerTransport {
     cluster: String,
     frame_max_bytes: usize,
     /// Time without a reply after which a connection counts as dead.
-    patience: Duration,
+    time_limit: Duration,
     dialer: Arc<dyn RaftDialer>,
     idle: Mutex<BTreeMap<RaftId, Vec<RaftConnection>>>,
     /// The newest membership, in case an address changed after a link was created.
@@ -92,7 +92,7 @@ impl PeerTransport {
             me: config.id,
             cluster: config.cluster.clone(),
             frame_max_bytes: config.frame_max_bytes(),
-            patience: (config.election_max_scaled() * 3).max(Duration::from_secs(1)),
+            time_limit: (config.election_max_scaled() * 3).max(Duration::from_secs(1)),
             failed: Mutex::default(),
             reconnected_at: Mutex::default(),
             dialer,
@@ -136,8 +136,8 @@ impl PeerTransport {
         self.has_caught_up.load(Ordering::Relaxed)
     }
 
-    pub(super) fn patience(&self) -> Duration {
-        self.patience
+    pub(super) fn time_limit(&self) -> Duration {
+        self.time_limit
     }
 
     /// Replaces the membership and drops the state of former members.
@@ -160,7 +160,7 @@ impl PeerTransport {
     pub(super) fn is_superseded(&self, peer: RaftId, answered: Instant) -> bool {
         let renewed = self.reconnected_at.lock().get(&peer).copied();
         renewed.is_some_and(|at| {
-            answered + self.patience / 3 < at && at.elapsed() >= LIVENESS_CHECK_INTERVAL
+            answered + self.time_limit / 3 < at && at.elapsed() >= LIVENESS_CHECK_INTERVAL
         })
     }
 
@@ -211,7 +211,7 @@ impl PeerTransport {
             let stream = self.dialer.dial(peer).await?;
             RaftConnection::dialed(stream, &opening).await
         };
-        timeout(self.patience, dial)
+        timeout(self.time_limit, dial)
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
@@ -296,7 +296,7 @@ impl PeerLink {
     /// may be broken, and the dialer may find another. A peer that is only slow continues to reply on the old one
     /// meanwhile.
     fn replace_silent(&mut self) {
-        let limit = self.transport.patience / 2;
+        let limit = self.transport.time_limit / 2;
         let Some(conn) = self.conn.get_mut() else {
             return;
         };
@@ -373,7 +373,7 @@ impl PeerLink {
 
     async fn call_on(&self, mut conn: RaftConnection, request: Kind) -> io::Result<Kind> {
         conn.push(request);
-        let answer = timeout(self.transport.patience, conn.call())
+        let answer = timeout(self.transport.time_limit, conn.call())
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         self.transport.give_back(self.peer.id, conn);
@@ -502,10 +502,10 @@ impl NetSnapshot<Types> for PeerLink {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let (meta, data): (SnapshotMeta, SnapshotContent) = (snapshot.meta, snapshot.snapshot);
-        let patience = self.transport.patience;
+        let time_limit = self.transport.time_limit;
         let sending = async {
             let conn = self.connected().await?;
-            snapshot_transfer::send(conn, &vote, &meta, &data, patience).await
+            snapshot_transfer::send(conn, &vote, &meta, &data, time_limit).await
         };
         let sent = tokio::select! {
             biased;
@@ -730,11 +730,11 @@ mod tests {
             begun.elapsed()
         };
         let (answered, left) = tokio::join!(beating, replicating);
-        let half = transport.patience() / 2;
+        let half = transport.time_limit() / 2;
         assert!(
             answered >= half && answered < half + HEARTBEAT * 4,
             "{answered:?}"
         );
-        assert!(left < transport.patience(), "{left:?}");
+        assert!(left < transport.time_limit(), "{left:?}");
     }
 }

@@ -361,8 +361,8 @@ mod tests {
             (opening(3, 2, "dc1"), "raft_unknown_server"),
         ] {
             let (near, far) = meet(opening).await;
-            let told = near.err().unwrap().to_string();
-            assert!(told.contains(reason), "{told}");
+            let refusal = near.err().unwrap().to_string();
+            assert!(refusal.contains(reason), "{refusal}");
             assert!(far.err().unwrap().to_string().contains(reason));
         }
     }

@@ -21,10 +21,10 @@ pub(crate) struct FollowerVotes {
     transport: Arc<PeerTransport>,
     /// Maximum time for the replies. It follows the time that they take, so that reads lose little if a follower is
     /// down, and still get their replies on a slow network.
-    patience: Duration,
-    /// Range of `patience`.
-    patience_min: Duration,
-    patience_max: Duration,
+    time_limit: Duration,
+    /// Range of `time_limit`.
+    time_limit_min: Duration,
+    time_limit_max: Duration,
     /// The membership to which `links` belong.
     membership: Option<LogPosition>,
     /// The other voters; the first ones are queried.
@@ -35,9 +35,9 @@ impl FollowerVotes {
     pub(crate) fn new(transport: Arc<PeerTransport>, config: &RaftNodeConfig) -> Self {
         Self {
             transport,
-            patience: config.heartbeat_scaled(),
-            patience_min: config.heartbeat_scaled(),
-            patience_max: config.reply_patience(),
+            time_limit: config.heartbeat_scaled(),
+            time_limit_min: config.heartbeat_scaled(),
+            time_limit_max: config.reply_timeout(),
             membership: None,
             links: Vec::new(),
         }
@@ -54,13 +54,13 @@ impl FollowerVotes {
 
     /// Whether enough followers for a quorum confirm the leadership, after this call.
     pub(crate) async fn confirm(&mut self, term: &LeaderTerm) -> bool {
-        let (vote, patience) = (
+        let (vote, time_limit) = (
             new_vote(term.vote.term, term.vote.leader, true),
-            self.patience,
+            self.time_limit,
         );
         let start = Instant::now();
         let asked = self.links.iter_mut().take(term.needed);
-        let asked = asked.map(|link| timeout(patience, link.confirms(&vote)));
+        let asked = asked.map(|link| timeout(time_limit, link.confirms(&vote)));
         let replies = join_all(asked).await;
         let confirmed = replies.len() == term.needed
             && replies.iter().all(|reply| matches!(reply, Ok(Ok(true))));
@@ -68,8 +68,12 @@ impl FollowerVotes {
             // One of them may be down: use others next time.
             self.links.rotate_left(1);
         }
-        let taken = if confirmed { start.elapsed() } else { patience };
-        self.patience = (taken * 2).clamp(self.patience_min, self.patience_max);
+        let taken = if confirmed {
+            start.elapsed()
+        } else {
+            time_limit
+        };
+        self.time_limit = (taken * 2).clamp(self.time_limit_min, self.time_limit_max);
         confirmed
     }
 }

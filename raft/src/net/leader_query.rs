@@ -17,7 +17,7 @@ use crate::votes::SavedVote;
 
 pub(crate) struct LeaderQuery {
     transport: Arc<PeerTransport>,
-    patience: Duration,
+    time_limit: Duration,
     /// The leader that was asked last, and the connection to it.
     link: Mutex<Option<(RaftId, PeerLink)>>,
 }
@@ -26,7 +26,7 @@ impl LeaderQuery {
     pub(crate) fn new(transport: Arc<PeerTransport>, config: &RaftNodeConfig) -> Self {
         Self {
             transport,
-            patience: config.reply_patience(),
+            time_limit: config.reply_timeout(),
             link: Mutex::new(None),
         }
     }
@@ -42,6 +42,6 @@ impl LeaderQuery {
             let vote = new_vote(vote.term, vote.leader, true);
             link.read_index(&vote).await.ok()?
         };
-        timeout(self.patience, asking).await.ok()?
+        timeout(self.time_limit, asking).await.ok()?
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct NewerLogCheck {
     id: RaftId,
     transport: Arc<PeerTransport>,
     /// Maximum time for the replies.
-    patience: Duration,
+    time_limit: Duration,
 }
 
 impl NewerLogCheck {
@@ -34,7 +34,7 @@ impl NewerLogCheck {
             id: config.id,
             transport,
             // A candidate waits twice as long for this server's reply.
-            patience: config.election_min * config.multiplier / 2,
+            time_limit: config.election_min * config.multiplier / 2,
         }
     }
 
@@ -70,7 +70,7 @@ impl NewerLogCheck {
             let (mut link, query) = (PeerLink::new(self.transport.clone(), peer), query.clone());
             // In a task, so that a connection that takes longer is ready for the next request.
             let reply = spawn(async move { link.compare_logs(&query).await });
-            timeout(self.patience, reply)
+            timeout(self.time_limit, reply)
         });
         let replies = join_all(asked).await;
         let mut replies = replies

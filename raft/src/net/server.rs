@@ -41,7 +41,7 @@ pub(crate) type OpenraftHandle = openraft::Raft<Types, StateMachineAdapter>;
 
 /// Maximum number of requests per connection that wait for openraft's reply.
 const IN_FLIGHT_MAX: usize = 64;
-const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between warnings about connections refused for the same reason.
 const REFUSAL_LOG_EVERY: Duration = Duration::from_secs(60);
 /// Size of unsent replies, in bytes, at which no more requests are read from a connection.
@@ -55,7 +55,7 @@ pub(crate) struct RaftAcceptor {
     cluster: String,
     frame_max_bytes: usize,
     connections_max: usize,
-    patience: Duration,
+    time_limit: Duration,
     raft: OpenraftHandle,
     votes: Arc<VoteRecord>,
     read_index: ReadIndexSource,
@@ -95,7 +95,7 @@ impl RaftAcceptor {
             cluster: config.cluster.clone(),
             frame_max_bytes: config.frame_max_bytes(),
             connections_max: config.connections_max,
-            patience: (config.election_max_scaled() * 4).max(Duration::from_secs(5)),
+            time_limit: (config.election_max_scaled() * 4).max(Duration::from_secs(5)),
             raft: node.raft,
             votes: node.votes,
             read_index: node.read_index,
@@ -173,14 +173,14 @@ impl RaftAcceptor {
     async fn run(self: Arc<Self>, stream: Box<dyn RaftStream>) -> io::Result<()> {
         let hello =
             RaftConnection::accepted(stream, &self.gate, &self.cluster, self.frame_max_bytes);
-        let opened = timeout(HELLO_PATIENCE, hello)
+        let opened = timeout(HELLO_TIMEOUT, hello)
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
         self.metrics.connection(opened.is_ok());
         let (mut conn, from) = opened.inspect_err(|cause| self.log_refusal(cause))?;
         tracing::debug!(raft.peer = %from, "raft connection accepted");
         let mut answers = FuturesOrdered::new();
-        let mut watch = ConnectionWatchdog::new(self.patience, IDLE_MAX);
+        let mut watch = ConnectionWatchdog::new(self.time_limit, IDLE_MAX);
         loop {
             let request =
                 poll_fn(|cx| poll_request(&mut conn, &mut answers, &mut watch, cx)).await?;
@@ -343,7 +343,7 @@ impl RaftAcceptor {
         self.metrics.rpc(PeerRequestKind::Snapshot);
         let vote = convert::vote_of(begin.vote.clone())?;
         let (meta, data) =
-            snapshot_transfer::receive(conn, &begin, &self.snapshots, self.patience).await?;
+            snapshot_transfer::receive(conn, &begin, &self.snapshots, self.time_limit).await?;
         let received = data.clone();
         let snapshot = openraft::Snapshot {
             meta,
@@ -406,13 +406,13 @@ struct WatchdogReading {
 }
 
 impl ConnectionWatchdog {
-    /// `patience`: maximum time in which no reply is read; `idle`: maximum time without a request.
-    fn new(patience: Duration, idle: Duration) -> Self {
-        let mut tick = interval(patience);
+    /// `time_limit`: maximum time in which no reply is read; `idle`: maximum time without a request.
+    fn new(time_limit: Duration, idle: Duration) -> Self {
+        let mut tick = interval(time_limit);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             tick,
-            idle_ticks_max: idle.as_nanos().div_ceil(patience.as_nanos()),
+            idle_ticks_max: idle.as_nanos().div_ceil(time_limit.as_nanos()),
             requests: 0,
             seen: WatchdogReading::default(),
         }
@@ -561,11 +561,11 @@ mod tests {
 
     async fn next(
         conn: &mut RaftConnection,
-        patience: Duration,
+        time_limit: Duration,
         idle: Duration,
     ) -> io::Result<Kind> {
         let mut answers = FuturesOrdered::new();
-        let mut watch = ConnectionWatchdog::new(patience, idle);
+        let mut watch = ConnectionWatchdog::new(time_limit, idle);
         poll_fn(|cx| poll_request(conn, &mut answers, &mut watch, cx)).await
     }
 

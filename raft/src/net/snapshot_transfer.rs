@@ -25,7 +25,7 @@ use crate::wire::{self, frame::Kind};
 /// Maximum number of chunks between the disk thread and the runtime.
 const CHUNKS_AHEAD: usize = 4;
 /// Timeout for the reply: the peer restores the whole state before it replies.
-const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Sends a snapshot and returns the vote in the peer's reply.
 pub(super) async fn send(
@@ -33,7 +33,7 @@ pub(super) async fn send(
     vote: &RaftVote,
     meta: &SnapshotMeta,
     data: &SnapshotContent,
-    patience: Duration,
+    time_limit: Duration,
 ) -> io::Result<RaftVote> {
     conn.push(Kind::SnapshotBegin(convert::snapshot_begin(
         vote, meta, data,
@@ -47,7 +47,7 @@ pub(super) async fn send(
             }
             SnapshotPiece::End(digest) => sha = Some(digest),
         }
-        timeout(patience, conn.flush())
+        timeout(time_limit, conn.flush())
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     }
@@ -55,7 +55,7 @@ pub(super) async fn send(
     conn.push(Kind::SnapshotEnd(wire::SnapshotEnd {
         sha256: Bytes::copy_from_slice(&sha),
     }));
-    let answer = timeout(INSTALL_PATIENCE, conn.call())
+    let answer = timeout(INSTALL_TIMEOUT, conn.call())
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     match answer {
@@ -150,7 +150,7 @@ pub(super) async fn receive(
     conn: &mut RaftConnection,
     begin: &wire::SnapshotBegin,
     snapshots: &Arc<SnapshotStore>,
-    patience: Duration,
+    time_limit: Duration,
 ) -> io::Result<(SnapshotMeta, SnapshotContent)> {
     let meta = convert::snapshot_meta_of(begin)?;
     let (to, mut chunks) = mpsc::channel::<ReceivedSnapshotPiece>(CHUNKS_AHEAD);
@@ -180,7 +180,7 @@ pub(super) async fn receive(
     };
     let feeding = async {
         loop {
-            let next = timeout(patience, conn.next()).await;
+            let next = timeout(time_limit, conn.next()).await;
             let received = match next.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?? {
                 Kind::SnapshotChunk(chunk) => ReceivedSnapshotPiece::Chunk(chunk.data),
                 Kind::SnapshotEnd(end) => ReceivedSnapshotPiece::End(end.sha256),

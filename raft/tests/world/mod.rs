@@ -27,7 +27,7 @@ use weft_raft::{
 };
 
 /// Long enough for a loaded machine; reached only if a test fails.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 pub fn id(n: usize) -> RaftId {
     RaftId(Uuid::from_u128(0xa000 + n as u128))
@@ -386,7 +386,7 @@ impl World {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, found)
+        tokio::time::timeout(TIME_LIMIT, found)
             .await
             .expect("no leader was elected")
     }
@@ -405,7 +405,7 @@ impl World {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, proposing)
+        tokio::time::timeout(TIME_LIMIT, proposing)
             .await
             .expect("nothing was accepted")
     }
@@ -417,7 +417,7 @@ impl World {
         is: impl FnMut(&Arc<RaftNodeStatus>) -> bool,
     ) -> Arc<RaftNodeStatus> {
         let mut status = self.node(n).watch_status();
-        let found = tokio::time::timeout(PATIENCE, status.wait_for(is)).await;
+        let found = tokio::time::timeout(TIME_LIMIT, status.wait_for(is)).await;
         match found {
             Ok(found) => found.expect("the node stopped").clone(),
             Err(_) => panic!(
@@ -431,7 +431,7 @@ impl World {
     pub async fn agree(&self, n: usize, with: usize, index: u64) {
         for server in [n, with] {
             self.node(server)
-                .wait_applied(index, PATIENCE)
+                .wait_applied(index, TIME_LIMIT)
                 .await
                 .unwrap();
         }

@@ -97,8 +97,8 @@ pub(crate) fn decide_admission(
 }
 
 /// The cluster version that a server supports; servers that do not report one support version 1.
-pub(crate) fn supported_version(said: u32) -> u32 {
-    said.max(1)
+pub(crate) fn supported_version(announced: u32) -> u32 {
+    announced.max(1)
 }
 
 fn known_member(
@@ -270,11 +270,11 @@ mod tests {
             match expected {
                 Ok(expected) => assert_eq!(found, Ok(expected), "{name} {alive:?}"),
                 Err(words) => {
-                    let told = found.unwrap_err();
-                    assert!(told.contains(words), "{name} {alive:?}: {told}");
+                    let error_text = found.unwrap_err();
+                    assert!(error_text.contains(words), "{name} {alive:?}: {error_text}");
                     let old = format!("127.0.0.{}:8300", &name[1..]);
                     for part in ["join.name_taken", "127.0.0.9:8300", &old, "node_name"] {
-                        assert!(told.contains(part), "{told}");
+                        assert!(error_text.contains(part), "{error_text}");
                     }
                 }
             }
@@ -297,8 +297,8 @@ mod tests {
         assert!(refused(with_log(9, "s3", "ours")).contains("join.replaced"));
         let (id, mut before) = asks(9, "s9");
         (before.last_log_index, before.cluster_id) = (7, "ours".into());
-        let told = refused(judged(&(id, before.clone()), &[], SILENT));
-        assert!(told.contains("join.before_recovery"), "{told}");
+        let error_text = refused(judged(&(id, before.clone()), &[], SILENT));
+        assert!(error_text.contains("join.before_recovery"), "{error_text}");
         before.last_log_index = 0;
         assert!(
             judged(&(id, before), &[], SILENT).is_ok(),
@@ -320,10 +320,10 @@ mod tests {
     #[test]
     fn what_cannot_follow_the_cluster_stays_out() {
         let (id, mut request) = asks(9, "s9");
-        for (said, let_in) in [(0, false), (1, false), (2, true), (3, true)] {
-            request.cluster_version_max = said;
+        for (announced, let_in) in [(0, false), (1, false), (2, true), (3, true)] {
+            request.cluster_version_max = announced;
             let found = judged(&(id, request.clone()), &[], SILENT);
-            assert_eq!(found.is_ok(), let_in, "{said}: {found:?}");
+            assert_eq!(found.is_ok(), let_in, "{announced}: {found:?}");
         }
     }
 
@@ -336,8 +336,8 @@ mod tests {
             Ok(AdmissionDecision::NewAddress)
         );
         request.public_key = Bytes::from_static(b"another");
-        let told = judged(&(id, request.clone()), &[2], SILENT).unwrap_err();
-        assert!(told.contains("join.other_key"), "{told}");
+        let error_text = judged(&(id, request.clone()), &[2], SILENT).unwrap_err();
+        assert!(error_text.contains("join.other_key"), "{error_text}");
         request.public_key = Bytes::new();
         assert!(
             judged(&(id, request), &[2], SILENT).is_ok(),

@@ -202,8 +202,8 @@ mod tests {
                 "not among its voters",
             ),
         ] {
-            let told = judged(&text).unwrap_err();
-            assert!(told.contains(words), "{text}: {told}");
+            let error_text = judged(&text).unwrap_err();
+            assert!(error_text.contains(words), "{text}: {error_text}");
         }
     }
 }

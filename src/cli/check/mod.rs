@@ -113,13 +113,13 @@ pub(crate) fn run(args: HealthCheckArgs) -> CliResult {
         let agent = QueriedAgent(client);
         let reports = loop {
             let reports = weft_diagnostics::run_checks(&agent, &clock, &is_wanted).await;
-            let patience = match report::first_failure(&reports) {
+            let give_up_at = match report::first_failure(&reports) {
                 None => break reports,
                 // If there is no agent, nothing changes soon.
                 Some(AGENT_ANSWERS) => args.wait,
                 Some(_) => args.wait.max(SETTLE_TIME),
             };
-            if clock.monotonic() + REPEAT_INTERVAL > patience {
+            if clock.monotonic() + REPEAT_INTERVAL > give_up_at {
                 break reports;
             }
             tokio::time::sleep(REPEAT_INTERVAL).await;

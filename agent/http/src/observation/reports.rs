@@ -60,7 +60,7 @@ pub(crate) async fn observe(
 ) -> Result<ApiObservations, ApiError> {
     let (api, observer) = (&call.api, observer(call)?);
     let expected = expected_nodes(call, expected);
-    let patience = api.observed.note_request(api.deps.clock.monotonic());
+    let give_up_at = api.observed.note_request(api.deps.clock.monotonic());
     loop {
         let found = observer.observe(request.clone()).await;
         let has_reported = |node: &str| {
@@ -68,7 +68,7 @@ pub(crate) async fn observe(
             reports.any(|report| report.node_name.eq_ignore_ascii_case(node))
         };
         let is_complete = expected.values().all(|node| has_reported(node));
-        if is_complete || api.deps.clock.monotonic() >= patience {
+        if is_complete || api.deps.clock.monotonic() >= give_up_at {
             let visible = expected.into_values().filter(|node| {
                 let guard = &call.guard;
                 guard.allows(AclResource::Node, node.as_bytes(), AclAccess::Read)

@@ -249,7 +249,7 @@ async fn a_body_that_stalls_is_given_up_and_a_slow_one_is_taken() {
         let (status, text) = upload(&world, request, 10).await;
         assert_eq!(
             status, 200,
-            "{request}: three times the patience, but never silent: {text}"
+            "{request}: three times the timeout, but never silent: {text}"
         );
     }
     assert_eq!(world.get("/v1/kv/slow").await.status, 200);

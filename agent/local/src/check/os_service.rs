@@ -31,9 +31,9 @@ pub(crate) async fn run(
         ProcessOutcome::Exited(Some(0), _) => {
             RunResult::of(CheckStatus::Passing, format!("Service {unit:?} is healthy"))
         }
-        ProcessOutcome::Exited(_, said) => {
-            let said = said.text();
-            let text = format!("Service {unit:?} is not running: {}", said.trim());
+        ProcessOutcome::Exited(_, printed) => {
+            let printed = printed.text();
+            let text = format!("Service {unit:?} is not running: {}", printed.trim());
             RunResult::of(CheckStatus::Critical, text)
         }
         ProcessOutcome::TimedOut(_) => RunResult::timed_out(format!(

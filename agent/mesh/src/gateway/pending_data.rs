@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Longest time that a gateway keeps its previous plan because of one piece of missing data. A route to a service that
 /// the agent may not read must not stop all later changes.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 /// Missing data by gateway and name, with the time since when it is missing.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl PendingData {
         let overdue = missing.into_iter().filter(|name| {
             let key = (gateway.to_owned(), name.clone());
             let since = *self.0.entry(key).or_insert(now);
-            now.saturating_sub(since) >= PATIENCE
+            now.saturating_sub(since) >= TIME_LIMIT
         });
         let overdue: BTreeSet<String> = overdue.collect();
         let is_waiting = is_waiting > overdue.len();
@@ -42,7 +42,7 @@ impl PendingData {
 
     /// When the next wait ends, on the monotonic clock.
     pub(super) fn next_deadline(&self, now: Duration) -> Option<Duration> {
-        let deadlines = self.0.values().map(|since| *since + PATIENCE);
+        let deadlines = self.0.values().map(|since| *since + TIME_LIMIT);
         deadlines.filter(|deadline| *deadline > now).min()
     }
 }

@@ -9,7 +9,7 @@ use super::*;
 use crate::testing::{pair, run};
 
 /// Response timeout, longer than any test takes.
-const PATIENCE: ResponseTimeouts = ResponseTimeouts {
+const TIMEOUTS: ResponseTimeouts = ResponseTimeouts {
     beginning: Duration::from_secs(50),
     whole: Duration::ZERO,
     idle: Duration::ZERO,
@@ -51,7 +51,7 @@ async fn between(request: &str) -> Between {
             &mut answerer,
             &mut flow,
             asked,
-            PATIENCE,
+            TIMEOUTS,
             answer,
         )
         .await

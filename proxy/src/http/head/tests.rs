@@ -225,7 +225,7 @@ fn what_connection_names_ends_here() {
 }
 
 #[test]
-fn other_protocols_and_patience_are_asked_for() {
+fn upgrades_and_expectations_are_recognized() {
     let upgrade = "GET / HTTP/1.1|Host: a|Connection: keep-alive, Upgrade|Upgrade: websocket";
     assert!(request(upgrade).unwrap().0.upgrades);
     let without = "GET / HTTP/1.1|Host: a|Upgrade: websocket";

@@ -77,7 +77,7 @@ pub(super) struct InboundRequest<'a> {
     /// Named port of the application; `None`: the default port.
     pub(super) port: Option<&'a str>,
     /// Timeouts of the caller. The one for the beginning of the response is taken from the request's headers.
-    pub(super) patience: ResponseTimeouts,
+    pub(super) timeouts: ResponseTimeouts,
     /// The request with its body, for the upstream connection.
     pub(super) flow: &'a mut MessageTransfer,
     /// Whether the caller can retry the request after a response.
@@ -173,7 +173,7 @@ impl ProxyShard {
             let passing = InboundRequest {
                 request: &request,
                 port,
-                patience: ResponseTimeouts::default(),
+                timeouts: ResponseTimeouts::default(),
                 flow: &mut MessageTransfer::new(BytesMut::new(), request.head.length),
                 may_go_again: false,
                 back: HeaderOverrides::default(),
@@ -313,7 +313,7 @@ impl ProxyShard {
         let InboundRequest {
             request,
             port,
-            patience: caller_timeouts,
+            timeouts: caller_timeouts,
             flow,
             may_go_again,
             back,
@@ -342,8 +342,8 @@ impl ProxyShard {
         if inbound.external.is_none() {
             notes.note(|| format!("application {address}"));
         }
-        let patience = ResponseTimeouts {
-            beginning: patience(inbound, request),
+        let timeouts = ResponseTimeouts {
+            beginning: response_head_timeout(inbound, request),
             ..caller_timeouts
         };
         let hides = inbound.http.is_some_and(|http| http.hides_caller);
@@ -434,7 +434,7 @@ impl ProxyShard {
                 &mut application,
                 flow,
                 summary,
-                patience,
+                timeouts,
                 answer,
             )
             .await;
@@ -672,7 +672,7 @@ fn protocol(service: &MeshService) -> &'static str {
 }
 
 /// Time for the response to begin: the smaller one of the service's and the caller's timeout.
-fn patience(inbound: &InboundListener, request: &ParsedRequest) -> Duration {
+fn response_head_timeout(inbound: &InboundListener, request: &ParsedRequest) -> Duration {
     let own = inbound.http.map(|http| http.timeout).unwrap_or_default();
     let header = request.value(EXPECTED);
     let header = header.and_then(|text| std::str::from_utf8(text).ok());

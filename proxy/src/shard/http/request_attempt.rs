@@ -118,7 +118,7 @@ impl ProxyShard {
         let passing = InboundRequest {
             request: &request,
             port,
-            patience: call.patience(self.clock.monotonic()),
+            timeouts: call.timeouts(self.clock.monotonic()),
             flow,
             back: HeaderOverrides {
                 add: &cookies,
@@ -278,9 +278,9 @@ impl ProxyShard {
                 http2::forwarded_response(answered, summary.chunks, back, out);
                 true
             };
-            let patience = call.patience(self.clock.monotonic());
+            let timeouts = call.timeouts(self.clock.monotonic());
             let outcome =
-                exchange(downstream, &mut upstream, flow, summary, patience, answer).await;
+                exchange(downstream, &mut upstream, flow, summary, timeouts, answer).await;
             if let (Err(ExchangeError::Declined), Some(reason)) = (&outcome, unseen) {
                 return AttemptOutcome::Unprocessed(ErrorResponse::unprocessed(reason, name));
             }
@@ -368,7 +368,7 @@ impl ProxyShard {
             return Err(RefusalCause::with("proxy.pending", &detail));
         }
         let _pending = pending.filter(|_| !call.is_copy);
-        let left = call.patience(self.clock.monotonic()).whole;
+        let left = call.timeouts(self.clock.monotonic()).whole;
         let limit = deadline::sooner(call.branch.connect_timeout, left);
         // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
         let connecting = Box::pin(self.connect_endpoint(call.service, target, endpoint, limit));

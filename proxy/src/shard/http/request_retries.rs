@@ -679,7 +679,7 @@ impl RoutedRequest<'_> {
         !self.limit.is_zero() && now.saturating_sub(self.began) >= self.limit
     }
 
-    pub(super) fn patience(&self, now: Duration) -> ResponseTimeouts {
+    pub(super) fn timeouts(&self, now: Duration) -> ResponseTimeouts {
         let took = now.saturating_sub(self.began);
         let left = match self.limit.is_zero() {
             true => Duration::ZERO,

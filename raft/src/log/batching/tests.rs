@@ -30,7 +30,7 @@ impl LogEngine for Gated {
                 let offset = u32::try_from(disk.len()).unwrap() + 1;
                 disk.insert(offset, entry.clone());
                 let len = u32::try_from(entry.body.len()).unwrap();
-                batch.places.push(RecordLocation {
+                batch.locations.push(RecordLocation {
                     unit: 1,
                     offset,
                     len,

@@ -81,7 +81,11 @@ impl WalEngine {
             .expect("begin() opened one and the active segment is never dropped")
     }
 
-    fn put_entry(&mut self, entry: &LogEntry, places: &mut Vec<RecordLocation>) -> io::Result<()> {
+    fn put_entry(
+        &mut self,
+        entry: &LogEntry,
+        locations: &mut Vec<RecordLocation>,
+    ) -> io::Result<()> {
         let len = u32::try_from(entry.body.len()).map_err(io::Error::other)?;
         let at = self.put(
             RecordType::Entry,
@@ -93,7 +97,7 @@ impl WalEngine {
         let index = entry.position.index;
         segment.max_index = Some(segment.max_index.map_or(index, |m| m.max(index)));
         let unit = u32::try_from(segment.header.epoch).map_err(io::Error::other)?;
-        places.push(RecordLocation {
+        locations.push(RecordLocation {
             unit,
             offset: u32::try_from(at).map_err(io::Error::other)?,
             len,
@@ -348,7 +352,7 @@ impl LogEngine for WalEngine {
             match &queued.op {
                 LogChange::Append(entries) => {
                     for entry in entries {
-                        self.put_entry(entry, batch.places)?;
+                        self.put_entry(entry, batch.locations)?;
                     }
                 }
                 LogChange::Truncate(last) => {

@@ -46,18 +46,18 @@ impl EntryFetcher for SegmentReader {
     fn fetch(
         &self,
         first: u64,
-        places: &[RecordLocation],
+        locations: &[RecordLocation],
         out: &mut Vec<LogEntry>,
     ) -> io::Result<()> {
-        let (mut rest, mut index) = (places, first);
+        let (mut rest, mut index) = (locations, first);
         while let Some(head) = rest.first() {
             let count = run_length(rest);
             let (run, later) = rest.split_at(count);
             let last = run.last().unwrap_or(head);
             let len = u64::from(last.offset) + record_size(last.len) - u64::from(head.offset);
             let bytes = self.read(head, len)?;
-            for place in run {
-                out.push(self.entry(index, head, place, &bytes)?);
+            for location in run {
+                out.push(self.entry(index, head, location, &bytes)?);
                 index += 1;
             }
             rest = later;
@@ -66,16 +66,16 @@ impl EntryFetcher for SegmentReader {
     }
 }
 
-/// Number of leading places that are close enough together for one read.
-fn run_length(places: &[RecordLocation]) -> usize {
-    let head = places[0];
-    let near = |place: &&RecordLocation| {
-        let end = u64::from(place.offset) + record_size(place.len);
-        place.unit == head.unit
-            && place.offset >= head.offset
+/// Number of leading records that are close enough together for one read.
+fn run_length(locations: &[RecordLocation]) -> usize {
+    let head = locations[0];
+    let near = |location: &&RecordLocation| {
+        let end = u64::from(location.offset) + record_size(location.len);
+        location.unit == head.unit
+            && location.offset >= head.offset
             && end - u64::from(head.offset) <= RUN_BYTES_MAX
     };
-    places.iter().take_while(near).count().max(1)
+    locations.iter().take_while(near).count().max(1)
 }
 
 impl SegmentReader {
@@ -91,22 +91,25 @@ impl SegmentReader {
         &self,
         index: u64,
         head: &RecordLocation,
-        place: &RecordLocation,
+        location: &RecordLocation,
         run: &Bytes,
     ) -> io::Result<LogEntry> {
-        let from = (place.offset - head.offset) as usize;
-        let to = from + RECORD_HEADER + place.len as usize;
+        let from = (location.offset - head.offset) as usize;
+        let to = from + RECORD_HEADER + location.len as usize;
         let seed = ChecksumSeed {
             salt: self.salt,
-            epoch: u64::from(place.unit),
+            epoch: u64::from(location.unit),
         };
         let record = run
             .get(from..to)
-            .ok_or_else(|| self.corrupt(place, "the record is cut off"))?;
+            .ok_or_else(|| self.corrupt(location, "the record is cut off"))?;
         let header = seed
-            .decode(record, record_size(place.len))
-            .and_then(|header| seed.check(u64::from(place.offset), record).map(|()| header))
-            .map_err(|bad| self.corrupt(place, bad.text()))?;
+            .decode(record, record_size(location.len))
+            .and_then(|header| {
+                seed.check(u64::from(location.offset), record)
+                    .map(|()| header)
+            })
+            .map_err(|bad| self.corrupt(location, bad.text()))?;
         match entry_kind(header.detail) {
             Some(kind) if header.kind == RecordType::Entry && header.position.index == index => {
                 Ok(LogEntry {
@@ -117,20 +120,20 @@ impl SegmentReader {
             }
             _ => Err(self
                 .corrupt(
-                    place,
+                    location,
                     &format!("another record stands where entry {index} was written"),
                 )
                 .into()),
         }
     }
 
-    fn corrupt(&self, place: &RecordLocation, what: &str) -> LogError {
+    fn corrupt(&self, location: &RecordLocation, what: &str) -> LogError {
         let file = self
             .disk
-            .path(&super::recover::segment_name(u64::from(place.unit)));
+            .path(&super::recover::segment_name(u64::from(location.unit)));
         LogError::Corrupt {
             file,
-            offset: u64::from(place.offset),
+            offset: u64::from(location.offset),
             what: what.to_owned(),
         }
     }

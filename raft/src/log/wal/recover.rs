@@ -358,13 +358,13 @@ impl SegmentScan<'_> {
         }
         let unit = u32::try_from(self.segment.header.epoch).unwrap_or(u32::MAX);
         let offset = u32::try_from(at).unwrap_or(u32::MAX);
-        let place = RecordLocation {
+        let location = RecordLocation {
             unit,
             offset,
             len: header.len,
         };
         self.replay
-            .apply(header, body, place)
+            .apply(header, body, location)
             .map_err(|what| self.corrupt(at, &what))?;
         self.segment.end = at + record_size(header.len);
         Ok(())
@@ -421,7 +421,7 @@ impl ScanWindow {
 struct RecordReplay {
     tail: LogBounds,
     /// Locations of the newest entries; fewer than the tail has while older segments seem to be missing.
-    places: VecDeque<RecordLocation>,
+    locations: VecDeque<RecordLocation>,
 }
 
 impl RecordReplay {
@@ -432,7 +432,7 @@ impl RecordReplay {
         };
         Self {
             tail: LogBounds { state, first: 0 },
-            places: VecDeque::new(),
+            locations: VecDeque::new(),
         }
     }
 
@@ -440,11 +440,11 @@ impl RecordReplay {
         &mut self,
         header: &RecordHeader,
         body: Bytes,
-        place: RecordLocation,
+        location: RecordLocation,
     ) -> Result<(), String> {
         let position = (header.detail != 0).then_some(header.position);
         match header.kind {
-            RecordType::Entry => return self.entry(header, place),
+            RecordType::Entry => return self.entry(header, location),
             RecordType::Vote => self.tail.state.vote = Some(body),
             RecordType::Committed => self.tail.state.committed = position,
             RecordType::Truncate => {
@@ -452,8 +452,8 @@ impl RecordReplay {
                 self.tail.truncate(position);
                 let dropped =
                     usize::try_from(next.saturating_sub(self.tail.next())).unwrap_or(usize::MAX);
-                self.places
-                    .truncate(self.places.len().saturating_sub(dropped));
+                self.locations
+                    .truncate(self.locations.len().saturating_sub(dropped));
                 self.trim();
             }
             RecordType::Purge => {
@@ -465,7 +465,7 @@ impl RecordReplay {
         Ok(())
     }
 
-    fn entry(&mut self, header: &RecordHeader, place: RecordLocation) -> Result<(), String> {
+    fn entry(&mut self, header: &RecordHeader, location: RecordLocation) -> Result<(), String> {
         let index = header.position.index;
         if entry_kind(header.detail).is_none() {
             return Err(format!(
@@ -479,13 +479,13 @@ impl RecordReplay {
             return Err(format!("entry {index} follows entry {}", last.index));
         }
         self.tail.append(index, header.position);
-        self.places.push_back(place);
+        self.locations.push_back(location);
         Ok(())
     }
 
     fn trim(&mut self) {
-        while self.places.len() as u64 > self.tail.len() {
-            self.places.pop_front();
+        while self.locations.len() as u64 > self.tail.len() {
+            self.locations.pop_front();
         }
     }
 
@@ -494,7 +494,7 @@ impl RecordReplay {
         let (Some(oldest), Some(newest)) = (segments.first(), segments.last()) else {
             return Ok(());
         };
-        let missing = self.tail.len() - self.places.len() as u64;
+        let missing = self.tail.len() - self.locations.len() as u64;
         if missing > 0 {
             let (from, to) = (self.tail.first, self.tail.first + missing - 1);
             return Err(LogError::Missing {
@@ -518,7 +518,7 @@ impl RecordReplay {
     fn finish(self) -> RecoveredLog {
         RecoveredLog {
             tail: self.tail,
-            places: self.places,
+            locations: self.locations,
         }
     }
 }

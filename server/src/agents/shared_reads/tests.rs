@@ -13,7 +13,7 @@ use crate::agents::AgentApi;
 use crate::read_index_rounds::LeaderContactInfo;
 use crate::server_core::ServerCore;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// Answers with as many bytes as the path says, or panics. Other reads run until they are cancelled, and hold a reference.
 struct SizedResponses(Arc<()>);
@@ -70,7 +70,7 @@ async fn each_read_has_its_own_end() {
     messages.send(Ok(message)).unwrap();
     let mut answered = BTreeMap::new();
     while answered.len() < 3 {
-        let message = tokio::time::timeout(PATIENCE, stream.next()).await;
+        let message = tokio::time::timeout(TIME_LIMIT, stream.next()).await;
         for reply in message.unwrap().unwrap().unwrap().replies {
             answered.insert(reply.id, (reply.status, reply.body.len()));
         }
@@ -85,7 +85,7 @@ async fn each_read_has_its_own_end() {
     messages.send(Ok(message)).unwrap();
     drop(messages);
     // The stream ends after its last read, which is the cancelled one.
-    let end = tokio::time::timeout(PATIENCE, stream.next()).await;
+    let end = tokio::time::timeout(TIME_LIMIT, stream.next()).await;
     assert!(end.unwrap().is_none());
     assert_eq!(Arc::strong_count(&running), 2, "here and in the API");
     server.shutdown().await;
