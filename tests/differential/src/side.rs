@@ -319,15 +319,29 @@ impl Side {
     /// node that joins, in any order.
     fn settled_index(&self) -> Result<u64> {
         let mut before = 0;
-        for _ in 0..20 {
+        for _ in 0..40 {
             let now = self.newest_index()?;
-            if now == before {
+            if now == before && self.has_agents_metadata()? {
                 break;
             }
             before = now;
             std::thread::sleep(Duration::from_millis(150));
         }
         Ok(before)
+    }
+
+    /// Whether the catalog has the node metadata of the agent. If the leader has written the node last, the agent will
+    /// write it again.
+    fn has_agents_metadata(&self) -> Result<bool> {
+        let read = |target: &str| -> Result<serde_json::Value> {
+            Ok(serde_json::from_slice(
+                &self.get(self.http(), target)?.body,
+            )?)
+        };
+        let agent = read("/v1/agent/self")?;
+        let catalog = read(&format!("/v1/catalog/node/{NODE}"))?;
+        let mut entries = agent["Meta"].as_object().into_iter().flatten();
+        Ok(entries.all(|(key, value)| catalog["Node"]["Meta"][key] == *value))
     }
 
     fn newest_index(&self) -> Result<u64> {
