@@ -3,7 +3,7 @@
 //! Owns: the merge rules. Never: declares an active member failed because another node reports it; our own probes
 //! decide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -122,7 +122,10 @@ impl GossipCore {
             .filter(|_| large)
             .map(|m| (m.id().id, m.clone()))
             .collect();
-        for row in state.rows.into_iter().take(self.config.members_max + 1) {
+        // With contradicting rows of one node, each repetition of the state would change its status.
+        let mut merged = BTreeSet::new();
+        let rows = state.rows.into_iter().take(self.config.members_max + 1);
+        for row in rows.filter(|row| merged.insert(row.peer.id)) {
             let known = held.get(&row.peer.id);
             self.merge_row(row, known, pass_on);
             self.settle();
