@@ -74,7 +74,9 @@ fn labels(name: &QueriedName) -> Option<String> {
         } => match (tag, port) {
             (_, Some(port)) => format!("{port}.port.{name}.service"),
             // Otherwise, the two would be read as a service and a protocol (RFC 2782).
-            (Some(tag), _) if tag.starts_with('_') && name.starts_with('_') => {
+            (Some(tag), _)
+                if tag.starts_with('_') && !tag.contains('.') && name.starts_with('_') =>
+            {
                 format!("_{name}._{tag}.service")
             }
             (Some(tag), _) => format!("{tag}.{name}.service"),
@@ -101,7 +103,9 @@ pub fn message(bytes: &[u8]) {
     let mut name = query.name().to_lowercase();
     name.set_fqdn(true);
     if !name.is_root() {
-        assert_eq!(name::text(&name), name.to_utf8());
+        // hickory escapes a hyphen at the start of a label, and the fast path does not, as in the names of services.
+        let unescaped = |text: String| text.replace("\\-", "-");
+        assert_eq!(unescaped(name::text(&name)), unescaped(name.to_utf8()));
     }
     let style = ResponseStyle {
         answer_limit: 3,
