@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::ids::UnixMillis;
 use weft_proxy::access_log::format::AccessLogFormat;
-use weft_proxy::access_log::{AccessRecord, LogFormatPlan};
+use weft_proxy::access_log::{AccessRecord, LogFormatPlan, LoggedRequest};
 use weft_proxy::gateway::proxy_protocol::{self, ProxyHeader};
 use weft_proxy::http::changes::HeaderChanges;
 use weft_proxy::http::forward::{self, HeaderOverrides};
@@ -243,18 +243,16 @@ pub fn access_log(bytes: &[u8]) {
     };
     let (format, _) = AccessLogFormat::new(&plan);
     let secret = SECRET.to_string();
-    let query = format!("page=3&token={secret}");
-    let field = |name: &str| match name {
-        "host" => vec![&b"db.local"[..]],
-        "user-agent" => vec![&b"curl \"8\"\n"[..]],
-        "authorization" | "cookie" | "x-consul-token" => vec![secret.as_bytes()],
-        _ => Vec::new(),
-    };
-    let request = RequestAttributes {
-        method: "GET",
-        path: "/a",
-        query: &query,
-        field: &field,
+    let target = format!("/a?page=3&token={secret}");
+    let request = LoggedRequest {
+        method: b"GET",
+        target: target.as_bytes(),
+        header: &|name| match name {
+            "host" => Some(b"db.local".into()),
+            "user-agent" => Some(b"curl \"8\"\n\xff".into()),
+            "authorization" | "cookie" | "x-consul-token" => Some(secret.as_bytes().into()),
+            _ => None,
+        },
     };
     let pair = ServicePair {
         direction: TrafficDirection::Outbound,

@@ -3,15 +3,13 @@
 //! Owns: the value of each operator, and which headers are redacted.
 //! Never: decides whether a line is written.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use weft_catalog::request_conditions::RequestAttributes;
 
 use super::logged_value::{HIDDEN, LoggedAddress, LoggedValue, ValuePlace};
-use super::repeated_text::RepeatedTexts;
-use super::{AccessRecord, LogFormatPlan};
+use super::repeated_text::{RepeatedTexts, TextBlocks};
+use super::{AccessRecord, LogFormatPlan, LoggedRequest};
 
 /// Request headers that are redacted.
 const SECRET_FIELDS: [&str; 5] = [
@@ -70,17 +68,24 @@ const USUAL: [(&str, &str); 30] = [
 /// A parsed format.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AccessLogFormat {
-    parts: Vec<FormatPart>,
-    /// Texts of each [`FormatPart::Repeated`].
+    sections: Vec<FormatSection>,
+    /// Texts of [`FormatSection::repeated`], one for each section.
     repeated: RepeatedTexts,
+}
+
+/// The parts of a format up to a value that differs from line to line.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct FormatSection {
+    /// Texts and values that are the same for all successful requests between two services.
+    repeated: Vec<FormatPart>,
+    /// `None`: the line ends.
+    value: Option<(LogOperator, ValuePlace)>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum FormatPart {
     Text(String),
     Value(LogOperator, ValuePlace),
-    /// Texts and values that are the same for all successful requests between two services.
-    Repeated(Vec<FormatPart>),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -161,7 +166,7 @@ impl AccessLogFormat {
             text(&mut parts, "\n");
         }
         let format = Self {
-            parts: group_repeated(parts),
+            sections: sections_of(parts),
             repeated: RepeatedTexts::default(),
         };
         (format, unknown)
@@ -171,78 +176,59 @@ impl AccessLogFormat {
     pub fn write(
         &self,
         record: &AccessRecord<'_>,
-        request: Option<&RequestAttributes<'_>>,
+        request: Option<&LoggedRequest<'_>>,
         line: &mut Vec<u8>,
     ) {
-        let mut repeated = self.repeated.get(record, request.is_some(), || {
-            let groups = self.parts.iter();
-            let groups = groups.filter(|part| matches!(part, FormatPart::Repeated(_)));
-            let text = |part: &FormatPart| {
+        let texts = self.repeated.get(record, request.is_some(), || {
+            let text = |section: &FormatSection| {
                 let mut text = Vec::new();
-                part.write(record, request, &mut text);
-                text
+                section.write_repeated(record, request, &mut text);
+                TextBlocks::new(&text)
             };
-            groups.map(text).collect()
+            self.sections.iter().map(text).collect()
         });
-        for part in &self.parts {
-            match (part, repeated) {
-                (FormatPart::Repeated(_), [text, rest @ ..]) => {
-                    line.extend_from_slice(text);
-                    repeated = rest;
-                }
-                _ => part.write(record, request, line),
+        for (at, section) in self.sections.iter().enumerate() {
+            match texts.get(at) {
+                Some(text) => text.write_to(line),
+                None => section.write_repeated(record, request, line),
+            }
+            if let Some((what, place)) = &section.value {
+                what.write(record, request, *place, line);
             }
         }
     }
 }
 
-impl FormatPart {
-    /// Whether the text depends only on what [`RepeatedTexts`] compares.
-    fn is_repeated(&self) -> bool {
-        match self {
-            Self::Text(_) | Self::Repeated(_) => true,
-            Self::Value(what, _) => what.is_repeated(),
-        }
-    }
-
-    fn write(
+impl FormatSection {
+    #[cold]
+    fn write_repeated(
         &self,
         record: &AccessRecord<'_>,
-        request: Option<&RequestAttributes<'_>>,
+        request: Option<&LoggedRequest<'_>>,
         line: &mut Vec<u8>,
     ) {
-        match self {
-            Self::Text(text) => line.extend_from_slice(text.as_bytes()),
-            Self::Value(what, place) => what.value(record, request).write(*place, line),
-            Self::Repeated(parts) => {
-                for part in parts {
-                    part.write(record, request, line);
-                }
+        for part in &self.repeated {
+            match part {
+                FormatPart::Text(text) => line.extend_from_slice(text.as_bytes()),
+                FormatPart::Value(what, place) => what.write(record, request, *place, line),
             }
         }
     }
 }
 
-/// Puts neighbouring parts into one [`FormatPart::Repeated`] where that saves values.
-fn group_repeated(parts: Vec<FormatPart>) -> Vec<FormatPart> {
-    let is_value = |part: &FormatPart| matches!(part, FormatPart::Value(..));
-    let mut groups = Vec::new();
-    let mut parts = parts.into_iter().peekable();
-    while let Some(first) = parts.next() {
-        if !first.is_repeated() {
-            groups.push(first);
-            continue;
-        }
-        let mut group = vec![first];
-        while let Some(next) = parts.next_if(FormatPart::is_repeated) {
-            group.push(next);
-        }
-        match group.iter().any(is_value) {
-            true => groups.push(FormatPart::Repeated(group)),
-            false => groups.append(&mut group),
+fn sections_of(parts: Vec<FormatPart>) -> Vec<FormatSection> {
+    let (mut sections, mut section) = (Vec::new(), FormatSection::default());
+    for part in parts {
+        match part {
+            FormatPart::Value(what, place) if !what.is_repeated() => {
+                section.value = Some((what, place));
+                sections.push(std::mem::take(&mut section));
+            }
+            part => section.repeated.push(part),
         }
     }
-    groups
+    sections.push(section);
+    sections
 }
 
 /// Appends to the last part if that is text.
@@ -404,10 +390,23 @@ impl LogOperator {
         }
     }
 
+    // Inlined, each operator goes straight to the code for its kind of value.
+    #[inline(always)]
+    fn write(
+        &self,
+        record: &AccessRecord<'_>,
+        request: Option<&LoggedRequest<'_>>,
+        place: ValuePlace,
+        line: &mut Vec<u8>,
+    ) {
+        self.value(record, request).write(place, line);
+    }
+
+    #[inline(always)]
     fn value<'a, 'q: 'a>(
         &self,
         record: &AccessRecord<'a>,
-        request: Option<&RequestAttributes<'q>>,
+        request: Option<&LoggedRequest<'q>>,
     ) -> LoggedValue<'a> {
         let text = LoggedValue::text;
         let address = |address: Option<&'a dyn LoggedAddress>| {
@@ -486,28 +485,17 @@ impl LoggedRequestPart {
     }
 
     /// The part's value, redacted; `None`: the request does not have it.
-    fn value<'q>(&self, request: &RequestAttributes<'q>) -> Option<LoggedValue<'q>> {
+    fn value<'q>(&self, request: &LoggedRequest<'q>) -> Option<LoggedValue<'q>> {
         let name = match self {
             Self::Method => return Some(LoggedValue::Text(request.method.into())),
-            Self::Target if request.query.is_empty() => {
-                return Some(LoggedValue::Text(request.path.into()));
-            }
-            Self::Target => return Some(LoggedValue::Target(request.path, request.query)),
+            Self::Target => return Some(LoggedValue::Target(request.target.into())),
             Self::OriginalPath => ORIGINAL_PATH,
             Self::Header(name) | Self::SecretHeader(name) => name.as_str(),
         };
-        let value = match (request.field)(name)[..] {
-            [] => return None,
-            _ if matches!(self, Self::SecretHeader(_)) => HIDDEN.into(),
-            // Much faster than `from_utf8_lossy`, and nearly always sufficient.
-            [one] => std::str::from_utf8(one)
-                .map_or_else(|_| String::from_utf8_lossy(one), Cow::Borrowed),
-            ref more => String::from_utf8_lossy(&more.join(&b","[..]))
-                .into_owned()
-                .into(),
-        };
+        let value = (request.header)(name)?;
         Some(match self {
-            Self::OriginalPath => LoggedValue::target(value),
+            Self::OriginalPath => LoggedValue::Target(value),
+            Self::SecretHeader(_) => LoggedValue::text(HIDDEN),
             _ => LoggedValue::Text(value),
         })
     }

@@ -82,7 +82,7 @@ pub struct LineQueue {
 struct QueuedLines {
     batch: LineBatch,
     bytes: usize,
-    /// Size of the previous batch; reserving it avoids reallocations as the next one grows.
+    /// A little more than the size of the previous batch; reserving it avoids reallocations as the next one grows.
     usual: usize,
 }
 
@@ -158,7 +158,7 @@ impl LineQueue {
     pub fn take(&self) -> LineBatch {
         let mut waiting = self.waiting.lock();
         let next = QueuedLines {
-            usual: waiting.bytes,
+            usual: waiting.bytes + waiting.bytes / 4,
             ..QueuedLines::default()
         };
         std::mem::replace(&mut *waiting, next).batch

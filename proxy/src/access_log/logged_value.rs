@@ -62,16 +62,11 @@ impl LoggedAddress for SocketAddr {
             let _ = write!(line, "{self}");
             return;
         };
-        let mut text = [0; "255.255.255.255:65535".len()];
-        let mut begin = put_number(&mut text, address.port().into());
-        let mut after = b':';
-        for octet in address.ip().octets().into_iter().rev() {
-            begin -= 1;
-            text[begin] = after;
-            after = b'.';
-            begin = put_number(&mut text[..begin], octet.into());
+        for (octet, after) in address.ip().octets().into_iter().zip(*b"...:") {
+            write_number(line, octet.into());
+            line.push(after);
         }
-        line.extend_from_slice(&text[begin..]);
+        write_number(line, address.port().into());
     }
 
     fn is_ip(&self) -> bool {
@@ -105,10 +100,10 @@ pub(super) enum LoggedValue<'a> {
     None,
     Number(u64),
     Time(UnixMillis),
-    Text(Cow<'a, str>),
+    Text(Cow<'a, [u8]>),
     Address(&'a dyn LoggedAddress),
     /// Path and query. Secrets in the query are redacted when it is written.
-    Target(&'a str, &'a str),
+    Target(Cow<'a, [u8]>),
 }
 
 impl<'a> LoggedValue<'a> {
@@ -116,113 +111,89 @@ impl<'a> LoggedValue<'a> {
     pub(super) fn text(text: &'a str) -> Self {
         match text {
             "" => Self::None,
-            text => Self::Text(text.into()),
-        }
-    }
-
-    /// A path, with its query if there is one.
-    pub(super) fn target(text: Cow<'a, str>) -> Self {
-        match text {
-            Cow::Borrowed(text) => match text.split_once('?') {
-                Some((path, query)) => Self::Target(path, query),
-                None => Self::Text(text.into()),
-            },
-            Cow::Owned(text) => {
-                let redacted = LoggedValue::target(text.as_str().into()).into_text();
-                Self::Text(redacted.into())
-            }
+            text => Self::Text(text.as_bytes().into()),
         }
     }
 
     /// The value as a text of at most `length` bytes.
     pub(super) fn cut(self, length: usize) -> Self {
-        let mut text = self.into_text();
+        let mut bytes = Vec::new();
+        self.write_unescaped(&mut bytes);
+        let mut text = String::from_utf8_lossy(&bytes).into_owned();
         text.truncate(text.floor_char_boundary(length));
-        Self::Text(text.into())
-    }
-
-    fn into_text(self) -> String {
-        let mut text = Vec::new();
-        self.write_unescaped(&mut text);
-        String::from_utf8(text).unwrap_or_default()
+        Self::Text(text.into_bytes().into())
     }
 
     /// Appends the value in the form that `place` requires.
+    #[inline(always)]
     pub(super) fn write(&self, place: ValuePlace, line: &mut Vec<u8>) {
-        match self {
-            Self::None => return line.extend_from_slice(place.nothing().as_bytes()),
+        let is_plain = match self {
+            Self::None if place == ValuePlace::Json => return line.extend_from_slice(b"null"),
+            Self::None => return line.push(b'-'),
             Self::Number(number) => return write_number(line, *number),
-            _ => {}
-        }
+            Self::Time(_) => true,
+            Self::Address(address) => address.is_ip(),
+            Self::Text(text) | Self::Target(text) => is_plain(text),
+        };
         if place == ValuePlace::Json {
             line.push(b'"');
         }
         let begin = line.len();
         self.write_unescaped(line);
-        match place {
-            _ if self.is_plain() => {}
-            // Control characters are replaced, so that an entry stays one line.
-            ValuePlace::Line => {
-                for byte in &mut line[begin..] {
-                    *byte = (*byte).max(b' ');
-                }
-            }
-            ValuePlace::JsonString | ValuePlace::Json => escape(line, begin),
+        if !is_plain {
+            escape(line, begin, place);
         }
         if place == ValuePlace::Json {
             line.push(b'"');
         }
     }
 
-    /// Whether no value of this kind has characters that need escaping.
-    fn is_plain(&self) -> bool {
-        match self {
-            Self::None | Self::Number(_) | Self::Time(_) => true,
-            Self::Address(address) => address.is_ip(),
-            Self::Text(_) | Self::Target(..) => false,
-        }
-    }
-
+    #[inline(always)]
     fn write_unescaped(&self, line: &mut Vec<u8>) {
         match self {
             Self::None => {}
             Self::Number(number) => write_number(line, *number),
             Self::Time(time) => write_time(line, *time),
-            Self::Text(text) => line.extend_from_slice(text.as_bytes()),
+            Self::Text(text) => line.extend_from_slice(text),
             Self::Address(address) => address.write_to(line),
-            Self::Target(path, query) => {
-                line.extend_from_slice(path.as_bytes());
-                let mut before = b'?';
-                for parameter in query.as_bytes().split(|byte| *byte == b'&') {
-                    line.push(before);
-                    write_parameter(line, parameter);
-                    before = b'&';
-                }
-            }
+            Self::Target(target) => write_target(line, target),
         }
     }
 }
 
+/// Appends a number. Short ones need no branch, which the CPU would often predict wrongly.
+#[inline]
 fn write_number(line: &mut Vec<u8>, number: u64) {
-    if number < 10 {
-        return line.push(b'0' + number as u8);
-    }
-    let mut text = [0; "18446744073709551615".len()];
-    let begin = put_number(&mut text, number);
-    line.extend_from_slice(&text[begin..]);
+    const DIGITS: usize = 5;
+    let Ok(number) = u16::try_from(number) else {
+        return line.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    };
+    let [a, b, c, d, e] = [10_000, 1_000, 100, 10, 1].map(|unit| (number / unit % 10) as u8);
+    let leading_zeros = u32::from_le_bytes([a, b, c, d]).trailing_zeros() / 8;
+    let text = u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]) | u64::from_le_bytes([b'0'; 8]);
+    let end = line.len() + DIGITS - leading_zeros as usize;
+    line.extend_from_slice(&(text >> (8 * leading_zeros)).to_le_bytes());
+    line.truncate(end);
 }
 
-/// Puts a number at the end of `text`, which has room for it, and returns where it begins.
-fn put_number(text: &mut [u8], mut number: u64) -> usize {
-    let mut begin = text.len();
-    loop {
-        begin -= 1;
-        text[begin] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            return begin;
+/// Appends path and query, without the values that may be secrets.
+fn write_target(line: &mut Vec<u8>, target: &[u8]) {
+    let Some(at) = memchr::memchr(b'?', target) else {
+        return line.extend_from_slice(target);
+    };
+    // The start of what was not appended yet, and of the current parameter.
+    let (mut from, mut begin) = (0, at + 1);
+    for parameter in target[begin..].split(|byte| *byte == b'&') {
+        if let Some(at) = parameter.iter().position(|byte| *byte == b'=')
+            && is_secret(&parameter[..at])
+        {
+            line.extend_from_slice(&target[from..=begin + at]);
+            line.extend_from_slice(HIDDEN.as_bytes());
+            from = begin + parameter.len();
         }
+        begin += parameter.len() + 1;
     }
+    line.extend_from_slice(&target[from..]);
 }
 
 /// Appends a time in RFC 3339. Most requests begin in the same second as the last one, so only the milliseconds change.
@@ -239,17 +210,6 @@ fn write_time(line: &mut Vec<u8>, time: UnixMillis) {
         *place = b'0' + digit as u8;
     }
     line.extend_from_slice(&text);
-}
-
-/// Appends a parameter of a query, without its value if that may be a secret.
-fn write_parameter(line: &mut Vec<u8>, parameter: &[u8]) {
-    match parameter.iter().position(|byte| *byte == b'=') {
-        Some(at) if is_secret(&parameter[..at]) => {
-            line.extend_from_slice(&parameter[..=at]);
-            line.extend_from_slice(HIDDEN.as_bytes());
-        }
-        _ => line.extend_from_slice(parameter),
-    }
 }
 
 fn is_secret(name: &[u8]) -> bool {
@@ -272,15 +232,32 @@ const fn letters_of(text: &[u8]) -> u32 {
     letters
 }
 
-/// Escapes what follows `begin` for a JSON string.
-fn escape(line: &mut Vec<u8>, begin: usize) {
-    let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ');
+/// Whether `text` is the same in every place.
+fn is_plain(text: &[u8]) -> bool {
+    const LANES: usize = 16;
+    let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ' | 0x80..);
     // Unlike `any`, this compares many bytes at a time.
-    let has_special = |found: bool, byte: &u8| found | is_special(byte);
-    if !line[begin..].iter().fold(false, has_special) {
-        return;
+    let has_special = |part: &[u8]| part.iter().fold(false, |has, byte| has | is_special(byte));
+    match text.last_chunk::<LANES>() {
+        Some(last) => {
+            let mut parts = text.as_chunks::<LANES>().0.iter().chain([last]);
+            !parts.any(|part| has_special(part))
+        }
+        None => !has_special(text),
     }
-    let text = line.split_off(begin);
-    let quoted = Json::from(String::from_utf8_lossy(&text)).to_string();
-    line.extend_from_slice(&quoted.as_bytes()[1..quoted.len() - 1]);
+}
+
+/// Makes what follows `begin` valid UTF-8, and escapes it as `place` requires.
+#[cold]
+fn escape(line: &mut Vec<u8>, begin: usize, place: ValuePlace) {
+    let bytes = line.split_off(begin);
+    let text = String::from_utf8_lossy(&bytes);
+    match place {
+        // Control characters are replaced, so that an entry stays one line.
+        ValuePlace::Line => line.extend(text.bytes().map(|byte| byte.max(b' '))),
+        ValuePlace::JsonString | ValuePlace::Json => {
+            let quoted = Json::from(text).to_string();
+            line.extend_from_slice(&quoted.as_bytes()[1..quoted.len() - 1]);
+        }
+    }
 }

@@ -12,11 +12,11 @@ mod repeated_text;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
-use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::ids::UnixMillis;
 
 use self::format::AccessLogFormat;
@@ -89,6 +89,16 @@ pub struct AccessRecord<'a> {
     pub request_id: &'a str,
 }
 
+/// The parts of a request that a line can contain. They may have any bytes.
+#[derive(Clone, Copy)]
+pub struct LoggedRequest<'a> {
+    pub method: &'a [u8],
+    /// Path and query.
+    pub target: &'a [u8],
+    /// Returns the values of the header with this name in lower case, separated by commas.
+    pub header: &'a dyn Fn(&str) -> Option<Cow<'a, [u8]>>,
+}
+
 impl<'a> AccessRecord<'a> {
     /// A record without optional values.
     #[must_use]
@@ -131,7 +141,7 @@ impl AccessLog {
     }
 
     /// Writes a line. `request`: `None` for connections and for requests that could not be parsed.
-    pub fn write(&self, record: &AccessRecord<'_>, request: Option<&RequestAttributes<'_>>) {
+    pub fn write(&self, record: &AccessRecord<'_>, request: Option<&LoggedRequest<'_>>) {
         let write = |line: &mut Vec<u8>| self.form.write(record, request, line);
         self.outbox.push(&self.sink, write);
     }

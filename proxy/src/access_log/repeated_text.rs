@@ -10,6 +10,40 @@ use crate::telemetry::ServicePair;
 
 /// Maximum number of outcomes whose texts are kept. Lines of others are formatted as a whole.
 const OUTCOMES_MAX: usize = 16;
+/// Size of the pieces in which a kept text is copied.
+const BLOCK_BYTES: usize = 64;
+
+/// A text in blocks of a fixed size, which are copied without a call. A line has more than a dozen short texts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct TextBlocks {
+    first: [u8; BLOCK_BYTES],
+    more: Vec<[u8; BLOCK_BYTES]>,
+    length: usize,
+}
+
+impl TextBlocks {
+    pub(super) fn new(text: &[u8]) -> Self {
+        let mut blocks = text.chunks(BLOCK_BYTES).map(|piece| {
+            let mut block = [0; BLOCK_BYTES];
+            block[..piece.len()].copy_from_slice(piece);
+            block
+        });
+        Self {
+            first: blocks.next().unwrap_or([0; BLOCK_BYTES]),
+            more: blocks.collect(),
+            length: text.len(),
+        }
+    }
+
+    pub(super) fn write_to(&self, line: &mut Vec<u8>) {
+        let end = line.len() + self.length;
+        line.extend_from_slice(&self.first);
+        for block in &self.more {
+            line.extend_from_slice(block);
+        }
+        line.truncate(end);
+    }
+}
 
 /// The kept texts of a format. All shards read them without a lock.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -23,7 +57,7 @@ struct OutcomeTexts {
     status: u16,
     tries: u32,
     is_request: bool,
-    texts: Vec<Vec<u8>>,
+    texts: Vec<TextBlocks>,
 }
 
 impl RepeatedTexts {
@@ -33,8 +67,8 @@ impl RepeatedTexts {
         &self,
         record: &AccessRecord<'_>,
         is_request: bool,
-        make: impl Fn() -> Vec<Vec<u8>>,
-    ) -> &[Vec<u8>] {
+        make: impl Fn() -> Vec<TextBlocks>,
+    ) -> &[TextBlocks] {
         if !record.reason.is_empty() || !record.detail.is_empty() {
             return &[];
         }

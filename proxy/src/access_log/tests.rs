@@ -8,7 +8,7 @@ use weft_proto::clock::rfc3339;
 
 use super::line_queue::LineBatch;
 use super::logged_value::{LoggedValue, ValuePlace};
-use super::repeated_text::RepeatedTexts;
+use super::repeated_text::{RepeatedTexts, TextBlocks};
 use super::*;
 use crate::config::TcpOrUnixAddress;
 use crate::telemetry::TrafficDirection;
@@ -21,17 +21,15 @@ fn written(form: LogFormatPlan, change: impl FnOnce(&mut AccessRecord<'_>)) -> S
         instance: "web-proxy".into(),
     };
     let address: SocketAddr = "10.0.0.2:21000".parse().unwrap();
-    let values = |name: &str| match name {
-        "host" => vec![&b"db.local"[..]],
-        "authorization" => vec![&b"Basic d2VmdA=="[..]],
-        "user-agent" => vec![&b"curl \"8\"\n"[..]],
-        _ => Vec::new(),
-    };
-    let request = RequestAttributes {
-        method: "GET",
-        path: "/v1/kv/a",
-        query: "raw&token=hunter2&page=3",
-        field: &values,
+    let request = LoggedRequest {
+        method: b"GET",
+        target: b"/v1/kv/a?raw&token=hunter2&page=3",
+        header: &|name| match name {
+            "host" => Some(b"db.local".into()),
+            "authorization" => Some(b"Basic d2VmdA==".into()),
+            "user-agent" => Some(b"curl \"8\"\n".into()),
+            _ => None,
+        },
     };
     let mut record = AccessRecord {
         protocol: "HTTP/1.1",
@@ -155,11 +153,10 @@ fn with_various_records(mut check: impl FnMut(&AccessRecord<'_>, bool)) {
 
 #[test]
 fn a_line_does_not_depend_on_the_lines_before_it() {
-    let request = RequestAttributes {
-        method: "GET",
-        path: "/",
-        query: "",
-        field: &|_| Vec::new(),
+    let request = LoggedRequest {
+        method: b"GET",
+        target: b"/",
+        header: &|_| None,
     };
     let line = |form: &AccessLogFormat, record: &AccessRecord<'_>, is_request: bool| {
         let mut line = Vec::new();
@@ -188,7 +185,7 @@ fn texts_are_made_once_for_all_lines_that_have_them_in_common() {
     let made = Cell::new(0);
     let make = || {
         made.set(made.get() + 1);
-        vec![made.get().to_string().into_bytes()]
+        vec![TextBlocks::new(made.get().to_string().as_bytes())]
     };
     let mut found = Vec::new();
     for _ in 0..3 {
@@ -217,17 +214,16 @@ fn operators_have_the_same_value_in_every_format() {
     let upstream: SocketAddr = "192.0.2.1:80".parse().unwrap();
     let remote: SocketAddr = "[2001:db8::1]:4000".parse().unwrap();
     let local = TcpOrUnixAddress::Unix("/run/a \"b\"".into(), None);
-    let request = RequestAttributes {
-        method: "PUT",
-        path: "/é",
-        query: "API-Key=1&=&b=2&code",
-        field: &|name| match name {
-            "host" => vec![&b"db"[..]],
-            "cookie" => vec![&b"id=1"[..]],
-            "x-envoy-original-path" => vec![&b"/old?a=1&token=2"[..]],
-            "x-empty" => vec![&b""[..]],
-            "x-odd" => vec![&b"\\ \"\t\x01\x7f"[..], &b"\xff"[..]],
-            _ => Vec::new(),
+    let request = LoggedRequest {
+        method: b"PUT",
+        target: "/é?API-Key=1&=&b=2&code".as_bytes(),
+        header: &|name| match name {
+            "host" => Some(b"db".into()),
+            "cookie" => Some(b"id=1".into()),
+            "x-envoy-original-path" => Some(b"/old?a=1&token=2".into()),
+            "x-empty" => Some(b"".into()),
+            "x-odd" => Some(b"\\ \"\t\x01\x7f,\xff".into()),
+            _ => None,
         },
     };
     let record = AccessRecord {
@@ -362,6 +358,48 @@ fn times_and_addresses_have_their_usual_text() {
         address.write_to(&mut plain);
         TcpOrUnixAddress::Tcp(address).write_to(&mut wrapped);
         assert_eq!([plain, wrapped], [text.as_bytes(), text.as_bytes()]);
+    }
+}
+
+#[test]
+fn numbers_and_texts_of_any_length_are_written_whole() {
+    let json = |value: LoggedValue<'_>| {
+        let mut line = Vec::new();
+        value.write(ValuePlace::Json, &mut line);
+        serde_json::from_slice::<Value>(&line).unwrap()
+    };
+    for power in 0..20 {
+        let round = 10_u64.pow(power);
+        for number in [round - 1, round, round + 7, round + 65_534] {
+            assert_eq!(json(LoggedValue::Number(number)), number);
+        }
+    }
+    for length in 0..140 {
+        for quote in 0..length {
+            let text = format!("{}\"{}", "a".repeat(quote), "b".repeat(length - quote - 1));
+            assert_eq!(json(LoggedValue::text(&text)), text);
+        }
+        let text: Vec<u8> = (1..=length as u8).collect();
+        let mut line = b"<".to_vec();
+        TextBlocks::new(&text).write_to(&mut line);
+        assert_eq!(line, [b"<", &text[..]].concat());
+    }
+}
+
+#[test]
+fn only_the_values_of_secret_parameters_are_redacted() {
+    for (target, expected) in [
+        ("/key=1", "/key=1"),
+        ("/?", "/?"),
+        ("/?key=", "/?key=***"),
+        (
+            "/?key=1=2&sig=3&a=key&&code=4&",
+            "/?key=***&sig=***&a=key&&code=***&",
+        ),
+    ] {
+        let mut line = Vec::new();
+        LoggedValue::Target(target.as_bytes().into()).write(ValuePlace::Line, &mut line);
+        assert_eq!(String::from_utf8(line).unwrap(), expected);
     }
 }
 

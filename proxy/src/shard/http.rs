@@ -35,6 +35,7 @@ mod token_tests;
 mod transport;
 mod wrong_protocol;
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -52,6 +53,7 @@ use weft_catalog::request_conditions;
 
 use self::forwarded_headers::{FORWARDED_PROTO, ForwardedHeaders};
 use super::NO_PORT;
+use crate::access_log::LoggedRequest;
 use crate::config::{HttpSettings, UnderscoreHeaders};
 use crate::http::exchange::{ExchangeError, HttpConnection};
 use crate::http::head::{
@@ -285,6 +287,16 @@ impl ParsedRequest {
         })
     }
 
+    /// Passes the request to `by` in the form that access logs need, which costs less than [`Self::with_view`].
+    pub(super) fn with_logged(&self, by: impl FnOnce(&LoggedRequest<'_>)) {
+        let written = &self.bytes[self.head.target.clone()];
+        by(&LoggedRequest {
+            method: &self.bytes[self.head.method.clone()],
+            target: self.rewritten.as_deref().map_or(written, str::as_bytes),
+            header: &|name| self.joined_values(name),
+        });
+    }
+
     /// Host and port; empty if a client of HTTP/1.0 sends none.
     fn authority(&self) -> &str {
         std::str::from_utf8(&self.bytes[self.head.authority.clone()]).unwrap_or_default()
@@ -313,6 +325,19 @@ impl ParsedRequest {
             false
         });
         values
+    }
+
+    /// The values of a header, separated by commas. Allocates only if there are several.
+    fn joined_values(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        let mut joined: Option<Cow<'_, [u8]>> = None;
+        self.find_value(name, |value| {
+            match &mut joined {
+                Some(joined) => joined.to_mut().extend([&b","[..], value].concat()),
+                None => joined = Some(value.into()),
+            }
+            false
+        });
+        joined
     }
 
     /// The first value of a header.

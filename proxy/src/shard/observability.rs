@@ -157,7 +157,7 @@ impl ProxyShard {
         }
         match finished {
             Some(FinishedRequest { request, .. }) => {
-                request.with_view(|seen| log.write(&record, Some(seen)));
+                request.with_logged(|logged| log.write(&record, Some(logged)));
             }
             None => log.write(&record, None),
         }
