@@ -217,6 +217,20 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
     assert!(refused.text().contains("nothing was written"));
     assert_eq!(metric(&w, 1, "weft_http_writes_refused_total", ""), 1.0);
 
+    // One client stays, and the others give up.
+    let waiting = |count: f64| {
+        w.until("waiting writes", || {
+            (metric(&w, 1, "weft_http_writes_waiting", "") == count).then_some(())
+        });
+    };
+    let (patient, impatient) = (write(600), (700..800).map(write).collect::<Vec<_>>());
+    waiting(101.0);
+    drop(impatient);
+    waiting(1.0);
+    assert_eq!(metric(&w, 1, "weft_http_writes_abandoned_total", ""), 100.0);
+    assert!(w.log(1).contains("so the newest start first"));
+    drop(patient);
+
     w.launch(2);
     for mut stream in running {
         let mut response = String::new();
@@ -224,5 +238,6 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
         assert!(response.ends_with("true"), "{response}");
     }
     assert_eq!(w.at(1).kv_get("refused", ""), None);
+    assert_eq!(w.at(1).kv_get("700", ""), None);
     w.at(1).kv_put("later", "x");
 }

@@ -126,6 +126,11 @@ impl HttpMetrics {
             metrics.writes.refused.clone(),
         );
         registry.register(
+            "weft_http_writes_abandoned",
+            "Writes that were dropped because their clients disconnected while they waited",
+            metrics.writes.abandoned.clone(),
+        );
+        registry.register(
             "weft_http_connections",
             "Open connections",
             metrics.connections.clone(),

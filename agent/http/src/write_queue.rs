@@ -4,19 +4,24 @@
 //! their clients give up before the response, so that the work was in vain. A write that waits here has cost little, and
 //! is dropped if its client disconnects.
 //!
-//! Owns: the number of writes that the API executes at once, and the limits of those that wait.
-//! Never: reorders writes, or delays those of agents and sessions: they do not pass here.
+//! Writes start in the order of their arrival. While many clients give up, the newest start first (adaptive LIFO): the
+//! oldest would be answered too late.
+//!
+//! Owns: the number of writes that the API executes at once, and the order and the limits of those that wait.
+//! Never: reorders the writes of an HTTP/1 connection, which has one at a time, or delays those of agents and sessions:
+//! they do not pass here.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::Semaphore;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::error::ApiError;
 use super::head_timeout::end_if_client_is_gone;
-use super::metrics::GaugeGuard;
 
 /// Maximum number of writes of a queue that are executed at once.
 const RUNNING_MAX: usize = 512;
@@ -28,12 +33,21 @@ const WAITING_MAX: usize = 8_192;
 const BYTES_PER_PERMIT: usize = 16 * 1024;
 /// Maximum time that a write waits.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Time after which a waiting write is overdue.
+const OVERDUE_AFTER: Duration = Duration::from_secs(3);
+/// Number of overdue writes in a group of the newest, so that clients with long timeouts are served as well.
+const OVERDUE_PER_GROUP: usize = GROUP / 8;
+/// What a write whose client gave up adds to [`QueuedWrites::abandonment`]. One whose client waited takes 1 off.
+const ABANDONED_WEIGHT: usize = 8;
+/// Value of [`QueuedWrites::abandonment`] at which the newest writes begin to start first, until it is 0 again.
+const ABANDONMENT_MAX: usize = 64 * ABANDONED_WEIGHT;
 
 /// Metrics of all queues.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WriteQueueMetrics {
     pub(super) waiting: Gauge,
     pub(super) refused: Counter,
+    pub(super) abandoned: Counter,
 }
 
 /// The queues of an agent. A flood of writes to keys does not delay changes of the catalog, which may concern health.
@@ -51,14 +65,74 @@ impl WriteQueues {
     }
 }
 
-/// Writes of one kind, first in, first out.
+/// Writes of one kind.
 #[derive(Debug)]
 pub(super) struct WriteQueue {
-    running: Semaphore,
-    /// Number of turns that have ended and are kept for the next group.
-    ended: AtomicUsize,
-    waiting: Semaphore,
+    writes: Mutex<QueuedWrites>,
     metrics: WriteQueueMetrics,
+}
+
+#[derive(Debug, Default)]
+struct QueuedWrites {
+    /// Number of turns. More than [`RUNNING_MAX`] less [`GROUP`] while any write waits, so the end of one starts a group.
+    running: usize,
+    /// By ticket. Each receives the number of the group in which it starts.
+    waiting: BTreeMap<u64, oneshot::Sender<u64>>,
+    /// Sum of the permits of the waiting writes.
+    permits: usize,
+    next_ticket: u64,
+    next_group: u64,
+    /// Writes with lower tickets are overdue.
+    overdue_below: u64,
+    /// Rises while more than one in nine clients of waiting writes give up.
+    abandonment: usize,
+    is_newest_first: bool,
+}
+
+impl QueuedWrites {
+    /// Ends a turn, and starts the next group if there is room for it.
+    fn end_turn(&mut self) {
+        self.running -= 1;
+        if self.running + GROUP > RUNNING_MAX {
+            return;
+        }
+        let mut overdue_left = OVERDUE_PER_GROUP;
+        while self.running < RUNNING_MAX {
+            let Some((&oldest, _)) = self.waiting.first_key_value() else {
+                // The overload is over.
+                (self.abandonment, self.is_newest_first) = (0, false);
+                break;
+            };
+            let next = if !self.is_newest_first {
+                self.count_patient();
+                self.waiting.pop_first()
+            } else if oldest < self.overdue_below && overdue_left > 0 {
+                overdue_left -= 1;
+                self.waiting.pop_first()
+            } else {
+                self.waiting.pop_last()
+            };
+            if let Some((_, start)) = next {
+                self.running += 1;
+                // A write that is dropped meanwhile finds that it has left the queue, and ends its turn.
+                let _ = start.send(self.next_group);
+            }
+        }
+        self.next_group += 1;
+    }
+
+    fn count_patient(&mut self) {
+        self.abandonment = self.abandonment.saturating_sub(1);
+        self.is_newest_first &= self.abandonment > 0;
+    }
+
+    /// Returns whether this has changed the order.
+    fn count_abandoned(&mut self) -> bool {
+        self.abandonment = (self.abandonment + ABANDONED_WEIGHT).min(ABANDONMENT_MAX);
+        let changes = !self.is_newest_first && self.abandonment == ABANDONMENT_MAX;
+        self.is_newest_first |= changes;
+        changes
+    }
 }
 
 /// The right to execute a write, until this is dropped.
@@ -67,13 +141,80 @@ pub(super) struct WriteTurn<'a>(&'a WriteQueue);
 
 impl Drop for WriteTurn<'_> {
     fn drop(&mut self) {
-        let queue = self.0;
-        // If this turn is kept, more than a group are still running, so that a later one completes the group.
-        let ended = queue.ended.fetch_add(1, Ordering::Relaxed) + 1;
-        if ended >= GROUP || queue.waiting.available_permits() == WAITING_MAX {
-            queue
-                .running
-                .add_permits(queue.ended.swap(0, Ordering::Relaxed));
+        self.0.writes.lock().end_turn();
+    }
+}
+
+/// A write that waits. It leaves the queue when this is dropped.
+struct WaitingWrite<'a> {
+    queue: &'a WriteQueue,
+    ticket: u64,
+    permits: usize,
+    /// The next group at its arrival.
+    first_group: u64,
+    start: oneshot::Receiver<u64>,
+    end: WaitEnd,
+}
+
+/// How the wait of a write ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitEnd {
+    Abandoned,
+    Refused,
+    Started,
+}
+
+impl<'a> WaitingWrite<'a> {
+    /// `None`: [`WAIT_MAX`] has passed.
+    async fn turn(mut self) -> Option<WriteTurn<'a>> {
+        let mut started = timeout(OVERDUE_AFTER, &mut self.start).await;
+        if started.is_err() {
+            end_if_client_is_gone().await;
+            self.become_overdue();
+            started = timeout(WAIT_MAX.saturating_sub(OVERDUE_AFTER), &mut self.start).await;
+        }
+        let Ok(Ok(group)) = started else {
+            self.end = WaitEnd::Refused;
+            return None;
+        };
+        // This costs a system call, and clients do not give up within the time of one group.
+        if group > self.first_group {
+            end_if_client_is_gone().await;
+        }
+        self.end = WaitEnd::Started;
+        Some(WriteTurn(self.queue))
+    }
+
+    fn become_overdue(&self) {
+        let mut writes = self.queue.writes.lock();
+        writes.overdue_below = writes.overdue_below.max(self.ticket + 1);
+        writes.count_patient();
+    }
+}
+
+impl Drop for WaitingWrite<'_> {
+    fn drop(&mut self) {
+        let (mut writes, metrics) = (self.queue.writes.lock(), &self.queue.metrics);
+        writes.permits -= self.permits;
+        metrics.waiting.dec();
+        if self.end == WaitEnd::Started {
+            return;
+        }
+        let mut has_changed_order = false;
+        if self.end == WaitEnd::Abandoned {
+            metrics.abandoned.inc();
+            has_changed_order = writes.count_abandoned();
+        }
+        if writes.waiting.remove(&self.ticket).is_none() {
+            writes.end_turn();
+        }
+        let waiting = writes.waiting.len();
+        drop(writes);
+        if has_changed_order && waiting > 0 {
+            tracing::warn!(
+                waiting,
+                "clients give up on waiting writes, so the newest start first"
+            );
         }
     }
 }
@@ -81,9 +222,7 @@ impl Drop for WriteTurn<'_> {
 impl WriteQueue {
     fn new(metrics: WriteQueueMetrics) -> Self {
         Self {
-            running: Semaphore::new(RUNNING_MAX),
-            ended: AtomicUsize::new(0),
-            waiting: Semaphore::new(WAITING_MAX),
+            writes: Mutex::default(),
             metrics,
         }
     }
@@ -92,36 +231,53 @@ impl WriteQueue {
     ///
     /// Errors: too many writes wait, or this one has waited too long. Nothing was written.
     pub(super) async fn turn(&self, body_bytes: usize) -> Result<WriteTurn<'_>, ApiError> {
-        if let Ok(permit) = self.running.try_acquire() {
-            permit.forget();
+        let Some(waiting) = self.enter(body_bytes)? else {
             return Ok(WriteTurn(self));
-        }
+        };
         // Boxed, because it is large, and most writes do not wait.
-        Box::pin(self.wait(body_bytes)).await.map_err(|why| {
-            self.metrics.refused.inc();
-            let text =
-                format!("too many writes at once: {why}; nothing was written, retry more slowly");
-            ApiError::too_many("raft.overloaded", text)
-        })
+        let turn = Box::pin(waiting.turn()).await;
+        turn.ok_or_else(|| self.refusal(&format!("this one has waited for {WAIT_MAX:?}")))
     }
 
-    async fn wait(&self, body_bytes: usize) -> Result<WriteTurn<'_>, String> {
+    /// Adds a write to those that wait. `None`: it has a turn at once.
+    fn enter(&self, body_bytes: usize) -> Result<Option<WaitingWrite<'_>>, ApiError> {
+        let mut writes = self.writes.lock();
+        if writes.waiting.is_empty() && writes.running < RUNNING_MAX {
+            writes.running += 1;
+            return Ok(None);
+        }
         let permits = (1 + body_bytes / BYTES_PER_PERMIT).min(WAITING_MAX);
-        let permits = self.waiting.try_acquire_many(permits as u32);
-        let _permits = permits.map_err(|_| "the queue is full".to_owned())?;
-        let _counted = GaugeGuard::increment(&self.metrics.waiting);
-        let permit = tokio::time::timeout(WAIT_MAX, self.running.acquire()).await;
-        let permit = permit.ok().and_then(Result::ok);
-        let permit = permit.ok_or_else(|| format!("this one has waited for {WAIT_MAX:?}"))?;
-        // If this is dropped, the next write has the permit at once.
-        end_if_client_is_gone().await;
-        permit.forget();
-        Ok(WriteTurn(self))
+        if writes.permits + permits > WAITING_MAX {
+            drop(writes);
+            return Err(self.refusal("the queue is full"));
+        }
+        let (ticket, (sender, start)) = (writes.next_ticket, oneshot::channel());
+        writes.next_ticket += 1;
+        writes.permits += permits;
+        writes.waiting.insert(ticket, sender);
+        self.metrics.waiting.inc();
+        Ok(Some(WaitingWrite {
+            queue: self,
+            ticket,
+            permits,
+            first_group: writes.next_group,
+            start,
+            end: WaitEnd::Abandoned,
+        }))
+    }
+
+    fn refusal(&self, why: &str) -> ApiError {
+        self.metrics.refused.inc();
+        let text =
+            format!("too many writes at once: {why}; nothing was written, retry more slowly");
+        ApiError::too_many("raft.overloaded", text)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::Pin;
+
     use futures::future::poll_immediate;
 
     use super::*;
@@ -176,6 +332,78 @@ mod tests {
         assert_eq!(refused.status, 429);
         assert!(refused.text.contains("waited for 5s"), "{refused:?}");
         assert_eq!(queues.keys.metrics.refused.get(), 2);
-        assert_eq!(queues.keys.waiting.available_permits(), WAITING_MAX);
+        assert_eq!(queues.keys.writes.lock().permits, 0);
+        assert_eq!(queues.keys.metrics.abandoned.get(), 0);
+    }
+
+    type PendingWrite<'a> = Pin<Box<dyn Future<Output = Result<WriteTurn<'a>, ApiError>> + 'a>>;
+
+    /// Adds writes to a busy queue.
+    async fn add_waiting(queue: &WriteQueue, count: usize) -> Vec<PendingWrite<'_>> {
+        let mut writes = Vec::new();
+        for _ in 0..count {
+            let mut write: PendingWrite<'_> = Box::pin(tokio::task::unconstrained(queue.turn(0)));
+            assert!(poll_immediate(&mut write).await.is_none());
+            writes.push(write);
+        }
+        writes
+    }
+
+    /// Polls the writes, moves those with a turn to `running`, and returns their positions.
+    async fn started<'a>(
+        waiting: &mut Vec<PendingWrite<'a>>,
+        running: &mut Vec<WriteTurn<'a>>,
+    ) -> Vec<usize> {
+        let mut positions = Vec::new();
+        for (position, mut write) in std::mem::take(waiting).into_iter().enumerate() {
+            match poll_immediate(&mut write).await {
+                Some(turn) => {
+                    running.push(turn.unwrap());
+                    positions.push(position);
+                }
+                None => waiting.push(write),
+            }
+        }
+        positions
+    }
+
+    /// Number of clients that have to give up to change the order.
+    const GIVING_UP: usize = ABANDONMENT_MAX / ABANDONED_WEIGHT;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_and_some_overdue_writes_start_first_while_clients_give_up() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let mut running = busy(&queue).await;
+        let mut waiting = add_waiting(&queue, 100 + GROUP).await;
+        drop(add_waiting(&queue, GIVING_UP).await);
+        assert_eq!(queue.metrics.abandoned.get(), GIVING_UP as u64);
+        running.truncate(RUNNING_MAX - GROUP);
+        let newest: Vec<_> = (100..100 + GROUP).collect();
+        assert_eq!(started(&mut waiting, &mut running).await, newest);
+
+        tokio::time::advance(OVERDUE_AFTER).await;
+        assert!(started(&mut waiting, &mut running).await.is_empty());
+        waiting.extend(add_waiting(&queue, GROUP).await);
+        running.truncate(RUNNING_MAX - GROUP);
+        let expected = (0..OVERDUE_PER_GROUP).chain(100 + OVERDUE_PER_GROUP..100 + GROUP);
+        let expected: Vec<_> = expected.collect();
+        assert_eq!(started(&mut waiting, &mut running).await, expected);
+
+        drop((running, waiting));
+        assert!(!queue.writes.lock().is_newest_first, "the queue is empty");
+        assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_writes_start_first_again_when_clients_wait() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let mut running = busy(&queue).await;
+        let mut waiting = add_waiting(&queue, ABANDONMENT_MAX).await;
+        drop(add_waiting(&queue, GIVING_UP).await);
+        tokio::time::advance(OVERDUE_AFTER).await;
+        assert!(started(&mut waiting, &mut running).await.is_empty());
+        running.truncate(RUNNING_MAX - GROUP);
+        let oldest: Vec<_> = (0..GROUP).collect();
+        assert_eq!(started(&mut waiting, &mut running).await, oldest);
     }
 }
