@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Makes a .deb and an .rpm of a weft that is already built; it compiles nothing of weft.
 #   cargo build --profile dist --bin weft && tools/package.sh target/dist out
+#   tools/optimize.sh && tools/package.sh target/optimized out        a faster weft, for releases
 #   VERSION=0.2.0~rc1 tools/package.sh target/dist out      another version than Cargo.toml's
 #   COMPRESS=no tools/package.sh target/debug out           larger packages, made in seconds instead of minutes: for tests
 #   QUICK=yes tools/package.sh target/debug out             the same, and a .deb alone
