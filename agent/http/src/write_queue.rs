@@ -285,8 +285,8 @@ mod tests {
     /// Takes all turns of a queue, so that further writes have to wait.
     async fn busy(queue: &WriteQueue) -> Vec<WriteTurn<'_>> {
         let mut turns = Vec::new();
-        while let Some(turn) = poll_immediate(tokio::task::unconstrained(queue.turn(0))).await {
-            turns.push(turn.unwrap());
+        while queue.writes.lock().running < RUNNING_MAX {
+            turns.push(poll_immediate(queue.turn(0)).await.unwrap().unwrap());
         }
         turns
     }
