@@ -7,6 +7,7 @@
 #   tools/optimize.sh build                  only the second build, with that file
 #
 # Needs the llvm-profdata of rustc's LLVM version: `rustup component add llvm-tools`, or its path in LLVM_PROFDATA.
+# WEFT_BENCH may name a weft-bench that is already built.
 # The benchmarks use loopback addresses and Consul's ports, so no agent may run on this machine.
 set -euo pipefail
 cd "$(dirname "$0")/.."
