@@ -173,7 +173,7 @@ run_stage() {
 }
 
 # run_lane STAGES [WRAPPER...] runs the stages of one lane, each in a process of its own, and prints the output of each
-# when it has ended.
+# when it has ended. The last lines of a stage that fails are kept in $FAILURES.
 run_lane() {
   local stage output status
   for stage in $1; do
@@ -183,6 +183,7 @@ run_lane() {
     # Whole blocks, although lanes end their stages at any time.
     flock "$LOGS" cat "$output"
     printf '%s: %s s after the start\n' "$stage" "$SECONDS"
+    [ $status = 0 ] || tail -n 60 "$output" >"$FAILURES/$stage"
     rm -f "$output"
     [ $status = 0 ] || return $status
   done
@@ -195,7 +196,8 @@ fi
 
 # Meanwhile the build runs.
 LOGS=$(mktemp)
-trap 'rm -f "$LOGS"' EXIT
+FAILURES=$(mktemp -d)
+trap 'rm -rf "$LOGS" "$FAILURES"' EXIT
 (
   for lane in "scripts deny unit" "${LANES[@]}"; do
     for stage in $lane; do install_for "$stage"; done
@@ -219,5 +221,12 @@ for lane in "${LANES[@]}"; do
 done
 failed=
 for lane in "${lanes[@]}"; do wait "$lane" || failed=1; done
-[ -z "$failed" ] || die "a stage failed: search for 'error:' above"
+if [ -n "$failed" ]; then
+  # Other lanes have printed much since, and CI services often keep only the end of a log.
+  for output in "$FAILURES"/*; do
+    step "the last lines of the failed stage ${output##*/}"
+    cat "$output"
+  done
+  die "failed stages: $(cd "$FAILURES" && echo *)"
+fi
 step "all stages passed"
