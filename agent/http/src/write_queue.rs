@@ -5,7 +5,7 @@
 //! is dropped if its client disconnects.
 //!
 //! Writes start in the order of their arrival. While many clients give up, the newest start first (adaptive LIFO): the
-//! oldest would be answered too late.
+//! oldest would be answered too late. For that reason they are also the ones to be refused when the queue is full.
 //!
 //! Owns: the number of writes that the API executes at once, and the order and the limits of those that wait.
 //! Never: reorders the writes of an HTTP/1 connection, which has one at a time, or delays those of agents and sessions:
@@ -41,6 +41,7 @@ const OVERDUE_PER_GROUP: usize = GROUP / 8;
 const ABANDONED_WEIGHT: usize = 8;
 /// Value of [`QueuedWrites::abandonment`] at which the newest writes begin to start first, until it is 0 again.
 const ABANDONMENT_MAX: usize = 64 * ABANDONED_WEIGHT;
+const QUEUE_FULL: &str = "the queue is full";
 
 /// Metrics of all queues.
 #[derive(Clone, Debug, Default)]
@@ -76,8 +77,8 @@ pub(super) struct WriteQueue {
 struct QueuedWrites {
     /// Number of turns. More than [`RUNNING_MAX`] less [`GROUP`] while any write waits, so the end of one starts a group.
     running: usize,
-    /// By ticket. Each receives the number of the group in which it starts.
-    waiting: BTreeMap<u64, oneshot::Sender<u64>>,
+    /// By ticket.
+    waiting: BTreeMap<u64, QueueEntry>,
     /// Sum of the permits of the waiting writes.
     permits: usize,
     next_ticket: u64,
@@ -89,7 +90,34 @@ struct QueuedWrites {
     is_newest_first: bool,
 }
 
+/// What a queue keeps of a waiting write.
+#[derive(Debug)]
+struct QueueEntry {
+    permits: usize,
+    /// Receives the number of the group in which the write starts. Dropping it refuses the write.
+    start: oneshot::Sender<u64>,
+}
+
 impl QueuedWrites {
+    fn remove(&mut self, ticket: u64) -> Option<QueueEntry> {
+        let entry = self.waiting.remove(&ticket)?;
+        self.permits -= entry.permits;
+        Some(entry)
+    }
+
+    /// Returns whether a write fits. While the newest start first, the oldest are refused to make room for it.
+    fn make_room(&mut self, permits: usize) -> bool {
+        // A large write displaces only one, or it could empty the queue.
+        if self.is_newest_first
+            && self.permits + permits > WAITING_MAX
+            && let Some((&oldest, entry)) = self.waiting.first_key_value()
+            && self.permits - entry.permits + permits <= WAITING_MAX
+        {
+            self.remove(oldest);
+        }
+        self.permits + permits <= WAITING_MAX
+    }
+
     /// Ends a turn, and starts the next group if there is room for it.
     fn end_turn(&mut self) {
         self.running -= 1;
@@ -112,10 +140,11 @@ impl QueuedWrites {
             } else {
                 self.waiting.pop_last()
             };
-            if let Some((_, start)) = next {
+            if let Some((_, entry)) = next {
                 self.running += 1;
-                // A write that is dropped meanwhile finds that it has left the queue, and ends its turn.
-                let _ = start.send(self.next_group);
+                self.permits -= entry.permits;
+                // A write that is dropped meanwhile finds this, and ends its turn.
+                let _ = entry.start.send(self.next_group);
             }
         }
         self.next_group += 1;
@@ -149,10 +178,11 @@ impl Drop for WriteTurn<'_> {
 struct WaitingWrite<'a> {
     queue: &'a WriteQueue,
     ticket: u64,
-    permits: usize,
     /// The next group at its arrival.
     first_group: u64,
     start: oneshot::Receiver<u64>,
+    /// The number of its group was taken from `start`.
+    has_turn: bool,
     end: WaitEnd,
 }
 
@@ -165,8 +195,8 @@ enum WaitEnd {
 }
 
 impl<'a> WaitingWrite<'a> {
-    /// `None`: [`WAIT_MAX`] has passed.
-    async fn turn(mut self) -> Option<WriteTurn<'a>> {
+    /// Errors: why the write is refused.
+    async fn turn(mut self) -> Result<WriteTurn<'a>, String> {
         let mut started = timeout(OVERDUE_AFTER, &mut self.start).await;
         if started.is_err() {
             end_if_client_is_gone().await;
@@ -174,15 +204,20 @@ impl<'a> WaitingWrite<'a> {
             started = timeout(WAIT_MAX.saturating_sub(OVERDUE_AFTER), &mut self.start).await;
         }
         let Ok(Ok(group)) = started else {
+            end_if_client_is_gone().await;
             self.end = WaitEnd::Refused;
-            return None;
+            return Err(match started {
+                Ok(_) => QUEUE_FULL.to_owned(),
+                Err(_) => format!("this one has waited for {WAIT_MAX:?}"),
+            });
         };
+        self.has_turn = true;
         // This costs a system call, and clients do not give up within the time of one group.
         if group > self.first_group {
             end_if_client_is_gone().await;
         }
         self.end = WaitEnd::Started;
-        Some(WriteTurn(self.queue))
+        Ok(WriteTurn(self.queue))
     }
 
     fn become_overdue(&self) {
@@ -195,7 +230,6 @@ impl<'a> WaitingWrite<'a> {
 impl Drop for WaitingWrite<'_> {
     fn drop(&mut self) {
         let (mut writes, metrics) = (self.queue.writes.lock(), &self.queue.metrics);
-        writes.permits -= self.permits;
         metrics.waiting.dec();
         if self.end == WaitEnd::Started {
             return;
@@ -205,7 +239,8 @@ impl Drop for WaitingWrite<'_> {
             metrics.abandoned.inc();
             has_changed_order = writes.count_abandoned();
         }
-        if writes.waiting.remove(&self.ticket).is_none() {
+        writes.remove(self.ticket);
+        if self.has_turn || self.start.try_recv().is_ok() {
             writes.end_turn();
         }
         let waiting = writes.waiting.len();
@@ -236,7 +271,7 @@ impl WriteQueue {
         };
         // Boxed, because it is large, and most writes do not wait.
         let turn = Box::pin(waiting.turn()).await;
-        turn.ok_or_else(|| self.refusal(&format!("this one has waited for {WAIT_MAX:?}")))
+        turn.map_err(|why| self.refusal(&why))
     }
 
     /// Adds a write to those that wait. `None`: it has a turn at once.
@@ -247,21 +282,25 @@ impl WriteQueue {
             return Ok(None);
         }
         let permits = (1 + body_bytes / BYTES_PER_PERMIT).min(WAITING_MAX);
-        if writes.permits + permits > WAITING_MAX {
+        if !writes.make_room(permits) {
             drop(writes);
-            return Err(self.refusal("the queue is full"));
+            return Err(self.refusal(QUEUE_FULL));
         }
         let (ticket, (sender, start)) = (writes.next_ticket, oneshot::channel());
         writes.next_ticket += 1;
         writes.permits += permits;
-        writes.waiting.insert(ticket, sender);
+        let entry = QueueEntry {
+            permits,
+            start: sender,
+        };
+        writes.waiting.insert(ticket, entry);
         self.metrics.waiting.inc();
         Ok(Some(WaitingWrite {
             queue: self,
             ticket,
-            permits,
             first_group: writes.next_group,
             start,
+            has_turn: false,
             end: WaitEnd::Abandoned,
         }))
     }
@@ -391,6 +430,27 @@ mod tests {
 
         drop((running, waiting));
         assert!(!queue.writes.lock().is_newest_first, "the queue is empty");
+        assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_refuses_its_oldest_write_while_clients_give_up() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let running = busy(&queue).await;
+        drop(add_waiting(&queue, GIVING_UP).await);
+        let mut waiting = add_waiting(&queue, WAITING_MAX + 2).await;
+        let refused = waiting.remove(0).await.unwrap_err();
+        assert!(refused.text.contains(QUEUE_FULL), "{refused:?}");
+        // The client of the second displaced write has given up.
+        drop(waiting.remove(0));
+        assert_eq!(queue.writes.lock().running, RUNNING_MAX);
+
+        let large = queue.turn(BYTES_PER_PERMIT).await.unwrap_err();
+        assert!(large.text.contains(QUEUE_FULL), "{large:?}");
+        assert!(poll_immediate(&mut waiting[0]).await.is_none());
+
+        drop((running, waiting));
+        assert_eq!(queue.writes.lock().permits, 0);
         assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
     }
 
