@@ -1,5 +1,8 @@
 //! Services that speak HTTP: an intention may allow one request and deny another.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
 use serde_json::{Value, json};
 
 use crate::support;
@@ -126,6 +129,75 @@ fn a_new_version_gets_the_requests_that_it_is_meant_to_get() {
         asked("/v1/agent/self").filter(|(who, _)| *who == second)
     });
     assert_eq!(support::mesh::problems(&caller), Vec::<String>::new());
+}
+
+#[test]
+fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass() {
+    const BROKEN: &str = "/v1/agent/health/service/id/broken";
+    let w = World::servers(1).clients(2).start();
+    let (caller, instances) = (w.at(12), [1, 11]);
+    // The applications are the APIs of two agents. Only the first answers `BROKEN` with 503.
+    for node in instances {
+        let application = format!("{}:8500", w.address(node)).parse().unwrap();
+        let sidecar = proxy("shop", 21_000, application, &[]);
+        register(&w.at(node), application, &sidecar);
+    }
+    let broken = r#"{"Name": "broken", "Check": {"TTL": "1h"}}"#;
+    let registered = w.at(1).put("/v1/agent/service/register", broken);
+    registered.unwrap().ok();
+    for entry in [
+        json!({"Kind": "service-defaults", "Name": "shop", "Protocol": "http"}),
+        json!({"Kind": "service-resolver", "Name": "shop", "LoadBalancer": {"Policy": "round_robin"}}),
+        json!({"Kind": "service-defaults", "Name": "web", "UpstreamConfig": {"Defaults": {
+            "PassiveHealthCheck": {"BaseEjectionTime": "1h"}}}}),
+    ] {
+        caller.put("/v1/config", entry.to_string()).unwrap().ok();
+    }
+    let upstream = format!("{}:9191", w.address(12));
+    let nobody = format!("{}:8080", w.address(12)).parse().unwrap();
+    let sidecar = proxy("web", 21_001, nobody, &[("shop", &upstream)]);
+    register(&caller, nobody, &sidecar);
+
+    let shop = Api::new(&upstream);
+    let node_name = |api: &Api| {
+        let answer = api.get("/v1/agent/self").ok();
+        let answer = answer.filter(|answer| answer.status == 200)?;
+        Some(answer.json()["Config"]["NodeName"].clone())
+    };
+    let until_answered_by = |node| {
+        let expected = node_name(&w.at(node)).unwrap();
+        w.until(&format!("{expected} to answer"), || {
+            node_name(&shop).filter(|name| *name == expected)
+        });
+    };
+    let set_maintenance = |node, is_on: bool| {
+        let path = format!("/v1/agent/service/maintenance/shop-sidecar-proxy?enable={is_on}");
+        w.at(node).put(&path, "").unwrap().ok();
+    };
+    for node in instances {
+        until_answered_by(node);
+    }
+    w.until("the first instance to be ejected", || {
+        let is_from_second = |_| shop.get(BROKEN).unwrap().status == 404;
+        (0..10).all(is_from_second).then_some(())
+    });
+
+    // This request keeps the configuration with the ejected instance in use.
+    let mut open = TcpStream::connect(&upstream).unwrap();
+    let request = "GET /v1/agent/monitor HTTP/1.1\r\nHost: shop\r\n\r\n";
+    open.write_all(request.as_bytes()).unwrap();
+    open.read_exact(&mut [0]).unwrap();
+    for node in instances {
+        set_maintenance(node, true);
+    }
+    w.until("no instance to be left", || {
+        node_name(&shop).is_none().then_some(())
+    });
+    // The second one first: as the only instance, even an ejected one is tried.
+    for node in [11, 1] {
+        set_maintenance(node, false);
+        until_answered_by(node);
+    }
 }
 
 #[test]

@@ -199,6 +199,12 @@ impl EndpointState {
         self.reset_failures();
     }
 
+    /// Ends an ejection, and forgets earlier ones.
+    pub fn readmit(&self) {
+        self.ejections.store(0, Relaxed);
+        self.out_until_millis.store(0, Relaxed);
+    }
+
     fn reset_failures(&self) {
         self.failures.store(0, Relaxed);
         self.gateway_failures.store(0, Relaxed);

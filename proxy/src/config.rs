@@ -97,6 +97,16 @@ pub struct MeshService {
     pub tracer: Option<Arc<RequestTracer>>,
 }
 
+impl MeshService {
+    /// The balancers of all upstreams, and that of a service outside the mesh.
+    pub fn balancers(&self) -> impl Iterator<Item = &EndpointBalancer> {
+        let targets = self.outbounds.iter().flat_map(|one| one.targets());
+        let external = self.inbound.iter().filter_map(|one| one.external.as_ref());
+        let upstreams = targets.map(|target| &target.balancer);
+        upstreams.chain(external.map(|external| &external.balancer))
+    }
+}
+
 /// Listener to which the operating system redirects outgoing connections (transparent proxy).
 #[derive(Clone, Debug)]
 pub struct CaptureListener {

@@ -153,6 +153,10 @@ impl DataPlane {
         {
             faults.push(fault);
         }
+        if let Some((_, running)) = &self.given_last {
+            let now = self.clock.monotonic();
+            self.endpoints.readmit_absent(running, now);
+        }
         let before = std::mem::take(&mut self.kept);
         let mut services = Vec::new();
         // Mesh gateways need no certificate: `passthroughs` builds them.

@@ -62,14 +62,14 @@ impl GatewayHop {
 
     /// Records that the gateway has accepted a connection, but the instance has not answered through it.
     pub fn record_unanswered(&self, now: Duration) {
-        resume(&self.gateway);
+        self.gateway.readmit();
         pause(&self.path, now);
     }
 
     /// Records that the instance has answered through the gateway.
     pub fn record_reached(&self) {
-        resume(&self.gateway);
-        resume(&self.path);
+        self.gateway.readmit();
+        self.path.readmit();
     }
 }
 
@@ -80,11 +80,6 @@ fn pause(state: &EndpointState, now: Duration) {
     let times = state.ejections.fetch_add(1, Relaxed) + 1;
     let until = now + GATEWAY_PAUSE * times.min(GATEWAY_PAUSES_MAX);
     state.out_until_millis.store(millis(until), Relaxed);
-}
-
-fn resume(state: &EndpointState) {
-    state.ejections.store(0, Relaxed);
-    state.out_until_millis.store(0, Relaxed);
 }
 
 impl Endpoint {

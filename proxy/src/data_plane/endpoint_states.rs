@@ -1,12 +1,15 @@
 //! Load and failures of endpoints, which outlive a configuration.
 //!
-//! Owns: which endpoints share them: an instance has the same state behind whichever mesh gateway.
+//! Owns: which endpoints share them: an instance has the same state behind whichever mesh gateway. An ejection
+//! does not outlive the absence of its endpoint.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::balance::{Endpoint, EndpointState, GatewayHop};
+use crate::balance::{Endpoint, EndpointBalancer, EndpointState, GatewayHop};
+use crate::config::RunningConfig;
 use crate::snapshot::{EndpointPlan, TargetPlan};
 
 /// Where an endpoint is.
@@ -82,6 +85,26 @@ impl EndpointStates {
     ) -> Arc<EndpointState> {
         let key = (service.clone(), port.cloned(), place);
         self.endpoints.entry(key).or_default().clone()
+    }
+
+    /// Ends the ejections of endpoints that `running` lacks. If one of them returns, its health checks pass again. Its
+    /// state may still be here then, because open connections keep earlier configurations alive.
+    pub(super) fn readmit_absent(&self, running: &RunningConfig, now: Duration) {
+        let ejected = self.endpoints.values().filter(|e| e.is_ejected(now));
+        let mut absent: HashMap<_, _> = ejected.map(|e| (Arc::as_ptr(e), e)).collect();
+        if absent.is_empty() {
+            return;
+        }
+        let balancers = running.services.iter().flat_map(|s| s.balancers());
+        for endpoint in balancers.flat_map(EndpointBalancer::endpoints) {
+            absent.remove(&Arc::as_ptr(&endpoint.state));
+            if let Some(hop) = &endpoint.behind {
+                absent.remove(&Arc::as_ptr(&hop.path));
+            }
+        }
+        for state in absent.into_values() {
+            state.readmit();
+        }
     }
 
     /// Drops what no configuration refers to.
