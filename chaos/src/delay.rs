@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -118,13 +119,15 @@ fn start_wirefilter(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
         return Err(cause).context("remove the socket of an earlier delay");
     }
     let switch = start_program("vde_switch", &["--hub", "--tap", &near, "--sock", &socket])?;
-    wait_until(|| Path::new(&socket).join("ctl").exists())?;
+    // The file exists a moment before the switch listens, and wirefilter tries only once.
+    let control = Path::new(&socket).join("ctl");
+    wait_until("vde_switch", || UnixStream::connect(&control).is_ok())?;
     let range = |way: &str, ms: u32| format!("{way}{ms}+{}", ms / 2);
     let (outward, inward) = (range("LR", delay.outward_ms), range("RL", delay.inward_ms));
     let ends = format!("{socket}:tap://{far}");
     let filter = start_program("wirefilter", &["-v", &ends, "-d", &outward, "-d", &inward])?;
     // A tap device has a carrier while a program uses it.
-    wait_until(|| {
+    wait_until("wirefilter", || {
         let shown = Command::new("ip").args(["link", "show", &far]).output();
         shown.is_ok_and(|shown| String::from_utf8_lossy(&shown.stdout).contains("LOWER_UP"))
     })?;
@@ -146,14 +149,14 @@ fn start_program(program: &str, arguments: &[&str]) -> Result<Child> {
         .with_context(|| format!("start {program}"))
 }
 
-fn wait_until(is_ready: impl Fn() -> bool) -> Result<()> {
+fn wait_until(program: &str, is_ready: impl Fn() -> bool) -> Result<()> {
     for _ in 0..START_TRIES {
         if is_ready() {
             return Ok(());
         }
         std::thread::sleep(START_PAUSE);
     }
-    bail!("a delayed link does not start")
+    bail!("{program} does not start for a delayed link")
 }
 
 fn near_bridge(server: u8) -> String {
