@@ -46,11 +46,12 @@ fn a_follower_reaches_its_leader_through_the_third(world: &Machines) {
         let reply = api().within(SOON).get("/v1/kv/color?consistent&raw").ok()?;
         (reply.text() == "red").then_some(())
     });
-    let written = first(world, follower, || {
+    let write = || {
         let path = "/v1/kv/from-the-follower";
         let reply = api().within(SOON).put(path, "1").ok()?;
         (reply.status == 200).then_some(())
-    });
+    };
+    let written = first(world, follower, write);
     say(&format!(
         "a follower was cut off from its leader: read after {read:?}, written after {written:?} more"
     ));
@@ -69,6 +70,16 @@ fn a_follower_reaches_its_leader_through_the_third(world: &Machines) {
         "no election"
     );
     vanish(world, leader, follower, false);
+
+    let is_third = |server: &&str| ![leader, follower].contains(server);
+    let third = SERVERS.into_iter().find(is_third).unwrap();
+    vanish(world, third, follower, true);
+    let written = first(world, follower, write);
+    say(&format!(
+        "the detour was cut off: written after {written:?}"
+    ));
+    assert!(written < SOON);
+    vanish(world, third, follower, false);
     world.everybody_is_alive();
 }
 

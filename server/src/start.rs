@@ -242,6 +242,7 @@ impl Server {
             .initial_stream_window_size(2 << 20)
             .initial_connection_window_size(8 << 20)
             .http2_keepalive_interval(Some(Duration::from_secs(20)))
+            .http2_max_pending_accept_reset_streams(Some(agents::RESETS_AT_ONCE_MAX))
             .add_service(service)
             .serve_with_incoming(ReceiverStream::new(rpc_rx));
         let rpc = async move {

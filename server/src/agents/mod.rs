@@ -50,9 +50,9 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow control window of a connection. Larger than what stalled readers fill in practice, so that they do not
 /// hold up other calls.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
-/// Streams that may be reset at once. An agent cancels many calls when its clients disconnect together; that is no
-/// attack.
-const RESETS_AT_ONCE_MAX: usize = 4_096;
+/// Streams that may be reset at once. An agent or a server cancels many calls when its clients disconnect together;
+/// that is no attack.
+pub(crate) const RESETS_AT_ONCE_MAX: usize = 4_096;
 /// Idle time after which an agent with open calls is pinged, and time for its reply before the connection is closed.
 const PING_AFTER: Duration = Duration::from_secs(20);
 /// Time for running calls to finish when the server role stops.

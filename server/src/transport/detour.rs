@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
 
-use super::{DETOUR, ServerPortConnection, ServerTransport, connect};
+use super::{DETOUR, ServerPortConnection, ServerTransport, connect, detect_dead_peer_soon};
 
 /// Head start of the direct connection before others are attempted in parallel.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(200);
@@ -54,10 +54,14 @@ impl ActiveDetours {
 
 impl ServerTransport {
     /// Connects to the server at `address` by the fastest route. The direct one has a head start, unless it was blocked
-    /// the last time.
+    /// the last time. `user_timeout`: for the connection to a server that forwards, see [`detect_dead_peer_soon`].
     ///
     /// Errors: those of the direct connection.
-    pub(super) async fn fastest_route(&self, address: &str) -> io::Result<ServerRoute> {
+    pub(super) async fn fastest_route(
+        &self,
+        address: &str,
+        user_timeout: Option<Duration>,
+    ) -> io::Result<ServerRoute> {
         let direct = connect(address);
         tokio::pin!(direct);
         let head_start = match self.detours.leads_to(address) {
@@ -73,7 +77,10 @@ impl ServerTransport {
         let mut detours: FuturesUnordered<_> = self
             .other_servers(address)
             .into_iter()
-            .map(|other| async move { (self.connect_through(&other, address).await, other) })
+            .map(|other| async move {
+                let reached = self.connect_through(&other, address, user_timeout).await;
+                (reached, other)
+            })
             .collect();
         loop {
             tokio::select! {
@@ -122,11 +129,16 @@ impl ServerTransport {
         &self,
         other: &str,
         address: &str,
+        user_timeout: Option<Duration>,
     ) -> io::Result<ServerPortConnection> {
         let tcp = connect(other).await?;
         if tcp.local_addr()?.ip() == tcp.peer_addr()?.ip() {
             // This server itself, which has no better route.
             return Err(io::ErrorKind::HostUnreachable.into());
+        }
+        if let Some(limit) = user_timeout {
+            // The link of this server may be the broken one. TCP would then wait twice as long after each lost packet.
+            detect_dead_peer_soon(&tcp, limit)?;
         }
         let mut stream = self.with_tls(tcp).await?;
         let length = u8::try_from(address.len()).map_err(io::Error::other)?;

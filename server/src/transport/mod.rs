@@ -185,12 +185,13 @@ impl ServerTransport {
 
     async fn dial_protocol(&self, address: &str, kind: u8) -> io::Result<ServerPortConnection> {
         let dialing = async {
-            let mut stream = match self.fastest_route(address).await? {
+            // Not for Raft: it detects dead connections itself, and a follower that writes a snapshot may stop reading for
+            // long.
+            let user_timeout = (kind == RPC).then_some(SERVER_TCP_USER_TIMEOUT);
+            let mut stream = match self.fastest_route(address, user_timeout).await? {
                 ServerRoute::Direct(tcp) => {
-                    // Not for Raft: it detects dead connections itself, and a follower that writes a snapshot may stop
-                    // reading for long.
-                    if kind == RPC {
-                        detect_dead_peer_soon(&tcp, SERVER_TCP_USER_TIMEOUT)?;
+                    if let Some(limit) = user_timeout {
+                        detect_dead_peer_soon(&tcp, limit)?;
                     }
                     self.with_tls(tcp).await?
                 }
