@@ -73,13 +73,19 @@ fn a_follower_reaches_its_leader_through_the_third(world: &Machines) {
 
     let is_third = |server: &&str| ![leader, follower].contains(server);
     let third = SERVERS.into_iter().find(is_third).unwrap();
-    vanish(world, third, follower, true);
-    let written = first(world, follower, write);
-    say(&format!(
-        "the detour was cut off: written after {written:?}"
-    ));
-    assert!(written < SOON);
-    vanish(world, third, follower, false);
+    for (end, role) in [(follower, "follower"), (leader, "leader")] {
+        // A connection stays on its detour when the direct route works again.
+        vanish(world, leader, follower, true);
+        first(world, follower, write);
+        vanish(world, leader, follower, false);
+        vanish(world, third, end, true);
+        let written = first(world, follower, write);
+        say(&format!(
+            "the detour was cut off from the {role}: written after {written:?}"
+        ));
+        assert!(written < SOON);
+        vanish(world, third, end, false);
+    }
     world.everybody_is_alive();
 }
 

@@ -21,8 +21,8 @@ use weft_proto::v1;
 use super::connection_limit::{AddressPermit, ConnectionsByAddress, MaxConns, PermittedConnection};
 use super::movable_socket::{MovableSocket, SocketMove};
 use super::{
-    AGENT, DETOUR, ENROL, RAFT, RPC, RpcTls, ServerPortConnection, ServerTransport, TLS_HANDSHAKE,
-    datacenters, detour, greeting, prepare,
+    AGENT, DETOUR, ENROL, RAFT, RPC, RPC_DETOUR, RpcTls, ServerPortConnection, ServerTransport,
+    TLS_HANDSHAKE, datacenters, detour, greeting, prepare,
 };
 
 /// Accepts connections on the server port and dispatches them by protocol.
@@ -142,8 +142,8 @@ impl ServerPortAcceptor {
                                 datacenters::forward(&transport, seated, greeting).await;
                             }
                             ConnectionKind::Enrol => enrol(seated),
-                            ConnectionKind::Detour(to) => {
-                                detour::forward(&transport, Box::new(seated), &to).await;
+                            ConnectionKind::Detour { to, is_rpc } => {
+                                detour::forward(&transport, Box::new(seated), &to, is_rpc).await;
                             }
                         }
                     }
@@ -172,7 +172,10 @@ enum ConnectionKind {
     Datacenter(v1::AgentGreeting),
     Enrol,
     /// Forwarded to the server at this address.
-    Detour(String),
+    Detour {
+        to: String,
+        is_rpc: bool,
+    },
 }
 
 async fn identify_protocol(
@@ -215,11 +218,14 @@ async fn identify_protocol(
     let kind = match stream.read_u8().await? {
         RAFT => ConnectionKind::Raft,
         RPC => ConnectionKind::Rpc,
-        DETOUR if no_server.is_none() => {
-            ConnectionKind::Detour(detour::destination(&mut stream).await?)
+        kind @ (DETOUR | RPC_DETOUR) => {
+            if let Some(refusal) = no_server {
+                return Err(refusal);
+            }
+            let to = detour::destination(&mut stream).await?;
+            let is_rpc = kind == RPC_DETOUR;
+            ConnectionKind::Detour { to, is_rpc }
         }
-        // Refused below, because the client is no server.
-        DETOUR => ConnectionKind::Detour(String::new()),
         AGENT => {
             let greeting = greeting::accept_greeting(&mut stream, us, server_of.as_deref()).await?;
             let kind = if greeting.datacenter == us.datacenter {

@@ -14,7 +14,10 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
 
-use super::{DETOUR, ServerPortConnection, ServerTransport, connect, detect_dead_peer_soon};
+use super::{
+    DETOUR, RPC_DETOUR, SERVER_TCP_USER_TIMEOUT, ServerPortConnection, ServerTransport, connect,
+    detect_dead_peer_soon,
+};
 
 /// Head start of the direct connection before others are attempted in parallel.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(200);
@@ -22,6 +25,7 @@ const DIRECT_HEAD_START: Duration = Duration::from_millis(200);
 const FORWARD_LIMIT: Duration = Duration::from_secs(2);
 /// Reply of the forwarding server when it has reached the destination.
 const REACHED: u8 = 1;
+const NOT_REACHED: u8 = 0;
 
 /// A connection to a server, before TLS.
 pub(super) enum ServerRoute {
@@ -54,13 +58,13 @@ impl ActiveDetours {
 
 impl ServerTransport {
     /// Connects to the server at `address` by the fastest route. The direct one has a head start, unless it was blocked
-    /// the last time. `user_timeout`: for the connection to a server that forwards, see [`detect_dead_peer_soon`].
+    /// the last time. `is_rpc`: it is not for Raft.
     ///
     /// Errors: those of the direct connection.
     pub(super) async fn fastest_route(
         &self,
         address: &str,
-        user_timeout: Option<Duration>,
+        is_rpc: bool,
     ) -> io::Result<ServerRoute> {
         let direct = connect(address);
         tokio::pin!(direct);
@@ -78,7 +82,7 @@ impl ServerTransport {
             .other_servers(address)
             .into_iter()
             .map(|other| async move {
-                let reached = self.connect_through(&other, address, user_timeout).await;
+                let reached = self.connect_through(&other, address, is_rpc).await;
                 (reached, other)
             })
             .collect();
@@ -129,20 +133,37 @@ impl ServerTransport {
         &self,
         other: &str,
         address: &str,
-        user_timeout: Option<Duration>,
+        is_rpc: bool,
+    ) -> io::Result<ServerPortConnection> {
+        let kind = if is_rpc { RPC_DETOUR } else { DETOUR };
+        match self.request_detour(other, address, kind, is_rpc).await {
+            // That is how an earlier version refuses the type byte.
+            Err(cause) if is_rpc && is_closed_by_peer(&cause) => {
+                self.request_detour(other, address, DETOUR, is_rpc).await
+            }
+            result => result,
+        }
+    }
+
+    async fn request_detour(
+        &self,
+        other: &str,
+        address: &str,
+        kind: u8,
+        is_rpc: bool,
     ) -> io::Result<ServerPortConnection> {
         let tcp = connect(other).await?;
         if tcp.local_addr()?.ip() == tcp.peer_addr()?.ip() {
             // This server itself, which has no better route.
             return Err(io::ErrorKind::HostUnreachable.into());
         }
-        if let Some(limit) = user_timeout {
-            // The link of this server may be the broken one. TCP would then wait twice as long after each lost packet.
-            detect_dead_peer_soon(&tcp, limit)?;
+        if is_rpc {
+            // Either part of the detour may fail. TCP would then wait twice as long after each lost packet.
+            detect_dead_peer_soon(&tcp, SERVER_TCP_USER_TIMEOUT)?;
         }
         let mut stream = self.with_tls(tcp).await?;
         let length = u8::try_from(address.len()).map_err(io::Error::other)?;
-        let mut request = vec![DETOUR, length];
+        let mut request = vec![kind, length];
         request.extend_from_slice(address.as_bytes());
         stream.write_all(&request).await?;
         stream.flush().await?;
@@ -171,6 +192,13 @@ fn is_route_blocked(cause: &io::Error) -> bool {
     )
 }
 
+fn is_closed_by_peer(cause: &io::Error) -> bool {
+    matches!(
+        cause.kind(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+    )
+}
+
 /// Reads the address of the destination.
 pub(super) async fn destination(stream: &mut ServerPortConnection) -> io::Result<String> {
     let mut address = vec![0; usize::from(stream.read_u8().await?)];
@@ -183,6 +211,7 @@ pub(super) async fn forward(
     transport: &Arc<ServerTransport>,
     mut from: ServerPortConnection,
     address: &str,
+    is_rpc: bool,
 ) {
     if !transport.is_pool_server(address) {
         tracing::warn!(reason = "server.detour_refused", server.addr = %address, "refused to forward to an address that is not a server of this pool");
@@ -190,12 +219,44 @@ pub(super) async fn forward(
     }
     let forwarding = async {
         let dialed = tokio::time::timeout(FORWARD_LIMIT, connect(address)).await;
-        let mut to = dialed.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        from.write_all(&[REACHED]).await?;
+        let dialed = dialed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let reply = if dialed.is_ok() { REACHED } else { NOT_REACHED };
+        from.write_all(&[reply]).await?;
         from.flush().await?;
+        let mut to = dialed?;
+        if is_rpc {
+            detect_dead_peer_soon(&to, SERVER_TCP_USER_TIMEOUT)?;
+        }
         copy_bidirectional(&mut from, &mut to).await
     };
     if let Err(cause) = forwarding.await {
         tracing::debug!(server.addr = %address, error = %cause, "forwarding to a server ended");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_of_an_earlier_version_forwards_rpc_too() {
+        // Connections to it come from 127.0.0.1, so it is another server.
+        let listener = TcpListener::bind("127.0.0.2:0").await.unwrap();
+        let other = listener.local_addr().unwrap().to_string();
+        let earlier_version = async {
+            let (mut refused, _) = listener.accept().await.unwrap();
+            assert_eq!(refused.read_u8().await.unwrap(), RPC_DETOUR);
+            drop(refused);
+            let mut accepted: ServerPortConnection = Box::new(listener.accept().await.unwrap().0);
+            assert_eq!(accepted.read_u8().await.unwrap(), DETOUR);
+            assert_eq!(destination(&mut accepted).await.unwrap(), "leader:8300");
+            accepted.write_all(&[REACHED, 42]).await.unwrap();
+        };
+        let transport = ServerTransport::new(None, Duration::from_secs(30));
+        let dialing = transport.connect_through(&other, "leader:8300", true);
+        let (stream, ()) = tokio::join!(dialing, earlier_version);
+        assert_eq!(stream.unwrap().read_u8().await.unwrap(), 42);
     }
 }

@@ -42,6 +42,8 @@ const AGENT: u8 = 0x03;
 const ENROL: u8 = 0x04;
 /// A server that reaches another one through this server ([`detour`]).
 const DETOUR: u8 = 0x05;
+/// As [`DETOUR`], for a connection of [`RPC`]. Earlier versions refuse it.
+const RPC_DETOUR: u8 = 0x06;
 /// First byte of a TLS record of type handshake (RFC 8446 §5.1): a TLS peer on a clear-text port.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -185,13 +187,12 @@ impl ServerTransport {
 
     async fn dial_protocol(&self, address: &str, kind: u8) -> io::Result<ServerPortConnection> {
         let dialing = async {
-            // Not for Raft: it detects dead connections itself, and a follower that writes a snapshot may stop reading for
-            // long.
-            let user_timeout = (kind == RPC).then_some(SERVER_TCP_USER_TIMEOUT);
-            let mut stream = match self.fastest_route(address, user_timeout).await? {
+            let mut stream = match self.fastest_route(address, kind == RPC).await? {
                 ServerRoute::Direct(tcp) => {
-                    if let Some(limit) = user_timeout {
-                        detect_dead_peer_soon(&tcp, limit)?;
+                    // Not for Raft: it detects dead connections itself, and a follower that writes a snapshot may stop
+                    // reading for long.
+                    if kind == RPC {
+                        detect_dead_peer_soon(&tcp, SERVER_TCP_USER_TIMEOUT)?;
                     }
                     self.with_tls(tcp).await?
                 }
