@@ -52,6 +52,8 @@ pub enum ResetReason {
     Lost = 8,
     /// The application has no port of the requested name.
     NoPort = 9,
+    /// The proxy has not received the intentions yet, usually because its service is new.
+    NoIntentions = 10,
     /// A reason that a newer version has sent.
     Unknown = 255,
 }
@@ -72,6 +74,7 @@ impl ResetReason {
             Protocol,
             Lost,
             NoPort,
+            Self::NoIntentions,
         ];
         known
             .into_iter()
@@ -85,7 +88,7 @@ impl ResetReason {
     pub const fn is_unprocessed(self) -> bool {
         matches!(
             self,
-            Self::NoApplication | Self::NoPort | Self::Limit | Self::Drained
+            Self::NoApplication | Self::NoPort | Self::NoIntentions | Self::Limit | Self::Drained
         )
     }
 
@@ -103,6 +106,7 @@ impl ResetReason {
             Self::Protocol => "proxy.protocol",
             Self::Lost => "proxy.tunnel_lost",
             Self::NoPort => "proxy.no_port",
+            Self::NoIntentions => "intention.unknown",
             Self::Unknown => "proxy.unknown",
         }
     }

@@ -143,6 +143,7 @@ impl RefusalCause {
             "proxy.limit" => ResetReason::Limit,
             "proxy.no_application" | external::TLS_FAILED => ResetReason::NoApplication,
             NO_PORT => ResetReason::NoPort,
+            "intention.unknown" => ResetReason::NoIntentions,
             "proxy.identity" => ResetReason::Identity,
             _ => ResetReason::Denied,
         }

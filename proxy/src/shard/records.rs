@@ -326,6 +326,9 @@ pub(super) fn failure_detail(reason: ResetReason, pair: &ServicePair) -> Option<
             format!("the proxy of {destination} cannot connect to its application")
         }
         ResetReason::NoPort => format!("{destination} has no port of the requested name"),
+        ResetReason::NoIntentions => {
+            format!("the proxy of {destination} has not received the intentions yet")
+        }
         ResetReason::Limit => format!("{destination} has reached a limit of its connections"),
         ResetReason::Identity => format!("the certificate of {source} is not valid any more"),
         ResetReason::Lost => "the connection between the two proxies was lost".to_owned(),

@@ -385,6 +385,28 @@ fn a_connection_goes_to_another_instance_if_the_application_does_not_listen() {
 }
 
 #[test]
+fn a_connection_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (near, mut new, old) = (Node::new(&mesh), Node::new(&mesh), Node::new(&mesh));
+        new.has_intentions = false;
+        let (new_app, old_app) = (application("new:").await, application("old:").await);
+        let unserved = new.called(&mesh, "db", new_app, ALLOW_WEB).await;
+        let served = old.called(&mesh, "db", old_app, ALLOW_WEB).await;
+        let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
+        for _ in 0..6 {
+            assert_eq!(talk(web, "x").await.unwrap(), "old:x");
+        }
+        new.until_reason("intention.unknown").await;
+        assert_eq!(near.reasons().await, Vec::<String>::new());
+
+        let alone = near.caller(&mesh, "web", "db", &[unserved]).await;
+        assert!(talk(alone, "x").await.is_err());
+        near.until_reason("intention.unknown").await;
+    });
+}
+
+#[test]
 fn an_application_that_accepts_and_closes_is_not_taken_for_one_that_does_not_listen() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);

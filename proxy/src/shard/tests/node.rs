@@ -55,6 +55,8 @@ pub(in crate::shard) struct Node {
     records: Mutex<Vec<ObservedRequest>>,
     /// Whether its services only record what the intentions deny.
     pub(in crate::shard) audits_all: bool,
+    /// Whether its services have received their intentions.
+    pub(super) has_intentions: bool,
     /// HTTP settings of its services; `None`: TCP.
     pub(in crate::shard) http: Option<HttpSettings>,
     /// Routes of its upstreams. If there are any, each endpoint is a branch of its own.
@@ -91,6 +93,7 @@ impl Node {
             config: Mutex::default(),
             lines,
             records: Mutex::default(),
+            has_intentions: true,
             audits_all: false,
             http: None,
             routes: Vec::new(),
@@ -189,6 +192,7 @@ impl Node {
             rules: RequestRules::new(intentions(sources).exact.as_deref(), None),
             intentions: DestinationIntentions {
                 audits_all: self.audits_all,
+                index: intentions(sources).index.filter(|_| self.has_intentions),
                 ..intentions(sources)
             },
             http: self.http,
