@@ -1,9 +1,10 @@
-//! A nearly full disk: writes are refused with a clear text, reads go on, and room makes writes go on.
+//! A full disk: writes are refused with a clear text, reads go on, and room makes writes go on.
 //!
 //! Mounts a small ext4 on a loop device, which only root may do; without that it says so and ends.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use crate::support;
 use crate::support::World;
@@ -66,6 +67,49 @@ fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
     assert_eq!(at.kv_get("color", "").as_deref(), Some("green"));
 }
 
+#[test]
+fn a_server_waits_for_room_for_its_next_log_segment() {
+    let mut w = World::servers(1).with("-hcl=raft_logstore { wal { segment_size_mb = 1 } }");
+    let Some(disk) = SmallDisk::mount(&w.path("disk"), 64 * MIB) else {
+        return;
+    };
+    w.keep_data_in(1, &disk.at.join("s1"));
+    let (dir, ballast) = (disk.at.clone(), disk.at.join("ballast"));
+    let mut w = Guarded {
+        world: w.start(),
+        _disk: disk,
+    };
+    let at = w.world.at(1);
+    at.kv_put("color", "red");
+    // Deletions are accepted on a full disk, and long names fill the segment soon.
+    let deletion = format!("/v1/kv/{}", "k".repeat(30_000));
+    let fill_segment = |world: &World, waits: usize| {
+        fill(&dir, &ballast, 0);
+        world.until("the log to wait for room", || {
+            at.within(Duration::from_secs(1)).delete(&deletion).ok();
+            (world.log(1).matches("raft log waits for room").count() == waits).then_some(())
+        });
+    };
+
+    fill_segment(&w.world, 1);
+    assert_eq!(at.kv_get("color", "stale").as_deref(), Some("red"));
+    assert_eq!(at.kv_get("color", "").as_deref(), Some("red"));
+    std::fs::remove_file(&ballast).unwrap();
+    w.world.until("writes to go on", || {
+        let reply = at.put("/v1/kv/color", "green").ok();
+        reply.filter(|reply| reply.status == 200)
+    });
+    assert!(w.world.log(1).contains("raft log has room again"));
+
+    // The wait does not delay a shutdown.
+    fill_segment(&w.world, 2);
+    w.world.stop(1);
+    std::fs::remove_file(&ballast).unwrap();
+    w.world.restart(1);
+    w.world.settle();
+    assert_eq!(at.kv_get("color", "").as_deref(), Some("green"));
+}
+
 /// Drops the world, and so its processes, before the disk they use.
 struct Guarded {
     world: World,
@@ -76,7 +120,8 @@ struct Guarded {
 fn fill(dir: &Path, ballast: &Path, percent: u64) {
     let fs = rustix::fs::statvfs(dir).unwrap();
     let (free, total) = (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize);
-    let length = free.saturating_sub(total * percent / 100);
+    // The file's own metadata needs some blocks.
+    let length = free.saturating_sub((total * percent / 100).max(64 << 10));
     run(
         "fallocate",
         &["-l", &length.to_string(), ballast.to_str().unwrap()],
@@ -86,7 +131,7 @@ fn fill(dir: &Path, ballast: &Path, percent: u64) {
 
 /// Written past the test runner's capture: nobody is to take a skipped test for a passed one.
 fn skipped(why: &str) {
-    let line = format!("\nSKIPPED a_nearly_full_disk_refuses_writes_and_serves_reads: {why}\n");
+    let line = format!("\nSKIPPED a test of a full disk: {why}\n");
     let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
 }
 

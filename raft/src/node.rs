@@ -653,6 +653,7 @@ impl RaftNodeStartup {
             let (ask, asked) = oneshot::channel();
             runtime.block_on(async move {
                 let stop = RaftStopHandle { ask, done };
+                let store = Arc::clone(&self.store);
                 let node = self.build(stop).await;
                 let raft = node.as_ref().ok().map(|node| node.inner.raft.clone());
                 // `start` waits for this result.
@@ -660,6 +661,7 @@ impl RaftNodeStartup {
                 let Some(raft) = raft else { return };
                 // The sender was used or dropped: stop in both cases.
                 asked.await.ok();
+                store.stop_waiting();
                 raft.shutdown().await.ok();
             });
             runtime.shutdown_timeout(Duration::from_secs(1));

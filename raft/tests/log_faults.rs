@@ -703,24 +703,6 @@ fn a_failed_write_or_sync_ends_the_log() {
 }
 
 #[test]
-fn a_full_disk_ends_the_log_and_loses_nothing() {
-    let disk = FaultDisk::new();
-    disk.plan(FaultPlan {
-        capacity_bytes: Some(40 << 10),
-        ..FaultPlan::default()
-    });
-    let log = open(&disk).unwrap();
-    let before = log.space().unwrap();
-    assert!(!before.below_percent(5), "{before:?}");
-    let (acked, error) = append_until_error(&log, 1_000);
-    assert!(acked > 20 && error.is_some(), "{acked} {error:?}");
-    drop(log);
-    disk.plan(FaultPlan::default());
-    let log = open(&disk).unwrap();
-    assert_eq!(log.state().last, Some(at(1, acked - 1)));
-}
-
-#[test]
 fn stats_count_what_was_done() {
     let log = open(&FaultDisk::new()).unwrap();
     let (acked, _) = append_until_error(&log, 50);

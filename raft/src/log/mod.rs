@@ -107,6 +107,10 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// Size of the log on disk and in entries.
     fn usage(&self) -> LogUsage;
+
+    /// From now on, changes fail instead of waiting for room on the disk. Called before a shutdown, which waits for
+    /// changes.
+    fn stop_waiting(&self) {}
 }
 
 /// Size of a log.

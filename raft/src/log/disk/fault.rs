@@ -26,6 +26,8 @@ pub struct FaultPlan {
     pub sync_error_at: Option<u64>,
     /// Total size of all files, in bytes, beyond which writes fail with ENOSPC.
     pub capacity_bytes: Option<u64>,
+    /// Whether renames fail with ENOSPC, as they can on a full XFS.
+    pub has_no_room_for_names: bool,
 }
 
 /// An in-memory [`LogDisk`]. Clones share the folder.
@@ -191,20 +193,19 @@ impl LogDisk for FaultDisk {
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
         let mut model = self.model.lock();
         model.change()?;
-        if model
-            .plan
-            .capacity_bytes
-            .is_some_and(|max| model.used_bytes() + len > max)
-        {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        let capacity = model.plan.capacity_bytes.unwrap_or(u64::MAX);
+        // Like `fallocate`, a creation that fails keeps the blocks that it got.
+        let granted = len.min(capacity.saturating_sub(model.used_bytes()));
         let id = model.files.len();
-        let bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+        let bytes = vec![0; usize::try_from(granted).map_err(io::Error::other)?];
         model.files.push(FileModel {
             bytes,
             ..FileModel::default()
         });
         model.rename_change(NameChange::Create(name.to_owned(), id));
+        if granted < len {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         Ok(Arc::new(FaultFile {
             model: Arc::clone(&self.model),
             id,
@@ -215,6 +216,9 @@ impl LogDisk for FaultDisk {
         let mut model = self.model.lock();
         model.change()?;
         model.id(from)?;
+        if model.plan.has_no_room_for_names {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         model.rename_change(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }

@@ -20,6 +20,7 @@ use super::format::{
     ChecksumSeed, HEADER_BLOCK, PAGE, RECORD_HEADER, RecordHeader, RecordType, SegmentHeader,
     record_size,
 };
+use super::full_disk::{FullDiskWait, is_disk_full};
 use super::reader::OpenSegments;
 use super::recover::{WalSegment, segment_name, spare_name};
 use super::spare_files::{SpareFile, SpareFilePool};
@@ -40,6 +41,7 @@ pub(super) struct WalEngine {
     pub(super) stats: Arc<LogStats>,
     pub(super) files: Arc<OpenSegments>,
     pub(super) spares: SpareFilePool,
+    pub(super) full_disk: Arc<FullDiskWait>,
     pub(super) segment_bytes: u64,
     pub(super) salt: u64,
     /// Oldest first; the last one is active.
@@ -257,11 +259,12 @@ impl WalEngine {
             + vote_len.next_multiple_of(8)
             + size
             + SEAL_BYTES;
+        let (wanted, folder) = (self.segment_bytes.max(needed), self.disk.path(""));
         let SpareFile {
             name: aside,
             file,
             capacity,
-        } = self.spares.take(self.segment_bytes.max(needed))?;
+        } = self.full_disk.retry(&folder, || self.spares.take(wanted))?;
         let (prev_epoch, prev_end) = self
             .segments
             .back()
@@ -290,7 +293,9 @@ impl WalEngine {
         self.write()?;
         self.sync(file_again.as_ref())?;
         self.synced = self.active().end;
-        self.disk.rename(&aside, &name)?;
+        // On XFS, a new name can need space.
+        self.full_disk
+            .retry(&folder, || self.disk.rename(&aside, &name))?;
         self.sync_dir()?;
         self.files.insert(epoch, file_again);
         Ok(())
@@ -324,19 +329,28 @@ impl WalEngine {
             return Ok(false);
         };
         self.files.remove(segment.header.epoch);
-        let recycled = segment.header.capacity == self.segment_bytes && self.spares.wants_more();
-        if recycled {
-            let name = spare_name(self.spares.next_number());
-            self.disk.rename(&segment.name, &name)?;
-            self.sync_dir()?;
-            self.spares.give(SpareFile {
-                name,
-                file: segment.file,
-                capacity: segment.header.capacity,
-            });
-        } else {
+        if !self.recycle(&segment)? {
             self.disk.remove(&segment.name)?;
         }
+        Ok(true)
+    }
+
+    /// Makes an unused segment the spare file, if there is none. Returns whether it did.
+    fn recycle(&mut self, segment: &WalSegment) -> io::Result<bool> {
+        if segment.header.capacity != self.segment_bytes || !self.spares.wants_more() {
+            return Ok(false);
+        }
+        let name = spare_name(self.spares.next_number());
+        match self.disk.rename(&segment.name, &name) {
+            Err(error) if is_disk_full(&error) => return Ok(false),
+            renamed => renamed?,
+        }
+        self.sync_dir()?;
+        self.spares.give(SpareFile {
+            name,
+            file: Arc::clone(&segment.file),
+            capacity: segment.header.capacity,
+        });
         Ok(true)
     }
 

@@ -9,6 +9,7 @@
 
 mod engine;
 mod format;
+mod full_disk;
 mod reader;
 mod recover;
 mod spare_files;
@@ -23,6 +24,7 @@ use weft_proto::clock::{Clock, SystemClock};
 
 use self::engine::{PendingRecords, WalEngine};
 pub(super) use self::format::entry_kind;
+use self::full_disk::FullDiskWait;
 use self::reader::{OpenSegments, SegmentReader};
 use self::spare_files::SpareFilePool;
 use super::batching::{LogFrontend, LogStoreLimits};
@@ -67,10 +69,13 @@ impl Default for WalOptions {
 }
 
 /// The write-ahead log. Dropping it closes it cleanly.
+///
+/// If the disk has no room for the next segment, changes wait for room, like for a slow sync.
 pub struct WriteAheadLog {
     front: LogFrontend,
     disk: Arc<dyn LogDisk>,
     stats: Arc<LogStats>,
+    full_disk: Arc<FullDiskWait>,
 }
 
 impl WriteAheadLog {
@@ -120,12 +125,14 @@ impl WriteAheadLog {
             files.insert(segment.header.epoch, Arc::clone(&segment.file));
         }
         let stats = Arc::new(LogStats::default());
+        let full_disk = Arc::new(FullDiskWait::default());
         let mut engine = WalEngine {
             disk: Arc::clone(&disk),
             clock: options.clock,
             stats: Arc::clone(&stats),
             files: Arc::clone(&files),
             spares: SpareFilePool::new(Arc::clone(&disk), next_number, has_threads),
+            full_disk: Arc::clone(&full_disk),
             segment_bytes: options
                 .segment_bytes
                 .clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
@@ -151,12 +158,18 @@ impl WriteAheadLog {
         let (engine, reader) = (Box::new(engine), Box::new(reader));
         let (recovered, counters) = (found.recovered, Arc::clone(&stats));
         let front = if has_threads {
+            full_disk.enable();
             LogFrontend::start("raft-log", engine, reader, recovered, limits, counters)
                 .map_err(|e| opening(&*disk, "start the writer of", e))?
         } else {
             LogFrontend::without_thread(engine, reader, recovered, limits, counters)
         };
-        Ok(Self { front, disk, stats })
+        Ok(Self {
+            front,
+            disk,
+            stats,
+            full_disk,
+        })
     }
 
     /// Makes the next queued changes durable and calls their callbacks, if the log has no threads. Without queued
@@ -175,6 +188,13 @@ impl WriteAheadLog {
     /// Free space on the file system that contains the log.
     pub fn space(&self) -> io::Result<DiskSpace> {
         self.disk.space()
+    }
+}
+
+impl Drop for WriteAheadLog {
+    fn drop(&mut self) {
+        // Closing waits for the writer thread.
+        self.stop_waiting();
     }
 }
 
@@ -221,6 +241,7 @@ impl LogStore for WriteAheadLog {
     }
 
     fn append(&self, entries: Vec<LogEntry>, flushed: FlushCallback) -> io::Result<()> {
+        self.full_disk.count_queued(&entries);
         self.front.append(entries, flushed)
     }
 
@@ -246,5 +267,9 @@ impl LogStore for WriteAheadLog {
 
     fn usage(&self) -> LogUsage {
         self.front.usage()
+    }
+
+    fn stop_waiting(&self) {
+        self.full_disk.disable();
     }
 }

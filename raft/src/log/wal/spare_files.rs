@@ -49,6 +49,8 @@ struct SpareFileState {
     ready: Vec<SpareFile>,
     wanted: Option<(u64, u64)>,
     busy: bool,
+    /// Whether a preparation has failed since the last segment began. Otherwise every commit would repeat it.
+    has_failed: bool,
     closing: bool,
 }
 
@@ -80,7 +82,7 @@ impl SpareFilePool {
 
     /// Starts preparing a file on the helper thread, unless one is ready.
     pub(super) fn prepare(&mut self, capacity: u64) {
-        if !self.has_helper || !self.wants_more() {
+        if !self.has_helper || !self.wants_more() || self.shared.state.lock().has_failed {
             return;
         }
         let number = self.next_number();
@@ -109,12 +111,14 @@ impl SpareFilePool {
             while state.busy || state.wanted.is_some() {
                 self.shared.changed.wait(&mut state);
             }
+            state.has_failed = false;
             if let Some(found) = state.ready.iter().position(|s| s.capacity == capacity) {
                 return Ok(state.ready.swap_remove(found));
             }
         }
         let name = spare_name(self.next_number());
-        let file = self.disk.create(&name, capacity)?;
+        let created = self.disk.create(&name, capacity);
+        let file = created.inspect_err(|_| remove_unfinished(&*self.disk, &name))?;
         Ok(SpareFile {
             name,
             file,
@@ -148,17 +152,25 @@ fn run_helper_thread(disk: &dyn LogDisk, shared: &SpareFileQueue) {
                 shared.changed.wait(&mut state);
             }
         };
-        let made = make(disk, number, capacity, shared);
+        let made = make(disk, number, capacity, shared)
+            .inspect_err(|_| remove_unfinished(disk, &spare_name(number)));
         let mut state = shared.state.lock();
         state.busy = false;
         match made {
             Ok(spare) => state.ready.extend(spare),
             Err(e) => {
+                state.has_failed = true;
                 tracing::warn!(error = %e, "could not prepare the next raft log segment; it is made when needed")
             }
         }
         shared.changed.notify_all();
     }
+}
+
+/// Frees the blocks that a file got before its creation failed.
+fn remove_unfinished(disk: &dyn LogDisk, name: &str) {
+    // The file may not exist. If it stays, the next start removes it.
+    disk.remove(name).ok();
 }
 
 fn make(
