@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Maximum size of the queue: what a loaded proxy logs in about a second without an agent.
@@ -82,25 +82,35 @@ pub struct LineQueue {
 struct QueuedLines {
     batch: LineBatch,
     bytes: usize,
-    /// A little more than the size of the previous batch; reserving it avoids reallocations as the next one grows.
+    /// A little more than the size of recent batches; reserving it avoids reallocations as the next one grows.
     usual: usize,
 }
 
 impl LineQueue {
-    /// Appends the line that `write` writes.
+    /// Appends the line that `write` writes. `write` must not use the queue.
     pub fn push(&self, sink: &LineDestination, write: impl FnOnce(&mut Vec<u8>)) {
-        // All shards share the queue, so the line is written before it is locked.
+        // Written in place, a line needs no copy.
+        if let Some(waiting) = self.waiting.try_lock() {
+            return self.append(waiting, sink, write);
+        }
+        // Another shard has the queue. Writing the line meanwhile takes about as long.
         let mut line = LINE.take();
         line.clear();
         write(&mut line);
-        self.append(sink, &line);
+        self.append(self.waiting.lock(), sink, |lines| {
+            lines.extend_from_slice(&line)
+        });
         if line.capacity() <= LINE_BYTES_KEPT {
             LINE.set(line);
         }
     }
 
-    fn append(&self, sink: &LineDestination, line: &[u8]) {
-        let mut waiting = self.waiting.lock();
+    fn append(
+        &self,
+        mut waiting: MutexGuard<'_, QueuedLines>,
+        sink: &LineDestination,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         if *sink == LineDestination::Observed && waiting.bytes >= OBSERVED_BYTES_MAX {
             return;
         }
@@ -109,8 +119,11 @@ impl LineQueue {
             waiting.batch.lost += 1;
         } else {
             let usual = waiting.usual;
-            part(&mut waiting.batch.parts, sink, usual).extend_from_slice(line);
-            waiting.bytes += line.len();
+            let lines = part(&mut waiting.batch.parts, sink, usual);
+            let before = lines.len();
+            write(lines);
+            prefetch_next_line(lines);
+            waiting.bytes += lines.len() - before;
             waiting.batch.lines += 1;
         }
         drop(waiting);
@@ -158,12 +171,25 @@ impl LineQueue {
     pub fn take(&self) -> LineBatch {
         let mut waiting = self.waiting.lock();
         let next = QueuedLines {
-            usual: waiting.bytes + waiting.bytes / 4,
+            usual: (waiting.bytes + waiting.bytes / 4).max(waiting.usual - waiting.usual / 8),
             ..QueuedLines::default()
         };
         std::mem::replace(&mut *waiting, next).batch
     }
 }
+
+/// Fetches the memory for the next line into the CPU's cache. Otherwise, unlocking the queue waits for it piece by piece.
+#[cfg(target_arch = "x86_64")]
+fn prefetch_next_line(lines: &mut Vec<u8>) {
+    const CACHE_LINE_BYTES: usize = 64;
+    const USUAL_LINE_BYTES: usize = 1 << 10;
+    let next = lines.spare_capacity_mut().iter().take(USUAL_LINE_BYTES);
+    next.step_by(CACHE_LINE_BYTES)
+        .for_each(safe_arch::prefetch_t1);
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn prefetch_next_line(_lines: &[u8]) {}
 
 fn part<'a>(
     parts: &'a mut Vec<(LineDestination, Vec<u8>)>,
@@ -172,9 +198,10 @@ fn part<'a>(
 ) -> &'a mut Vec<u8> {
     let at = parts.iter().position(|(known, _)| known == sink);
     let at = at.unwrap_or_else(|| {
-        // `usual` is the size of all destinations together: only the first one in a batch is likely to need it.
+        // `usual` is the size of all destinations together: only the first one in a batch is likely to need it. With
+        // few different sizes, the allocator can reuse the memory of an earlier batch.
         let room = if parts.is_empty() { usual } else { 0 };
-        parts.push((sink.clone(), Vec::with_capacity(room)));
+        parts.push((sink.clone(), Vec::with_capacity(room.next_power_of_two())));
         parts.len() - 1
     });
     &mut parts[at].1

@@ -37,6 +37,17 @@ const SECRET_LETTERS: [u32; SECRET_PARAMETERS.len()] = {
     }
     letters
 };
+/// The digits of each part of an IPv4 address, followed by dots.
+static OCTET_TEXTS: [[u8; 4]; 256] = {
+    let (mut texts, mut octet) = ([[b'.'; 4]; 256], 0);
+    while octet < texts.len() {
+        let (text, digits) = decimal(octet as u16);
+        let wanted = texts[octet].split_at_mut(digits).0;
+        wanted.copy_from_slice(text.split_at(digits).0);
+        octet += 1;
+    }
+    texts
+};
 /// Length of a time in RFC 3339, and the position of its milliseconds.
 const TIME_BYTES: usize = "0000-00-00T00:00:00.000Z".len();
 const MILLIS_AT: usize = "0000-00-00T00:00:00.".len();
@@ -62,11 +73,17 @@ impl LoggedAddress for SocketAddr {
             let _ = write!(line, "{self}");
             return;
         };
-        for (octet, after) in address.ip().octets().into_iter().zip(*b"...:") {
-            write_number(line, octet.into());
-            line.push(after);
+        let begin = line.len();
+        line.extend_from_slice(&[0; 24]);
+        let (text, mut end) = (&mut line[begin..begin + 24], 0);
+        for octet in address.ip().octets() {
+            text[end..end + 4].copy_from_slice(&OCTET_TEXTS[usize::from(octet)]);
+            end += 2 + usize::from(octet >= 10) + usize::from(octet >= 100);
         }
-        write_number(line, address.port().into());
+        text[end - 1] = b':';
+        let (port, digits) = decimal(address.port());
+        text[end..end + 8].copy_from_slice(&port);
+        line.truncate(begin + end + digits);
     }
 
     fn is_ip(&self) -> bool {
@@ -161,19 +178,31 @@ impl<'a> LoggedValue<'a> {
     }
 }
 
-/// Appends a number. Short ones need no branch, which the CPU would often predict wrongly.
 #[inline]
 fn write_number(line: &mut Vec<u8>, number: u64) {
-    const DIGITS: usize = 5;
-    let Ok(number) = u16::try_from(number) else {
-        return line.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-    };
-    let [a, b, c, d, e] = [10_000, 1_000, 100, 10, 1].map(|unit| (number / unit % 10) as u8);
-    let leading_zeros = u32::from_le_bytes([a, b, c, d]).trailing_zeros() / 8;
-    let text = u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]) | u64::from_le_bytes([b'0'; 8]);
-    let end = line.len() + DIGITS - leading_zeros as usize;
-    line.extend_from_slice(&(text >> (8 * leading_zeros)).to_le_bytes());
-    line.truncate(end);
+    match u16::try_from(number) {
+        Ok(digit @ ..10) => line.push(b'0' + digit as u8),
+        Ok(number) => {
+            let (text, digits) = decimal(number);
+            let end = line.len() + digits;
+            line.extend_from_slice(&text);
+            line.truncate(end);
+        }
+        Err(_) => line.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
+    }
+}
+
+/// The digits of `number`, followed by other bytes, and their number. Needs no branch, which the CPU would often predict
+/// wrongly.
+const fn decimal(number: u16) -> ([u8; 8], usize) {
+    let (first, rest) = ((number / 10_000) as u64, (number % 10_000) as u64);
+    // Two numbers below 100 are divided by 10 in one multiplication.
+    let pairs = (rest / 100) | ((rest % 100) << 16);
+    let tens = ((pairs * 103) >> 10) & 0x000f_000f;
+    let digits = first | (tens << 8) | ((pairs - tens * 10) << 16);
+    let leading_zeros = (digits as u32).trailing_zeros() / 8;
+    let text = (digits | u64::from_le_bytes([b'0'; 8])) >> (8 * leading_zeros);
+    (text.to_le_bytes(), 5 - leading_zeros as usize)
 }
 
 /// Appends path and query, without the values that may be secrets.
@@ -214,11 +243,16 @@ fn write_time(line: &mut Vec<u8>, time: UnixMillis) {
 
 fn is_secret(name: &[u8]) -> bool {
     // Most names lack a letter of each word, which is much quicker to find out than searching for it.
-    let letters = letters_of(name);
-    let mut words = SECRET_PARAMETERS.iter().zip(SECRET_LETTERS);
-    words.any(|(word, needed)| {
+    let missing = !letters_of(name);
+    let words = SECRET_LETTERS.iter();
+    words.fold(false, |may, needed| may | (needed & missing == 0)) && has_secret_word(name)
+}
+
+#[cold]
+fn has_secret_word(name: &[u8]) -> bool {
+    SECRET_PARAMETERS.iter().any(|word| {
         let mut parts = name.windows(word.len());
-        letters & needed == needed && parts.any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+        parts.any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
     })
 }
 
@@ -233,18 +267,36 @@ const fn letters_of(text: &[u8]) -> u32 {
 }
 
 /// Whether `text` is the same in every place.
+#[inline(never)]
 fn is_plain(text: &[u8]) -> bool {
-    const LANES: usize = 16;
-    let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ' | 0x80..);
-    // Unlike `any`, this compares many bytes at a time.
-    let has_special = |part: &[u8]| part.iter().fold(false, |has, byte| has | is_special(byte));
-    match text.last_chunk::<LANES>() {
-        Some(last) => {
-            let mut parts = text.as_chunks::<LANES>().0.iter().chain([last]);
-            !parts.any(|part| has_special(part))
+    // The parts may overlap, so no loop is needed for the last bytes.
+    let special = match (text.last_chunk(), text.first_chunk::<4>()) {
+        (Some(last), _) => {
+            let words = text.as_chunks().0.iter();
+            words.fold(special_bits(*last), |bits, word| bits | special_bits(*word))
         }
-        None => !has_special(text),
-    }
+        (None, Some(&[a, b, c, d])) => {
+            let [e, f, g, h] = *text.last_chunk().unwrap_or(&[0; 4]);
+            special_bits([a, b, c, d, e, f, g, h])
+        }
+        (None, None) => {
+            let [a, b, c] = [0, 1, 2].map(|at| text.get(at).copied().unwrap_or(b'a'));
+            special_bits([a, b, c, a, b, c, a, b])
+        }
+    };
+    special == 0
+}
+
+/// Zero unless one of the bytes is a quote, a backslash, a control character or outside of ASCII.
+#[inline(always)]
+const fn special_bits(bytes: [u8; 8]) -> u64 {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let word = u64::from_le_bytes(bytes);
+    // A byte gets its highest bit if it is less than what is subtracted from it.
+    let controls = word.wrapping_sub(ONES * b' ' as u64);
+    let quotes = (word ^ (ONES * b'"' as u64)).wrapping_sub(ONES);
+    let backslashes = (word ^ (ONES * b'\\' as u64)).wrapping_sub(ONES);
+    (word | controls | quotes | backslashes) & (ONES * 0x80)
 }
 
 /// Makes what follows `begin` valid UTF-8, and escapes it as `place` requires.

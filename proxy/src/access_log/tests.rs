@@ -387,6 +387,56 @@ fn numbers_and_texts_of_any_length_are_written_whole() {
 }
 
 #[test]
+fn every_byte_is_escaped_as_json_requires_at_every_position() {
+    for (length, byte) in (1..=17).flat_map(|length| (0..=255).map(move |byte| (length, byte))) {
+        for at in 0..length {
+            let mut text = vec![b'a'; length];
+            text[at] = byte;
+            let mut line = Vec::new();
+            LoggedValue::Text((&text).into()).write(ValuePlace::Json, &mut line);
+            let expected = Value::from(String::from_utf8_lossy(&text)).to_string();
+            assert_eq!(line, expected.as_bytes());
+        }
+    }
+}
+
+#[test]
+fn every_port_and_every_part_of_an_address_has_its_digits() {
+    for port in 0..=u16::MAX {
+        let [high, low] = port.to_be_bytes();
+        let address = SocketAddr::from(([low, high, low, high], port));
+        let mut line = b"<".to_vec();
+        address.write_to(&mut line);
+        LoggedValue::Number(port.into()).write(ValuePlace::Line, &mut line);
+        assert_eq!(line, format!("<{address}{port}").as_bytes());
+    }
+}
+
+#[test]
+fn lines_of_several_shards_stay_whole() {
+    let outbox = LineQueue::default();
+    std::thread::scope(|scope| {
+        for letter in [b'a', b'b', b'c', b'd'] {
+            let outbox = &outbox;
+            scope.spawn(move || {
+                for _ in 0..1_000 {
+                    outbox.push(&LineDestination::Stdout, |line| {
+                        line.push(letter);
+                        // The others find the queue locked meanwhile.
+                        std::thread::yield_now();
+                        line.push(letter);
+                    });
+                }
+            });
+        }
+    });
+    let batch = outbox.take();
+    let (lines, rest) = batch.parts[0].1.as_chunks::<2>();
+    assert_eq!((batch.lines, lines.len(), rest.len()), (4_000, 4_000, 0));
+    assert!(lines.iter().all(|[first, second]| first == second));
+}
+
+#[test]
 fn only_the_values_of_secret_parameters_are_redacted() {
     for (target, expected) in [
         ("/key=1", "/key=1"),

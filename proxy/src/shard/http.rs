@@ -329,15 +329,16 @@ impl ParsedRequest {
 
     /// The values of a header, separated by commas. Allocates only if there are several.
     fn joined_values(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        let mut joined: Option<Cow<'_, [u8]>> = None;
+        let (mut last, mut count) = (&[][..], 0);
         self.find_value(name, |value| {
-            match &mut joined {
-                Some(joined) => joined.to_mut().extend([&b","[..], value].concat()),
-                None => joined = Some(value.into()),
-            }
+            (last, count) = (value, count + 1);
             false
         });
-        joined
+        match count {
+            0 => None,
+            1 => Some(Cow::Borrowed(last)),
+            _ => Some(Cow::Owned(self.values(name).join(&b','))),
+        }
     }
 
     /// The first value of a header.
