@@ -277,6 +277,8 @@ impl LoggedAddress for TcpOrUnixAddress {
     }
 }
 
+/// Reason id: the proxy has not received the intentions yet, so it denies every caller.
+pub const NO_INTENTIONS: &str = "intention.unknown";
 /// Reason id: an intention denies the connection or request, but audit mode lets it pass.
 pub const AUDITED: &str = "intention.audited";
 
@@ -300,7 +302,7 @@ impl DestinationIntentions {
     /// Every caller is denied until the intentions are known.
     const UNKNOWN: IntentionDecision = IntentionDecision {
         allowed: false,
-        reason: "intention.unknown",
+        reason: NO_INTENTIONS,
         matched: None,
         index: 0,
     };
@@ -319,7 +321,7 @@ impl DestinationIntentions {
     /// identity, or while the intentions are unknown.
     #[must_use]
     pub fn is_audited(&self, decision: &IntentionDecision) -> bool {
-        let is_of_intentions = !matches!(decision.reason, "intention.unknown" | "intention.caller");
+        let is_of_intentions = !matches!(decision.reason, NO_INTENTIONS | "intention.caller");
         if decision.allowed || self.index.is_none() || !is_of_intentions {
             return false;
         }

@@ -24,6 +24,8 @@ use crate::scratch;
 
 /// Maximum number of bytes that wait to be written; reading stops above it.
 const OUT_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of bytes for which room is made before it is known that they belong to the message.
+const SMALL_BYTES_MAX: usize = 1024;
 /// Maximum number of interim (1xx) responses to one request.
 const INTERIM_MAX: u32 = 32;
 /// Maximum size of a request body that is kept for a retry. A proxy that refuses a request without reading its body
@@ -357,23 +359,27 @@ impl MessageTransfer {
         }
     }
 
-    /// Appends encoded bytes of the body.
-    fn append(&mut self, bytes: &[u8]) {
+    /// Appends encoded bytes of the body. `unread`: number of bytes of the input that they come from, and that follow.
+    fn append(&mut self, parts: &[&[u8]], unread: usize) {
         if self.keeps && self.body_bytes.saturating_sub(self.waiting()) > KEPT_BYTES_MAX {
             self.keeps = false;
             self.has_lost_some = true;
             self.release();
-        }
-        self.body_bytes += bytes.len();
-        if let Some(copy) = &mut self.copy {
-            copy.append(bytes);
         }
         if self.keeps && self.written > 0 && self.waiting() == 0 {
             // Appending would copy the written bytes when the buffer grows.
             self.kept.push(std::mem::take(&mut self.out));
             self.written = 0;
         }
-        self.out.extend_from_slice(bytes);
+        // All parts of a small message fit, so the buffer grows at most once.
+        self.out.reserve(unread.min(SMALL_BYTES_MAX));
+        for bytes in parts {
+            self.body_bytes += bytes.len();
+            if let Some(copy) = &mut self.copy {
+                copy.append(bytes);
+            }
+            self.out.extend_from_slice(bytes);
+        }
     }
 
     /// Forwards the message; ready when all of it is written.
@@ -443,6 +449,7 @@ impl MessageTransfer {
         &mut self,
         from: &mut HttpConnection<A>,
     ) -> Result<bool, MessageRefusal> {
+        let unread = from.input.len();
         match self.body.next(&from.input)? {
             BodyPiece::Data(data) => {
                 let end = data.end;
@@ -450,20 +457,17 @@ impl MessageTransfer {
                 self.bytes += bytes.len() as u64;
                 if self.chunked {
                     let mut line = [0; SIZE_LINE_MAX];
-                    self.append(chunk_size_line(bytes.len(), &mut line));
-                }
-                self.append(bytes);
-                if self.chunked {
-                    self.append(b"\r\n");
+                    let size = chunk_size_line(bytes.len(), &mut line);
+                    self.append(&[size, bytes, b"\r\n"], unread);
+                } else {
+                    self.append(&[bytes], unread);
                 }
                 from.used(end);
                 Ok(true)
             }
             BodyPiece::End { used, trailers } => {
                 if self.chunked {
-                    self.append(b"0\r\n");
-                    self.append(&from.input[trailers]);
-                    self.append(b"\r\n");
+                    self.append(&[b"0\r\n", &from.input[trailers], b"\r\n"], used);
                 }
                 from.used(used);
                 self.is_over = true;
@@ -616,6 +620,17 @@ where
         }
         if self.request_sent || self.write_error.is_some() {
             return Ok(());
+        }
+        let has_begun = self.request.body_bytes > 0 || self.request.body.is_over();
+        if !has_begun
+            && self.downstream.input.is_empty()
+            && self.downstream.io.parsed_heads().is_some()
+        {
+            // The body usually has arrived with the head, and is then sent with it. An end is found again below.
+            let _ = self
+                .downstream
+                .poll_more(cx)
+                .map_err(ExchangeError::Downstream)?;
         }
         match self.request.poll(self.downstream, self.upstream, cx) {
             Poll::Ready(Ok(())) => self.request_sent = true,

@@ -54,7 +54,7 @@ use weft_catalog::request_conditions;
 use self::forwarded_headers::{FORWARDED_PROTO, ForwardedHeaders};
 use super::NO_PORT;
 use crate::access_log::LoggedRequest;
-use crate::config::{HttpSettings, UnderscoreHeaders};
+use crate::config::{HttpSettings, NO_INTENTIONS, UnderscoreHeaders};
 use crate::http::exchange::{ExchangeError, HttpConnection};
 use crate::http::head::{
     BodyLength, HeaderLine, KnownHeader, MessageRefusal, RequestHead, RequestSummary,
@@ -75,7 +75,13 @@ pub(super) use transport::HttpTransport;
 const REASON: &str = "x-weft-reason";
 /// Reason ids with which the upstream proxy states that its application has not received the request, so that another
 /// instance can be tried.
-const UNPROCESSED_REASONS: [&str; 4] = ["proxy.no_application", NO_PORT, "proxy.limit", DRAINED];
+const UNPROCESSED_REASONS: [&str; 5] = [
+    "proxy.no_application",
+    NO_PORT,
+    "proxy.limit",
+    DRAINED,
+    NO_INTENTIONS,
+];
 /// Reason id: the upstream accepts no new requests.
 const DRAINED: &str = "proxy.drained";
 /// Maximum number of connections tried at one endpoint or application for a request that it has not processed.
@@ -181,6 +187,10 @@ impl ErrorResponse {
             NO_PORT => "has no port of the requested name",
             "proxy.limit" => "has reached its limit of concurrent requests",
             DRAINED => "accepts no new requests",
+            NO_INTENTIONS => {
+                let detail = format!("the intentions of {name} are not known yet");
+                return Self::new(403, reason, detail);
+            }
             _ => "accepts no connections",
         };
         Self::new(503, reason, format!("{name} {why}"))

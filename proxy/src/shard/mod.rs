@@ -55,7 +55,9 @@ use self::pool::{SharedTunnelPool, TunnelKey, TunnelPool};
 pub(crate) use self::ports::SharedPorts;
 use crate::access_log::line_queue::LineQueue;
 use crate::balance::{Endpoint, RoundRobinCursor};
-use crate::config::{ConcurrencyLimit, MeshService, RunningConfig, TcpOrUnixAddress};
+use crate::config::{
+    ConcurrencyLimit, MeshService, NO_INTENTIONS, RunningConfig, TcpOrUnixAddress,
+};
 use crate::jwt::VerifiedTokenCache;
 use crate::observed::ObservationWriter;
 use crate::relay::RelayHandle;
@@ -143,7 +145,7 @@ impl RefusalCause {
             "proxy.limit" => ResetReason::Limit,
             "proxy.no_application" | external::TLS_FAILED => ResetReason::NoApplication,
             NO_PORT => ResetReason::NoPort,
-            "intention.unknown" => ResetReason::NoIntentions,
+            NO_INTENTIONS => ResetReason::NoIntentions,
             "proxy.identity" => ResetReason::Identity,
             _ => ResetReason::Denied,
         }

@@ -13,7 +13,7 @@ use weft_proto::v1;
 use super::http::ParsedRequest;
 use super::{ProxyShard, RefusalCause};
 use crate::access_log::AccessRecord;
-use crate::config::{AUDITED, MeshService};
+use crate::config::{AUDITED, MeshService, NO_INTENTIONS};
 use crate::request_tap::CandidateTaps;
 use crate::telemetry::{ServicePair, TrafficDirection};
 use crate::trace::{self, TraceContext};
@@ -299,7 +299,7 @@ pub(super) fn verdict(decision: &IntentionDecision, is_audited: bool) -> String 
 /// Why the intentions deny a connection or request, for the user.
 pub(super) fn denial(decision: &IntentionDecision) -> String {
     match (decision.reason, &decision.matched) {
-        ("intention.unknown", _) => "the intentions are not known yet".to_owned(),
+        (NO_INTENTIONS, _) => "the intentions are not known yet".to_owned(),
         ("intention.caller", _) => "the caller's certificate contains no service name".to_owned(),
         (reason, Some(_)) if reason.starts_with("jwt.") => {
             let rule = rule(decision);

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use h2::{Reason, RecvStream, SendStream};
+use http::HeaderMap;
 use tokio::io::ReadBuf;
 
 use super::{malformed, put_fields, trailers_of};
@@ -17,6 +18,8 @@ use crate::http::head::BodyLength;
 /// Maximum size of a request's first data that does not wait for flow control. Flow control permits nothing before the
 /// stream is open, so headers and data would be sent separately.
 const EARLY_BYTES_MAX: usize = 16 * 1024;
+/// Room for the status and a short message of gRPC.
+const TRAILER_BYTES_USUAL: usize = 128;
 
 /// Reads a message of an HTTP/2 stream as HTTP/1.
 pub(super) struct Http2MessageReader {
@@ -79,10 +82,7 @@ impl Http2MessageReader {
                 MessagePart::Trailers => {
                     let trailers = ready!(self.stream.poll_trailers(cx));
                     let trailers = trailers.map_err(io::Error::other)?;
-                    let mut end = BytesMut::from(&b"0\r\n"[..]);
-                    put_fields(&mut end, &trailers.unwrap_or_default(), BodyLength::None);
-                    end.extend_from_slice(b"\r\n");
-                    self.unread = end.freeze();
+                    self.unread = last_chunk(trailers.as_ref());
                     self.next = MessagePart::Nothing;
                 }
             }
@@ -114,6 +114,18 @@ impl Http2MessageReader {
             self.unread = [size, data, b"\r\n"].concat().into();
         }
     }
+}
+
+/// The end of a chunked body.
+fn last_chunk(trailers: Option<&HeaderMap>) -> Bytes {
+    let Some(trailers) = trailers else {
+        return Bytes::from_static(b"0\r\n\r\n");
+    };
+    let mut end = BytesMut::with_capacity(TRAILER_BYTES_USUAL);
+    end.extend_from_slice(b"0\r\n");
+    put_fields(&mut end, trailers, BodyLength::None);
+    end.extend_from_slice(b"\r\n");
+    end.freeze()
 }
 
 /// Moves as much of `unread` as fits to `into`.

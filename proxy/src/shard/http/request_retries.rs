@@ -35,7 +35,8 @@ use super::{ConnectionReuse, ErrorResponse, HttpTransport, ParsedRequest, refuse
 use crate::access_log::AccessRecord;
 use crate::balance::{Endpoint, EndpointFailure, EndpointKey};
 use crate::config::{
-    ConcurrencyPermit, HttpSettings, MeshService, OutboundListener, UpstreamBranch, UpstreamTarget,
+    ConcurrencyPermit, HttpSettings, MeshService, NO_INTENTIONS, OutboundListener, UpstreamBranch,
+    UpstreamTarget,
 };
 use crate::http::changes::HeaderChanges;
 use crate::http::exchange::{ExchangeOutcome, HttpConnection, MessageTransfer, ResponseTimeouts};
@@ -162,6 +163,8 @@ impl AttemptOutcome {
             Self::Over(RequestOutcome::Upgraded(_)) => Some(Ok(())),
             Self::Over(_) | Self::Failed(_, AttemptFailure::BadRequest) => None,
             Self::Failed(refused, _) => of_status(refused.status),
+            // A new instance would be ejected just when it is ready.
+            Self::Unprocessed(refused) if refused.reason == NO_INTENTIONS => None,
             // These limits are on this side.
             Self::Unprocessed(refused) => {
                 let is_ours = matches!(refused.reason, "proxy.limit" | "proxy.connect_waited");

@@ -365,6 +365,29 @@ fn what_is_malformed_goes_no_further() {
 }
 
 #[test]
+fn a_request_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (near, mut new, old) = (node(&mesh), node(&mesh), node(&mesh));
+        new.has_intentions = false;
+        let (new_app, old_app) = (application("new").await, application("old").await);
+        let unserved = new.called(&mesh, "db", new_app, ALLOW_WEB).await;
+        let served = old.called(&mesh, "db", old_app, ALLOW_WEB).await;
+        let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
+        let post = "POST /x HTTP/1.1|Host: db|Content-Length: 3||end";
+        for _ in 0..20 {
+            let (status, _, text) = ask(web, post).await;
+            assert!(status == 200 && text.starts_with("old/"), "{status} {text}");
+        }
+        new.until_reason("intention.unknown").await;
+
+        let alone = near.caller(&mesh, "web", "db", &[unserved]).await;
+        let (status, reason, _) = ask(alone, post).await;
+        assert_eq!((status, reason.as_str()), (403, "intention.unknown"));
+    });
+}
+
+#[test]
 fn a_request_nobody_has_seen_is_asked_elsewhere() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);

@@ -56,7 +56,7 @@ pub(in crate::shard) struct Node {
     /// Whether its services only record what the intentions deny.
     pub(in crate::shard) audits_all: bool,
     /// Whether its services have received their intentions.
-    pub(super) has_intentions: bool,
+    pub(in crate::shard) has_intentions: bool,
     /// HTTP settings of its services; `None`: TCP.
     pub(in crate::shard) http: Option<HttpSettings>,
     /// Routes of its upstreams. If there are any, each endpoint is a branch of its own.
