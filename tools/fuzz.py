@@ -148,6 +148,7 @@ def run_target(target: str, program: Path, minutes: float) -> TargetResult:
             cpu_seconds += used
             runs += sum(int(count) for count in EXECUTED.findall(output))
             written = {Path(path) for path in WRITTEN.findall(output)}
+            found_before = len(findings)
             for path in written:
                 if path.name.startswith(("slow-unit-", "timeout-")) and not is_slow(program, path):
                     path.unlink()
@@ -155,7 +156,11 @@ def run_target(target: str, program: Path, minutes: float) -> TargetResult:
                     findings.add(path.name)
             if is_regular:
                 break
-            message = output[max(0, output.rfind("\nthread ")) :]
+            # The machine was busy or paused.
+            if len(findings) == found_before and any(path.name.startswith("timeout-") and not path.exists() for path in written):
+                continue
+            panic = output.rfind("\nthread ")
+            message = output[panic:] if panic >= 0 else output[-MESSAGE_CHARACTERS_MAX:]
             print(f"{target} failed:\n{message[:MESSAGE_CHARACTERS_MAX]}", file=sys.stderr)
             failures += 1
             if not written:
