@@ -103,6 +103,46 @@ fn the_log_waits_for_room_and_continues() {
 }
 
 #[test]
+fn the_next_segment_is_prepared_if_there_is_room_for_a_while() {
+    let disk = FaultDisk::new();
+    let log = open(&disk);
+    disk.plan(FaultPlan {
+        capacity_bytes: Some(SEGMENT_BYTES),
+        ..FaultPlan::default()
+    });
+    let wait_until = |is_reached: &dyn Fn() -> bool| {
+        let mut turns = 0..6_000;
+        while !is_reached() {
+            assert!(turns.next().is_some(), "not within a minute");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    };
+    append(&log, 0, 300).recv().unwrap().unwrap();
+    // The entry's write and sync; the spare file's creation and removal.
+    wait_until(&|| disk.changes() >= 4 && disk.contents().len() == 1);
+
+    disk.plan(FaultPlan::default());
+    let mut indexes = 1..;
+    for index in indexes.by_ref().take(8) {
+        append(&log, index, 300).recv().unwrap().unwrap();
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    wait_until(&|| disk.contents().len() == 2);
+
+    disk.plan(FaultPlan {
+        capacity_bytes: Some(2 * SEGMENT_BYTES),
+        ..FaultPlan::default()
+    });
+    for index in indexes.take(8) {
+        let flushed = append(&log, index, 300);
+        flushed
+            .recv_timeout(Duration::from_secs(60))
+            .unwrap()
+            .unwrap();
+    }
+}
+
+#[test]
 fn closing_ends_the_wait_and_loses_nothing() {
     let disk = FaultDisk::new();
     disk.plan(without_room_for_files());

@@ -31,6 +31,8 @@ const COPY_BYTES_MAX: usize = 8 << 10;
 const BUFFER_KEEP_BYTES: usize = 256 << 10;
 /// Space that every segment reserves for its last record.
 const SEAL_BYTES: u64 = RECORD_HEADER as u64;
+/// Maximum number of attempts to prepare a spare file while a segment is active. The disk may be full for a while.
+const PREPARATIONS_MAX: u64 = 16;
 
 static ZEROS: [u8; 8] = [0; 8];
 
@@ -50,6 +52,8 @@ pub(super) struct WalEngine {
     pub(super) tail: LogBounds,
     /// Offset below which the active segment is durable.
     pub(super) synced: u64,
+    /// Offset in the active segment from which a spare file is prepared again, if there still is none.
+    pub(super) prepare_again_at: u64,
     pub(super) pending: PendingRecords,
     /// Whether anything was written since the last mark.
     pub(super) needs_end_mark: bool,
@@ -288,7 +292,7 @@ impl WalEngine {
             max_index: None,
             end: HEADER_BLOCK,
         });
-        self.synced = HEADER_BLOCK;
+        (self.synced, self.prepare_again_at) = (HEADER_BLOCK, 0);
         self.restate(vote)?;
         self.write()?;
         self.sync(file_again.as_ref())?;
@@ -387,7 +391,9 @@ impl LogEngine for WalEngine {
         }
         self.flush()?;
         self.needs_end_mark = true;
-        if self.active().end > self.active().header.capacity / 2 {
+        let (end, capacity) = (self.active().end, self.active().header.capacity);
+        if end > capacity / 2 && end >= self.prepare_again_at {
+            self.prepare_again_at = end + capacity / 2 / PREPARATIONS_MAX;
             self.spares.prepare(self.segment_bytes);
         }
         Ok(())

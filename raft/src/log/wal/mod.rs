@@ -140,6 +140,7 @@ impl WriteAheadLog {
             segments: found.segments.into(),
             tail: found.recovered.tail.clone(),
             synced: disk_bytes_end.unwrap_or(0),
+            prepare_again_at: 0,
             pending: PendingRecords::default(),
             needs_end_mark: torn.is_some(),
             may_have_unused_segments: true,

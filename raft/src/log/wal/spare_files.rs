@@ -49,8 +49,6 @@ struct SpareFileState {
     ready: Vec<SpareFile>,
     wanted: Option<(u64, u64)>,
     busy: bool,
-    /// Whether a preparation has failed since the last segment began. Otherwise every commit would repeat it.
-    has_failed: bool,
     closing: bool,
 }
 
@@ -82,7 +80,7 @@ impl SpareFilePool {
 
     /// Starts preparing a file on the helper thread, unless one is ready.
     pub(super) fn prepare(&mut self, capacity: u64) {
-        if !self.has_helper || !self.wants_more() || self.shared.state.lock().has_failed {
+        if !self.has_helper || !self.wants_more() {
             return;
         }
         let number = self.next_number();
@@ -111,7 +109,6 @@ impl SpareFilePool {
             while state.busy || state.wanted.is_some() {
                 self.shared.changed.wait(&mut state);
             }
-            state.has_failed = false;
             if let Some(found) = state.ready.iter().position(|s| s.capacity == capacity) {
                 return Ok(state.ready.swap_remove(found));
             }
@@ -159,7 +156,6 @@ fn run_helper_thread(disk: &dyn LogDisk, shared: &SpareFileQueue) {
         match made {
             Ok(spare) => state.ready.extend(spare),
             Err(e) => {
-                state.has_failed = true;
                 tracing::warn!(error = %e, "could not prepare the next raft log segment; it is made when needed")
             }
         }
