@@ -136,7 +136,11 @@ pub fn acl_rules(bytes: &[u8]) {
     let printed: Vec<String> = rules.iter().map(printed_rule).collect();
     let printed = printed.join("\n");
     match weft_config::acl_rules::parse(&printed) {
-        Ok(again) => assert_eq!(again, rules, "{printed}"),
+        Ok(again) => assert_eq!(
+            sorted_rules(again),
+            sorted_rules(rules.clone()),
+            "{printed}"
+        ),
         Err(error) => panic!("{error}: {printed}"),
     }
     let labels: Vec<String> = rules.iter().map(|rule| rule.label.clone()).collect();
@@ -174,6 +178,12 @@ pub fn acl_rules(bytes: &[u8]) {
             }
         }
     }
+}
+
+/// The parser groups rules by the spelling of their keys, and their order has no effect on access.
+fn sorted_rules(mut rules: Vec<v1::AclRule>) -> Vec<v1::AclRule> {
+    rules.sort_by_key(|rule| (rule.resource, rule.prefix, rule.label.clone()));
+    rules
 }
 
 fn printed_rule(rule: &v1::AclRule) -> String {
