@@ -1,7 +1,7 @@
 //! Waiting for room on a full disk.
 //!
 //! Owns: the retries of an operation that failed for lack of space, and the conditions under which they end.
-//! Never: retries a write or a sync. Only the creation and the renaming of a file change nothing when they fail.
+//! Never: retries a write or a sync, after whose failure the content of a file is unknown.
 
 use std::io;
 use std::time::Duration;
