@@ -42,9 +42,6 @@ use crate::storage::LogAdapter;
 use crate::types::{OpaqueBytes, Types};
 use crate::votes::{SavedVote, VoteRecord};
 
-/// Number of heartbeats without a reply of the quorum after which a leader accepts no new proposals. In normal
-/// operation replies are up to two heartbeats old, and on slow networks up to six.
-const UNANSWERED_HEARTBEATS: u32 = 6;
 /// Number of heartbeats without a reply of the quorum after which proposals in flight are reported as unknown.
 const LOST_HEARTBEATS: u32 = 36;
 
@@ -294,13 +291,14 @@ impl RaftNode {
         }
     }
 
-    /// The latest status, at most a heartbeat old. Cheap.
+    /// The latest status, at most two heartbeats old. Cheap.
     #[must_use]
     pub fn status(&self) -> Arc<RaftNodeStatus> {
         self.inner.status.borrow().clone()
     }
 
-    /// Subscribes to the status. A change of role, term, leader or membership is published immediately.
+    /// Subscribes to the status. A change of role, term, leader or membership wakes subscribers immediately, and a
+    /// snapshot or purge soon. Other indexes and times of contact change without waking them.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<RaftNodeStatus>> {
         self.inner.status.clone()
@@ -526,9 +524,7 @@ impl RaftNodeInner {
     /// written before.
     async fn wait_quorum_contact(&self) -> Result<(), ProposeError> {
         let heartbeat = self.config.heartbeat_scaled();
-        let answers = |status: &Arc<RaftNodeStatus>| {
-            status.quorum_silence() < heartbeat * UNANSWERED_HEARTBEATS
-        };
+        let answers = |status: &Arc<RaftNodeStatus>| status.is_quorum_responding(heartbeat);
         if answers(&self.status.borrow()) {
             return Ok(());
         }
@@ -719,13 +715,14 @@ impl RaftNodeStartup {
             ..RaftNodeStatus::default()
         }));
         let publisher = StatusPublisher {
+            raft: raft.clone(),
             to: publish,
             acceptor: acceptor.clone(),
             transport: transport.clone(),
             metrics: metrics.clone(),
             every: config.heartbeat_scaled(),
         };
-        spawn(publisher.run(raft.metrics()));
+        spawn(publisher.run());
         let rounds = ReadRoundRunner {
             raft: raft.clone(),
             leadership: Arc::downgrade(&leadership),
@@ -737,7 +734,8 @@ impl RaftNodeStartup {
             .reads_on
             .unwrap_or_else(tokio::runtime::Handle::current);
         spawn_on(&reads_on, rounds.serve(waiting));
-        spawn(heartbeats::send_until_stopped(raft.clone(), config.clone()));
+        let heartbeat = config.heartbeat_scaled();
+        spawn(heartbeats::run(raft.clone(), status.clone(), heartbeat));
         spawn(compaction::compact_until_stopped(
             raft.clone(),
             config.clone(),

@@ -1,6 +1,6 @@
 //! Status of a node and its cluster, as published to the rest of the server.
 //!
-//! Owns: [`RaftNodeStatus`] and the task that updates it.
+//! Owns: [`RaftNodeStatus`] and the task that updates it, which also pauses the election timer.
 //! Never: delays a proposal or read.
 
 use std::collections::BTreeMap;
@@ -11,10 +11,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::RaftMetrics;
-use crate::net::{PeerTransport, RaftAcceptor};
+use crate::net::{OpenraftHandle, PeerTransport, RaftAcceptor};
 use crate::peer::{Peer, RaftId};
 use crate::types::{Types, term_of};
 
@@ -51,7 +51,7 @@ pub struct RaftMember {
     pub last_contact: Option<Duration>,
 }
 
-/// A node's view of the cluster, at most one heartbeat old. Indexes are 0 if there is none.
+/// A node's view of the cluster, at most two heartbeats old. Indexes are 0 if there is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftNodeStatus {
     /// Id of this server.
@@ -148,6 +148,39 @@ impl RaftNodeStatus {
         let silence = self.quorum_ack.filter(|_| self.is_leader() && voters > 1);
         silence.unwrap_or_default()
     }
+
+    /// Whether a leader may accept proposals; always true on other servers.
+    pub(crate) fn is_quorum_responding(&self, heartbeat: Duration) -> bool {
+        self.quorum_silence() < heartbeat * UNANSWERED_HEARTBEATS
+    }
+
+    /// Whether subscribers are woken if this status follows `before`. Times of contact and most indexes change all the
+    /// time, and waking other threads for them would be a fifth of an idle server's CPU time.
+    fn wakes_subscribers(&self, before: &Self, heartbeat: Duration) -> bool {
+        let watched = |status: &Self| {
+            (
+                (status.role, status.term),
+                status.leader.as_ref().map(|leader| leader.id),
+                (status.membership_index, status.membership_settled),
+                (status.snapshot, status.purged),
+                status.is_quorum_responding(heartbeat),
+            )
+        };
+        watched(self) != watched(before)
+            || self.fatal != before.fatal
+            || !self.peers().eq(before.peers())
+    }
+
+    /// Whether openraft's ticks are needed. They only start elections, and cost an idle server as much as the heartbeats.
+    /// A status is published at least every two heartbeats, so they run again long before an election is due.
+    fn needs_election_timer(&self, heartbeat: Duration) -> bool {
+        let is_led = matches!(self.role, RaftRole::Leader | RaftRole::Follower);
+        !is_led || self.last_contact.is_none_or(|since| since >= heartbeat * 2)
+    }
+
+    fn peers(&self) -> impl Iterator<Item = &Peer> {
+        self.members.iter().map(|member| &member.peer)
+    }
 }
 
 /// Whether the known leader is current: a follower has had contact with it, or the leader with a quorum.
@@ -238,8 +271,9 @@ impl PublishedChange {
     }
 }
 
-/// Publishes the status when the role, term, leader or membership changes, and at least once per heartbeat.
+/// Publishes the status when the role, term, leader or membership changes, and about once per heartbeat.
 pub(crate) struct StatusPublisher {
+    pub(crate) raft: OpenraftHandle,
     pub(crate) to: watch::Sender<Arc<RaftNodeStatus>>,
     pub(crate) acceptor: Arc<RaftAcceptor>,
     pub(crate) transport: Arc<PeerTransport>,
@@ -250,22 +284,17 @@ pub(crate) struct StatusPublisher {
 /// Number of heartbeats without contact after which a leader counts as unknown: two and a half times the maximum
 /// election timeout, so that the others can have a new leader by then.
 pub(crate) const SILENT_HEARTBEATS: u32 = 20;
+/// Number of heartbeats without a reply of the quorum after which a leader accepts no new proposals. In normal
+/// operation replies are up to two heartbeats old, and on slow networks up to six.
+const UNANSWERED_HEARTBEATS: u32 = 6;
 
 impl StatusPublisher {
-    pub(crate) async fn run(
-        self,
-        mut from: openraft::alias::WatchReceiverOf<Types, OpenraftMetrics>,
-    ) {
-        let mut tick = interval(self.every);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pub(crate) async fn run(self) {
+        let mut from = self.raft.metrics();
         let mut turn = None;
         let mut published = Instant::now();
+        let mut running = true;
         loop {
-            let running = tokio::select! {
-                biased;
-                changed = from.changed() => changed.is_ok(),
-                _ = tick.tick() => true,
-            };
             let metrics = from.borrow_watched().clone();
             let now = PublishedChange::of(&metrics);
             let turned = turn.as_ref() != Some(&now);
@@ -273,13 +302,16 @@ impl StatusPublisher {
                 self.on_change(&metrics, turn.as_ref(), &now);
                 turn = Some(now);
             }
-            if turned || !running || published.elapsed() >= self.every {
+            // openraft reports after each heartbeat. Publishing then needs no timer of its own, which would wake the thread.
+            if turned || !running || published.elapsed() >= self.every / 2 {
                 published = Instant::now();
                 self.publish(&metrics, running);
             }
             if !running {
                 return;
             }
+            let changed = timeout_at(published + self.every * 2, from.changed()).await;
+            running = !matches!(changed, Ok(Err(_)));
         }
     }
 
@@ -301,7 +333,13 @@ impl StatusPublisher {
                 status.fatal = Some("raft core ended without a reason".into());
             }
         }
-        self.to.send_replace(Arc::new(status));
+        let needs_ticks = status.needs_election_timer(self.every);
+        self.raft.runtime_config().tick(needs_ticks);
+        self.to.send_if_modified(|published| {
+            let wakes = status.wakes_subscribers(published, self.every);
+            *published = Arc::new(status);
+            wakes
+        });
     }
 
     fn on_change(

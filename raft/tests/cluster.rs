@@ -46,6 +46,30 @@ async fn three_servers_elect_and_replicate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_and_heartbeats_update_the_status_without_waking_subscribers() {
+    let world = World::cluster(1, Options::default()).await;
+    let node = world.node(world.leader().await);
+    let is_applied = async |index| {
+        while node.status().applied < index {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let first = is_applied(world.put("first").await);
+    tokio::time::timeout(TIME_LIMIT, first).await.unwrap();
+    let mut status = node.watch_status();
+    status.mark_unchanged();
+
+    let second = is_applied(world.put("second").await);
+    tokio::time::timeout(TIME_LIMIT, second).await.unwrap();
+    assert!(!status.has_changed().unwrap());
+
+    let index = node.snapshot().await.unwrap();
+    let woken = tokio::time::timeout(TIME_LIMIT, status.changed()).await;
+    woken.unwrap().unwrap();
+    assert_eq!(status.borrow().snapshot, index);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_names_the_leader() {
     let world = World::cluster(3, Options::default()).await;
     let leader = world.leader().await;
