@@ -12,13 +12,15 @@ use weft_config::definition::check_parse::parse_check;
 use weft_config::definition::{
     CheckDefinition, CheckKind, ServiceDefinition, UnknownKeys, check_json, service_parse,
 };
-use weft_config::hcl::tree::SourceText;
+use weft_config::hcl::tree::{EntrySyntax, HclNode, HclValue, SourceText};
 use weft_config::hcl::{self, ConfigFormat, SyntaxError};
 use weft_config::{ConfigSources, MachineFacts, address_template};
 use weft_proto::v1;
 
 /// Maximum number of rules in an input whose decisions are compared.
 const RULES_MAX: usize = 8;
+/// Parts of the keys whose blocks have names.
+const DEFINITION_KEYS: [&str; 4] = ["service", "check", "watches", "tokens"];
 /// Several times what the longest template with the addresses below expands to.
 const EXPANDED_BYTES_MAX: usize = 1 << 20;
 
@@ -91,7 +93,28 @@ pub fn agent_config(bytes: &[u8]) {
             assert_eq!(hcl, json);
         }
         (Err(problems), Err(_)) => assert!(!problems.to_string().is_empty()),
+        (Ok(_), Err(_)) if has_labelled_definition(&node, false) => {}
         (hcl, json) => panic!("HCL: {:?}\nJSON: {:?}", hcl.err(), json.err()),
+    }
+}
+
+/// Whether a label names a definition, as in `service "web" { … }`. JSON has no labels: there, `web` is an unknown key.
+fn has_labelled_definition(node: &HclNode, is_definition: bool) -> bool {
+    match &node.value {
+        HclValue::List(items) => items
+            .iter()
+            .any(|item| has_labelled_definition(item, is_definition)),
+        HclValue::Object(object) => {
+            let mut entries = object.entries.iter();
+            let has_only_blocks = entries.clone().all(|it| it.form == EntrySyntax::Block);
+            (is_definition && has_only_blocks && !object.entries.is_empty())
+                || entries.any(|entry| {
+                    let key = entry.key.to_ascii_lowercase();
+                    let is_definition = DEFINITION_KEYS.iter().any(|part| key.contains(part));
+                    has_labelled_definition(&entry.node, is_definition)
+                })
+        }
+        _ => false,
     }
 }
 
