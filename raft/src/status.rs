@@ -155,7 +155,7 @@ impl RaftNodeStatus {
     }
 
     /// Whether subscribers are woken if this status follows `before`. Times of contact and most indexes change all the
-    /// time, and waking other threads for them would be a fifth of an idle server's CPU time.
+    /// time, and waking other threads for them would cost an idle server CPU time.
     fn wakes_subscribers(&self, before: &Self, heartbeat: Duration) -> bool {
         let watched = |status: &Self| {
             (
@@ -171,7 +171,7 @@ impl RaftNodeStatus {
             || !self.peers().eq(before.peers())
     }
 
-    /// Whether openraft's ticks are needed. They only start elections, and cost an idle server as much as the heartbeats.
+    /// Whether openraft's ticks are needed. They only start elections, and each one wakes the thread.
     /// A status is published at least every two heartbeats, so they run again long before an election is due.
     fn needs_election_timer(&self, heartbeat: Duration) -> bool {
         let is_led = matches!(self.role, RaftRole::Leader | RaftRole::Follower);
@@ -302,7 +302,7 @@ impl StatusPublisher {
                 self.on_change(&metrics, turn.as_ref(), &now);
                 turn = Some(now);
             }
-            // openraft reports after each heartbeat. Publishing then needs no timer of its own, which would wake the thread.
+            // Publishing with openraft's report of each heartbeat saves a wake-up. The timeout below is for silence.
             if turned || !running || published.elapsed() >= self.every / 2 {
                 published = Instant::now();
                 self.publish(&metrics, running);
