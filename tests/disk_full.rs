@@ -103,7 +103,8 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
 
     // The wait does not delay a shutdown.
     fill_segment(&w.world, 2);
-    w.world.stop(1);
+    let status = w.world.stop(1);
+    assert!(status.success(), "{status}\n{}", w.world.log(1));
     std::fs::remove_file(&ballast).unwrap();
     w.world.restart(1);
     w.world.settle();
