@@ -105,14 +105,6 @@ impl QueuedWrites {
         Some(entry)
     }
 
-    /// Whether a write that arrives now starts without waiting. While the newest start first it is next anyway, and waking
-    /// it later would cost time that an overloaded agent does not have. Overdue writes get their share only in groups.
-    fn admits_at_once(&self) -> bool {
-        let is_next = (self.waiting.first_key_value())
-            .is_none_or(|(oldest, _)| self.is_newest_first && *oldest >= self.overdue_below);
-        is_next && self.running < RUNNING_MAX
-    }
-
     /// Returns whether a write fits. While the newest start first, the oldest are refused to make room for it.
     fn make_room(&mut self, permits: usize) -> bool {
         // A large write displaces only one, or it could empty the queue.
@@ -285,7 +277,7 @@ impl WriteQueue {
     /// Adds a write to those that wait. `None`: it has a turn at once.
     fn enter(&self, body_bytes: usize) -> Result<Option<WaitingWrite<'_>>, ApiError> {
         let mut writes = self.writes.lock();
-        if writes.admits_at_once() {
+        if writes.waiting.is_empty() && writes.running < RUNNING_MAX {
             writes.running += 1;
             return Ok(None);
         }
@@ -439,27 +431,6 @@ mod tests {
         drop((running, waiting));
         assert!(!queue.writes.lock().is_newest_first, "the queue is empty");
         assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_write_takes_a_free_turn_only_while_clients_give_up_and_none_is_overdue() {
-        let queue = WriteQueue::new(WriteQueueMetrics::default());
-        let mut running = busy(&queue).await;
-        let mut waiting = add_waiting(&queue, 1).await;
-        running.pop();
-        waiting.extend(add_waiting(&queue, 1).await);
-
-        drop(add_waiting(&queue, GIVING_UP).await);
-        running.push(poll_immediate(queue.turn(0)).await.unwrap().unwrap());
-        waiting.extend(add_waiting(&queue, 1).await);
-
-        tokio::time::advance(OVERDUE_AFTER).await;
-        assert!(started(&mut waiting, &mut running).await.is_empty());
-        running.pop();
-        waiting.extend(add_waiting(&queue, 1).await);
-        assert!(queue.writes.lock().is_newest_first);
-        running.truncate(RUNNING_MAX - GROUP);
-        assert_eq!(started(&mut waiting, &mut running).await, [0, 1, 2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
