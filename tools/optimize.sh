@@ -17,6 +17,10 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 out=$target/optimized
 profile=$out/weft.profdata
+counting=$out/counting
+counters=$out/counters
+bench=${WEFT_BENCH:-$target/release/weft-bench}
+profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
 
 # build FOLDER FLAG... compiles weft and the pair of proxies with these flags, and copies them to FOLDER.
 build() {
@@ -31,31 +35,55 @@ build() {
   cp "$target/$host/dist/examples/pair" "$folder/examples/"
 }
 
+# run_benchmarks ARGUMENT... runs benchmarks with the first build, which adds to the counters.
+run_benchmarks() {
+  "$bench" "$@" --weft "$counting/weft" --pair "$counting/examples/pair" --data "$out/data" \
+    --rounds 1 --peers "" --beside none --no-save >>"$out/benchmarks.md"
+}
+
+# take_counters FILE moves the counters to a profile, and prints their sum.
+take_counters() {
+  "$profdata" merge --output "$1" "$counters"
+  rm -rf "$counters"
+  "$profdata" show --detailed-summary "$1" | sed -n 's/^Total count: //p'
+}
+
 make_profile() {
-  local profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
   [ -x "$profdata" ] || die "$profdata is not there: run 'rustup component add llvm-tools', or set LLVM_PROFDATA"
-  local counting=$out/counting counters=$out/counters
 
   step "building with counters"
   # %c keeps the counters in a mapped file: the benchmarks kill their processes.
   build "$counting" "-Cprofile-generate=$counters%c" -Cllvm-args=-runtime-counter-relocation
-  local bench=${WEFT_BENCH:-$target/release/weft-bench}
   [ -n "${WEFT_BENCH:-}" ] || cargo build --release -p weft-bench
 
   step "running the benchmarks"
-  rm -rf "$counters"
+  rm -rf "$counters" "$out/benchmarks.md"
+  local agents proxies
   # Code that does not run here is optimized for size, so this covers every kind of work that is frequent in some cluster.
-  "$bench" kv get health dns acl audit lease register watch many agent views restart mesh gateway \
-    --weft "$counting/weft" --pair "$counting/examples/pair" --data "$out/data" \
-    --rounds 1 --seconds 1 --keys 20000 --peers "" --beside none --no-save \
-    --rows idle,health,dns,kv,long,paced,connect,bulk,http,grpc,change,token,services >"$out/benchmarks.md"
-  "$profdata" merge --output "$profile" "$counters"
+  run_benchmarks kv get health dns acl audit lease register watch many agent views restart \
+    --seconds 1 --keys 20000 --rows idle,health,dns,kv
+  agents=$(take_counters "$out/agents.profdata")
+  run_benchmarks mesh gateway --seconds 1 --rows long,paced,connect,bulk,http,grpc,change,token,services
+  # These rows serve fewer requests a second, and have fewer variants.
+  run_benchmarks mesh --seconds 5 --rows http2,grpc --variants none
+  proxies=$(take_counters "$out/proxies.profdata")
+  # The compiler treats only the code with 99 % of all counts as hot, so both parts get about the same sum.
+  local larger=$((agents > proxies ? agents : proxies))
+  "$profdata" merge --output "$profile" \
+    --weighted-input="$(((larger + agents / 2) / agents)),$out/agents.profdata" \
+    --weighted-input="$(((larger + proxies / 2) / proxies)),$out/proxies.profdata"
 }
 
 build_optimized() {
   [ -f "$profile" ] || die "$profile is not there: run 'tools/optimize.sh profile' first"
   step "building with the profile"
-  build "$out" "-Cprofile-use=$profile" -Clink-arg=-Wl,-z,keep-text-section-prefix
+  # Moves the rarely taken branches out of their functions, and hot functions next to each other.
+  local layout=(-Cllvm-args=-enable-split-machine-functions "-Clink-arg=-Wl,-z,keep-text-section-prefix")
+  # With full RELRO, rustc on x86-64 calls the functions of other units through a table of addresses. With partial RELRO it
+  # calls them directly, and `-z now` makes the linker write full RELRO all the same.
+  local direct_calls=(-Crelro-level=partial "-Clink-arg=-Wl,-z,now")
+  build "$out" "-Cprofile-use=$profile" "${layout[@]}" "${direct_calls[@]}"
+  readelf --dynamic "$out/weft" | grep BIND_NOW >/dev/null || die "$out/weft does not have full RELRO: the linker ignored -z now"
   step "written: $out/weft"
 }
 
