@@ -209,7 +209,7 @@ impl OverloadTraffic {
         let (target, system) = (cluster.client(leader), cluster.kind);
         let requests = match kind {
             OverloadKind::Write => numbered(move |n, out| {
-                system.put(out, &rows::key(n), &rows::value(n));
+                system.put(out, &scattered_key(n), &rows::value(n));
             }),
             OverloadKind::DefaultRead | OverloadKind::StaleRead => {
                 rows::fill(cluster, leader, rows::KEYS, 64).await?;
@@ -217,7 +217,7 @@ impl OverloadTraffic {
                     OverloadKind::StaleRead => ReadMode::Stale,
                     _ => ReadMode::Default,
                 };
-                numbered(move |n, out| system.get(out, &rows::key(n.wrapping_mul(7_919)), mode))
+                numbered(move |n, out| system.get(out, &scattered_key(n), mode))
             }
             OverloadKind::Registration => numbered(|n, out| {
                 let body = catalog::instance(n % INSTANCES, n);
@@ -332,6 +332,12 @@ impl OverloadTraffic {
         ]);
         Ok((served, figures))
     }
+}
+
+/// The key of a request. Successive keys are cheaper to write together, which would help only the peak: in a surge, most
+/// requests between two served ones have failed.
+fn scattered_key(number: u64) -> String {
+    rows::key(number.wrapping_mul(7_919))
 }
 
 /// Requests with numbers, which no two of them share.
