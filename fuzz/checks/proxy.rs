@@ -45,6 +45,10 @@ pub fn head(bytes: &[u8]) {
     let sent = forward::request(&head, bytes, target, HeaderOverrides::default());
     let mut again = RequestHead::default();
     let read = again.parse(&sent);
+    // A head without room for added headers is never sent to another proxy, only to an application, which has its own limits.
+    if head.has_room(length).is_err() && read.is_err_and(|refusal| refusal.status == 431) {
+        return;
+    }
     assert_eq!(
         read,
         Ok(Some(sent.len())),

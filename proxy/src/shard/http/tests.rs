@@ -194,6 +194,30 @@ fn requests_share_what_is_open() {
 }
 
 #[test]
+fn the_second_proxy_accepts_as_many_headers_as_the_first_forwards() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (near, far) = (node(&mesh), node(&mesh));
+        let db = far
+            .called(&mesh, "db", application("db").await, ALLOW_WEB)
+            .await;
+        let web = near.caller(&mesh, "web", "db", &[db]).await;
+        // The proxy adds `Host` and `Connection` to this, beside its usual headers.
+        let request = |headers: usize| {
+            let others = "|A: b".repeat(headers - 1);
+            format!("GET /a/../b HTTP/1.0|TE: trailers{others}")
+        };
+        let (status, _, body) = ask(web, &request(100)).await;
+        assert_eq!((status, body.matches("A: b\r\n").count()), (200, 99));
+        for headers in [101, 116] {
+            let (status, reason, body) = ask(web, &request(headers)).await;
+            assert_eq!((status, reason.as_str()), (431, "http.too_many_fields"));
+            assert!(body.contains("more than 100 headers"), "{body}");
+        }
+    });
+}
+
+#[test]
 fn a_drained_proxy_does_not_wait_for_idle_clients() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
