@@ -231,7 +231,32 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
     assert!(w.log(1).contains("so the newest start first"));
     drop(patient);
 
+    // This address has many connections, so those that it opens now are not even read.
+    let mut late = Vec::new();
+    w.until("a deferred connection", || {
+        late.extend([write(900 + late.len()), write(901 + late.len())]);
+        (metric(&w, 1, "weft_http_connections_deferred", "") >= 1.0).then_some(())
+    });
+    w.until("a warning", || {
+        let log = w.log(1);
+        log.contains("so its new connections wait").then_some(())
+    });
+
     w.launch(2);
+    for (number, mut stream) in (900..).zip(late) {
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        // The election may take longer than a write waits.
+        let is_written = response.ends_with("true");
+        assert!(is_written || response.contains(" 429 "), "{response}");
+        let stored = w.until("a leader", || {
+            let reply = w.at(1).get(&format!("/v1/kv/{number}")).ok()?;
+            [200, 404]
+                .contains(&reply.status)
+                .then_some(reply.status == 200)
+        });
+        assert_eq!(stored, is_written);
+    }
     for mut stream in running {
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();

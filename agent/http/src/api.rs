@@ -132,6 +132,14 @@ impl HttpApi {
         }
     }
 
+    /// Logs that a connection waits because of a flood of writes, at most once a second.
+    pub(super) fn log_deferred(&self, client: IpAddr) {
+        let now = self.deps.clock.monotonic();
+        if let Some(repeated) = self.log_throttle.admit("deferred connection", now) {
+            tracing::warn!(peer.addr = %client, repeated, "a client writes too much, so its new connections wait");
+        }
+    }
+
     /// Logs the route in place of the path, and never the query string: it may contain a token.
     pub(super) fn log_failure(&self, failure: &ApiError, route: Option<&str>) {
         let (status, route) = (failure.status.as_u16(), route.unwrap_or("-"));

@@ -48,6 +48,7 @@ mod consul_metrics;
 mod coordinate;
 mod datacenters;
 mod decision_path;
+mod deferred_connection;
 mod denial;
 mod discovery_chain;
 mod edges;

@@ -136,6 +136,11 @@ impl HttpMetrics {
             metrics.connections.clone(),
         );
         registry.register(
+            "weft_http_connections_deferred",
+            "New connections that are not read yet, because they belong to a flood of writes",
+            metrics.writes.deferred.clone(),
+        );
+        registry.register(
             "weft_http_connections_refused",
             "Connections refused because of a limit on their number",
             metrics.refused.clone(),

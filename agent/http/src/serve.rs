@@ -16,13 +16,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::api::HttpApi;
 use super::config::{HttpApiConfig, HttpDependencies, ListenAddress, TlsSource};
+use super::deferred_connection::{self, UNDEFERRED_PER_CLIENT};
 use super::head_timeout::{ClientTimeouts, RequestProgress, TimeoutStream};
 use super::metrics::GaugeGuard;
 use super::router::{ApiRouter, ConnectionSource};
@@ -258,7 +259,24 @@ struct ConnectionAcceptor {
 #[derive(Default)]
 struct ConnectionCounts {
     total: usize,
-    by_address: HashMap<IpAddr, usize>,
+    by_address: HashMap<IpAddr, ClientConnections>,
+}
+
+/// Numbers of connections from one address.
+#[derive(Default)]
+struct ClientConnections {
+    open: usize,
+    /// Those among the open ones that are not read yet.
+    deferred: usize,
+}
+
+impl ClientConnections {
+    /// Counts the newest connection as deferred, unless few others are being read.
+    fn try_defer(&mut self) -> bool {
+        let has_many = self.open - self.deferred > UNDEFERRED_PER_CLIENT;
+        self.deferred += usize::from(has_many);
+        has_many
+    }
 }
 
 /// Permit for an open connection; released when dropped.
@@ -275,8 +293,8 @@ impl Drop for ConnectionPermit {
         if let Some(client) = self.source.client
             && let Some(count) = clients.by_address.get_mut(&client)
         {
-            *count -= 1;
-            if *count == 0 {
+            count.open -= 1;
+            if count.open == 0 {
                 clients.by_address.remove(&client);
             }
         }
@@ -322,6 +340,9 @@ impl ConnectionAcceptor {
                     is_loopback,
                 };
                 match (self.acquire_permit(source), tls) {
+                    (Ok(permit), None) if self.try_defer(peer.ip()) => {
+                        self.serve_deferred(permit, stream, peer.ip());
+                    }
                     (Ok(permit), None) => self.serve(permit, stream, false),
                     (Ok(permit), Some(tls)) => self.serve_tls(permit, stream, peer, tls()),
                     (Err(refusal), None) => self.refuse(stream, refusal),
@@ -351,7 +372,7 @@ impl ConnectionAcceptor {
         }
         if let Some(client) = client {
             let count = clients.by_address.entry(client).or_default();
-            if *count >= limits.max_conns_per_client {
+            if count.open >= limits.max_conns_per_client {
                 self.api
                     .metrics
                     .count_refused("limits.http_max_conns_per_client");
@@ -365,7 +386,7 @@ impl ConnectionAcceptor {
                     "{TOO_MANY} (limits.http_max_conns_per_client = {max})"
                 ));
             }
-            *count += 1;
+            count.open += 1;
         }
         clients.total += 1;
         Ok(ConnectionPermit {
@@ -391,10 +412,39 @@ impl ConnectionAcceptor {
         });
     }
 
+    /// Counts a client's new connection as deferred if it may be part of a flood of writes.
+    fn try_defer(&self, client: IpAddr) -> bool {
+        self.api.writes.keys.is_flooded()
+            && (self.clients.lock().by_address.get_mut(&client))
+                .is_some_and(ClientConnections::try_defer)
+    }
+
+    fn serve_deferred(
+        self: &Arc<Self>,
+        permit: ConnectionPermit,
+        stream: TcpStream,
+        client: IpAddr,
+    ) {
+        let acceptor = Arc::clone(self);
+        self.tasks.spawn(async move {
+            let api = &acceptor.api;
+            let log = || api.log_deferred(client);
+            let admitted = deferred_connection::admit(stream, &api.writes.keys, log).await;
+            if let Some(count) = acceptor.clients.lock().by_address.get_mut(&client) {
+                count.deferred -= 1;
+            }
+            match admitted {
+                Ok(Some(stream)) => acceptor.serve(permit, stream, false),
+                Ok(None) => {}
+                Err(error) => tracing::warn!(error = %error, "cannot accept a connection"),
+            }
+        });
+    }
+
     fn serve_tls(
         self: &Arc<Self>,
         permit: ConnectionPermit,
-        stream: tokio::net::TcpStream,
+        stream: TcpStream,
         peer: SocketAddr,
         tls: Arc<rustls::ServerConfig>,
     ) {

@@ -5,7 +5,8 @@
 //! is dropped if its client disconnects.
 //!
 //! Writes start in the order of their arrival. While many clients give up, the newest start first (adaptive LIFO): the
-//! oldest would be answered too late. For that reason they are also the ones to be refused when the queue is full.
+//! oldest would be answered too late. For that reason they are also the ones to be refused when the queue is full. New
+//! connections may then wait even before they are read: see [`super::deferred_connection`].
 //!
 //! Owns: the number of writes that the API executes at once, and the order and the limits of those that wait.
 //! Never: reorders the writes of an HTTP/1 connection, which has one at a time, or delays those of agents and sessions:
@@ -22,6 +23,7 @@ use tokio::time::timeout;
 
 use super::error::ApiError;
 use super::head_timeout::end_if_client_is_gone;
+use super::metrics::GaugeGuard;
 
 /// Maximum number of writes of a queue that are executed at once.
 const RUNNING_MAX: usize = 512;
@@ -41,6 +43,8 @@ const OVERDUE_PER_GROUP: usize = GROUP / 8;
 const ABANDONED_WEIGHT: usize = 8;
 /// Value of [`QueuedWrites::abandonment`] at which the newest writes begin to start first, until it is 0 again.
 const ABANDONMENT_MAX: usize = 64 * ABANDONED_WEIGHT;
+/// Number of waiting writes below which deferred connections go on.
+const ADMIT_BELOW: usize = GROUP / 2;
 const QUEUE_FULL: &str = "the queue is full";
 
 /// Metrics of all queues.
@@ -49,6 +53,7 @@ pub(super) struct WriteQueueMetrics {
     pub(super) waiting: Gauge,
     pub(super) refused: Counter,
     pub(super) abandoned: Counter,
+    pub(super) deferred: Gauge,
 }
 
 /// The queues of an agent. A flood of writes to keys does not delay changes of the catalog, which may concern health.
@@ -88,6 +93,8 @@ struct QueuedWrites {
     /// Rises while more than one in nine clients of waiting writes give up.
     abandonment: usize,
     is_newest_first: bool,
+    /// Connections that are not read yet, by ticket. Dropping the sender lets one go on.
+    deferred: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 /// What a queue keeps of a waiting write.
@@ -121,14 +128,20 @@ impl QueuedWrites {
     /// Ends a turn, and starts the next group if there is room for it.
     fn end_turn(&mut self) {
         self.running -= 1;
+        // Only one for each turn, because it takes a moment until its write arrives here.
+        if self.waiting.len() < ADMIT_BELOW {
+            self.deferred.pop_last();
+        }
         if self.running + GROUP > RUNNING_MAX {
             return;
         }
         let mut overdue_left = OVERDUE_PER_GROUP;
         while self.running < RUNNING_MAX {
             let Some((&oldest, _)) = self.waiting.first_key_value() else {
-                // The overload is over.
-                (self.abandonment, self.is_newest_first) = (0, false);
+                if self.deferred.is_empty() {
+                    // The overload is over.
+                    (self.abandonment, self.is_newest_first) = (0, false);
+                }
                 break;
             };
             let next = if !self.is_newest_first {
@@ -272,6 +285,36 @@ impl WriteQueue {
         // Boxed, because it is large, and most writes do not wait.
         let turn = Box::pin(waiting.turn()).await;
         turn.map_err(|why| self.refusal(&why))
+    }
+
+    /// Whether clients give up on their writes, and enough others wait to keep the servers busy.
+    pub(super) fn is_flooded(&self) -> bool {
+        let writes = self.writes.lock();
+        writes.is_newest_first && !writes.waiting.is_empty()
+    }
+
+    /// Lets a new connection wait until few writes do, or for [`OVERDUE_AFTER`]. Returns whether the client is still there then.
+    pub(super) async fn defer(&self, has_left: impl FnOnce() -> bool) -> bool {
+        let (sender, admitted) = oneshot::channel();
+        let ticket = {
+            let mut writes = self.writes.lock();
+            let ticket = writes.next_ticket;
+            writes.next_ticket += 1;
+            writes.deferred.insert(ticket, sender);
+            ticket
+        };
+        let _deferred = GaugeGuard::increment(&self.metrics.deferred);
+        let is_overdue = timeout(OVERDUE_AFTER, admitted).await.is_err();
+        let has_left = has_left();
+        let mut writes = self.writes.lock();
+        writes.deferred.remove(&ticket);
+        if has_left {
+            self.metrics.abandoned.inc();
+            writes.count_abandoned();
+        } else if is_overdue {
+            writes.count_patient();
+        }
+        !has_left
     }
 
     /// Adds a write to those that wait. `None`: it has a turn at once.
@@ -452,6 +495,33 @@ mod tests {
         drop((running, waiting));
         assert_eq!(queue.writes.lock().permits, 0);
         assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deferred_connections_go_on_when_few_writes_wait_or_when_they_are_overdue() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let mut running = busy(&queue).await;
+        let mut waiting = add_waiting(&queue, ADMIT_BELOW).await;
+        assert!(!queue.is_flooded(), "all clients wait");
+        drop(add_waiting(&queue, GIVING_UP).await);
+        assert!(queue.is_flooded());
+        let [mut older, mut newer] = [(); 2].map(|()| Box::pin(queue.defer(|| false)));
+        assert_eq!(poll_immediate(&mut older).await, None);
+        assert_eq!(poll_immediate(&mut newer).await, None);
+        assert_eq!(queue.metrics.deferred.get(), 2);
+
+        running.pop();
+        assert_eq!(poll_immediate(&mut newer).await, None);
+        waiting.pop();
+        running.pop();
+        assert_eq!(poll_immediate(&mut newer).await, Some(true));
+        assert_eq!(poll_immediate(&mut older).await, None);
+        tokio::time::advance(OVERDUE_AFTER).await;
+        assert_eq!(poll_immediate(&mut older).await, Some(true));
+
+        drop((running, waiting));
+        let writes = queue.writes.lock();
+        assert!(writes.deferred.is_empty() && !writes.is_newest_first);
     }
 
     #[tokio::test(start_paused = true)]
