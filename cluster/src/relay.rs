@@ -105,7 +105,7 @@ pub fn encode_headers(headers: &HeaderMap) -> Bytes {
 #[must_use]
 pub fn decode_headers(block: &Bytes) -> Option<HeaderMap> {
     let count = block.iter().filter(|byte| **byte == b'\n').count();
-    let mut headers = HeaderMap::with_capacity(count);
+    let mut headers = HeaderMap::try_with_capacity(count).ok()?;
     let lines = block.split(|byte| *byte == b'\n');
     for line in lines.filter(|line| !line.is_empty()) {
         let colon = line.iter().position(|byte| *byte == b':')?;
@@ -148,5 +148,10 @@ mod tests {
         for invalid in ["no colon\n", "a b:c\n", ":c\n", "a:\0\n"] {
             assert_eq!(decode_headers(&Bytes::from(invalid)), None, "{invalid:?}");
         }
+    }
+
+    #[test]
+    fn more_headers_than_a_map_holds_are_invalid() {
+        assert_eq!(decode_headers(&"a:b\n".repeat(40_000).into()), None);
     }
 }
