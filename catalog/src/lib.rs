@@ -28,6 +28,7 @@ pub mod prepared_query;
 mod prepared_query_name;
 mod prepared_query_token;
 mod preview;
+pub mod re2;
 mod read;
 pub mod record;
 mod record_change;

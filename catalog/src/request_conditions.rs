@@ -263,7 +263,7 @@ pub fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 
 /// Compiles a pattern that must match the whole value.
 fn full_match_regex(pattern: &str) -> Option<Regex> {
-    Regex::new(&format!("^(?:{pattern})$")).ok()
+    crate::re2::full_match_builder(pattern).build().ok()
 }
 
 #[cfg(test)]

@@ -53,11 +53,15 @@ pub(super) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .await?;
     let value = decode::parse(&body)
         .map_err(|error| decode_failure("config.decode", &error.to_string()))?;
-    let entry = Arc::new(ParsedConfigEntry::parse(&value).map_err(refused)?);
+    let (kind, name, body) = ParsedConfigEntry::decode(&value).map_err(refused)?;
+    // Before the validation, which can take seconds to compile the patterns of a large entry.
+    call.guard
+        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
+    let entry = Arc::new(ParsedConfigEntry::checked(kind, name, body).map_err(refused)?);
     let expired = entry
         .check_at(call.api.deps.clock.wall())
         .map_err(refused)?;
-    authorize(&call, &entry)?;
+    authorize_destinations(&call, &entry)?;
     let expected = cas(&call)?;
     if is_dry_run {
         let mut warnings = without_effect(&entry);
@@ -95,11 +99,8 @@ pub(super) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     wait.finish(&call, reply, concerned).await
 }
 
-/// Requires write access to the entry, and read access to the services to which it leads requests.
-fn authorize(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(), ApiError> {
-    let name = entry.name.as_bytes();
-    call.guard
-        .require(entry.kind.resource(), name, AclAccess::Write)?;
+/// Requires read access to the services to which the entry leads requests.
+fn authorize_destinations(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(), ApiError> {
     if !call.guard.is_enforced() {
         return Ok(());
     }

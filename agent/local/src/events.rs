@@ -13,7 +13,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use prost::Message as _;
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use tokio::sync::watch;
 use uuid::Uuid;
 use weft_proto::v1;
@@ -121,7 +121,9 @@ fn pattern(which: &'static str, text: &str) -> Result<Option<Regex>, EventFilter
     if text.is_empty() {
         return Ok(None);
     }
-    let compiled = RegexBuilder::new(text).size_limit(FILTER_BYTES_MAX).build();
+    let compiled = weft_catalog::re2::builder(text)
+        .size_limit(FILTER_BYTES_MAX)
+        .build();
     compiled
         .map(Some)
         .map_err(|error| EventFilterError::Pattern {

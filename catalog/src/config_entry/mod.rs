@@ -306,6 +306,14 @@ impl ParsedConfigEntry {
     ///
     /// Errors: [`ConfigEntryError`].
     pub fn parse(value: &Value) -> Result<Self, ConfigEntryError> {
+        let (kind, name, body) = Self::decode(value)?;
+        Self::checked(kind, name, body)
+    }
+
+    /// The part of [`Self::parse`] before [`Self::checked`]. It is cheap, because it compiles no patterns.
+    ///
+    /// Errors: [`ConfigEntryError`].
+    pub fn decode(value: &Value) -> Result<(Kind, String, ConfigEntryBody), ConfigEntryError> {
         let members = match value {
             Value::Object(map) => map,
             other => {
@@ -335,7 +343,7 @@ impl ParsedConfigEntry {
         let mut reading = EntryReadContext::new(true);
         let body = ConfigEntryBody::read(kind, &Value::Object(rest), &mut reading)?;
         reading.finish()?;
-        Self::checked(kind, name, body)
+        Ok((kind, kind.check_name(name)?, body))
     }
 
     /// Checks the rules that depend on the time of the write. Returns warnings for settings whose time is over.
@@ -630,11 +638,14 @@ fn not_negative(place: &str, span: GoDuration) -> Result<(), ConfigEntryError> {
 
 /// Checks that a pattern compiles within the size limit.
 fn regex(place: &str, pattern: &str) -> Result<(), ConfigEntryError> {
-    let built = regex::RegexBuilder::new(pattern)
+    let built = crate::re2::builder(pattern)
         .size_limit(PATTERN_BYTES_MAX)
         .build();
     match built {
         Ok(_) => Ok(()),
+        Err(regex::Error::CompiledTooBig(max)) => Err(ConfigEntryError::invalid(format!(
+            "{place}: {pattern:?} has more than {max} bytes when it is compiled: use fewer repetitions"
+        ))),
         Err(_) => Err(ConfigEntryError::invalid(format!(
             "{place}: {pattern:?} is not a valid RE2 expression"
         ))),

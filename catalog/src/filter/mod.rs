@@ -18,6 +18,8 @@ pub const FILTER_BYTES_MAX: usize = 4 << 10;
 pub const FILTER_DEPTH_MAX: usize = 32;
 /// Maximum size of a compiled `matches` pattern in bytes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of all compiled patterns of an expression in bytes: callers without a token can send filters.
+const ALL_PATTERNS_BYTES_MAX: usize = 8 << 20;
 
 /// Why an expression was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +70,7 @@ pub enum RecordFilterError {
         /// `a number` or `a boolean`.
         wanted: &'static str,
     },
-    /// The pattern of `matches` is not a valid RE2 expression.
+    /// The pattern of `matches` is not a valid RE2 expression, or is too large when it is compiled.
     #[error("Failed to compile regular expression \"{pattern}\"")]
     Pattern { pattern: String },
 }
@@ -164,9 +166,10 @@ pub fn parse(expression: &str) -> Result<RecordFilter, RecordFilterError> {
     parser::parse(lexer::tokens(expression)?).map(RecordFilter)
 }
 
-fn pattern(text: &str) -> Result<Regex, RecordFilterError> {
-    let built = regex::RegexBuilder::new(text)
-        .size_limit(PATTERN_BYTES_MAX)
+/// Compiles one of the `count` patterns of an expression.
+fn pattern(text: &str, count: usize) -> Result<Regex, RecordFilterError> {
+    let built = crate::re2::builder(text)
+        .size_limit(PATTERN_BYTES_MAX.min(ALL_PATTERNS_BYTES_MAX / count.max(1)))
         .build();
     built.map_err(|_| RecordFilterError::Pattern {
         pattern: text.to_owned(),

@@ -13,10 +13,15 @@ struct FilterParser {
     tokens: Vec<SpannedToken>,
     at: usize,
     depth: usize,
+    /// Number of `matches` in the expression.
+    patterns: usize,
 }
 
 pub(super) fn parse(tokens: Vec<SpannedToken>) -> Result<FilterExpression, RecordFilterError> {
+    let is_matches =
+        |it: &&SpannedToken| matches!(&it.token, FilterToken::Word(word) if word == "matches");
     let mut parser = FilterParser {
+        patterns: tokens.iter().filter(is_matches).count(),
         tokens,
         at: 0,
         depth: 0,
@@ -170,7 +175,8 @@ impl FilterParser {
             return Ok((FilterOperator::In(self.value()?), negated));
         }
         if self.word("matches") {
-            return Ok((FilterOperator::Matches(pattern(&self.value()?)?), negated));
+            let regex = pattern(&self.value()?, self.patterns)?;
+            return Ok((FilterOperator::Matches(regex), negated));
         }
         Err(self.wrong("one of ==, !=, in, contains, matches, is"))
     }

@@ -274,3 +274,15 @@ fn limits_hold() {
         RecordFilterError::TooLong { found: 4097 }
     );
 }
+
+#[test]
+fn patterns_share_a_limit() {
+    let repeated = |pattern: &str, count| {
+        let one = format!("ID matches `{pattern}`");
+        parse(&vec![one; count].join(" or "))
+    };
+    assert!(repeated(r"^\w{1,64}$", 140).is_ok());
+    assert!(repeated(r"\pL{10}", 8).is_ok());
+    let refused = repeated(r"\pL{10}", 40);
+    assert!(matches!(refused, Err(RecordFilterError::Pattern { .. })));
+}

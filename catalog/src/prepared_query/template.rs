@@ -78,7 +78,7 @@ impl TemplateRegexes {
 }
 
 fn compile(text: &str) -> Result<Regex, String> {
-    let built = regex::RegexBuilder::new(text)
+    let built = crate::re2::builder(text)
         .size_limit(REGEXP_BYTES_MAX)
         .dfa_size_limit(MATCHING_BYTES_MAX)
         .build();

@@ -372,6 +372,12 @@ async fn rights_are_asked_by_kind() {
             403,
         ),
         ("PUT /v1/config", r#"{"Kind":"mesh"}"#, 403),
+        // No pattern is compiled for a caller without the right.
+        (
+            "PUT /v1/config",
+            r#"{"Kind":"service-router","Name":"web","Routes":[{"Match":{"HTTP":{"PathRegex":"("}}}]}"#,
+            403,
+        ),
         ("DELETE /v1/config/service-defaults/web", "", 403),
     ] {
         assert_eq!(
