@@ -248,4 +248,7 @@ pub enum RestoreError {
         /// Hash in the last record.
         expected: u64,
     },
+    /// The state could be rebuilt, but a snapshot of it could not.
+    #[error("its records contradict each other: use a snapshot as weft has written it")]
+    Inconsistent,
 }

@@ -136,6 +136,17 @@ pub(crate) fn read_state(from: &mut impl Read) -> Result<CatalogState, SnapshotE
     state_rebuild::rebuild(records(from)?)
 }
 
+/// Checks that a snapshot of `state` could be restored. Call it for a snapshot from a user: if its records contradict
+/// each other, it can be read, but the servers could not restart from their next one.
+///
+/// Errors: [`RestoreError::Inconsistent`].
+pub fn check_consistent(state: &CatalogState) -> Result<(), SnapshotError> {
+    match state_rebuild::rebuild(state.records().map(Ok)) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(RestoreError::Inconsistent.into()),
+    }
+}
+
 /// Reads the records of a snapshot, with one frame in memory at a time. Stops at the first error.
 ///
 /// Errors: [`SnapshotError`] if the header is invalid.

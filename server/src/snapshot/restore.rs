@@ -47,9 +47,10 @@ async fn restore_archive(server: &ServerCore, source: ArchiveStream) -> Result<(
         // An unreadable archive must be refused before the first log entry.
         let read =
             weft_catalog::Catalog::read_snapshot(&mut io::BufReader::new(&mut verified.state));
-        let catalog = read.map_err(|cause| {
-            ServerError::Invalid(format!("state.bin cannot be restored: {cause}"))
-        })?;
+        let refused =
+            |cause| ServerError::Invalid(format!("state.bin cannot be restored: {cause}"));
+        let catalog = read.map_err(refused)?;
+        weft_catalog::snapshot::check_consistent(catalog.state()).map_err(refused)?;
         check_restored_index(catalog.state().index().get())?;
         verified.state.rewind().map_err(|cause| ServerError::Io {
             what: "cannot reread the staged snapshot".into(),
