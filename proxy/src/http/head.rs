@@ -23,6 +23,7 @@ pub const APPLICATION_HEAD_MAX: (usize, usize) = (60 * 1024, 100);
 const ADDED_BYTES_MAX: usize = HEAD_BYTES_MAX - APPLICATION_HEAD_MAX.0;
 /// The head is larger than the configured maximum.
 const TOO_LARGE: &str = "the head is larger than MaxRequestHeadersKB allows";
+const INVALID_NAME: &str = "a header's name has invalid characters";
 /// Maximum length of a method.
 const METHOD_BYTES_MAX: usize = 32;
 /// Number of headers for which memory is allocated at once.
@@ -240,6 +241,11 @@ impl RequestHead {
     ) -> Result<(), MessageRefusal> {
         if bytes.len() > self.size_limit() || fields.len() > FIELDS_MAX {
             return Err(bad(TOO_LARGE));
+        }
+        // The HTTP/2 library accepts a quotation mark in a name.
+        let has_token = |field: &HeaderLine| bytes[field.name.clone()].iter().all(is_token);
+        if !fields.iter().all(has_token) {
+            return Err(bad(INVALID_NAME));
         }
         self.first_line(bytes, first)?;
         self.fields = fields;
@@ -660,7 +666,7 @@ fn field_refusal(bytes: &[u8], from: usize, end: usize, count: usize) -> Message
         return bad("a header has no colon");
     };
     if colon == 0 || !text[..colon].iter().all(is_token) {
-        return bad("a header's name has invalid characters");
+        return bad(INVALID_NAME);
     }
     bad("a header's value has control characters")
 }
