@@ -124,7 +124,7 @@ pub fn commands(bytes: &[u8]) {
     check_restored(&catalog);
 }
 
-/// A state that could be restored can be saved and restored again. The input is a snapshot, or the records of one.
+/// A snapshot that a user may restore can be saved and restored again. The input is a snapshot, or the records of one.
 pub fn snapshot(bytes: &[u8]) {
     let length = u32::try_from(bytes.len()).expect("a short input");
     let records = [
@@ -136,7 +136,9 @@ pub fn snapshot(bytes: &[u8]) {
     ]
     .concat();
     for snapshot in [bytes, &records] {
-        if let Ok(catalog) = Catalog::read_snapshot(&mut &snapshot[..]) {
+        if let Ok(catalog) = Catalog::read_snapshot(&mut &snapshot[..])
+            && snapshot::check_consistent(catalog.state()).is_ok()
+        {
             check_restored(&catalog);
         }
     }

@@ -21,6 +21,8 @@ use weft_proto::v1;
 const RULES_MAX: usize = 8;
 /// Parts of the keys whose blocks have names.
 const DEFINITION_KEYS: [&str; 4] = ["service", "check", "watches", "tokens"];
+/// Without them, nearly every configuration would be refused.
+const REQUIRED_KEYS: &str = r#"data_dir = "data""#;
 /// Several times what the longest template with the addresses below expands to.
 const EXPANDED_BYTES_MAX: usize = 1 << 20;
 
@@ -80,11 +82,15 @@ pub fn agent_config(bytes: &[u8]) {
     let json = node.to_json().to_string();
     let [hcl, json] = [text, &json].map(|text| {
         let sources = ConfigSources {
-            hcl: vec![text.to_owned()],
+            hcl: vec![REQUIRED_KEYS.to_owned(), text.to_owned()],
             ..ConfigSources::default()
         };
         weft_config::load(&sources, &machine)
     });
+    // A key that takes text keeps a number as it is written, and JSON cannot write `0.` or `0660`.
+    if has_number_spelled_differently(&node) {
+        return;
+    }
     match (hcl, json) {
         (Ok(mut hcl), Ok(mut json)) => {
             // They have positions in the text.
@@ -95,6 +101,21 @@ pub fn agent_config(bytes: &[u8]) {
         (Err(problems), Err(_)) => assert!(!problems.to_string().is_empty()),
         (Ok(_), Err(_)) if has_labelled_definition(&node, false) => {}
         (hcl, json) => panic!("HCL: {:?}\nJSON: {:?}", hcl.err(), json.err()),
+    }
+}
+
+fn has_number_spelled_differently(node: &HclNode) -> bool {
+    match &node.value {
+        HclValue::Int(_) | HclValue::Float(_) => {
+            let printed = node.to_json().to_string();
+            printed != node.span.source_text()
+        }
+        HclValue::List(items) => items.iter().any(has_number_spelled_differently),
+        HclValue::Object(object) => {
+            let mut entries = object.entries.iter();
+            entries.any(|entry| has_number_spelled_differently(&entry.node))
+        }
+        _ => false,
     }
 }
 

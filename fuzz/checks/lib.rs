@@ -7,7 +7,10 @@ pub mod catalog;
 pub mod cli;
 pub mod config;
 pub mod gossip;
+pub mod http2;
 pub mod identity;
+#[path = "../mutators/mod.rs"]
+pub mod mutators;
 pub mod proto;
 pub mod proxy;
 pub mod raft;

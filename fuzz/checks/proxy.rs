@@ -1,20 +1,22 @@
-//! Parsers of `weft_proxy`: HTTP, the tunnel between proxies, the beginning of connections, and the formats of access
+//! Parsers of `weft_proxy`: HTTP/1, the tunnel between proxies, the beginning of connections, and the formats of access
 //! logs and headers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use httparse::Status;
 use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::ids::UnixMillis;
 use weft_proxy::access_log::format::AccessLogFormat;
 use weft_proxy::access_log::{AccessRecord, LogFormatPlan, LoggedRequest};
+use weft_proxy::gateway::client_address::TrustedNetworks;
 use weft_proxy::gateway::proxy_protocol::{self, ProxyHeader};
+use weft_proxy::http::body::{BodyParser, BodyPiece};
 use weft_proxy::http::changes::HeaderChanges;
+use weft_proxy::http::deadline;
 use weft_proxy::http::forward::{self, HeaderOverrides};
-use weft_proxy::http::head::{BodyLength, RequestHead, ResponseHead};
+use weft_proxy::http::head::{BodyLength, MessageRefusal, RequestHead, ResponseHead};
 use weft_proxy::http::header_variables::{HeaderVariables, unknown_variables};
-use weft_proxy::http::http2;
 use weft_proxy::http::path::{EscapedSlashes, PathNormalization, canonical};
 use weft_proxy::http::spoken_protocol::SpokenProtocol;
 use weft_proxy::telemetry::{ServicePair, TrafficDirection};
@@ -90,68 +92,114 @@ pub fn path(bytes: &[u8]) {
     }
 }
 
-/// Whatever a client of HTTP/2 says, none of its requests reads as more than one of HTTP/1.1, and the connection comes
-/// to an end.
-pub fn two(bytes: &[u8]) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .expect("a runtime");
-    let local = tokio::task::LocalSet::new();
-    local.block_on(&runtime, async {
-        let (mut client, near) = tokio::io::duplex(1 << 20);
-        let streams = std::cell::RefCell::new(Vec::new());
-        let open = |asked: http2::Http2RequestStream| {
-            let reading = tokio::task::spawn_local(one_request(asked));
-            streams.borrow_mut().push(reading);
-        };
-        let serving = http2::serve(near, 0, open, std::future::pending());
-        let talking = async {
-            let _ = client.write_all(http2::PREFACE).await;
-            let _ = client.write_all(bytes).await;
-            let _ = client.shutdown().await;
-            let mut heard = Vec::new();
-            let _ = client.read_to_end(&mut heard).await;
-        };
-        let both = async { tokio::join!(serving, talking) };
-        let ended = tokio::time::timeout(Duration::from_secs(20), both).await;
-        assert!(ended.is_ok(), "the connection did not come to an end");
-        for stream in streams.take() {
-            stream.await.expect("no more than one request");
-        }
-    });
+/// A chunked body does not depend on the pieces in which it arrives, and ends where it does for the reference.
+pub fn chunks(bytes: &[u8]) {
+    let body = dechunked(bytes, bytes.len().max(1));
+    for piece in [1, 7] {
+        assert_eq!(dechunked(bytes, piece), body);
+    }
+    if let Ok(Some(body)) = body {
+        assert_eq!(dechunked_by_reference(bytes), Some(body));
+    }
 }
 
-/// Reads a stream's request to its end. One that no proxy would take is refused, as it would be of any other client.
-async fn one_request(mut asked: http2::Http2RequestStream) {
-    let mut heard = bytes::BytesMut::new();
-    let mut head = RequestHead::default();
-    let length = loop {
-        match head.parse(&heard) {
-            Err(_) => return,
-            Ok(Some(length)) => break length,
-            Ok(None) => {}
+/// The data of a chunked body, and the number of bytes up to its end.
+type DechunkedBody = (Vec<u8>, usize);
+
+/// `None`: the body is incomplete.
+fn dechunked(bytes: &[u8], piece: usize) -> Result<Option<DechunkedBody>, MessageRefusal> {
+    let mut parser = BodyParser::new(BodyLength::Chunked);
+    let (mut data, mut from, mut arrived) = (Vec::new(), 0, 0);
+    loop {
+        let input = &bytes[from..arrived];
+        match parser.next(input)? {
+            BodyPiece::Data(range) => {
+                from += range.end;
+                data.extend_from_slice(&input[range]);
+            }
+            BodyPiece::End { used, .. } => return Ok(Some((data, from + used))),
+            BodyPiece::More(_) if arrived == bytes.len() => return Ok(None),
+            BodyPiece::More(used) => {
+                from += used;
+                arrived = bytes.len().min(arrived + piece);
+            }
         }
-        if !matches!(asked.read_buf(&mut heard).await, Ok(1..)) {
-            return;
-        }
-    };
-    // What follows is as long as the head says, and may be cut off.
-    let most = match head.length {
-        BodyLength::None => Some(0),
-        BodyLength::Bytes(length) => Some(length),
-        _ => None,
-    };
-    if head.length == BodyLength::None {
-        let _ = asked.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await;
     }
-    while let Ok(1..) = asked.read_buf(&mut heard).await {}
-    let body = (heard.len() - length) as u64;
-    assert!(
-        most.is_none_or(|most| body <= most),
-        "{:?}",
-        String::from_utf8_lossy(&heard)
-    );
+}
+
+/// With `httparse`, which hyper and many other servers use.
+fn dechunked_by_reference(bytes: &[u8]) -> Option<DechunkedBody> {
+    let (mut data, mut rest) = (Vec::new(), bytes);
+    loop {
+        let Ok(Status::Complete((line, size))) = httparse::parse_chunk_size(rest) else {
+            return None;
+        };
+        rest = &rest[line..];
+        if size == 0 {
+            break;
+        }
+        data.extend_from_slice(rest.split_off(..usize::try_from(size).ok()?)?);
+        rest = rest.strip_prefix(b"\r\n")?;
+    }
+    let mut trailers = vec![httparse::EMPTY_HEADER; rest.len()];
+    let Ok(Status::Complete((length, _))) = httparse::parse_headers(rest, &mut trailers) else {
+        return None;
+    };
+    Some((data, bytes.len() - rest.len() + length))
+}
+
+/// A timeout never grows on its way, a trace keeps its id, and only trusted hops can name a client. The input has one
+/// header in each line, with a space after the name.
+pub fn header_values(bytes: &[u8]) {
+    let lines = bytes.split(|byte| *byte == b'\n');
+    let values = |name: &str| -> Vec<&[u8]> {
+        let named = lines
+            .clone()
+            .filter_map(|line| line.strip_prefix(name.as_bytes()));
+        named.filter_map(|rest| rest.strip_prefix(b" ")).collect()
+    };
+    for timeout in values(deadline::GRPC_TIMEOUT)
+        .into_iter()
+        .filter_map(deadline::parse)
+    {
+        let sent = deadline::parse(deadline::text(timeout).as_bytes());
+        assert!(sent.is_some_and(|sent| sent <= timeout), "{timeout:?}");
+    }
+    let (trusted, _) = TrustedNetworks::parse(&["10.0.0.0/8".to_owned()]);
+    for hops in values("x-forwarded-for") {
+        let hops = String::from_utf8_lossy(hops);
+        let (balancer, client) = ([10, 0, 0, 1].into(), client().ip());
+        assert_eq!(trusted.client(client, &hops), client);
+        assert_eq!(
+            trusted.client(balancer, &format!("{hops}, {client}")),
+            client
+        );
+        let named = trusted.client(balancer, &hops);
+        assert_eq!(named, named.to_canonical());
+    }
+    let id = trace_id_of(&values);
+    if !id.is_empty() {
+        assert!(
+            id.len() == 32 && id.bytes().any(|digit| digit != b'0'),
+            "{id}"
+        );
+        let parent = format!("00-{id}-00f067aa0ba902b7-01");
+        let again = trace_id_of(&|name| match name {
+            "traceparent" => vec![parent.as_bytes()],
+            _ => Vec::new(),
+        });
+        assert_eq!(again, id);
+    }
+}
+
+fn trace_id_of<'a>(field: &'a dyn Fn(&str) -> Vec<&'a [u8]>) -> String {
+    let request = RequestAttributes {
+        method: "GET",
+        path: "/",
+        query: "",
+        field,
+    };
+    weft_proxy::trace::trace_id(None, &request)
 }
 
 /// What a receiver has decoded: control frames in encoded form, and the bytes of each stream (`Some`) in between,

@@ -11,11 +11,7 @@ pub fn archive(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("archive");
     read(&path, bytes);
-    let (meta, state) = match bytes.iter().position(|byte| *byte == 0) {
-        Some(end) => (&bytes[..end], &bytes[end + 1..]),
-        None => (&b"{}"[..], bytes),
-    };
-    read(&path, &archive_of(meta, state));
+    read(&path, &archive_of(bytes));
     let files = std::fs::read_dir(folder.path()).expect("the folder");
     assert_eq!(files.count(), 1);
 }
@@ -28,8 +24,12 @@ fn read(path: &Path, archive: &[u8]) {
     }
 }
 
-/// An archive with valid checksums.
-fn archive_of(meta: &[u8], state: &[u8]) -> Vec<u8> {
+/// An archive with valid checksums, for the two files of an input.
+pub fn archive_of(bytes: &[u8]) -> Vec<u8> {
+    let (meta, state) = match bytes.iter().position(|byte| *byte == 0) {
+        Some(end) => (&bytes[..end], &bytes[end + 1..]),
+        None => (&b"{}"[..], bytes),
+    };
     let [meta_sum, state_sum] = [meta, state].map(Sha256::digest);
     let sums = format!("{meta_sum:x}  meta.json\n{state_sum:x}  state.bin\n");
     let level = flate2::Compression::fast();

@@ -2,6 +2,8 @@
 
 #[path = "../../fuzz/checks/proxy.rs"]
 pub mod checks;
+#[path = "../../fuzz/checks/http2.rs"]
+pub mod http2;
 #[path = "../../fuzz/checks/replay.rs"]
 pub mod replay;
 
@@ -18,8 +20,32 @@ fn paths() {
 }
 
 #[test]
-fn clients_of_http_2() {
-    replay("two", checks::two);
+fn chunked_bodies() {
+    replay("chunks", checks::chunks);
+}
+
+#[test]
+fn header_values() {
+    replay("header_values", checks::header_values);
+}
+
+#[test]
+fn streams_of_http_2() {
+    replay("two", http2::two);
+}
+
+#[test]
+fn check_of_http_2_reaches_the_conversion() {
+    let request = b"H:method POST\n:scheme http\n:authority a\n:path /\n\nDbody\n\nhx-sum 1";
+    assert_eq!(http2::messages_in(request), 1);
+    assert_eq!(http2::messages_in(b"H:status 200\n\ndbody"), 1);
+    assert_eq!(http2::messages_in(b"H:status 200\n\nDunfinished"), 0);
+}
+
+#[test]
+fn request_of_http_2_with_a_quotation_mark_in_a_name_is_refused() {
+    let request = b"h:method GET\n:scheme http\n:authority a\n:path /\nx\"y 1";
+    assert_eq!(http2::messages_in(request), 0);
 }
 
 #[test]

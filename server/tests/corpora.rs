@@ -11,3 +11,12 @@ use replay::replay;
 fn archives() {
     replay("archive", checks::archive);
 }
+
+#[test]
+fn archive_whose_records_contradict_each_other_is_refused() {
+    let input = include_bytes!("../../fuzz/corpus/archive/contradiction");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, checks::archive_of(input)).unwrap();
+    let error = weft_server::verify_restorable(file.path()).unwrap_err();
+    assert!(error.to_string().contains("contradict"), "{error}");
+}

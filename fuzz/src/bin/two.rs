@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| weft_fuzz::proxy::two(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| weft_fuzz::http2::two(bytes));
