@@ -209,16 +209,17 @@ impl Side {
         self.wait_ready()
     }
 
-    /// Starts the server behind the agent, and waits until it leads.
+    /// Starts the server behind the agent, and waits until it leads and its node is complete.
     fn launch_server(&mut self) -> Result<()> {
         let address = self.recipe.server_address();
         self.names.add(&address.to_string(), "serveraddr");
         self.server = Some(self.spawn(SERVER_NODE, address, "server-", &server_role())?);
         let waited = Stopwatch::start();
-        let leads = |body: &str| body.contains("serfHealth");
+        // The leader registers the node, and its agent adds the tagged addresses later.
+        let is_complete = |body: &str| body.contains("serfHealth") && body.contains("\"lan\"");
         while waited.elapsed() < READY_LIMIT {
             let answer = self.ask(SocketAddr::new(address, 8500), "/v1/health/service/consul");
-            if answer.is_some_and(|body| leads(&body)) {
+            if answer.is_some_and(|body| is_complete(&body)) {
                 return self.name_server(SocketAddr::new(address, 8500));
             }
             std::thread::sleep(Duration::from_millis(25));
