@@ -105,7 +105,7 @@ fn parse_filter<Row: Selectable>(call: &ApiCall) -> Result<Option<RecordFilter>,
         );
         ApiError::bad_request("http.filter", text)
     };
-    let filter = filter::parse(expression).map_err(refuse)?;
+    let filter = filter::parse_request(expression).map_err(refuse)?;
     filter.check::<Row>().map_err(refuse)?;
     Ok(Some(filter))
 }

@@ -6,20 +6,19 @@
 
 mod lexer;
 mod parser;
+mod patterns;
 mod selectors;
 
 use std::collections::BTreeMap;
 
 use regex::Regex;
 
+use patterns::PatternBudget;
+
 /// Maximum length of an expression: 4 KiB.
 pub const FILTER_BYTES_MAX: usize = 4 << 10;
 /// Maximum depth of nested parentheses and negations.
 pub const FILTER_DEPTH_MAX: usize = 32;
-/// Maximum size of a compiled `matches` pattern in bytes.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of all compiled patterns of an expression in bytes: callers without a token can send filters.
-const ALL_PATTERNS_BYTES_MAX: usize = 8 << 20;
 
 /// Why an expression was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,9 +69,14 @@ pub enum RecordFilterError {
         /// `a number` or `a boolean`.
         wanted: &'static str,
     },
-    /// The pattern of `matches` is not a valid RE2 expression, or is too large when it is compiled.
+    /// The pattern of `matches` is not a valid RE2 expression.
     #[error("Failed to compile regular expression \"{pattern}\"")]
     Pattern { pattern: String },
+    /// The pattern of `matches` exceeds a limit, alone or with the others.
+    #[error(
+        "Failed to compile regular expression \"{pattern}\": the filter's patterns are too large; use fewer repetitions, or fewer character classes with (?i)"
+    )]
+    TooCostly { pattern: String },
 }
 
 /// The type of a selected field.
@@ -154,26 +158,29 @@ struct FilterLiteral {
     boolean: Option<bool>,
 }
 
-/// Parses an expression.
+/// Parses an expression that is stored, or is about to be.
 ///
 /// Errors: [`RecordFilterError`], with the position of syntax errors.
 pub fn parse(expression: &str) -> Result<RecordFilter, RecordFilterError> {
+    parser::parse(tokens_of(expression)?, PatternBudget::STORED).map(RecordFilter)
+}
+
+/// Like [`parse`], for the filter of a request: its patterns together have a limit.
+///
+/// Errors: [`RecordFilterError`].
+pub fn parse_request(expression: &str) -> Result<RecordFilter, RecordFilterError> {
+    let tokens = tokens_of(expression)?;
+    let budget = PatternBudget::of_request(&tokens);
+    parser::parse(tokens, budget).map(RecordFilter)
+}
+
+fn tokens_of(expression: &str) -> Result<Vec<lexer::SpannedToken>, RecordFilterError> {
     if expression.len() > FILTER_BYTES_MAX {
         return Err(RecordFilterError::TooLong {
             found: expression.len(),
         });
     }
-    parser::parse(lexer::tokens(expression)?).map(RecordFilter)
-}
-
-/// Compiles one of the `count` patterns of an expression.
-fn pattern(text: &str, count: usize) -> Result<Regex, RecordFilterError> {
-    let built = crate::re2::builder(text)
-        .size_limit(PATTERN_BYTES_MAX.min(ALL_PATTERNS_BYTES_MAX / count.max(1)))
-        .build();
-    built.map_err(|_| RecordFilterError::Pattern {
-        pattern: text.to_owned(),
-    })
+    lexer::tokens(expression)
 }
 
 impl RecordFilter {

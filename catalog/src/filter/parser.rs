@@ -4,24 +4,25 @@
 //! Never: knows which selectors exist.
 
 use super::lexer::{FilterToken, SpannedToken, syntax};
+use super::patterns::PatternBudget;
 use super::{
     FILTER_DEPTH_MAX, FilterExpression, FilterLiteral, FilterMatch, FilterOperator,
-    RecordFilterError, pattern,
+    RecordFilterError,
 };
 
 struct FilterParser {
     tokens: Vec<SpannedToken>,
     at: usize,
     depth: usize,
-    /// Number of `matches` in the expression.
-    patterns: usize,
+    patterns: PatternBudget,
 }
 
-pub(super) fn parse(tokens: Vec<SpannedToken>) -> Result<FilterExpression, RecordFilterError> {
-    let is_matches =
-        |it: &&SpannedToken| matches!(&it.token, FilterToken::Word(word) if word == "matches");
+pub(super) fn parse(
+    tokens: Vec<SpannedToken>,
+    patterns: PatternBudget,
+) -> Result<FilterExpression, RecordFilterError> {
     let mut parser = FilterParser {
-        patterns: tokens.iter().filter(is_matches).count(),
+        patterns,
         tokens,
         at: 0,
         depth: 0,
@@ -175,7 +176,8 @@ impl FilterParser {
             return Ok((FilterOperator::In(self.value()?), negated));
         }
         if self.word("matches") {
-            let regex = pattern(&self.value()?, self.patterns)?;
+            let pattern = self.value()?;
+            let regex = self.patterns.compile(&pattern)?;
             return Ok((FilterOperator::Matches(regex), negated));
         }
         Err(self.wrong("one of ==, !=, in, contains, matches, is"))

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use weft_proto::v1::{Check, Node, Service, ServiceAddress};
 
-use super::{FILTER_DEPTH_MAX, RecordFilterError, Selectable, parse};
+use super::{FILTER_DEPTH_MAX, RecordFilterError, Selectable, parse, parse_request};
 use crate::service_instance::{InstanceHealth, ServiceInstance};
 
 fn node() -> Arc<Node> {
@@ -276,13 +276,22 @@ fn limits_hold() {
 }
 
 #[test]
-fn patterns_share_a_limit() {
-    let repeated = |pattern: &str, count| {
-        let one = format!("ID matches `{pattern}`");
-        parse(&vec![one; count].join(" or "))
-    };
-    assert!(repeated(r"^\w{1,64}$", 140).is_ok());
-    assert!(repeated(r"\pL{10}", 8).is_ok());
-    let refused = repeated(r"\pL{10}", 40);
-    assert!(matches!(refused, Err(RecordFilterError::Pattern { .. })));
+fn patterns_of_a_request_share_limits() {
+    for (pattern, count, is_accepted) in [
+        (r"^\w{1,64}$", 140, true),
+        (r"\pL{10}", 8, true),
+        (r"\pL{10}", 20, false),
+        (r"(?i)web-\d+", 100, true),
+        (r"(?P<id>[a-z])", 100, true),
+        (r"(?i)[a-z]\pN", 16, true),
+        (r"(?si:[a-z]\pN)", 17, false),
+    ] {
+        let expression = vec![format!("ID matches `{pattern}`"); count].join(" or ");
+        match parse_request(&expression) {
+            Ok(_) => assert!(is_accepted, "{count} times {pattern}"),
+            Err(RecordFilterError::TooCostly { .. }) if !is_accepted => {}
+            Err(error) => panic!("{count} times {pattern}: {error}"),
+        }
+        assert!(parse(&expression).is_ok(), "{count} times {pattern}");
+    }
 }
