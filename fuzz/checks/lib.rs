@@ -2,6 +2,7 @@
 //!
 //! One file for each crate that owns parsers. The tests of that crate run the same checks on the inputs in `corpus/`,
 //! with `replay.rs`. `dns.rs` is a part of `weft_dns`, because the parsers of that crate are private.
+//! `weft_proxy` has a second file, `http2.rs`.
 
 pub mod catalog;
 pub mod cli;
