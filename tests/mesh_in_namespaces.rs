@@ -428,8 +428,9 @@ impl Mesh {
         for server in SERVERS {
             self.launch(server);
         }
-        for server in SERVERS {
-            self.ready(server);
+        // The agents were restarted without servers. Each finds them at its own next attempt to join.
+        for machine in SERVERS.into_iter().chain(AGENTS) {
+            self.ready(machine);
         }
         self.until("the new service to have all it needs", || {
             at("c14", || problems(&api()).is_empty()).then_some(())
