@@ -24,8 +24,8 @@ use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy, is
 use weft_proxy::snapshot::{RoutePlan, SplitPlan};
 
 use super::chain_entries::{
-    ALL_REQUESTS, FollowedTarget, LINKS_MAX, SHARES_MAX, TargetFault, TargetLocation, follow,
-    nested_weight, service_protocol,
+    ALL_REQUESTS, FAILOVER_TARGETS_MAX, FollowedTarget, LINKS_MAX, SHARES_MAX, TargetFault,
+    TargetLocation, follow, nested_weight, service_protocol,
 };
 pub(super) use super::chain_entries::{ChainEntryReader, PROXY_DEFAULTS_ENTRY, is_http};
 use super::cluster_place::ClusterPlace;
@@ -556,7 +556,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         let start = TargetLocation::new(service, subset, self.start);
         let mut branch = DiscoveryBranch::default();
         if let Some((leg, followed)) = self.follow(start, service) {
-            let resolver = &followed.resolver;
+            let resolver = followed.resolver();
             branch.connect_timeout =
                 Some(time(resolver.connect_timeout)).filter(|time| !time.is_zero());
             branch.request_timeout = time(resolver.request_timeout);
@@ -568,6 +568,12 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             }
             let service = leg.service.clone();
             branch.targets.push(leg);
+            if followed.has_excess_failover() {
+                let why = format!(
+                    "service-resolver {service} has more than {FAILOVER_TARGETS_MAX} failover targets: the excess ones get no requests"
+                );
+                self.report("proxy.failover", why);
+            }
             for target in followed.failover() {
                 if let Some((next, _)) = self.follow(target, &service)
                     && !branch.targets.contains(&next)
@@ -626,8 +632,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             }
         };
         let at = &followed.location;
-        let subset = followed.resolver.subsets.get(&at.subset);
-        let subset = subset.cloned().unwrap_or_default();
+        let subset = followed.subset();
         let leg = DiscoveryTarget {
             service: at.service.clone(),
             subset: at.subset.clone(),

@@ -5,9 +5,11 @@
 //! Never: decides which targets can be reached; [`super::chain`] does for weft's proxies.
 //! Source: Consul docs, "Service resolver".
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use weft_catalog::config_entry::resolver::{ServiceFailover, ServiceRedirect, ServiceResolver};
+use weft_catalog::config_entry::resolver::{
+    ServiceFailover, ServiceRedirect, ServiceResolver, ServiceSubset,
+};
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 
 use super::problem::ProxyProblem;
@@ -18,6 +20,8 @@ pub(super) const PROXY_DEFAULTS_ENTRY: &str = "global";
 pub(super) const LINKS_MAX: usize = 32;
 /// Maximum number of traffic shares of one route.
 pub(super) const SHARES_MAX: usize = 1_024;
+/// Maximum number of failover targets of one target. Agents watch the instances of each.
+pub(super) const FAILOVER_TARGETS_MAX: usize = 128;
 /// All requests of a route, in hundredths of a percent.
 pub(super) const ALL_REQUESTS: u32 = 10_000;
 
@@ -119,20 +123,55 @@ impl TargetLocation {
 #[derive(Clone, Debug)]
 pub(super) struct FollowedTarget {
     pub(super) location: TargetLocation,
-    /// The `service-resolver` entry that applies to it; without one, the default.
-    pub(super) resolver: ServiceResolver,
+    /// Shared, not copied: every failover target may lead back to the same large entry.
+    entry: Option<Arc<ParsedConfigEntry>>,
 }
 
 impl FollowedTarget {
+    /// The `service-resolver` entry that applies to it; without one, the default.
+    pub(super) fn resolver(&self) -> &ServiceResolver {
+        static DEFAULT: LazyLock<ServiceResolver> = LazyLock::new(ServiceResolver::default);
+        match self.entry.as_deref().map(|entry| &entry.body) {
+            Some(ConfigEntryBody::Resolver(resolver)) => resolver,
+            _ => &DEFAULT,
+        }
+    }
+
+    /// The resolver, if its subsets and failover apply. A peer resolves those itself: entries of this cluster only say
+    /// how to connect.
+    fn local_resolver(&self) -> Option<&ServiceResolver> {
+        self.location.peer.is_empty().then(|| self.resolver())
+    }
+
+    /// The definition of its subset; the default selects all instances.
+    pub(super) fn subset(&self) -> ServiceSubset {
+        let resolver = self.local_resolver();
+        let subset = resolver.and_then(|resolver| resolver.subsets.get(&self.location.subset));
+        subset.cloned().unwrap_or_default()
+    }
+
+    /// The failover settings of its subset.
+    pub(super) fn failover_settings(&self) -> Option<&ServiceFailover> {
+        let entries = &self.local_resolver()?.failover;
+        entries.get(&self.location.subset).or(entries.get("*"))
+    }
+
     /// The targets that replace this one when no instance is available, in order; their redirects are not followed yet.
     pub(super) fn failover(&self) -> Vec<TargetLocation> {
-        let entries = &self.resolver.failover;
-        let failover = entries.get(&self.location.subset).or(entries.get("*"));
-        let targets = failover.map(failover_targets).unwrap_or_default();
+        let targets = self
+            .failover_settings()
+            .map(failover_targets)
+            .unwrap_or_default();
         let targets = targets.iter().map(|to| self.location.replaced_by(to));
         targets
             .filter(|target| !target.is_same(&self.location))
             .collect()
+    }
+
+    /// Whether [`Self::failover`] leaves out targets, because there are more than [`FAILOVER_TARGETS_MAX`].
+    pub(super) fn has_excess_failover(&self) -> bool {
+        let count = |to: &ServiceFailover| to.targets.len().max(to.datacenters.len());
+        self.failover_settings().map_or(0, count) > FAILOVER_TARGETS_MAX
     }
 }
 
@@ -162,41 +201,36 @@ pub(super) fn follow(
         }
         seen.push(location.clone());
         let entry = fetch(Kind::ServiceResolver, &location.service).ok_or(TargetFault::Unknown)?;
-        let mut resolver = match entry.as_deref().map(|entry| &entry.body) {
-            Some(ConfigEntryBody::Resolver(resolver)) => ServiceResolver::clone(resolver),
-            _ => ServiceResolver::default(),
+        let mut followed = FollowedTarget { location, entry };
+        let Some(resolver) = followed.local_resolver() else {
+            return Ok(followed);
         };
-        if !location.peer.is_empty() {
-            // The peer resolves the rest: entries of this cluster only say how to connect.
-            resolver.default_subset.clear();
-            resolver.subsets.clear();
-            resolver.failover.clear();
-            return Ok(FollowedTarget { location, resolver });
-        }
+        let at = &followed.location;
         // The same entry may be used in all datacenters, so it may lead back to the same target.
-        let next = resolver.redirect.as_ref().map(|to| location.redirected(to));
-        if let Some(next) = next.filter(|next| !next.is_same(&location)) {
-            named_by = std::mem::replace(&mut location, next).service;
+        let next = resolver.redirect.as_ref().map(|to| at.redirected(to));
+        if let Some(next) = next.filter(|next| !next.is_same(at)) {
+            named_by = followed.location.service;
+            location = next;
             continue;
         }
-        if location.subset.is_empty() {
-            location.subset.clone_from(&resolver.default_subset);
-        }
-        if !location.subset.is_empty() && !resolver.subsets.contains_key(&location.subset) {
-            let why = format!(
-                "service-resolver {} has no subset {:?}",
-                location.service, location.subset
-            );
+        let subset = match at.subset.is_empty() {
+            true => &resolver.default_subset,
+            false => &at.subset,
+        };
+        if !subset.is_empty() && !resolver.subsets.contains_key(subset) {
+            let why = format!("service-resolver {} has no subset {subset:?}", at.service);
             return wrong("proxy.resolver_subset", why);
         }
-        return Ok(FollowedTarget { location, resolver });
+        followed.location.subset = subset.clone();
+        return Ok(followed);
     }
 }
 
-/// The failover targets of a config entry, in order.
+/// The first failover targets of a config entry, in order.
 fn failover_targets(failover: &ServiceFailover) -> Vec<ServiceRedirect> {
     if !failover.targets.is_empty() {
-        return failover.targets.clone();
+        let targets = failover.targets.iter().take(FAILOVER_TARGETS_MAX);
+        return targets.cloned().collect();
     }
     let target = ServiceRedirect {
         service: failover.service.clone(),
@@ -206,7 +240,7 @@ fn failover_targets(failover: &ServiceFailover) -> Vec<ServiceRedirect> {
     if failover.datacenters.is_empty() {
         return vec![target];
     }
-    let datacenters = failover.datacenters.iter();
+    let datacenters = failover.datacenters.iter().take(FAILOVER_TARGETS_MAX);
     let to = datacenters.map(|datacenter| ServiceRedirect {
         datacenter: datacenter.clone(),
         ..target.clone()

@@ -336,17 +336,17 @@ impl GraphCompiler<'_, '_> {
             true => None,
             false => self.failover_policy(&followed),
         };
-        let prioritize_by_locality = self.prioritize_by_locality(&followed.resolver);
-        let resolver = followed.resolver;
+        let resolver = followed.resolver();
+        let prioritize_by_locality = self.prioritize_by_locality(resolver);
         let node = GraphResolver {
-            is_default: is_default(&resolver),
+            is_default: is_default(&followed),
             target,
             connect_timeout,
             request_timeout: time(resolver.request_timeout),
             failover,
             failover_policy,
             prioritize_by_locality,
-            load_balancer: resolver.load_balancer,
+            load_balancer: resolver.load_balancer.clone(),
         };
         let node = ChainNode::Resolver(node);
         self.graph.nodes.insert(name.clone(), node);
@@ -369,10 +369,8 @@ impl GraphCompiler<'_, '_> {
 
     /// The order of a target's failover. `proxy-defaults` applies unless the resolver sets it.
     fn failover_policy(&mut self, target: &FollowedTarget) -> Option<FailoverPolicy> {
-        let entries = &target.resolver.failover;
-        let own = entries
-            .get(&target.location.subset)
-            .or(entries.get("*"))
+        let own = target
+            .failover_settings()
             .and_then(|failover| failover.policy.clone());
         if own.as_ref().is_some_and(|policy| !policy.mode.is_empty()) {
             return own;
@@ -399,18 +397,14 @@ impl GraphCompiler<'_, '_> {
 
     /// Adds a target unless it is known, and returns the timeout for connecting to it.
     fn add_target(&mut self, followed: &FollowedTarget) -> Duration {
-        let (at, resolver) = (&followed.location, &followed.resolver);
+        let (at, resolver) = (&followed.location, followed.resolver());
         let overrides = self.request.overrides;
         let mut target = GraphTarget {
             service: at.service.clone(),
             service_subset: at.subset.clone(),
             datacenter: at.datacenter.clone(),
             peer: at.peer.clone(),
-            subset: resolver
-                .subsets
-                .get(&at.subset)
-                .cloned()
-                .unwrap_or_default(),
+            subset: followed.subset(),
             connect_timeout: match time(resolver.connect_timeout) {
                 Duration::ZERO => CONNECT_TIMEOUT,
                 time => time,
@@ -485,12 +479,26 @@ fn target_id(at: &TargetLocation) -> String {
     }
 }
 
-fn is_default(resolver: &ServiceResolver) -> bool {
-    let without_meta = ServiceResolver {
-        meta: BTreeMap::new(),
-        ..resolver.clone()
-    };
-    without_meta == ServiceResolver::default()
+/// Whether the target's resolver has no setting that applies to it.
+fn is_default(target: &FollowedTarget) -> bool {
+    let ServiceResolver {
+        default_subset,
+        subsets,
+        redirect,
+        failover,
+        prioritize_by_locality,
+        connect_timeout,
+        request_timeout,
+        load_balancer,
+        meta: _,
+    } = target.resolver();
+    let selects_instances = target.location.peer.is_empty()
+        && !(default_subset.is_empty() && subsets.is_empty() && failover.is_empty());
+    !selects_instances
+        && redirect.is_none()
+        && prioritize_by_locality.is_none()
+        && load_balancer.is_none()
+        && (connect_timeout.nanos, request_timeout.nanos) == (0, 0)
 }
 
 /// Adds a split, or its weight to an equal one.

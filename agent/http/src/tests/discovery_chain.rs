@@ -202,3 +202,22 @@ async fn bad_requests_are_refused() {
     }
     world.stop().await;
 }
+
+#[tokio::test]
+async fn excess_failover_targets_are_left_out_with_a_warning() {
+    let world = mesh().await;
+    for (count, kept, is_warned) in [(128, 128, false), (129, 128, true), (40_000, 128, true)] {
+        let datacenters: Vec<_> = (0..count).map(|n| format!("d{n}")).collect();
+        let entry = json!({"Kind": "service-resolver", "Name": "web", "Failover": {"*": {"Datacenters": datacenters}}});
+        let answer = world.ask("PUT /v1/config", &entry.to_string()).await;
+        assert_eq!(answer.text(), "true");
+        let mut headers = answer.headers.values();
+        let has_warning = headers.any(|text| text.contains("more than 128 failover targets"));
+        assert_eq!(has_warning, is_warned, "{count}");
+        let chain = world.get("/v1/discovery-chain/web").await.json();
+        let node = &chain["Chain"]["Nodes"]["resolver:web.default.default.dc1"];
+        let targets = node["Resolver"]["Failover"]["Targets"].as_array().unwrap();
+        assert_eq!(targets.len(), kept);
+        assert_eq!(targets[kept - 1], "web.default.default.d127");
+    }
+}
