@@ -1,8 +1,7 @@
 //! Checks of the fuzz targets: what must hold for any input of a parser. Each panics where it does not.
 //!
-//! One file for each crate that owns parsers. The tests of that crate run the same checks on the inputs in `corpus/`,
-//! with `replay.rs`. `dns.rs` is a part of `weft_dns`, because the parsers of that crate are private.
-//! `weft_proxy` has a second file, `http2.rs`.
+//! One or two files for each crate that owns parsers. The tests of that crate run the same checks on the inputs in `corpus/`,
+//! with `replay.rs`. Where the parsers are private, the file is a module of their crate, and is re-exported here.
 
 pub mod catalog;
 pub mod cli;
@@ -17,3 +16,6 @@ pub mod proxy;
 pub mod raft;
 pub mod server;
 pub use weft_dns::fuzz_checks as dns;
+pub use weft_http::fuzz_checks as api;
+pub use weft_local::fuzz_checks as registration_log;
+pub use weft_raft::fuzz_checks as raft_frames;

@@ -11,6 +11,8 @@ pub mod log;
 mod applier;
 mod compaction;
 mod config;
+#[cfg(test)]
+mod corpora;
 mod error;
 mod heartbeats;
 mod leadership;
@@ -48,6 +50,8 @@ pub use error::{
     BootstrapError, ChangeError, ProposeError, RaftStartError, ReadIndexError, WaitError,
 };
 pub use metrics::RaftMetrics;
+#[cfg(any(test, fuzzing))]
+pub use net::fuzz_checks;
 pub use net::{RaftDialer, RaftStream};
 pub use node::{AppliedProposal, RaftNode};
 pub use offline::{OfflineServer, OfflineSurvey, SurveyedMember};

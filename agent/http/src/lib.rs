@@ -55,6 +55,9 @@ mod edges;
 mod error;
 mod event;
 mod explain;
+#[cfg(any(test, fuzzing))]
+#[path = "../../../fuzz/checks/api.rs"]
+pub mod fuzz_checks;
 mod head_timeout;
 mod health;
 mod host;
@@ -104,6 +107,8 @@ mod snapshot;
 mod status;
 mod table;
 mod telemetry;
+#[cfg(any(test, fuzzing))]
+mod test_doubles;
 #[cfg(test)]
 mod tests;
 mod txn;

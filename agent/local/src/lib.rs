@@ -46,4 +46,6 @@ pub use metrics::{LocalMetrics, SyncKind};
 pub use node_id::node_id;
 pub use registration::{LocalCheck, LocalCounts, LocalService, RegisterOptions, ServiceHealth};
 pub use registration_tokens::{RegistrationTokenSource, RegistrationTokens};
+#[cfg(any(test, fuzzing))]
+pub use store::fuzz_checks;
 pub use sync::LocalStateTasks;

@@ -12,6 +12,9 @@ mod client;
 mod conn;
 mod convert;
 mod follower_votes;
+#[cfg(any(test, fuzzing))]
+#[path = "../../../fuzz/checks/raft_frames.rs"]
+pub mod fuzz_checks;
 mod leader_query;
 mod newer_log;
 mod peer_filter;

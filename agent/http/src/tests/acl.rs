@@ -4,19 +4,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use weft_acl::{AccessControl, AccessSettings};
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclDefaults, MANAGEMENT_POLICY, secret_hash};
-use weft_cluster::{Backend as _, ReadError, TokenDirectory};
+use weft_cluster::Backend as _;
 use weft_config::{AclDownPolicy, AclTokensConfig};
 use weft_identity::Secret;
 use weft_proto::clock::SystemClock;
 use weft_proto::v1::{self, acl_command::Op, stamped::Command};
 
-use super::world::{Answer, TestBackend, TestCluster, World, deps, exchange};
+use super::world::{Answer, World, exchange};
+use crate::test_doubles::{StateDirectory, TestBackend, TestCluster, deps};
 use crate::{HttpApiConfig, HttpDependencies, HttpServer, ListenAddress};
 
 /// Secret of a management token.
@@ -25,23 +25,6 @@ const ROOT: &str = "11111111-1111-4111-8111-111111111111";
 const DEFAULT: &str = "22222222-2222-4222-8222-222222222222";
 /// An id that nothing has.
 const NOTHING: &str = "33333333-3333-4333-8333-333333333333";
-
-/// Resolves tokens from the catalog, as a server does.
-struct StateDirectory(Arc<TestBackend>);
-
-#[async_trait]
-impl TokenDirectory for StateDirectory {
-    async fn resolve_token(
-        &self,
-        secret_hash: &[u8],
-    ) -> Result<Option<v1::AclResolvedToken>, ReadError> {
-        Ok(self.0.state().resolve_token(secret_hash, "dc1"))
-    }
-
-    fn acl_index(&self) -> Option<u64> {
-        Some(self.0.state().acl_index())
-    }
-}
 
 /// The API of a server with ACLs and `default_policy = "deny"`.
 struct AclWorld {

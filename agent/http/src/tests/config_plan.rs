@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use super::observer::report;
 use super::permissions::{DENY, ROOT};
 use super::world::World;
+use crate::test_doubles::report;
 
 /// A world in which `web` has `db` as upstream. All requests have the token `root`.
 async fn with_web_and_db(world: World) -> World {

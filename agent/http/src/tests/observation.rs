@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use weft_proto::v1;
 
-use super::observer::report;
 use super::permissions::{DENY, ROOT};
 use super::world::World;
+use crate::test_doubles::report;
 
 /// Registers a sidecar of `service` on `node`, which is then expected to report.
 async fn with_sidecar(world: &World, node: &str, service: &str) {

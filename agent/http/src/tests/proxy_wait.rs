@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::json;
 use weft_proto::v1;
 
-use super::observer::report;
 use super::permissions::{DENY, ROOT};
 use super::world::World;
+use crate::test_doubles::report;
 
 /// Registers a sidecar of `db` on `n2` and one of `web` on `n3`, and returns the catalog index.
 async fn with_sidecars(world: &World) -> u64 {

@@ -7,7 +7,8 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use weft_cluster::{RelayCall, RelayError, RelayedBody, RequestRelay};
 
-use super::world::{TestBackend, TestCluster, deps, exchange};
+use super::world::exchange;
+use crate::test_doubles::{TestBackend, TestCluster, deps};
 use crate::{HttpApiConfig, HttpDependencies, HttpServer, ListenAddress};
 
 /// A primary datacenter that is away.

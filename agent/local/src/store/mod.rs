@@ -8,6 +8,9 @@
 
 pub(super) mod completeness_marker;
 pub(super) mod durable_file;
+#[cfg(any(test, fuzzing))]
+#[path = "../../../../fuzz/checks/registration_log.rs"]
+pub mod fuzz_checks;
 mod legacy_files;
 mod log;
 mod record;

@@ -2,6 +2,7 @@
 
 mod alias;
 mod checks;
+mod corpora;
 mod kinds;
 mod permissions;
 mod persistence;

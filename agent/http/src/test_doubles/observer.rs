@@ -7,15 +7,15 @@ use weft_proto::v1;
 
 /// Returns the observations that a test has set, and keeps the requests for them.
 #[derive(Default)]
-pub(super) struct TestObserver {
-    pub(super) found: Mutex<ClusterObservations>,
-    pub(super) changes: Mutex<ChangePage>,
-    pub(super) requests: Mutex<Vec<v1::ObserveRequest>>,
+pub(crate) struct TestObserver {
+    pub(crate) found: Mutex<ClusterObservations>,
+    pub(crate) changes: Mutex<ChangePage>,
+    pub(crate) requests: Mutex<Vec<v1::ObserveRequest>>,
 }
 
 impl TestObserver {
     /// Replaces the reports of all nodes.
-    pub(super) fn report(&self, reports: Vec<v1::NodeReport>) {
+    pub(crate) fn report(&self, reports: Vec<v1::NodeReport>) {
         self.found.lock().reply.reports = reports;
     }
 }
@@ -40,7 +40,7 @@ impl ClusterObserver for TestObserver {
 }
 
 /// The report of a node without observations.
-pub(super) fn report(node: &str) -> v1::NodeReport {
+pub(crate) fn report(node: &str) -> v1::NodeReport {
     v1::NodeReport {
         node_name: node.to_owned(),
         ..v1::NodeReport::default()

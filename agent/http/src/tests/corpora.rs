@@ -1,0 +1,10 @@
+//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+
+#[path = "../../../../fuzz/checks/replay.rs"]
+#[allow(unreachable_pub, reason = "other crates have it at their root")]
+mod replay;
+
+#[test]
+fn requests() {
+    replay::replay("api_requests", crate::fuzz_checks::requests);
+}

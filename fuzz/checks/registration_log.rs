@@ -1,0 +1,118 @@
+//! Parsers of `weft_local`: the registration log and its objects. A module of that crate, because they are private
+//! there.
+//!
+//! An input is JSON: changes of objects, and bytes of the log that are damaged afterwards. A change without an object is
+//! a removal.
+//!
+//! ```text
+//! {"Changes": [{"Kind": "Service", "ID": "web", "Object": {}}], "Damage": [{"At": 70, "Xor": 1}], "Length": 4000}
+//! ```
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use weft_proto::clock::Clock;
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+
+use super::record::{ChecksumSalt, RecordOperation, RegistrationRecord};
+use super::saved_object::{SavedObjectKey, SavedObjectKind};
+use super::{DIR, log};
+use crate::{LocalConfig, LocalState};
+
+const SALT: ChecksumSalt = ChecksumSalt([7; 16]);
+/// Zeros after the last record, as a log has them.
+const ROOM_BYTES: usize = 2_048;
+
+type SavedObjects = BTreeMap<SavedObjectKey, String>;
+
+/// A log is read as a state that it once had, or its damage is reported. An agent starts with any objects, and has the
+/// same registrations at its next start. `data_dir` is an empty folder.
+pub fn registration_log(bytes: &[u8], data_dir: &Path) {
+    let Ok(input) = serde_json::from_slice::<Value>(bytes) else {
+        return;
+    };
+    let (written, states) = write_changes(&input["Changes"]);
+    let file = damaged(written.clone(), &input);
+    let dir = data_dir.join(DIR);
+    std::fs::create_dir(&dir).expect("a temporary folder");
+    std::fs::write(dir.join("log"), &file).expect("a temporary file");
+    let found = log::read(&dir).expect("damage is no error");
+    if file == written {
+        assert_eq!((Some(&found.objects), found.damaged), (states.last(), 0));
+    } else {
+        assert!(found.damaged > 0 || states.contains(&found.objects));
+    }
+    let start = || {
+        let config = LocalConfig {
+            data_dir: Some(data_dir.to_owned()),
+            ..LocalConfig::in_memory(v1::Node::default())
+        };
+        let local = LocalState::open(config, Arc::new(StoppedClock)).expect("a start");
+        (local.services(), local.checks())
+    };
+    assert_eq!(start(), start());
+}
+
+/// The log with these changes, each of which was synced, and its objects before and after each.
+fn write_changes(changes: &Value) -> (Vec<u8>, Vec<SavedObjects>) {
+    let mut file = SALT.header().to_vec();
+    let mut objects = SavedObjects::new();
+    let mut states = vec![objects.clone()];
+    for change in changes.as_array().into_iter().flatten() {
+        let kind = match change["Kind"].as_str() {
+            Some("Check") => SavedObjectKind::Check,
+            Some("State") => SavedObjectKind::State,
+            Some("SidecarPort") => SavedObjectKind::SidecarPort,
+            _ => SavedObjectKind::Service,
+        };
+        let id = change["ID"].as_str().unwrap_or_default();
+        let (verb, body) = match change["Object"].as_object() {
+            Some(_) => (RecordOperation::Put, change["Object"].to_string()),
+            None => (RecordOperation::Remove, String::new()),
+        };
+        let offset = file.len() as u64;
+        let record = RegistrationRecord {
+            kind,
+            verb,
+            synced: offset,
+            id,
+            body: &body,
+        };
+        SALT.encode(offset, &record, &mut file);
+        match verb {
+            RecordOperation::Put => objects.insert((kind, id.to_owned()), body),
+            _ => objects.remove(&(kind, id.to_owned())),
+        };
+        states.push(objects.clone());
+    }
+    file.resize(file.len() + ROOM_BYTES, 0);
+    (file, states)
+}
+
+fn damaged(mut file: Vec<u8>, input: &Value) -> Vec<u8> {
+    let number = |value: &Value| usize::try_from(value.as_u64()?).ok();
+    for damage in input["Damage"].as_array().into_iter().flatten() {
+        if let (Some(at), Some(bits)) = (number(&damage["At"]), number(&damage["Xor"])) {
+            let at = at % file.len();
+            file[at] ^= bits.to_le_bytes()[0];
+        }
+    }
+    file.truncate(number(&input["Length"]).unwrap_or(usize::MAX));
+    file
+}
+
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn wall(&self) -> UnixMillis {
+        UnixMillis(1_700_000_000_000)
+    }
+}
