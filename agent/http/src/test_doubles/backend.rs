@@ -75,7 +75,7 @@ impl TestBackend {
     }
 
     pub(crate) fn watches(&self) -> usize {
-        usize::try_from(self.hub.stats().watches).unwrap()
+        usize::try_from(self.hub.stats().watches).expect("a test has few watches")
     }
 
     /// Number of watches that writes have woken so far. A write is counted before its response is sent.
