@@ -80,10 +80,9 @@ fn converted(frame: Kind) -> io::Result<Kind> {
     Ok(match frame {
         Kind::Append(append) => {
             let (session, request) = (append.session, convert::append_of(append)?);
-            let mut due = request.prev_log_id.map_or(0, |id| id.index + 1);
-            for entry in &request.entries {
+            let first = request.prev_log_id.map_or(0, |id| id.index + 1);
+            for (due, entry) in (first..).zip(&request.entries) {
                 assert_eq!(entry.log_id.index, due);
-                due += 1;
             }
             Kind::Append(convert::append_record(session, request))
         }
