@@ -112,7 +112,7 @@ fn has_number_spelled_differently(node: &HclNode) -> bool {
         }
         HclValue::List(items) => items.iter().any(has_number_spelled_differently),
         HclValue::Object(object) => {
-            let mut entries = object.entries.iter();
+            let mut entries = object.entries();
             entries.any(|entry| has_number_spelled_differently(&entry.node))
         }
         _ => false,
@@ -126,9 +126,9 @@ fn has_labelled_definition(node: &HclNode, is_definition: bool) -> bool {
             .iter()
             .any(|item| has_labelled_definition(item, is_definition)),
         HclValue::Object(object) => {
-            let mut entries = object.entries.iter();
+            let mut entries = object.entries();
             let has_only_blocks = entries.clone().all(|it| it.form == EntrySyntax::Block);
-            (is_definition && has_only_blocks && !object.entries.is_empty())
+            (is_definition && has_only_blocks && !object.is_empty())
                 || entries.any(|entry| {
                     let key = entry.key.to_ascii_lowercase();
                     let is_definition = DEFINITION_KEYS.iter().any(|part| key.contains(part));

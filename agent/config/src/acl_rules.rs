@@ -13,6 +13,7 @@ use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
 
 use super::hcl::tree::{HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText};
 use super::hcl::{self, ConfigFormat, SyntaxError};
+use crate::edit_distance::edit_distance;
 
 /// Maximum length of the rules of one policy.
 const RULES_SIZE_MAX_BYTES: usize = 512 * 1024;
@@ -102,10 +103,7 @@ pub fn parse(text: &str) -> Result<Vec<AclRule>, AclRulesError> {
     let root = hcl::read_unique(&source, ConfigFormat::Hcl)?;
     let mut parser = RulesParser::default();
     if let HclValue::Object(object) = &root.value {
-        object
-            .entries
-            .iter()
-            .try_for_each(|entry| parser.entry(entry))?;
+        object.entries().try_for_each(|entry| parser.entry(entry))?;
     }
     Ok(parser.rules)
 }
@@ -136,7 +134,7 @@ impl RulesParser {
             AclRulesError::at(span, message)
         };
         for (_, labels) in blocks(&entry.node).ok_or_else(|| without_label(&entry.span))? {
-            for label in &labels.entries {
+            for label in labels.entries() {
                 let bodies = blocks(&label.node).ok_or_else(|| without_label(&label.span))?;
                 for (span, body) in bodies {
                     let rule = AclRule {
@@ -197,7 +195,7 @@ fn rule_body(
         resource,
         AclRuleResource::Service | AclRuleResource::Identity
     );
-    for setting in &body.entries {
+    for setting in body.entries() {
         match setting.key.to_ascii_lowercase().as_str() {
             "policy" => {
                 let is_key = resource == AclRuleResource::Key;
@@ -334,8 +332,11 @@ fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
 
 /// The most similar name, if it is similar enough to be a plausible correction.
 fn most_similar<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
-    let distance = |other: &&&str| strsim::damerau_levenshtein(name, other);
-    let nearest = known.iter().min_by_key(distance)?;
     let allowed = (name.chars().count() / 3).max(1);
-    (distance(&nearest) <= allowed).then_some(*nearest)
+    let near = |other: &&'n str| Some((edit_distance(name, other, allowed)?, *other));
+    let nearest = known
+        .iter()
+        .filter_map(near)
+        .min_by_key(|(edits, _)| *edits);
+    nearest.map(|(_, other)| other)
 }

@@ -91,7 +91,7 @@ impl MergedConfig {
     }
 
     fn entries(&mut self, into: &mut HclObject, from: &HclObject, position: SchemaPosition<'_>) {
-        for entry in &from.entries {
+        for entry in from.entries() {
             match schema::find(position.table, &entry.key, position.folded) {
                 Some(key) if !matches!(entry.node.value, HclValue::Null) => {
                     self.entry(into, entry, key, position)
@@ -225,7 +225,7 @@ impl MergedConfig {
             ValueKind::NamedSections(table) => {
                 let mut sections = take_object(into, key.name);
                 for object in self.objects(&entry.node, position.path) {
-                    for named in &object.entries {
+                    for named in object.entries() {
                         self.named_section(&mut sections, named, table, position);
                     }
                 }
@@ -259,7 +259,7 @@ impl MergedConfig {
             ValueKind::TextMap => {
                 let mut map = take_object(into, key.name);
                 for object in self.objects(&entry.node, position.path) {
-                    for inner in &object.entries {
+                    for inner in object.entries() {
                         if let Some(node) = self.scalar(
                             &inner.node,
                             ValueKind::Text,
@@ -361,14 +361,9 @@ impl MergedConfig {
                 .flat_map(|item| self.definitions(item, path, table))
                 .collect(),
             HclValue::Object(object)
-                if !object.entries.is_empty()
-                    && object.entries.iter().all(|entry| is_label(entry, table)) =>
+                if !object.is_empty() && object.entries().all(|entry| is_label(entry, table)) =>
             {
-                object
-                    .entries
-                    .iter()
-                    .flat_map(definitions_by_label)
-                    .collect()
+                object.entries().flat_map(definitions_by_label).collect()
             }
             HclValue::Object(object) => vec![(node.span.clone(), object.clone())],
             _ => {
@@ -525,18 +520,14 @@ fn definitions_by_label(label: &HclEntry) -> Vec<(SourceSpan, HclObject)> {
             return None;
         };
         let mut object = object.clone();
-        if !object
-            .entries
-            .iter()
-            .any(|e| e.key.eq_ignore_ascii_case("name"))
-        {
+        if !object.entries().any(|e| e.key.eq_ignore_ascii_case("name")) {
             let entry = HclEntry {
                 key: "name".into(),
                 span: label.span.clone(),
                 form: EntrySyntax::Attribute,
                 node: name.clone(),
             };
-            object.entries.insert(0, entry);
+            object.prepend(entry);
         }
         Some((body.span.clone(), object))
     };
@@ -555,24 +546,14 @@ fn entry_at<'o>(object: &'o HclObject, path: &str) -> Option<&'o HclEntry> {
 }
 
 fn take_object(into: &mut HclObject, key: &str) -> HclObject {
-    match into
-        .entries
-        .iter_mut()
-        .find(|e| e.key == key)
-        .map(|e| &mut e.node.value)
-    {
+    match into.value_mut(key) {
         Some(HclValue::Object(object)) => std::mem::take(object),
         _ => HclObject::default(),
     }
 }
 
 fn take_list(into: &mut HclObject, key: &str) -> Vec<HclNode> {
-    match into
-        .entries
-        .iter_mut()
-        .find(|e| e.key == key)
-        .map(|e| &mut e.node.value)
-    {
+    match into.value_mut(key) {
         Some(HclValue::List(list)) => std::mem::take(list),
         _ => Vec::new(),
     }
@@ -590,19 +571,14 @@ fn nest(path: &str, value: HclNode) -> HclNode {
         };
         HclNode {
             span,
-            value: HclValue::Object(HclObject {
-                entries: vec![entry],
-            }),
+            value: HclValue::Object(entry.into()),
         }
     })
 }
 
 fn set_spans(node: &mut HclNode, span: &SourceSpan) {
     if let HclValue::Object(object) = &mut node.value {
-        for entry in &mut object.entries {
-            entry.span = span.clone();
-            set_spans(&mut entry.node, span);
-        }
+        object.set_key_spans(span);
     }
 }
 

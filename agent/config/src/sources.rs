@@ -10,9 +10,7 @@ use std::sync::Arc;
 use weft_identity::Secret;
 
 use super::build::{MachineFacts, build};
-use super::hcl::tree::{
-    EntrySyntax, HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText,
-};
+use super::hcl::tree::{EntrySyntax, HclEntry, HclNode, HclValue, SourceSpan, SourceText};
 use super::hcl::{self, ConfigFormat};
 use super::merge::{MergedConfig, text_node};
 use super::problem::{AgentConfigProblem, AgentConfigProblems, ProblemCode};
@@ -297,9 +295,7 @@ fn merge_flag(merged: &mut MergedConfig, flag: &FlagSetting) {
     };
     let map = HclNode {
         span,
-        value: HclValue::Object(HclObject {
-            entries: vec![entry],
-        }),
+        value: HclValue::Object(entry.into()),
     };
     merged.set(flag.key, map);
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::service::DefinitionError;
+use crate::edit_distance::edit_distance;
 
 /// Maximum number of entries in one list or map of a definition.
 const ENTRIES_MAX: usize = 8_192;
@@ -222,17 +223,12 @@ impl<'a> ObjectReader<'a> {
         let Some((written, _)) = self.values.values().next() else {
             return Ok(());
         };
+        let wanted = normalized_key(written);
         let nearest = self
             .known
             .iter()
-            .map(|name| {
-                (
-                    strsim::damerau_levenshtein(&normalized_key(written), &normalized_key(name)),
-                    *name,
-                )
-            })
+            .filter_map(|name| Some((edit_distance(&wanted, &normalized_key(name), 3)?, *name)))
             .min()
-            .filter(|(distance, _)| *distance <= 3)
             .map(|(_, name)| snake(name));
         Err(DefinitionError::UnknownKey {
             path: self.path_of(written),

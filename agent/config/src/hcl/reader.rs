@@ -182,14 +182,12 @@ impl<'s> HclParser<'s> {
             // The label is not quoted: it may be the secret of a key that lacks its "=".
             _ => return Err(self.unexpected("\"{\" after the label, or \"=\" before it")),
         };
-        let object = HclObject {
-            entries: vec![HclEntry {
-                key,
-                span,
-                form,
-                node,
-            }],
-        };
+        let object = HclObject::from(HclEntry {
+            key,
+            span,
+            form,
+            node,
+        });
         Ok(HclNode {
             span: self.span(start),
             value: HclValue::Object(object),

@@ -6,6 +6,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use indexmap::IndexMap;
+
 /// A text with settings, and where it came from.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SourceText {
@@ -164,20 +166,56 @@ pub struct HclEntry {
 /// The entries of an object in their original order, one per key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HclObject {
-    pub entries: Vec<HclEntry>,
+    entries: IndexMap<String, HclEntry>,
+}
+
+impl From<HclEntry> for HclObject {
+    fn from(entry: HclEntry) -> Self {
+        Self {
+            entries: [(entry.key.clone(), entry)].into(),
+        }
+    }
 }
 
 impl HclObject {
     #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = &HclEntry> + Clone {
+        self.entries.values()
+    }
+
+    #[must_use]
     pub fn get(&self, key: &str) -> Option<&HclEntry> {
-        self.entries.iter().find(|e| e.key == key)
+        self.entries.get(key)
+    }
+
+    pub(crate) fn value_mut(&mut self, key: &str) -> Option<&mut HclValue> {
+        self.entries.get_mut(key).map(|entry| &mut entry.node.value)
+    }
+
+    /// Sets the source position of every key, also in nested objects.
+    pub(crate) fn set_key_spans(&mut self, span: &SourceSpan) {
+        for entry in self.entries.values_mut() {
+            entry.span = span.clone();
+            if let HclValue::Object(inner) = &mut entry.node.value {
+                inner.set_key_spans(span);
+            }
+        }
+    }
+
+    /// Puts an entry before all others. It replaces one with the same key.
+    pub(crate) fn prepend(&mut self, entry: HclEntry) {
+        self.entries.shift_insert(0, entry.key.clone(), entry);
     }
 
     /// Adds an entry by HCL's rules: blocks are collected into a list, labelled blocks are merged, attributes are
     /// replaced.
     pub fn push(&mut self, entry: HclEntry) {
-        let Some(old) = self.entries.iter_mut().find(|e| e.key == entry.key) else {
-            self.entries.push(entry);
+        let Some(old) = self.entries.get_mut(&entry.key) else {
+            self.entries.insert(entry.key.clone(), entry);
             return;
         };
         let is_scalar =
@@ -196,7 +234,7 @@ impl HclObject {
             HclValue::Object(from),
         ) = (old.form, entry.form, &mut old.node.value, &entry.node.value)
         {
-            for labelled in &from.entries {
+            for labelled in from.entries() {
                 into.push(labelled.clone());
             }
             return;
@@ -229,8 +267,7 @@ impl HclNode {
             HclValue::List(items) => items.iter().map(Self::to_json).collect(),
             HclValue::Object(object) => serde_json::Value::Object(
                 object
-                    .entries
-                    .iter()
+                    .entries()
                     .map(|e| (e.key.clone(), e.node.to_json()))
                     .collect(),
             ),

@@ -5,6 +5,7 @@
 
 use super::agent_keys::TOP;
 use super::schema_key::{SchemaKey, ValueKind};
+use crate::edit_distance::edit_distance;
 
 /// The key called `name` in `table`. With `folded`, underscores, dashes and letter case do not matter.
 #[must_use]
@@ -28,11 +29,14 @@ pub(crate) fn find(
 #[must_use]
 pub(crate) fn most_similar(table: &'static [SchemaKey], name: &str) -> Option<&'static str> {
     let wanted = snake(name);
-    let score = |key: &&SchemaKey| strsim::damerau_levenshtein(&wanted, key.name);
-    let best = table.iter().min_by_key(score)?;
     let allowed = (name.chars().count() / 3).max(1);
-    if score(&best) <= allowed {
-        return Some(best.name);
+    let near = |key: &SchemaKey| Some((edit_distance(&wanted, key.name, allowed)?, key.name));
+    if let Some((_, best)) = table
+        .iter()
+        .filter_map(near)
+        .min_by_key(|(edits, _)| *edits)
+    {
+        return Some(best);
     }
     // Otherwise accept a key that contains all words, such as `deregister_critical_service_after` for
     // `deregister_after`.
