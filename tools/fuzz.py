@@ -51,6 +51,8 @@ INSTRUMENTATION = [
 # For each input: memory in MiB, seconds, bytes. An input takes longer on a busy machine, so `is_slow` measures the slow ones.
 LIMITS = ["-rss_limit_mb=512", "-timeout=30", f"-max_len={INPUT_BYTES_MAX}"]
 CPU_SECONDS_MAX = 1
+MERGE_MIB_MAX = 4096
+"""The reduction of a corpus keeps the coverage of all inputs in memory."""
 MESSAGE_CHARACTERS_MAX = 4000
 EXECUTED = re.compile(r"^stat::number_of_executed_units:\s*(\d+)", re.MULTILINE)
 WRITTEN = re.compile(r"Test unit written to (\S+)")
@@ -185,7 +187,8 @@ def reduce_corpus(program: Path, corpus: Path, found: Path) -> int:
         for path in named:
             shutil.copyfile(path, reduced / path.name)
         # How often code runs does not count here: the tests replay all these inputs.
-        command = [str(program), "-set_cover_merge=1", "-use_counters=0", *LIMITS, folder, str(corpus), str(found)]
+        options = ["-set_cover_merge=1", "-use_counters=0", *LIMITS, f"-rss_limit_mb={MERGE_MIB_MAX}"]
+        command = [str(program), *options, folder, str(corpus), str(found)]
         if subprocess.run(command, capture_output=True, check=False).returncode != 0:
             print(f"{corpus.name}: the corpus could not be reduced and stays as it is", file=sys.stderr)
             return len(list(corpus.iterdir()))

@@ -212,8 +212,11 @@ run_stage scripts
 run_stage deny
 # The tests leave the processors idle for much of their time. clippy and rustdoc get that time and no other. They begin
 # when the tests have been listed, for which they need cargo's lock.
+set -m   # a process group of its own: if `unit` fails, they must not go on and add their errors to the log
 (sleep 10 && run_lane "lints rustdoc" chrt --idle 0) &
+set +m
 lanes=($!)
+trap 'kill -- "-${lanes[0]}" 2>/dev/null || true; rm -rf "$LOGS" "$FAILURES"' EXIT
 run_stage unit   # without the other stages: it needs the processors, and they have time limits
 for lane in "${LANES[@]}"; do
   run_lane "$lane" &
@@ -221,6 +224,7 @@ for lane in "${LANES[@]}"; do
 done
 failed=
 for lane in "${lanes[@]}"; do wait "$lane" || failed=1; done
+trap 'rm -rf "$LOGS" "$FAILURES"' EXIT   # the group has ended, and its number may be used again
 if [ -n "$failed" ]; then
   # Other lanes have printed much since, and CI services often keep only the end of a log.
   for output in "$FAILURES"/*; do
