@@ -4,6 +4,12 @@
 pub mod checks;
 #[path = "../../fuzz/checks/replay.rs"]
 pub mod replay;
+#[path = "../../fuzz/checks/states.rs"]
+pub mod states;
+#[path = "../../fuzz/checks/view_pair.rs"]
+pub mod view_pair;
+#[path = "../../fuzz/checks/views.rs"]
+pub mod views;
 
 use replay::replay;
 
@@ -30,4 +36,9 @@ fn commands() {
 #[test]
 fn snapshots() {
     replay("snapshot", checks::snapshot);
+}
+
+#[test]
+fn views() {
+    replay("views", views::views);
 }

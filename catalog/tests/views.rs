@@ -6,19 +6,18 @@
 )]
 
 mod commands;
-
-use std::fmt::Debug;
-use std::sync::Arc;
+#[path = "../../fuzz/checks/view_pair.rs"]
+pub mod view_pair;
 
 use commands::{CommandRng, stamped};
 use prost::Message as _;
+use view_pair::{ViewPair, answers};
 use weft_catalog::acl::secret_hash;
 use weft_catalog::config_entry::Kind;
-use weft_catalog::prepared_query::{TemplateRegexCache, render, select};
-use weft_catalog::view::{ViewError, ViewFrame, ViewSlice, ViewTopic};
+use weft_catalog::prepared_query::TemplateRegexCache;
+use weft_catalog::view::{ViewError, ViewFrame, ViewTopic};
 use weft_catalog::{
-    CLUSTER_VERSION_MAX, Catalog, CatalogState, IndexedResult, ReadTrace, SnapshotRecord,
-    StateReader, TopicSet, TouchedTopics, snapshot,
+    CLUSTER_VERSION_MAX, Catalog, CatalogState, ReadTrace, SnapshotRecord, snapshot,
 };
 use weft_proto::ids::LogIndex;
 use weft_proto::v1::{self, stamped::Command};
@@ -50,200 +49,14 @@ fn topics() -> Vec<ViewTopic> {
     topics
 }
 
-/// The result of a read: its index (if relevant), its rows as text, and whether there are any.
-struct Shown {
-    index: Option<u64>,
-    rows: String,
-    empty: bool,
-}
-
-fn shown<T: Debug>(answer: &IndexedResult<T>) -> Shown {
-    let rows = format!("{:?}", answer.rows);
-    Shown {
-        index: Some(answer.index.get()),
-        empty: ["[]", "{}", "None"].contains(&&*rows),
-        rows,
-    }
-}
-
-/// The reads that the view of a topic supports.
-fn answers(topic: &ViewTopic, state: &CatalogState, trace: &ReadTrace) -> Vec<Shown> {
-    let read = state.read(trace);
-    let plain = |rows: String| Shown {
-        index: None,
-        empty: rows.is_empty(),
-        rows,
-    };
-    match topic {
-        ViewTopic::Service(name) => vec![
-            shown(&read.health_service(name)),
-            shown(&read.service_instances(name)),
-            shown(&read.checks_of_service(name)),
-        ],
-        ViewTopic::Connect(name) => {
-            vec![
-                shown(&read.connect_instances(name)),
-                shown(&read.health_service(name)),
-            ]
-        }
-        ViewTopic::Ingress(name) => {
-            vec![
-                shown(&read.ingress_instances(name)),
-                shown(&read.health_service(name)),
-            ]
-        }
-        ViewTopic::Node(name) => vec![
-            shown(&read.node(name)),
-            shown(&read.node_services(name)),
-            shown(&read.checks_of_node(name)),
-        ],
-        ViewTopic::Services => vec![
-            shown(&read.services()),
-            shown(&read.services_on(|node| node.address == "10.0.0.1")),
-            shown(&read.all_instances()),
-        ],
-        ViewTopic::Nodes => vec![shown(&read.nodes())],
-        ViewTopic::Address(ip) => vec![plain(format!(
-            "{:?} {:?}",
-            read.nodes_by_address(*ip).rows,
-            read.services_by_address(*ip).rows
-        ))],
-        ViewTopic::Query(name) => vec![plain(selected(&read, name))],
-        ViewTopic::ConfigEntry(kind, name) => {
-            vec![shown(&read.config_entry(Kind::parse(kind).unwrap(), name))]
-        }
-        ViewTopic::ConfigKind(kind) => {
-            vec![shown(&read.config_entries(Kind::parse(kind).unwrap()))]
-        }
-        ViewTopic::Coordinates => vec![shown(&read.coordinates())],
-        ViewTopic::Destinations => vec![
-            shown(&read.destinations()),
-            shown(&read.destination_of_host("api.example.com")),
-        ],
-        // Views contain the CA without private keys: see tests/mesh_ca.rs.
-        ViewTopic::MeshCa => vec![],
-        // The state is what is imported from the peer.
-        ViewTopic::Peer(_, inner) => answers(inner, state, trace),
-        ViewTopic::Peerings => {
-            let peerings = read.peerings();
-            let public = peerings.rows.iter().map(|row| (&row.name, &row.gateways));
-            vec![shown(&IndexedResult {
-                index: peerings.index,
-                rows: public.collect::<Vec<_>>(),
-            })]
-        }
-    }
-}
-
-fn selected(read: &StateReader<'_>, name: &str) -> String {
-    let query = read.find_prepared_query(name);
-    let Some(query) =
-        query.and_then(|query| render(query, name, &TemplateRegexCache::default()).ok())
-    else {
-        return "no such query".to_owned();
-    };
-    format!("{query:?} {:?}", select(read, &query))
-}
-
-/// A view on an agent, and the server's state about it.
-struct Pair {
-    topic: ViewTopic,
-    slice: ViewSlice,
-    watched: TopicSet,
-    /// The agent's copy.
-    view: CatalogState,
-    /// Changes that were not delivered yet.
-    queued: Vec<ViewFrame>,
-}
-
-impl Pair {
-    fn new(topic: ViewTopic, state: &CatalogState, expressions: &TemplateRegexCache) -> Self {
-        let (slice, watched) = ViewSlice::of(state, &topic, None, expressions).unwrap();
-        let mut pair = Self {
-            topic,
-            slice,
-            watched,
-            view: CatalogState::default(),
-            queued: Vec::new(),
-        };
-        pair.reset();
-        pair
-    }
-
-    /// Replaces the agent's copy with a complete view, which arrives in parts.
-    fn reset(&mut self) {
-        self.queued.clear();
-        let mut taken = CatalogState::default();
-        for part in self.slice.encode_parts() {
-            taken = taken
-                .with_view_frame(ViewFrame::decode(part).unwrap())
-                .unwrap()
-                .0;
-        }
-        self.view = taken;
-    }
-
-    /// Updates the server's slice if a watched topic was touched.
-    fn look(
-        &mut self,
-        state: &CatalogState,
-        touched: &TouchedTopics,
-        expressions: &TemplateRegexCache,
-    ) {
-        if !self.watched.iter().any(|topic| touched.touches(topic)) {
-            return;
-        }
-        let (slice, watched) =
-            ViewSlice::of(state, &self.topic, Some(&self.slice), expressions).unwrap();
-        if let Some(change) = slice.change_from(&self.slice) {
-            self.queued.push(ViewFrame::decode(change.frame).unwrap());
-        }
-        (self.slice, self.watched) = (slice, watched);
-    }
-
-    fn drain(&mut self) {
-        for frame in std::mem::take(&mut self.queued) {
-            self.view = self.view.with_view_frame(frame).unwrap().0;
-        }
-    }
-
-    fn check(&self, state: &CatalogState, at: &str) {
-        assert_eq!(
-            self.view.view_fingerprint(),
-            self.slice.fingerprint(),
-            "{at}: {:?}",
-            self.topic
-        );
-        let off = ReadTrace::off();
-        let state = Arc::new(state.clone()).for_topic(&self.topic);
-        let here = answers(&self.topic, &self.view, &off);
-        let there = answers(&self.topic, &state, &off);
-        let missing = Some(state.read(&off).service_index("never was").get());
-        for (here, there) in here.iter().zip(&there) {
-            assert_eq!(here.rows, there.rows, "{at}: {:?}", self.topic);
-            if here.index != there.index {
-                // The index of missing rows also rises when tombstones are removed, which wakes no watcher.
-                assert!(
-                    here.index <= there.index && (here.empty || there.index == missing),
-                    "{at}: {:?} answers {:?} under {:?}, the servers {:?}",
-                    self.topic,
-                    here.rows,
-                    here.index,
-                    there.index
-                );
-            }
-        }
-    }
-}
-
 fn pairs(
     topics: &[ViewTopic],
     state: &CatalogState,
     expressions: &TemplateRegexCache,
-) -> Vec<Pair> {
+) -> Vec<ViewPair> {
     let topics = topics.iter().cloned();
     topics
-        .map(|topic| Pair::new(topic, state, expressions))
+        .map(|topic| ViewPair::new(topic, state, expressions))
         .collect()
 }
 
@@ -398,7 +211,7 @@ fn what_does_not_fit_is_refused() {
     let mut catalog = Catalog::new();
     let mut rng = CommandRng(7);
     let expressions = TemplateRegexCache::default();
-    let mut pair = Pair::new(ViewTopic::Nodes, catalog.state(), &expressions);
+    let mut pair = ViewPair::new(ViewTopic::Nodes, catalog.state(), &expressions);
     for index in 1.. {
         catalog
             .apply(LogIndex(index), &stamped(&mut rng, index))
@@ -437,7 +250,7 @@ fn a_big_view_comes_in_parts_and_topics_survive_the_wire() {
         catalog.apply(LogIndex(index), &command).unwrap();
     }
     let expressions = TemplateRegexCache::default();
-    let pair = Pair::new(ViewTopic::Nodes, catalog.state(), &expressions);
+    let pair = ViewPair::new(ViewTopic::Nodes, catalog.state(), &expressions);
     assert!(pair.slice.encode_parts().len() > 1);
     pair.check(catalog.state(), "in parts");
     for topic in topics() {
@@ -470,9 +283,9 @@ fn catalog_with_query(token: &str) -> Catalog {
     catalog
 }
 
-fn view_of_query(catalog: &Catalog) -> Pair {
+fn view_of_query(catalog: &Catalog) -> ViewPair {
     let expressions = TemplateRegexCache::default();
-    Pair::new(ViewTopic::query("geo"), catalog.state(), &expressions)
+    ViewPair::new(ViewTopic::query("geo"), catalog.state(), &expressions)
 }
 
 fn token_hash(state: &CatalogState) -> Option<[u8; 32]> {

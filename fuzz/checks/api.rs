@@ -8,6 +8,9 @@
 //! [{"Route": "PUT /v1/kv/", "Name": "a/b", "Query": {"cas": 0}, "Headers": {}, "Body": "text, or any JSON"}]
 //! ```
 
+#[path = "states.rs"]
+pub mod states;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -22,7 +25,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use weft_acl::{AccessControl, AccessSettings};
 use weft_catalog::acl::AclDefaults;
-use weft_catalog::{CLUSTER_VERSION_MAX, Catalog, CatalogState, SnapshotRecord, snapshot};
+use weft_catalog::{CLUSTER_VERSION_MAX, Catalog, CatalogState, snapshot};
 use weft_cluster::Backend as _;
 use weft_config::{AclDownPolicy, AclTokensConfig};
 use weft_local::{LocalCheck, LocalService, LocalState};
@@ -31,6 +34,7 @@ use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, acl_command::Op, stamped::Command};
 
+use self::states::{rows, saved};
 use crate::test_doubles::{
     StateDirectory, TestBackend, TestCluster, TestObserver, deps_with_clock,
 };
@@ -298,23 +302,6 @@ impl ApiContents {
             && (Arc::ptr_eq(&self.catalog, &other.catalog)
                 || rows(&self.catalog) == rows(&other.catalog))
     }
-}
-
-fn saved(state: &CatalogState) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    snapshot::write(state, &mut bytes).expect("a vector takes all bytes");
-    bytes
-}
-
-/// All records but those with numbers about the whole state.
-fn rows(state: &CatalogState) -> Vec<SnapshotRecord> {
-    let saved = saved(state);
-    let mut from = &saved[..];
-    let records = snapshot::records(&mut from).expect("a snapshot");
-    let records = records.map(|record| record.expect("a record"));
-    records
-        .filter(|record| !matches!(record, SnapshotRecord::Meta(_) | SnapshotRecord::End(_)))
-        .collect()
 }
 
 /// The time of the runtime, which passes only while all tasks wait.

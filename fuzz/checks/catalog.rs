@@ -1,17 +1,14 @@
 //! Parsers of `weft_catalog`: filters, config entries, transactions, and the commands and snapshots of the replicated
 //! state.
 
-use prost::Message as _;
 use serde_json::Value;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::filter::{self, RecordFilter, RecordFilterError, Selectable};
-use weft_catalog::{CLUSTER_VERSION_MAX, Catalog, SnapshotRecord, snapshot};
-use weft_proto::ids::LogIndex;
+use weft_catalog::{Catalog, snapshot};
 use weft_proto::json::{decode, txn};
 use weft_proto::v1::{self, outcome, stamped::Command};
 
-/// Maximum number of commands in an input.
-const COMMANDS_MAX: u64 = 64;
+use super::states::{apply, apply_all, check_restored, newest_catalog, rows};
 
 /// A negated filter selects exactly the other records, and an error is at a position in the text.
 pub fn filter(bytes: &[u8]) {
@@ -98,30 +95,19 @@ pub fn transaction(bytes: &[u8]) {
     };
     assert_eq!(ops.len(), body.as_array().map_or(0, Vec::len));
     let mut catalog = catalog_with_rows();
-    let before = rows(&catalog);
+    let before = rows(catalog.state());
     let outcome = apply(&mut catalog, 4, Command::Txn(v1::Txn { ops }));
     match outcome.result {
         Some(outcome::Result::Txn(outcome)) if outcome.errors.is_empty() => {}
-        _ => assert_eq!(rows(&catalog), before),
+        _ => assert_eq!(rows(catalog.state()), before),
     }
 }
 
 /// The log may contain any commands. A snapshot of the resulting state restores the same state.
 pub fn commands(bytes: &[u8]) {
-    let mut catalog = Catalog::new();
-    let version = CLUSTER_VERSION_MAX;
-    let newest = Command::ClusterVersion(v1::ClusterVersion { version });
-    apply(&mut catalog, 1, newest);
-    let mut rest = bytes;
-    for index in 2..2 + COMMANDS_MAX {
-        let Ok(stamped) = v1::Stamped::decode_length_delimited(&mut rest) else {
-            break;
-        };
-        if catalog.apply(LogIndex(index), &stamped).is_err() {
-            break;
-        }
-    }
-    check_restored(&catalog);
+    let mut catalog = newest_catalog();
+    apply_all(&mut catalog, bytes, |_| {});
+    check_restored(catalog.state());
 }
 
 /// A snapshot that a user may restore can be saved and restored again. The input is a snapshot, or the records of one.
@@ -139,34 +125,9 @@ pub fn snapshot(bytes: &[u8]) {
         if let Ok(catalog) = Catalog::read_snapshot(&mut &snapshot[..])
             && snapshot::check_consistent(catalog.state()).is_ok()
         {
-            check_restored(&catalog);
+            check_restored(catalog.state());
         }
     }
-}
-
-fn check_restored(catalog: &Catalog) {
-    let saved = saved(catalog);
-    match Catalog::read_snapshot(&mut &saved[..]) {
-        Ok(restored) => assert_eq!(restored.state().hash(), catalog.state().hash()),
-        Err(error) => panic!("a snapshot that was just saved: {error}"),
-    }
-}
-
-fn saved(catalog: &Catalog) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    snapshot::write(catalog.state(), &mut bytes).expect("a vector takes all bytes");
-    bytes
-}
-
-/// All records but those with numbers about the whole state.
-fn rows(catalog: &Catalog) -> Vec<SnapshotRecord> {
-    let saved = saved(catalog);
-    let mut from = &saved[..];
-    let records = snapshot::records(&mut from).expect("a snapshot");
-    let records = records.map(|record| record.expect("a record"));
-    records
-        .filter(|record| !matches!(record, SnapshotRecord::Meta(_) | SnapshotRecord::End(_)))
-        .collect()
 }
 
 fn catalog_with_rows() -> Catalog {
@@ -199,13 +160,4 @@ fn catalog_with_rows() -> Catalog {
         apply(&mut catalog, index, Command::Kv(set));
     }
     catalog
-}
-
-fn apply(catalog: &mut Catalog, index: u64, command: Command) -> v1::Outcome {
-    let stamped = v1::Stamped {
-        command: Some(command),
-        ..v1::Stamped::default()
-    };
-    let outcome = catalog.apply(LogIndex(index), &stamped);
-    outcome.expect("a command of this version")
 }

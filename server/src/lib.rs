@@ -71,6 +71,8 @@ pub use enrolment::EnrolmentHandler;
 pub use error::{ReadFailure, ServerError, WriteFailure};
 pub use leader::AcmeTransport;
 pub use peering::EnvoyConnections;
+#[cfg(any(test, fuzzing))]
+pub use peering::fuzz_checks;
 pub use published::PublishedState;
 pub use read_index_rounds::LeaderContactInfo;
 pub use server::Server;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value};
 use weft_catalog::MESH_CUT_OFFS_MAX;
-use weft_catalog::config_entry::ParsedConfigEntry;
+use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_identity::ca::{SpiffeId, TrustDomain, root_facts};
 use weft_proto::v1;
 
@@ -18,14 +18,44 @@ const NAME_BYTES_MAX: usize = 255;
 const VALUE_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of tags, or of pairs in a map, of one record.
 const ITEMS_MAX: usize = 256;
+/// Maximum number of checks of an instance. weft sends one; each gets a copy of the instance's tags.
+const CHECKS_MAX: usize = 8;
 const ROOTS_MAX: usize = 16;
 const ROOT_BYTES_MAX: usize = 16 << 10;
 const ADDRESSES_MAX: usize = 64;
 
-/// Checks a service.
-///
-/// Errors: what is wrong, for the log.
-pub(super) fn check_service(service: &v1::PeerService) -> Result<(), String> {
+/// The services of a message that may be imported. `refused` gets the name of each other one, and what is wrong.
+pub(super) fn valid_services(
+    mut services: Vec<v1::PeerService>,
+    mut refused: impl FnMut(&str, &str),
+) -> Vec<v1::PeerService> {
+    let mut nodes = BTreeMap::new();
+    services.retain(|service| {
+        let checked = check_service(service).and_then(|()| check_same_nodes(service, &mut nodes));
+        checked.map_err(|why| refused(&service.name, &why)).is_ok()
+    });
+    services
+}
+
+/// A message describes each node in one way. Every change of a node visits all its instances, so that a message that
+/// changes it back and forth would keep all servers busy. `nodes`: those of the message so far, by name in lower case.
+fn check_same_nodes(
+    service: &v1::PeerService,
+    nodes: &mut BTreeMap<String, v1::Node>,
+) -> Result<(), String> {
+    for node in service.instances.iter().flat_map(|instance| &instance.node) {
+        let first = nodes.entry(node.name.to_ascii_lowercase());
+        if first.or_insert_with(|| node.clone()) != node {
+            return Err(format!(
+                "the message has two different nodes {:?}",
+                node.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_service(service: &v1::PeerService) -> Result<(), String> {
     check_name("the service's name", &service.name)?;
     if service.name != service.name.to_ascii_lowercase() || service.name == "consul" {
         return Err(format!(
@@ -39,11 +69,24 @@ pub(super) fn check_service(service: &v1::PeerService) -> Result<(), String> {
         };
         check_node(node)?;
         check_instance(instance_service)?;
+        if instance.checks.len() > CHECKS_MAX {
+            return Err(format!(
+                "the instance {:?} has too many checks",
+                instance_service.id
+            ));
+        }
         for check in &instance.checks {
             check_name("a check's id", &check.id)?;
             check_value("a check's output", &check.output)?;
             check_object("a check's definition", &check.definition_json)?;
         }
+    }
+    // A service without instances is listed only by this entry, so that its other entries would never be removed.
+    let is_defaults = |entry: &v1::ConfigEntry| {
+        entry.kind == Kind::ServiceDefaults.as_str() && entry.name == service.name
+    };
+    if !service.entries.iter().any(is_defaults) {
+        return Err("the service has no service-defaults".to_owned());
     }
     for entry in &service.entries {
         let parsed = ParsedConfigEntry::from_row(entry);
@@ -198,6 +241,21 @@ mod tests {
     }
 
     #[test]
+    fn a_service_that_contradicts_an_earlier_node_of_the_message_is_left_out() {
+        let mut moved = service();
+        moved.instances[0].node.as_mut().unwrap().address = "192.0.2.8".into();
+        let mut refused = Vec::new();
+        let valid = valid_services(vec![service(), moved, service()], |name, why| {
+            refused.push(format!("{name}: {why}"));
+        });
+        assert_eq!(valid, [service(), service()]);
+        assert_eq!(
+            refused,
+            [r#"web: the message has two different nodes "n1""#]
+        );
+    }
+
+    #[test]
     fn only_what_a_user_could_register_is_accepted() {
         assert_eq!(check_service(&service()), Ok(()));
         type Edit = fn(&mut v1::PeerService);
@@ -207,7 +265,7 @@ mod tests {
         fn node(service: &mut v1::PeerService) -> &mut v1::Node {
             service.instances[0].node.as_mut().unwrap()
         }
-        let broken: [(&str, Edit); 14] = [
+        let broken: [(&str, Edit); 16] = [
             ("no name", |service| service.name.clear()),
             ("the servers", |service| service.name = "consul".into()),
             ("not folded", |service| service.name = "Web".into()),
@@ -238,6 +296,14 @@ mod tests {
                     ..v1::Check::default()
                 });
             }),
+            ("too many checks", |service| {
+                let check = v1::Check {
+                    id: "c".into(),
+                    ..v1::Check::default()
+                };
+                service.instances[0].checks = vec![check; CHECKS_MAX + 1];
+            }),
+            ("no defaults", |service| service.entries.clear()),
             ("no node", |service| service.instances[0].node = None),
             ("an invalid entry", |service| {
                 service.entries[0].json =

@@ -15,7 +15,7 @@ use weft_proto::v1;
 use weft_proto::v1::peering_command::Change;
 
 use super::ServerPeerings;
-use super::import_check::check_service;
+use super::import_check::valid_services;
 use super::records::PeeringWriteError;
 use crate::error::WriteFailure;
 
@@ -79,13 +79,8 @@ impl PeerImports {
         if export.round != self.round {
             return Ok(());
         }
-        let mut services = export.services;
-        services.retain(|service| match check_service(service) {
-            Ok(()) => true,
-            Err(why) => {
-                tracing::warn!(peering.peer = %self.name, service.name = ?service.name, error = %why, "refused a service that a peer exports");
-                false
-            }
+        let services = valid_services(export.services, |service, why| {
+            tracing::warn!(peering.peer = %self.name, service.name = ?service, error = %why, "refused a service that a peer exports");
         });
         if services.is_empty() && export.removed.is_empty() {
             return Ok(());

@@ -8,10 +8,15 @@
 //! Owns: tokens, secrets and connections of peerings.
 //! Never: decides what is exported, or keeps an import itself; the catalog does.
 
+#[cfg(test)]
+mod corpora;
 mod diagnose;
 mod dial;
 pub(crate) mod dialer;
 mod exports;
+#[cfg(any(test, fuzzing))]
+#[path = "../../../fuzz/checks/peers.rs"]
+pub mod fuzz_checks;
 mod gateway_trade;
 mod import_check;
 mod imports;

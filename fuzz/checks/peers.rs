@@ -1,0 +1,152 @@
+//! Parsers of `weft_server`: what a peered cluster sends, and peering tokens. A module of that crate, because they are
+//! private there.
+
+#[path = "states.rs"]
+pub mod states;
+
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message as _;
+use serde_json::{Map, Value};
+use weft_catalog::peering::imported_services;
+use weft_catalog::{Catalog, CatalogState, ReadTrace, snapshot};
+use weft_proto::json::{JsonWriter, records};
+use weft_proto::v1::{
+    self, outcome, peer_message::Message, peering_command::Change, stamped::Command,
+};
+
+use self::states::{apply, check_restored, newest_catalog, rows};
+use super::import_check::{check_facts, valid_services};
+use super::token::PeeringToken;
+
+const PEER: &str = "east";
+const PEERING_ID: &str = "7e1f";
+/// Maximum number of messages in an input.
+const MESSAGES_MAX: u64 = 32;
+
+/// A peer changes nothing but its own import, and can remove all of it. What is imported can be returned by the API and
+/// restored from a snapshot. The input is messages that each follow their length, or one with the JSON of a token.
+pub fn messages(bytes: &[u8]) {
+    let mut catalog = peered_catalog();
+    let own = rows(catalog.state());
+    let mut rest = bytes;
+    for index in 4..4 + MESSAGES_MAX {
+        let Ok(received) = v1::PeerMessage::decode_length_delimited(&mut rest) else {
+            break;
+        };
+        match received.message {
+            Some(Message::Export(export)) => import(&mut catalog, index, export),
+            Some(Message::Facts(facts)) => _ = check_facts(&facts),
+            _ => {}
+        }
+    }
+    let state = catalog.state();
+    check_imported(&state.imported(PEER));
+    check_restored(state);
+    snapshot::check_consistent(state).expect("a state that can be restored");
+    let after = rows(state);
+    assert!(own.iter().all(|row| after.contains(row)), "{after:?}");
+    let everything = v1::PeerExport {
+        removed: imported_services(state, PEER).into_keys().collect(),
+        ..v1::PeerExport::default()
+    };
+    import(&mut catalog, 4 + MESSAGES_MAX, everything);
+    let left = catalog.state().imported(PEER).counts();
+    let left = [left.nodes, left.instances, left.checks, left.config_entries];
+    assert_eq!(left, [0; 4]);
+
+    let mut json = bytes;
+    if prost::decode_length_delimiter(&mut json).is_ok()
+        && let Ok((token, _)) = PeeringToken::parse(&STANDARD.encode(json))
+    {
+        assert!(PeeringToken::parse(&token.text()).is_ok_and(|(again, _)| again == token));
+    }
+}
+
+/// A cluster with one service of its own, and the peering.
+fn peered_catalog() -> Catalog {
+    let mut catalog = newest_catalog();
+    let register = v1::Register {
+        node: Some(v1::Node {
+            name: "n1".to_owned(),
+            address: "192.0.2.1".to_owned(),
+            ..v1::Node::default()
+        }),
+        service: Some(v1::Service {
+            name: "web".to_owned(),
+            ..v1::Service::default()
+        }),
+        ..v1::Register::default()
+    };
+    apply(&mut catalog, 2, Command::Register(register));
+    let peering = v1::Peering {
+        name: PEER.to_owned(),
+        id: PEERING_ID.to_owned(),
+        stage: v1::PeeringStage::Active.into(),
+        ..v1::Peering::default()
+    };
+    apply(&mut catalog, 3, command(Change::Put(peering)));
+    catalog
+}
+
+/// Imports as `PeerImports` does. A refused import changes nothing.
+fn import(catalog: &mut Catalog, index: u64, export: v1::PeerExport) {
+    let import = v1::PeerImport {
+        peer: PEER.to_owned(),
+        id: PEERING_ID.to_owned(),
+        services: valid_services(export.services, |_, _| {}),
+        removed: export.removed,
+    };
+    let before = imported_services(catalog.state(), PEER);
+    let outcome = apply(catalog, index, command(Change::Import(import)));
+    if matches!(outcome.result, Some(outcome::Result::Refusal(_))) {
+        assert_eq!(imported_services(catalog.state(), PEER), before);
+    }
+}
+
+fn command(change: Change) -> Command {
+    Command::Peering(v1::PeeringCommand {
+        change: Some(change),
+        ..v1::PeeringCommand::default()
+    })
+}
+
+/// No instance has an address of this cluster's mesh, and each is one JSON object in a response.
+fn check_imported(import: &CatalogState) {
+    let trace = ReadTrace::off();
+    let read = import.read(&trace);
+    for instance in read.all_instances().rows {
+        let (node, service) = (instance.node, instance.service);
+        let tagged = service
+            .tagged_addresses
+            .values()
+            .map(|tagged| &tagged.address);
+        let addresses = [&node.address, &service.address].into_iter();
+        for address in addresses
+            .chain(node.tagged_addresses.values())
+            .chain(tagged)
+        {
+            let ip = address.parse().map(|ip: IpAddr| ip.to_canonical());
+            assert!(
+                !matches!(ip, Ok(IpAddr::V4(ip)) if ip.octets()[0] >= 240),
+                "{address}"
+            );
+        }
+        check_object(|json| records::service_of(json, service, PEER));
+        check_object(|json| records::service_node(json, node, service, PEER));
+    }
+    for check in read.checks_in_state("any").rows {
+        check_object(|json| records::check_of(json, check, PEER));
+    }
+}
+
+fn check_object(write: impl FnOnce(&mut JsonWriter)) {
+    let mut json = JsonWriter::default();
+    write(&mut json);
+    let bytes = json.into_bytes();
+    if let Err(error) = serde_json::from_slice::<Map<String, Value>>(&bytes) {
+        panic!("{error}: {}", String::from_utf8_lossy(&bytes));
+    }
+}

@@ -1,0 +1,124 @@
+//! Parsers of `weft_catalog`: the frames of views, which agents get from servers and keep in files.
+
+use std::collections::BTreeSet;
+
+use prost::Message as _;
+use weft_catalog::config_entry::Kind;
+use weft_catalog::prepared_query::TemplateRegexCache;
+use weft_catalog::view::{ViewFrame, ViewTopic};
+use weft_catalog::{CatalogState, ReadTrace};
+
+use super::states::{apply_all, newest_catalog};
+use super::view_pair::{ViewPair, answers};
+
+/// Maximum number of views for an input.
+const TOPICS_MAX: usize = 64;
+
+/// After any commands, an agent accepts what the server sends, answers as the server does, and can store its views. No
+/// frame breaks an agent. The input is commands, or one frame; each message follows its length.
+pub fn views(bytes: &[u8]) {
+    follow_commands(bytes);
+    if let Ok(frame) = ViewFrame::decode_length_delimited(bytes) {
+        read_frame(frame);
+    }
+}
+
+fn follow_commands(bytes: &[u8]) {
+    // The agent subscribes before the rows exist, so their names are collected first.
+    let mut topics = BTreeSet::new();
+    apply_all(&mut newest_catalog(), bytes, |catalog| {
+        add_topics(catalog.state(), &mut topics);
+    });
+    let (mut catalog, expressions) = (newest_catalog(), TemplateRegexCache::default());
+    let mut pairs: Vec<ViewPair> = (topics.into_iter().take(TOPICS_MAX))
+        .map(|topic| ViewPair::new(topic, catalog.state(), &expressions))
+        .collect();
+    apply_all(&mut catalog, bytes, |catalog| {
+        let (state, touched) = catalog.publish();
+        for pair in &mut pairs {
+            pair.look(&state, &touched, &expressions);
+            pair.drain();
+        }
+    });
+    for pair in &mut pairs {
+        pair.check(catalog.state(), "after the last command");
+        let restored = CatalogState::default().with_view_frame(pair.view.view_frame());
+        pair.view = restored.expect("a stored view").0;
+        pair.check(catalog.state(), "after a restart of the agent");
+    }
+}
+
+fn read_frame(frame: ViewFrame) {
+    // The fingerprint of such a part is not compared, so any rows get through.
+    let part = ViewFrame {
+        more: true,
+        ..frame
+    };
+    let Ok((view, _)) = CatalogState::default().with_view_frame(part.clone()) else {
+        return;
+    };
+    let change = ViewFrame {
+        whole: false,
+        ..part
+    };
+    let (view, _) = view
+        .with_view_frame(change)
+        .unwrap_or((view, Default::default()));
+    let mut topics = BTreeSet::new();
+    add_topics(&view, &mut topics);
+    for topic in topics.iter().take(TOPICS_MAX) {
+        answers(topic, &view, &ReadTrace::off());
+    }
+}
+
+/// Adds the topics of the views that have rows of `state`.
+fn add_topics(state: &CatalogState, topics: &mut BTreeSet<ViewTopic>) {
+    let trace = ReadTrace::off();
+    let read = state.read(&trace);
+    let (mut services, mut addresses) = (Vec::new(), Vec::new());
+    for node in read.nodes().rows {
+        topics.extend([
+            ViewTopic::Nodes,
+            ViewTopic::Coordinates,
+            ViewTopic::node(&node.name),
+        ]);
+        addresses.push(node.address.as_str());
+    }
+    for instance in read.all_instances().rows {
+        topics.insert(ViewTopic::Services);
+        services.push(instance.service.name.clone());
+        addresses.push(&instance.service.address);
+    }
+    services.extend(read.mesh_services().rows);
+    for &kind in Kind::ALL {
+        for entry in read.config_entries(kind).rows {
+            let of_entry = ViewTopic::config_entry(kind, &entry.name);
+            topics.extend([
+                ViewTopic::Destinations,
+                ViewTopic::config_kind(kind),
+                of_entry,
+            ]);
+            services.push(entry.name.clone());
+        }
+    }
+    for name in &services {
+        topics.extend(
+            [ViewTopic::service, ViewTopic::connect, ViewTopic::ingress].map(|of| of(name)),
+        );
+    }
+    let addresses = addresses.iter().filter_map(|address| address.parse().ok());
+    topics.extend(addresses.map(ViewTopic::Address));
+    for query in read.prepared_queries().rows {
+        topics.extend([&query.id, &query.name].map(|name| ViewTopic::query(name)));
+    }
+    for peering in read.peerings().rows {
+        let mut imported = BTreeSet::new();
+        add_topics(&state.imported(&peering.name), &mut imported);
+        let of_peer = imported
+            .into_iter()
+            .map(|topic| ViewTopic::of_peer(&peering.name, topic));
+        // Peers have only some kinds of topics.
+        topics.extend(of_peer.filter_map(|topic| ViewTopic::from_wire(&topic.to_wire())));
+        topics.insert(ViewTopic::Peerings);
+    }
+}

@@ -1,0 +1,10 @@
+//! Replays the inputs that the fuzz target `peer_messages` has found.
+
+#[path = "../../../fuzz/checks/replay.rs"]
+#[allow(unreachable_pub, reason = "other crates have it at their root")]
+mod replay;
+
+#[test]
+fn messages() {
+    replay::replay("peer_messages", super::fuzz_checks::messages);
+}
