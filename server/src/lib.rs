@@ -26,6 +26,7 @@ mod agents;
 mod ca;
 mod canary_metrics;
 mod changes;
+mod check_limits;
 mod cluster_time;
 mod command_kinds;
 mod config;

@@ -15,6 +15,7 @@ use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 use weft_raft::{ProposalPriority, ProposeError, RaftRole};
 
+use crate::check_limits::check_limits;
 use crate::command_kinds;
 use crate::error::{WriteFailure, write_failure_from_reply};
 use crate::forward::PeerCallError;
@@ -103,6 +104,9 @@ impl ServerCore {
             );
             if !command_kinds::frees_space(command) {
                 self.disk.check().map_err(WriteFailure::DiskFull)?;
+            }
+            if matches!(command, Command::Register(_) | Command::Txn(_)) {
+                check_limits(&self.state(), command).map_err(WriteFailure::TooLarge)?;
             }
             priority = command_kinds::priority(command);
         }
