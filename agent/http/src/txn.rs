@@ -19,6 +19,10 @@ use super::call::ApiCall;
 use super::error::{ApiError, WEFT_REASON};
 use super::reply::ApiReply;
 
+/// Maximum number of `get-tree` operations whose prefixes contain the same key. They need no permission, because the result
+/// is filtered; without a limit, anybody could make a server copy all keys 128 times.
+const OVERLAPPING_TREES_MAX: usize = 4;
+
 pub(super) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let limits = call.api.limits();
     // As in Consul: a value that `/v1/kv/` accepts is accepted here too.
@@ -41,6 +45,7 @@ pub(super) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             text,
         ));
     }
+    check_trees(&ops)?;
     complete(&call, &mut ops)?;
     if let Some(refusal) = authorize(&call, &ops).await? {
         return Ok(refusal);
@@ -83,6 +88,26 @@ fn refused(call: &ApiCall, errors: Vec<v1::TxnError>, reason: &str) -> ApiReply 
     };
     let reason = HeaderValue::from_str(reason).unwrap_or(HeaderValue::from_static("http.failed"));
     reply(call, outcome, None).with(WEFT_REASON, reason)
+}
+
+fn check_trees(ops: &[v1::TxnOp]) -> Result<(), ApiError> {
+    let prefixes = ops.iter().filter_map(|op| match &op.op {
+        Some(Op::Kv(op)) if op.verb() == KvVerb::GetTree => Some(&op.entry.as_ref()?.key),
+        _ => None,
+    });
+    for prefix in prefixes.clone() {
+        let reads = prefixes.clone().filter(|above| prefix.starts_with(above));
+        let count = reads.count();
+        if count > OVERLAPPING_TREES_MAX {
+            let prefix = String::from_utf8_lossy(prefix);
+            let text = format!(
+                "Transaction reads the keys under {prefix:?} with {count} get-tree operations; at most {OVERLAPPING_TREES_MAX} are allowed: read them once"
+            );
+            let status = StatusCode::PAYLOAD_TOO_LARGE;
+            return Err(ApiError::new(status, "txn.too_many", text));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the form of the operations, and adds this datacenter to nodes.
