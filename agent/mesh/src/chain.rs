@@ -23,6 +23,7 @@ use weft_proxy::http::retry::{RetryCondition, RouteRetryPolicy};
 use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy, is_rewrite};
 use weft_proxy::snapshot::{RoutePlan, SplitPlan};
 
+use super::chain_budget::{ChainBudget, changes_bytes, hash_bytes, splits_bytes, too_large};
 use super::chain_entries::{
     ALL_REQUESTS, FAILOVER_TARGETS_MAX, FollowedTarget, LINKS_MAX, SHARES_MAX, TargetFault,
     TargetLocation, follow, nested_weight, service_protocol,
@@ -129,6 +130,14 @@ pub(super) fn resolve_at(
         // Route nothing until all entries are known: without its router, requests would go to the wrong service.
         return DiscoveryChain::default();
     }
+    if walk.budget.is_exceeded() {
+        let problem = too_large(service);
+        return DiscoveryChain {
+            problems: vec![problem.clone()],
+            unreachable: Some(problem),
+            ..DiscoveryChain::default()
+        };
+    }
     walk.chain
 }
 
@@ -144,7 +153,17 @@ pub(super) fn resolve_rules(
 ) -> DiscoveryChain {
     let mut walk = ChainResolver::new(datacenter, fetch);
     for rule in rules {
-        let route = walk.gateway_route(rule);
+        let (branches, problems) = (walk.chain.branches.len(), walk.chain.problems.len());
+        let mut route = walk.gateway_route(rule);
+        // Each rule has its own budget, so that the entries of one service cannot break the rules of others.
+        if std::mem::take(&mut walk.budget).is_exceeded() {
+            walk.known.clear();
+            walk.known_branches.clear();
+            walk.chain.branches.truncate(branches);
+            walk.chain.problems.truncate(problems);
+            walk.chain.problems.push(too_large(&rule.source));
+            (route.splits, route.split_hash) = (vec![walk.nowhere()], Vec::new());
+        }
         walk.chain.routes.push(route);
     }
     walk.chain
@@ -191,7 +210,7 @@ pub(super) fn named_port_chain(
 /// How the requests to a service are divided.
 #[derive(Clone, Debug, Default)]
 struct TrafficShares {
-    /// Never empty.
+    /// Empty only if the chain has exceeded its budget.
     splits: Vec<SplitPlan>,
     /// Parts of a request that select its split; empty: it is selected at random.
     hash: Vec<RequestHashPolicy>,
@@ -206,8 +225,12 @@ struct ChainResolver<'a, 'f> {
     chain: DiscoveryChain,
     /// Traffic shares by service and subset: several routes may lead to the same ones.
     known: BTreeMap<(String, String), TrafficShares>,
+    /// Index of the branch, by service and subset.
+    known_branches: BTreeMap<(String, String), usize>,
     /// Whether an entry that could change the chain is not known yet.
     is_unknown: bool,
+    /// Once it is exceeded, the chain is incomplete and must be dropped.
+    budget: ChainBudget,
 }
 
 impl<'a, 'f> ChainResolver<'a, 'f> {
@@ -218,7 +241,9 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             fetch,
             chain: DiscoveryChain::default(),
             known: BTreeMap::new(),
+            known_branches: BTreeMap::new(),
             is_unknown: false,
+            budget: ChainBudget::default(),
         }
     }
 
@@ -267,6 +292,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         );
         let shares = self.shares(to, &destination.service_subset, &mut Vec::new());
         let TrafficShares { mut splits, hash } = shares;
+        self.spend_on_changes(&mut splits, &request, &response);
         for split in &mut splits {
             split.request = split.request.then(&request);
             split.response = split.response.then(&response);
@@ -357,6 +383,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
                 self.known.clear();
                 shares.splits = vec![self.nowhere()];
             }
+            self.spend_on_changes(&mut shares.splits, &request, &response);
             if hash.is_empty() {
                 hash = shares.hash;
             }
@@ -487,6 +514,36 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
 
     /// How requests to a service are divided. `above`: the splitters that led here, to detect loops.
     fn shares(&mut self, service: &str, subset: &str, above: &mut Vec<String>) -> TrafficShares {
+        if self.budget.is_exceeded() {
+            return TrafficShares::default();
+        }
+        let shares = self.resolve_shares(service, subset, above);
+        self.budget
+            .spend(splits_bytes(&shares.splits) + hash_bytes(&shares.hash));
+        shares
+    }
+
+    /// Counts a copy of the changes for each of `splits`. Removes the splits if that exceeds the budget.
+    fn spend_on_changes(
+        &mut self,
+        splits: &mut Vec<SplitPlan>,
+        request: &HeaderChanges,
+        response: &HeaderChanges,
+    ) {
+        if !self
+            .budget
+            .spend(splits.len() * changes_bytes(request, response))
+        {
+            splits.clear();
+        }
+    }
+
+    fn resolve_shares(
+        &mut self,
+        service: &str,
+        subset: &str,
+        above: &mut Vec<String>,
+    ) -> TrafficShares {
         let name = service.to_ascii_lowercase();
         let key = (name.clone(), subset.to_owned());
         if let Some(known) = self.known.get(&key) {
@@ -519,7 +576,8 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             let (request, response) =
                 self.changes(&place, (&split.request_headers, &split.response_headers));
             let weight = u64::try_from(split.weight.hundredths).unwrap_or_default();
-            let below = self.shares(to, &split.service_subset, above);
+            let mut below = self.shares(to, &split.service_subset, above);
+            self.spend_on_changes(&mut below.splits, &request, &response);
             if hash.is_empty() {
                 hash = below.hash;
             }
@@ -553,6 +611,13 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
     /// The index of the branch for a service's instances, which is added if it is new. A branch that leads nowhere has
     /// no targets.
     fn branch(&mut self, service: &str, subset: &str) -> usize {
+        let key = (service.to_owned(), subset.to_owned());
+        if let Some(known) = self.known_branches.get(&key) {
+            return *known;
+        }
+        if self.budget.is_exceeded() {
+            return 0;
+        }
         let start = TargetLocation::new(service, subset, self.start);
         let mut branch = DiscoveryBranch::default();
         if let Some((leg, followed)) = self.follow(start, service) {
@@ -582,7 +647,10 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
                 }
             }
         }
-        self.add_branch(branch)
+        self.budget.spend(hash_bytes(&branch.hash));
+        let index = self.add_branch(branch);
+        self.known_branches.insert(key, index);
+        index
     }
 
     /// The index of the branch, which is added if it is new.
@@ -627,7 +695,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             Ok(followed) => followed,
             Err(TargetFault::Unknown) => return None,
             Err(TargetFault::Wrong(problem)) => {
-                self.chain.problems.push(problem);
+                self.report(problem.reason, problem.detail);
                 return None;
             }
         };
@@ -640,15 +708,19 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             only_passing: subset.only_passing,
             place: ClusterPlace::new(&at.peer, &at.datacenter, self.datacenter),
         };
+        let texts = leg.service.len() + leg.subset.len() + leg.filter.len();
+        self.budget.spend(size_of::<DiscoveryTarget>() + texts);
         Some((leg, followed))
     }
 
     fn report(&mut self, reason: &'static str, detail: String) {
-        self.chain.problems.push(ProxyProblem::new(reason, detail));
+        if self.budget.spend(size_of::<ProxyProblem>() + detail.len()) {
+            self.chain.problems.push(ProxyProblem::new(reason, detail));
+        }
     }
 }
 
-/// Merges shares with the same destination and header changes.
+/// Merges shares with the same destination and header changes. Keeps at most one more than [`SHARES_MAX`].
 fn merged(shares: Vec<SplitPlan>) -> Vec<SplitPlan> {
     let mut different: Vec<SplitPlan> = Vec::new();
     for share in shares {
@@ -657,9 +729,10 @@ fn merged(shares: Vec<SplitPlan>) -> Vec<SplitPlan> {
                 && other.request == share.request
                 && other.response == share.response
         };
-        match different.iter_mut().find(is_same) {
-            Some(other) => other.weight += share.weight,
-            None => different.push(share),
+        if let Some(other) = different.iter_mut().find(is_same) {
+            other.weight += share.weight;
+        } else if different.len() <= SHARES_MAX {
+            different.push(share);
         }
     }
     different

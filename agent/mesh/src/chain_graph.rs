@@ -18,6 +18,7 @@ use weft_catalog::config_entry::service::{EnvoyExtension, FailoverPolicy, Priori
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_identity::ca::TrustDomain;
 
+use super::chain;
 use super::chain::DiscoveryTarget;
 use super::chain_entries::{
     ChainEntryReader, FollowedTarget, LINKS_MAX, PROXY_DEFAULTS_ENTRY, SHARES_MAX, TargetFault,
@@ -187,6 +188,16 @@ impl GraphCompiler<'_, '_> {
         if !overrides.protocol.is_empty() && overrides.protocol != self.graph.protocol {
             self.graph.protocol.clone_from(&overrides.protocol);
             self.graph.customized_by.protocol = overrides.protocol.clone();
+        }
+        // The graph grows with the same entries as the chain of a proxy, which has a limit.
+        let chain = chain::resolve(
+            service,
+            &self.graph.protocol,
+            self.request.datacenter,
+            self.fetch,
+        );
+        if let Some(problem) = chain.unreachable {
+            return Err(problem);
         }
         if let Some(ConfigEntryBody::ProxyDefaults(defaults)) =
             self.body(Kind::ProxyDefaults, PROXY_DEFAULTS_ENTRY)

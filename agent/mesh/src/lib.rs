@@ -10,6 +10,7 @@ mod access_log;
 mod catalog_reader;
 pub mod central_config;
 mod chain;
+mod chain_budget;
 mod chain_entries;
 mod chain_graph;
 mod chain_summary;
