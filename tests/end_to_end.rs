@@ -35,6 +35,7 @@ mod disk_full;
 mod dns;
 mod dns_in_namespaces;
 mod dns_malformed;
+mod early_signals;
 mod envoy;
 mod events;
 mod formats;

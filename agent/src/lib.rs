@@ -47,7 +47,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use weft_config::RuntimeConfig;
 use weft_http::ProcessControl;
 use weft_proto::clock::{Clock, SystemClock};
@@ -121,6 +121,8 @@ async fn run_async(
     sockets.log_sockets();
     let manager = ServiceManager::from_env();
     let (process, mut stop_requests) = AgentProcess::new(load, manager.clone());
+    // By default SIGHUP ends a process. A reload that is requested during the start follows it.
+    let hangup = signal(SignalKind::hangup());
     let started =
         RunningAgent::start(config, clock, process.clone(), &manager, sockets, health).await;
     let parts = match started {
@@ -130,6 +132,20 @@ async fn run_async(
             weft_config::stderr::note!("error: {cause:#}");
             return ExitCode::from(start_failure_exit_code(&cause));
         }
+    };
+    // Before the pid file and the log say that the agent is up. During the start, these two end the process at once.
+    let (Ok(interrupt), Ok(terminate), Ok(hangup)) = (
+        signal(SignalKind::interrupt()),
+        signal(SignalKind::terminate()),
+        hangup,
+    ) else {
+        tracing::error!("cannot listen for signals");
+        return ExitCode::from(EXIT_FATAL);
+    };
+    let signals = AgentSignals {
+        interrupt,
+        terminate,
+        hangup,
     };
     process.attach(parts.clone());
     if let Some(path) = &pid_file
@@ -157,7 +173,7 @@ async fn run_async(
         notifications.cancel();
         manager.stopping().await;
     };
-    let code = serve(&parts, &process, &mut stop_requests, stopping).await;
+    let code = serve(&parts, &process, &mut stop_requests, signals, stopping).await;
     if let Some(path) = &pid_file {
         let _ = std::fs::remove_file(path);
     }
@@ -212,32 +228,32 @@ fn log_config_warnings(config: &RuntimeConfig) {
     }
 }
 
+/// The signals that stop or reload the agent.
+struct AgentSignals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Signal,
+}
+
 /// Waits for a signal, a stop request or a fatal error, stops the agent and returns the exit code.
 async fn serve(
     parts: &Arc<RunningAgent>,
     process: &Arc<AgentProcess>,
     asked: &mut tokio::sync::mpsc::Receiver<StopRequest>,
+    mut signals: AgentSignals,
     goodbye: impl Future<Output = ()>,
 ) -> ExitCode {
-    let (Ok(mut interrupt), Ok(mut terminate), Ok(mut hangup)) = (
-        signal(SignalKind::interrupt()),
-        signal(SignalKind::terminate()),
-        signal(SignalKind::hangup()),
-    ) else {
-        tracing::error!("cannot listen for signals");
-        return ExitCode::from(EXIT_FATAL);
-    };
     let leave = parts.config().leave;
     let graceful = loop {
         tokio::select! {
-            _ = interrupt.recv() => {
+            _ = signals.interrupt.recv() => {
                 // Ctrl-C in a terminal stops everything. After TERM from a service manager, the agent may be started
                 // again, so its proxies keep running.
                 parts.end_proxies();
                 break !leave.skip_on_interrupt;
             }
-            _ = terminate.recv() => break leave.on_terminate,
-            _ = hangup.recv() => match process.reload().await {
+            _ = signals.terminate.recv() => break leave.on_terminate,
+            _ = signals.hangup.recv() => match process.reload().await {
                 Ok(()) => tracing::info!("configuration reloaded"),
                 Err(why) => tracing::error!(reason = %why, "reload refused, the old configuration stays in force"),
             },
@@ -272,7 +288,7 @@ async fn serve(
     };
     tokio::select! {
         in_time = stopping => if in_time { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FATAL) },
-        _ = interrupt.recv() => ExitCode::from(1),
-        _ = terminate.recv() => ExitCode::from(1),
+        _ = signals.interrupt.recv() => ExitCode::from(1),
+        _ = signals.terminate.recv() => ExitCode::from(1),
     }
 }

@@ -18,6 +18,8 @@ use super::failure::{CliExit, CliFailure};
 
 /// Time for a child to exit after SIGTERM.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// Time for a setup to finish after a stop signal.
+const SETUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Default shell if `SHELL` is not set.
 const SHELL: &str = "/bin/sh";
 /// Signals that are forwarded to the child.
@@ -165,7 +167,11 @@ fn pid(process: &tokio::process::Child) -> Option<Pid> {
 }
 
 /// Received signals. While this exists, they no longer terminate the process.
-pub struct ForwardedSignals(Vec<(Signal, tokio::signal::unix::Signal)>);
+pub struct ForwardedSignals {
+    streams: Vec<(Signal, tokio::signal::unix::Signal)>,
+    /// A stop signal that arrived during a setup, and that the caller has not seen yet.
+    deferred: Option<Signal>,
+}
 
 impl ForwardedSignals {
     /// Starts to receive the signals.
@@ -175,12 +181,18 @@ impl ForwardedSignals {
             let stream = signal(SignalKind::from_raw(one.as_raw())).ok()?;
             Some((*one, stream))
         });
-        Self(listening.collect())
+        Self {
+            streams: listening.collect(),
+            deferred: None,
+        }
     }
 
     async fn next(&mut self) -> Signal {
+        if let Some(signal) = self.deferred.take() {
+            return signal;
+        }
         std::future::poll_fn(|context| {
-            for (signal, stream) in &mut self.0 {
+            for (signal, stream) in &mut self.streams {
                 if stream.poll_recv(context).is_ready() {
                     return Poll::Ready(*signal);
                 }
@@ -192,11 +204,39 @@ impl ForwardedSignals {
 
     /// Waits for a stop signal and returns its name.
     pub async fn stop_requested(&mut self) -> &'static str {
+        self.next_stop_signal().await.1
+    }
+
+    async fn next_stop_signal(&mut self) -> (Signal, &'static str) {
         loop {
-            if let Some(name) = stop_signal_name(self.next().await) {
-                return name;
+            let signal = self.next().await;
+            if let Some(name) = stop_signal_name(signal) {
+                return (signal, name);
             }
         }
+    }
+
+    /// Runs `setup`, which creates something at the agent that the caller removes when it stops. A stop signal is
+    /// deferred until the next [`Self::stop_requested`], because the agent may have done the work already.
+    ///
+    /// # Errors
+    ///
+    /// Those of `setup`, or that it has not finished 5 s after a stop signal.
+    pub async fn defer_during<T>(
+        &mut self,
+        setup: impl Future<Output = Result<T, CliFailure>>,
+    ) -> Result<T, CliFailure> {
+        tokio::pin!(setup);
+        let (signal, name) = tokio::select! {
+            result = &mut setup => return result,
+            stop = self.next_stop_signal() => stop,
+        };
+        self.deferred = Some(signal);
+        let result = tokio::time::timeout(SETUP_GRACE_PERIOD, setup).await;
+        result.unwrap_or_else(|_| {
+            let message = format!("Shutdown triggered by {name} before the agent answered");
+            Err(CliFailure::new(CliExit::Negative, message))
+        })
     }
 }
 

@@ -111,8 +111,10 @@ async fn lock(client: AgentHttpClient, args: &LockArgs) -> CliResult {
     if prefix.is_empty() {
         return Err(CliFailure::usage("the prefix must not be empty"));
     }
-    let session = create_session(&client, args, prefix).await?;
-    let result = run_with_lock(&client, args, prefix, &session, time_limit).await;
+    let mut signals = ForwardedSignals::listen();
+    let creating = create_session(&client, args, prefix);
+    let session = signals.defer_during(creating).await?;
+    let result = run_with_lock(&client, args, prefix, &session, time_limit, signals).await;
     // Destroying the session releases the lock in any case.
     result.and(destroy_session(&client, &session).await)
 }
@@ -184,6 +186,7 @@ async fn run_with_lock(
     prefix: &str,
     session: &str,
     time_limit: Option<Duration>,
+    mut signals: ForwardedSignals,
 ) -> CliResult {
     let contest = LockContender {
         client,
@@ -200,16 +203,17 @@ async fn run_with_lock(
         },
     )?;
     print_verbose(args, "Attempting lock acquisition")?;
-    let mut signals = ForwardedSignals::listen();
     let keep_alive = renew_session(client, session);
     tokio::pin!(keep_alive);
     tokio::select! {
-        won = contest.acquire(time_limit) => won?,
-        failure = &mut keep_alive => return Err(failure.hint("the session was lost before the lock was acquired")),
+        // After a stop signal, the command must not start.
+        biased;
         name = signals.stop_requested() => {
             contest.release_in_time().await;
             return Err(CliFailure::new(CliExit::Negative, format!("Shutdown triggered by {name} before the lock was acquired")));
         }
+        failure = &mut keep_alive => return Err(failure.hint("the session was lost before the lock was acquired")),
+        won = contest.acquire(time_limit) => won?,
     }
     print_verbose(args, "Starting handler")?;
     let job = ChildCommand {

@@ -129,6 +129,8 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
     if args.print {
         return output::bytes(rules.as_bytes());
     }
+    // Before the rules exist: a signal that ended the process would leave them behind.
+    let signals = args.foreground.then(ForwardedSignals::listen);
     apply_rules(args.netns.as_deref(), &rules)?;
     output::line(format!(
         "Calls to {VIRTUAL_NETWORK} go to {id} at port {}.",
@@ -144,8 +146,8 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
     if let Some(summary) = outside.summary(args) {
         output::line(summary)?;
     }
-    if args.foreground {
-        ForwardedSignals::listen().stop_requested().await;
+    if let Some(mut signals) = signals {
+        signals.stop_requested().await;
         apply_rules(args.netns.as_deref(), &delete_table_rule(&table_name(&id)))?;
         return output::line("The rules were removed.");
     }

@@ -174,11 +174,12 @@ async fn run_gateway(
         let id = field_text(&registration, "ID");
         let after = &args.deregister_after_critical;
         let keeper = ProxyRegistrationKeeper::of_gateway(client.clone(), &registration, after);
-        keeper.register().await?;
+        signals.defer_during(keeper.register()).await?;
         output::line(format!("Registered service: {id}"))?;
         (id, Some(keeper))
     } else {
-        (args.registered(&client, kind).await?, None)
+        let finding = args.registered(&client, kind);
+        (signals.defer_during(finding).await?, None)
     };
     let heartbeats = async {
         match &keeper {

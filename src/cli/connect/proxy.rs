@@ -114,8 +114,10 @@ async fn run_proxy(
     args: &ConnectProxyArgs,
     clock: Arc<SystemClock>,
 ) -> CliResult {
-    let carried = ForegroundProxy::begin(Arc::new(client), args, clock).await?;
-    carried.until_stopped().await
+    let mut signals = ForwardedSignals::listen();
+    let starting = ForegroundProxy::begin(Arc::new(client), args, clock);
+    let proxy = signals.defer_during(starting).await?;
+    proxy.until_stopped(signals).await
 }
 
 /// The running proxy, with its claim and registration at the agent.
@@ -182,8 +184,7 @@ impl ForegroundProxy {
         })
     }
 
-    async fn until_stopped(mut self) -> CliResult {
-        let mut signals = ForwardedSignals::listen();
+    async fn until_stopped(mut self, mut signals: ForwardedSignals) -> CliResult {
         let (mut feed, mut updates) = AgentFeed::new(self.client.clone());
         let (hold, registered) = (self.claim.take(), self.registered.take());
         let kept = async {
