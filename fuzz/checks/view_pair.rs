@@ -116,12 +116,15 @@ pub fn answers(topic: &ViewTopic, state: &CatalogState, trace: &ReadTrace) -> Ve
 
 fn selected(read: &StateReader<'_>, name: &str) -> String {
     let query = read.find_prepared_query(name);
-    let Some(query) =
+    let token_hash = query.and_then(|query| read.query_token_hash(query));
+    let Some(mut query) =
         query.and_then(|query| render(query, name, &TemplateRegexCache::default()).ok())
     else {
         return "no such query".to_owned();
     };
-    format!("{query:?} {:?}", select(read, &query))
+    // Views have the hash of the token instead of its secret.
+    query.token.clear();
+    format!("{query:?} {token_hash:?} {:?}", select(read, &query))
 }
 
 /// A view on an agent, and the server's state about it.

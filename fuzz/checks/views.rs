@@ -101,7 +101,8 @@ fn add_topics(state: &CatalogState, topics: &mut BTreeSet<ViewTopic>) {
             services.push(entry.name.clone());
         }
     }
-    for name in &services {
+    // The API refuses the empty name, under which the state keeps the last virtual address that it has assigned.
+    for name in services.iter().filter(|name| !name.is_empty()) {
         topics.extend(
             [ViewTopic::service, ViewTopic::connect, ViewTopic::ingress].map(|of| of(name)),
         );
