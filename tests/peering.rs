@@ -118,6 +118,7 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
     let findings = said(&doctor);
     assert_eq!(doctor.status.code(), Some(1), "{findings}");
     assert!(findings.contains("FAIL  "), "{findings}");
+    assert!(findings.contains("0 of 128 MiB are used"), "{findings}");
 
     east.restart(1);
     register(&east.at(1), "orders", 9090);

@@ -214,6 +214,34 @@ pub fn imported_services(state: &CatalogState, peer: &str) -> BTreeMap<String, u
     hashed.collect()
 }
 
+/// Size of the rows that are imported from a peer, as they are encoded. Visits all of them.
+#[must_use]
+pub fn imported_bytes(state: &CatalogState, peer: &str) -> usize {
+    let import = state.imported(peer);
+    let nodes = import.nodes.values().map(|node| node.encoded_len());
+    let instances = import.services.values().map(|row| row.encoded_len());
+    let checks = import.checks.values().map(|check| check.encoded_len());
+    let entries = import.config.values().map(|entry| entry.json().len());
+    nodes.chain(instances).chain(checks).chain(entries).sum()
+}
+
+/// Whether `service` has an instance or an entry that is not imported in this form. The status of checks does not count.
+#[must_use]
+pub fn adds_to_import(state: &CatalogState, peer: &str, service: &v1::PeerService) -> bool {
+    let without_status = |instance: &v1::PeerInstance| {
+        let mut instance = instance.clone();
+        for check in &mut instance.checks {
+            check.status.clear();
+        }
+        instance.encode_to_vec()
+    };
+    let known = imported_service(&state.imported(peer), &keys::name(&service.name));
+    let instances: BTreeSet<Vec<u8>> = known.instances.iter().map(without_status).collect();
+    let is_new_instance = |instance| !instances.contains(&without_status(instance));
+    let is_new_entry = |entry| !known.entries.contains(entry);
+    service.instances.iter().any(is_new_instance) || service.entries.iter().any(is_new_entry)
+}
+
 /// An imported service as the peer has sent it.
 fn imported_service(import: &CatalogState, name: &FoldedName) -> v1::PeerService {
     let group = import.instances_by_service.get(name);

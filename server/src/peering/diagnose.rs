@@ -1,9 +1,10 @@
-//! Why a peering has no connection, for `weft peering doctor`.
+//! Why a peering has no connection or lacks services, for `weft peering doctor`.
 //!
 //! Owns: the steps, and what to do about each. Never: changes anything.
 
 use std::time::Duration;
 
+use weft_catalog::peering::imported_bytes;
 use weft_cluster::PeeringFinding;
 use weft_identity::pki::BACKDATED;
 use weft_proto::v1::{self, PeeringStage};
@@ -11,6 +12,7 @@ use weft_proto::v1::{self, PeeringStage};
 use super::ServerPeerings;
 use super::dial::{DialStep, PeerServers};
 use super::dialer::secret_purpose;
+use super::import_size::IMPORTED_BYTES_MAX;
 use super::records::{is_usable, peering_by_name};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,6 +50,7 @@ impl ServerPeerings {
         } else {
             findings.extend(self.port_findings());
         }
+        findings.push(size_finding(imported_bytes(&self.core.state(), peer)));
         findings
     }
 
@@ -155,6 +158,19 @@ fn stage_finding(peering: &v1::Peering) -> PeeringFinding {
         _ => Ok("established".to_owned()),
     };
     finding("peering", result)
+}
+
+fn size_finding(bytes: usize) -> PeeringFinding {
+    let (used, max) = (bytes >> 20, IMPORTED_BYTES_MAX >> 20);
+    let text = format!("{used} of {max} MiB are used");
+    let result = match bytes < IMPORTED_BYTES_MAX {
+        true => Ok(text),
+        false => Err((
+            format!("{text}, so new and changed services are not imported"),
+            "export fewer services in the other cluster",
+        )),
+    };
+    finding("import", result)
 }
 
 fn clock_finding(address: &str, apart_millis: u64) -> PeeringFinding {

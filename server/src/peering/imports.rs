@@ -16,6 +16,7 @@ use weft_proto::v1::peering_command::Change;
 
 use super::ServerPeerings;
 use super::import_check::valid_services;
+use super::import_size::ImportSizeLimit;
 use super::records::PeeringWriteError;
 use crate::error::WriteFailure;
 
@@ -30,22 +31,25 @@ pub(super) struct PeerImports {
     expected: BTreeMap<String, u64>,
     /// The last difference that led to a new round.
     difference: Option<BTreeMap<String, u64>>,
+    size_limit: ImportSizeLimit,
 }
 
 impl PeerImports {
-    pub(super) fn new(peering: &v1::Peering) -> Self {
+    pub(super) fn new(peering: &v1::Peering, bytes_max: usize) -> Self {
         Self {
             name: peering.name.clone(),
             id: peering.id.clone(),
             round: 0,
             expected: BTreeMap::new(),
             difference: None,
+            size_limit: ImportSizeLimit::new(bytes_max),
         }
     }
 
     /// Begins a round with what `state` has.
     pub(super) fn begin_round(&mut self, state: &CatalogState) -> v1::PeerImported {
         self.round += 1;
+        self.size_limit.reset();
         self.expected = imported_services(state, &self.name);
         v1::PeerImported {
             round: self.round,
@@ -53,8 +57,11 @@ impl PeerImports {
         }
     }
 
-    /// Whether `state` differs from what was written, so that a new round is needed.
+    /// Whether `state` differs from what was written, or has room for refused services, so that a new round is needed.
     pub(super) fn needs_round(&mut self, state: &CatalogState) -> bool {
+        if self.size_limit.has_room_again(state, &self.name) {
+            return true;
+        }
         let current = imported_services(state, &self.name);
         if current == self.expected {
             self.difference = None;
@@ -68,7 +75,7 @@ impl PeerImports {
         true
     }
 
-    /// Writes a message of the peer. Invalid services are omitted.
+    /// Writes a message of the peer. Invalid services are omitted, and those for which there is no room.
     ///
     /// Errors: a new round has to begin.
     pub(super) async fn write(
@@ -79,9 +86,15 @@ impl PeerImports {
         if export.round != self.round {
             return Ok(());
         }
-        let services = valid_services(export.services, |service, why| {
+        let mut services = valid_services(export.services, |service, why| {
             tracing::warn!(peering.peer = %self.name, service.name = ?service, error = %why, "refused a service that a peer exports");
         });
+        let refused = self
+            .size_limit
+            .admit(&peerings.core.state(), &self.name, &mut services);
+        if let Some(first) = refused.first() {
+            tracing::warn!(peering.peer = %self.name, reason = "peering.import.full", service.name = %first, services = refused.len(), "the import from a peer is full, so new and changed services are not imported; export less there");
+        }
         if services.is_empty() && export.removed.is_empty() {
             return Ok(());
         }

@@ -19,6 +19,7 @@ mod exports;
 pub mod fuzz_checks;
 mod gateway_trade;
 mod import_check;
+mod import_size;
 mod imports;
 mod metrics;
 mod operator;

@@ -18,6 +18,7 @@ use weft_proto::v1::peer_message::Message;
 use super::ServerPeerings;
 use super::exports::PeerExports;
 use super::import_check::check_facts;
+use super::import_size::IMPORTED_BYTES_MAX;
 use super::imports::PeerImports;
 use super::records::{PeeringWriteError, all_peerings, is_usable, peering_by_id};
 use super::status::StreamEvent;
@@ -197,7 +198,7 @@ impl PeerSession<'_> {
     /// Reads messages, and writes imports one after the other.
     async fn receive(&self, incoming: &mut IncomingMessages) -> SessionEnd {
         let (peerings, name) = (self.peerings, &self.peering.name);
-        let mut imports = PeerImports::new(&self.peering);
+        let mut imports = PeerImports::new(&self.peering, IMPORTED_BYTES_MAX);
         self.request_round(&mut imports);
         loop {
             let received = match tokio::time::timeout(SILENCE_MAX, incoming.next()).await {

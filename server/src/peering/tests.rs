@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_catalog::config_entry::ParsedConfigEntry;
+use weft_catalog::peering::{exported_service, imported_services, service_hash};
 use weft_cluster::{
     PeeringError, PeeringEstablishRequest, PeeringStreamStatus, PeeringTokenRequest,
 };
@@ -11,6 +12,7 @@ use weft_identity::ServerKey;
 use weft_proto::v1::PeeringStage;
 use weft_proto::v1::stamped::Command;
 
+use super::imports::PeerImports;
 use super::records::peering_by_name;
 use super::*;
 use crate::config::{ServerConfig, for_tests};
@@ -255,4 +257,66 @@ async fn refused_requests_say_why_and_change_nothing() {
     for server in [west, another] {
         server.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
+    let server = started("dc1").await;
+    token(&server, "east").await.unwrap();
+    let peering = peering_by_name(&server.state(), "east").unwrap();
+    let mut imports = PeerImports::new(&peering, 1_000);
+    let round = imports.begin_round(&server.state()).round;
+    let service = async |name: &str, port| {
+        register(&server, name, port).await;
+        exported_service(&server.state(), name)
+    };
+    let send = async |imports: &mut PeerImports, round, services, removed: &[&str]| {
+        let export = v1::PeerExport {
+            round,
+            services,
+            removed: removed.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        imports.write(&server.parts.peerings, export).await.unwrap();
+        imported(&server, "east")
+    };
+    let row = |name: &str, port| (name.to_owned(), port);
+
+    let (mut large, mut orders) = (service("large", 1).await, service("orders", 2).await);
+    let instance = large.instances[0].service.as_mut().unwrap();
+    instance.meta.insert("note".into(), "x".repeat(1_000));
+    let both = [row("large", 1), row("orders", 2)];
+    assert_eq!(
+        send(&mut imports, round, vec![large, orders.clone()], &[]).await,
+        both
+    );
+
+    let shop = service("shop", 3).await;
+    let mut other_protocol = orders.clone();
+    other_protocol.entries[0].json = orders.entries[0].json.replace("tcp", "http");
+    for refused in [shop.clone(), service("orders", 4).await, other_protocol] {
+        let index = server.state().imported("east").index();
+        assert_eq!(send(&mut imports, round, vec![refused], &[]).await, both);
+        assert_eq!(server.state().imported("east").index(), index);
+    }
+    assert!(!imports.needs_round(&server.state()));
+
+    orders.instances[0].checks[0].status = "critical".into();
+    send(&mut imports, round, vec![shop.clone(), orders.clone()], &[]).await;
+    let hashes = imported_services(&server.state(), "east");
+    assert_eq!(hashes["orders"], service_hash(&orders));
+    orders.instances.clear();
+    assert_eq!(
+        send(&mut imports, round, vec![orders], &[]).await,
+        [row("large", 1)]
+    );
+
+    assert_eq!(send(&mut imports, round, Vec::new(), &["large"]).await, []);
+    assert!(imports.needs_round(&server.state()));
+    let round = imports.begin_round(&server.state()).round;
+    assert_eq!(
+        send(&mut imports, round, vec![shop], &[]).await,
+        [row("shop", 3)]
+    );
+    assert!(!imports.needs_round(&server.state()));
+    server.shutdown().await;
 }
