@@ -402,6 +402,12 @@ impl StateChange<'_> {
             .collect()
     }
 
+    /// Whether a node has an instance. Unlike [`Self::service_ids`], this does not visit all of them.
+    pub(crate) fn has_services(&self, node: &FoldedName) -> bool {
+        let first = self.state.services.range(NamePairRef(node, "")..).next();
+        first.is_some_and(|(key, _)| key.0 == *node)
+    }
+
     /// Folded ids of the checks on a node.
     pub(crate) fn check_ids(&self, node: &FoldedName) -> Vec<FoldedName> {
         let from = NamePairRef(node, "");

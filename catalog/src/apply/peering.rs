@@ -240,7 +240,7 @@ fn instances(state: &CatalogState, name: &FoldedName) -> BTreeSet<NamePair> {
 fn remove_instances(change: &mut StateChange<'_>, now: UnixMillis, instances: BTreeSet<NamePair>) {
     for NamePair(node, id) in instances {
         deregister::remove_service(change, now, &node, &id);
-        if change.service_ids(&node).is_empty() {
+        if !change.has_services(&node) {
             deregister::remove_node(change, now, &node);
         }
     }

@@ -4,6 +4,8 @@
 //! [`super::forward`] applies the changes.
 //! Source: Consul docs, "Service router", `RequestHeaders`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use weft_catalog::config_entry::routing::HeaderModifiers;
 
 /// Headers that entries cannot change, because they frame a message or because the proxy sets them.
@@ -47,7 +49,7 @@ impl HeaderChanges {
             }
             is_good
         };
-        let mut pairs = |from: &std::collections::BTreeMap<String, String>| {
+        let mut pairs = |from: &BTreeMap<String, String>| {
             let pairs = from.iter();
             let pairs = pairs.map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
             pairs
@@ -64,8 +66,11 @@ impl HeaderChanges {
     /// Combines these changes with `general` ones, which take precedence for the headers that they set or remove.
     #[must_use]
     pub fn then(&self, general: &Self) -> Self {
+        // Both may have thousands of headers, so `replaces` for each would be too slow.
+        let set = general.set.iter().map(|(name, _)| name);
+        let replaced: BTreeSet<&String> = set.chain(&general.remove).collect();
         let kept = |pairs: &[(String, String)]| {
-            let pairs = pairs.iter().filter(|(name, _)| !general.replaces(name));
+            let pairs = pairs.iter().filter(|(name, _)| !replaced.contains(name));
             pairs.cloned().collect::<Vec<_>>()
         };
         Self {
