@@ -28,6 +28,7 @@ impl CatalogState {
             state: &mut state,
             touched: &mut TouchedTopics::default(),
             rows: None,
+            stale_nodes: None,
         };
         config_entry::command(&mut change, &command)?;
         Ok(state)

@@ -8,6 +8,7 @@ mod acl;
 pub(crate) mod destination;
 mod peering;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -31,6 +32,8 @@ pub(crate) struct StateChange<'a> {
     /// List of replaced nodes, services and checks. `None`: not needed.
     pub(crate) rows: Option<&'a mut ChangedRows>,
     pub(crate) index: u64,
+    /// Within [`Self::in_batch`]: nodes whose instances have outdated cached rows.
+    pub(crate) stale_nodes: Option<BTreeSet<FoldedName>>,
 }
 
 impl StateChange<'_> {
@@ -338,8 +341,25 @@ impl StateChange<'_> {
 
     // ---- the instances' ready-made rows -----------------------------------------------------
 
+    /// Runs `change_rows`, then rebuilds the cached rows of each changed node once. Each instance has a list of its node's
+    /// checks, so rebuilding after every check would take time quadratic in their number. `change_rows` must not read
+    /// the node or the checks of a cached row.
+    pub(crate) fn in_batch<T>(&mut self, change_rows: impl FnOnce(&mut Self) -> T) -> T {
+        let outer = self.stale_nodes.replace(BTreeSet::new());
+        let result = change_rows(self);
+        let stale = std::mem::replace(&mut self.stale_nodes, outer);
+        for node in stale.iter().flatten() {
+            self.refresh_node(node);
+        }
+        result
+    }
+
     /// Rebuilds the cached rows of all services on a node, and marks them as changed.
     fn refresh_node(&mut self, node: &FoldedName) {
+        if let Some(stale) = &mut self.stale_nodes {
+            stale.insert(node.clone());
+            return;
+        }
         for id in self.service_ids(node) {
             self.refresh_instance(node, &id);
             if let Some(service) = self.state.services.get(&NamePairRef(node, &id)) {

@@ -175,6 +175,60 @@ fn what_changes_nothing_wakes_nobody() {
 }
 
 #[test]
+fn several_checks_of_a_node_in_one_command_reach_its_instances() {
+    let checks = |status: &str| {
+        ["a", "b"].map(|id| v1::Check {
+            node: "n1".into(),
+            id: id.into(),
+            status: status.into(),
+            ..v1::Check::default()
+        })
+    };
+    // Whether watchers of `web` are woken, and the statuses that they read.
+    let published = |log: &mut Log| {
+        let (state, touched) = log.catalog.publish();
+        let trace = ReadTrace::off();
+        let rows = state.read(&trace).health_service("web").rows;
+        let statuses: Vec<&str> = rows[0].checks.iter().map(|it| &*it.status).collect();
+        let is_woken = touched.touches(&WatchTopic::Service("web".into()));
+        (is_woken, statuses.join(" "))
+    };
+    let mut log = Log::new();
+    log.register("n1", "passing");
+    log.catalog.publish();
+    log.run(Command::Register(v1::Register {
+        node: Some(v1::Node {
+            name: "n1".into(),
+            ..v1::Node::default()
+        }),
+        checks: checks("warning").into(),
+        skip_node_update: true,
+        service: None,
+    }));
+    assert_eq!(
+        published(&mut log),
+        (true, "warning warning passing".into())
+    );
+    let sets = checks("critical").map(|check| {
+        Op::Check(v1::CheckOp {
+            verb: v1::CatalogVerb::Set.into(),
+            check: Some(check),
+        })
+    });
+    let failing = Op::Kv(kv(KvVerb::Get, "missing", "", "", 0));
+    log.txn([&sets[..], &[failing]].concat());
+    assert_eq!(
+        published(&mut log),
+        (false, "warning warning passing".into())
+    );
+    log.txn(sets.into());
+    assert_eq!(
+        published(&mut log),
+        (true, "critical critical passing".into())
+    );
+}
+
+#[test]
 fn a_check_that_turns_critical_ends_the_session_and_delays_the_lock() {
     for (behavior, left) in [("release", Some(String::new())), ("delete", None)] {
         let mut log = Log::new();

@@ -257,6 +257,7 @@ impl Catalog {
             touched: &mut self.touched,
             rows: Some(&mut self.rows),
             index,
+            stale_nodes: None,
         };
         match command {
             Command::Register(command) => register::register(&mut change, command),

@@ -134,6 +134,7 @@ fn import_services(
         touched: &mut touched,
         rows: None,
         index: change.index,
+        stale_nodes: None,
     };
     for name in &import.removed {
         remove_service(&mut imported, now, &keys::name(name));

@@ -54,9 +54,8 @@ pub(crate) fn register(
     if let Some(service) = &command.service {
         put_service(change, &node, service)?;
     }
-    for check in &command.checks {
-        put_check(change, now, &node, check)?;
-    }
+    let mut checks = command.checks.iter();
+    change.in_batch(|change| checks.try_for_each(|check| put_check(change, now, &node, check)))?;
     Ok(unit())
 }
 

@@ -41,8 +41,9 @@ pub(crate) fn transact(
         touched: &mut touched,
         rows: Some(&mut rows),
         index: change.index,
+        stale_nodes: None,
     };
-    let outcome = reads::run(&command.ops, |op| step(&mut inner, now, op));
+    let outcome = inner.in_batch(|inner| reads::run(&command.ops, |op| step(inner, now, op)));
     if outcome.errors.is_empty() {
         change.touched.merge(touched);
         if let Some(changed) = &mut change.rows {

@@ -63,6 +63,7 @@ impl StateRebuilder {
             touched: &mut self.touched,
             rows: None,
             index: meta.index,
+            stale_nodes: None,
         };
         match record {
             SnapshotRecord::Meta(_) => {}

@@ -51,12 +51,15 @@ impl CatalogState {
             touched: &mut touched,
             rows: None,
             index: frame.index,
+            stale_nodes: None,
         };
-        remove(&mut change, &frame)?;
-        for row in frame.rows {
-            let record = row.record.ok_or(ViewError::Row("of a newer version"))?;
-            put(&mut change, record)?;
-        }
+        change.in_batch(|change| remove(change, &frame))?;
+        change.in_batch(|change| {
+            frame.rows.into_iter().try_for_each(|row| {
+                let record = row.record.ok_or(ViewError::Row("of a newer version"))?;
+                put(change, record)
+            })
+        })?;
         // Rows that were added and removed between two frames still changed the indexes of their tables.
         let was = self.scalars.tables;
         for (table, was, is) in [
