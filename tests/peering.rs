@@ -109,6 +109,17 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
     assert!(read.contains("Exported Services: 1\n"), "{read}");
     let exported = run(&east, 1, &["peering", "exported-services", "-name=west"]);
     assert_eq!(exported, "orders\n");
+    west.until("the import in the metrics", || {
+        let path = "/v1/agent/metrics?format=prometheus";
+        let reply = west.at(1).get(path).ok()?;
+        let value = |name: &str| {
+            let prefix = format!("weft_peering_{name}{{peer=\"east\"}} ");
+            let text = reply.text();
+            let value = text.lines().find_map(|line| line.strip_prefix(&prefix))?;
+            value.parse::<u64>().ok()
+        };
+        (value("imported_services")? == 1 && value("imported_bytes")? > 0).then_some(())
+    });
 
     east.kill(1);
     let kept = west.at(1).get(ORDERS).unwrap().ok().json();

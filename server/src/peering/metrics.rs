@@ -11,13 +11,15 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_catalog::peering::exported_services;
+use weft_catalog::peering::{exported_services, imported_bytes};
 
 use super::ServerPeerings;
 use super::records::{all_peerings, imported_names};
 use super::status::status_from_reply;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// Measuring an import visits every row, so only one of so many updates does it, unless the number of services has changed.
+const UPDATES_PER_MEASUREMENT: u32 = 12;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct PeerLabel {
@@ -30,6 +32,7 @@ pub(super) struct PeeringMetrics {
     connected: Family<PeerLabel, Gauge>,
     heartbeat_age: Family<PeerLabel, Gauge>,
     imported: Family<PeerLabel, Gauge>,
+    imported_bytes: Family<PeerLabel, Gauge>,
     exported: Family<PeerLabel, Gauge>,
     /// Peers that have values.
     peers: Mutex<BTreeSet<String>>,
@@ -53,6 +56,11 @@ impl PeeringMetrics {
             self.imported.clone(),
         );
         registry.register(
+            "weft_peering_imported_bytes",
+            "Size of what is imported from the peer; at most a minute old",
+            self.imported_bytes.clone(),
+        );
+        registry.register(
             "weft_peering_exported_services",
             "Services exported to the peer",
             self.exported.clone(),
@@ -67,6 +75,7 @@ impl PeeringMetrics {
             &self.connected,
             &self.heartbeat_age,
             &self.imported,
+            &self.imported_bytes,
             &self.exported,
         ] {
             family.remove(&label);
@@ -77,8 +86,8 @@ impl PeeringMetrics {
 /// Updates the metrics until the role stops.
 pub(super) async fn refresh(peerings: &ServerPeerings) {
     let mut stop = peerings.core.stop.subscribe();
-    loop {
-        update(peerings);
+    for number in (0..UPDATES_PER_MEASUREMENT).cycle() {
+        update(peerings, number == 0);
         tokio::select! {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => return,
@@ -87,7 +96,7 @@ pub(super) async fn refresh(peerings: &ServerPeerings) {
     }
 }
 
-fn update(peerings: &ServerPeerings) {
+fn update(peerings: &ServerPeerings, measures_all: bool) {
     let state = peerings.core.state();
     let all = all_peerings(&state);
     let current: BTreeSet<String> = all.iter().map(|peering| peering.name.clone()).collect();
@@ -96,8 +105,12 @@ fn update(peerings: &ServerPeerings) {
     let count = |rows: usize| i64::try_from(rows).unwrap_or(i64::MAX);
     for peer in &current {
         let label = PeerLabel { peer: peer.clone() };
-        let imported = imported_names(&state, peer).len();
-        metrics.imported.get_or_create(&label).set(count(imported));
+        let imported = count(imported_names(&state, peer).len());
+        let before = metrics.imported.get_or_create(&label).set(imported);
+        let size = metrics.imported_bytes.get_or_create(&label).clone();
+        if measures_all || imported != before {
+            size.set(count(imported_bytes(&state, peer)));
+        }
         let exported = exported_services(&state, peer).len();
         metrics.exported.get_or_create(&label).set(count(exported));
         metrics.connected.get_or_create(&label).set(0);
