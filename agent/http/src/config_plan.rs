@@ -9,7 +9,7 @@ use weft_catalog::config_entry::Kind;
 use weft_catalog::intention::{CallingService, DefaultPolicy, is_in_audit_mode};
 use weft_catalog::{CatalogState, ReadTrace, StateReader};
 use weft_cluster::ReadConsistency;
-use weft_mesh::{ChainRoute, summarize_chain};
+use weft_mesh::{CHAIN_TOO_LARGE, ChainRoute, summarize_chain};
 use weft_proto::json::JsonWriter;
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 use weft_proxy::config::DestinationIntentions;
@@ -55,6 +55,8 @@ struct ConfigPlan {
     is_audited: bool,
     /// Number of services that were not compared.
     omitted: usize,
+    /// Services whose chain is too large for their callers or for the plan, each with the warning.
+    too_large: Vec<(String, String)>,
 }
 
 /// Where the requests for a service go before and after the change.
@@ -139,6 +141,13 @@ pub(super) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
         let text = "calls that this would deny pass, because audit mode is on: `weft intention audit` lists them";
         warnings.push(text.into());
     }
+    for (service, text) in &plan.too_large {
+        if !may_read_service(call, service) {
+            call.guard.count_hidden();
+        } else if !warnings.iter().any(|known| known.contains(text)) {
+            warnings.push(text.clone());
+        }
+    }
     if plan.omitted > 0 {
         let text = format!("{} more services were not compared", plan.omitted);
         warnings.push(text);
@@ -215,17 +224,27 @@ fn compare(
         services.sort_by_key(|service| !service.eq_ignore_ascii_case(name));
         plan.omitted = services.len().saturating_sub(SERVICES_MAX);
         services.truncate(SERVICES_MAX);
-        let routes = |reader: StateReader<'_>, service: &str| {
-            summarize_chain(reader, service, &context.datacenter).routes
-        };
+        let mut written_bytes = 0;
         for service in services {
-            let (old, new) = (routes(before, &service), routes(after, &service));
-            if old != new {
+            let [old, new] = [before, after]
+                .map(|reader| summarize_chain(reader, &service, &context.datacenter));
+            let refusals = new.problems.iter().filter(|problem| {
+                problem.reason == CHAIN_TOO_LARGE && !old.problems.contains(problem)
+            });
+            let refusals = refusals.map(|problem| (service.clone(), problem.detail.clone()));
+            plan.too_large.extend(refusals);
+            if !new.fits_beside(old.written_bytes.saturating_add(written_bytes)) {
+                let text = format!(
+                    "the routes of {service} were not compared: with the instances of each share, they are too large for a plan"
+                );
+                plan.too_large.push((service, text));
+            } else if old.routes != new.routes {
+                written_bytes += old.written_bytes + new.written_bytes;
                 let callers = calls.keys().filter(|(_, called)| *called == service);
                 plan.routes.push(RouteChange {
                     callers: callers.map(|(source, _)| source.clone()).collect(),
-                    before: old,
-                    after: new,
+                    before: old.routes,
+                    after: new.routes,
                     service,
                 });
             }

@@ -66,6 +66,15 @@ pub(super) struct DiscoveryChain {
 }
 
 impl DiscoveryChain {
+    /// The chain of a service that cannot be called.
+    pub(super) fn refused(problem: ProxyProblem) -> Self {
+        Self {
+            problems: vec![problem.clone()],
+            unreachable: Some(problem),
+            ..Self::default()
+        }
+    }
+
     /// All targets that may be called.
     pub(super) fn targets(&self) -> impl Iterator<Item = &DiscoveryTarget> {
         self.branches.iter().flat_map(|branch| &branch.targets)
@@ -131,12 +140,7 @@ pub(super) fn resolve_at(
         return DiscoveryChain::default();
     }
     if walk.budget.is_exceeded() {
-        let problem = too_large(service);
-        return DiscoveryChain {
-            problems: vec![problem.clone()],
-            unreachable: Some(problem),
-            ..DiscoveryChain::default()
-        };
+        return DiscoveryChain::refused(too_large(service));
     }
     walk.chain
 }

@@ -10,6 +10,8 @@ use weft_proxy::snapshot::SplitPlan;
 
 use super::problem::ProxyProblem;
 
+/// Reason id of a chain whose requests are refused because of its size.
+pub const CHAIN_TOO_LARGE: &str = "proxy.chain_too_large";
 /// Maximum size of the chain of a service, or of one rule of a gateway.
 const CHAIN_BYTES_MAX: usize = 32 << 20;
 
@@ -37,7 +39,7 @@ pub(super) fn too_large(subject: &str) -> ProxyProblem {
         "the discovery chain of {subject} is larger than {} MiB, so its requests are refused: use fewer routes, splits, header changes or hash policies",
         CHAIN_BYTES_MAX >> 20
     );
-    ProxyProblem::new("proxy.chain_too_large", why)
+    ProxyProblem::new(CHAIN_TOO_LARGE, why)
 }
 
 /// Size of header changes, for requests and for responses.

@@ -5,6 +5,7 @@
 //! the proxies too.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::json;
 use weft_catalog::config_entry::Kind;
@@ -15,15 +16,21 @@ use weft_catalog::{InstanceHealth, ReadTrace, StateReader, filter};
 use weft_proto::v1;
 
 use super::central_config::CentralConfig;
-use super::chain::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget};
+use super::chain::{DiscoveryChain, DiscoveryTarget};
 use super::chain_entries::ALL_REQUESTS;
 use super::cluster_place::ClusterPlace;
+use super::endpoint_budget::{CHAIN_ENDPOINTS_MAX, too_many_endpoints};
 use super::peer_chain::{follow_into_peers, resolve_in_peer};
-use super::problem::ProxyProblem;
+use super::problem::{ProblemSeverity, ProxyProblem};
 use super::{chain, compile, settings};
 
 /// Name of a caller without settings: no config entry can have a control character in its name.
 const ANY_CALLER: &str = "\u{1}";
+
+/// Reason id of a chain that works, but is too large to be described.
+pub const CHAIN_NOT_DESCRIBED: &str = "observation.chain_too_large";
+/// Maximum size of the targets in a summary, and of the routes in one answer.
+const DESCRIPTION_BYTES_MAX: usize = 64 << 20;
 
 /// Where the requests for a service go.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,6 +42,26 @@ pub struct ChainSummary {
     pub routes: Vec<ChainRoute>,
     /// Settings without effect.
     pub problems: Vec<ProxyProblem>,
+    /// Size of the routes when they are written, with the targets repeated for each share.
+    pub written_bytes: usize,
+}
+
+impl ChainSummary {
+    /// Whether the routes fit into an answer that has `other_bytes` of other routes.
+    #[must_use]
+    pub fn fits_beside(&self, other_bytes: usize) -> bool {
+        self.written_bytes.saturating_add(other_bytes) <= DESCRIPTION_BYTES_MAX
+    }
+
+    /// Replaces the routes by a problem, if they do not fit into an answer.
+    pub fn omit_routes_if_too_large(&mut self) {
+        if !self.fits_beside(0) {
+            self.routes.clear();
+            self.problems.push(not_described(&self.service));
+            self.problems.sort();
+            self.problems.dedup();
+        }
+    }
 }
 
 /// A route.
@@ -54,8 +81,8 @@ pub struct ChainRoute {
 pub struct ChainShare {
     /// In hundredths of a percent.
     pub weight: u32,
-    /// In failover order.
-    pub targets: Vec<ChainTarget>,
+    /// In failover order. All shares with this destination have the same allocation.
+    pub targets: Arc<[ChainTarget]>,
 }
 
 /// The instances of a service or subset.
@@ -66,6 +93,15 @@ pub struct ChainTarget {
     /// Empty: all instances.
     pub subset: String,
     pub instances: Vec<ChainInstance>,
+}
+
+impl ChainTarget {
+    fn bytes(&self) -> usize {
+        let instances = self.instances.iter().map(|one| {
+            size_of::<ChainInstance>() + one.node.len() + one.id.len() + one.address.len()
+        });
+        size_of::<Self>() + self.service.len() + self.subset.len() + instances.sum::<usize>()
+    }
 }
 
 /// An instance that a target may select.
@@ -99,15 +135,22 @@ pub fn summarize_chain(reader: StateReader<'_>, service: &str, datacenter: &str)
     follow_into_peers(&mut chain, &mut |peer, service| {
         chain_in_peer(reader, peer, service)
     });
-    let mut problems = chain.problems;
+    let mut problems = std::mem::take(&mut chain.problems);
     problems.extend(notices.into_values().flatten());
-    let branches = chain.branches.iter();
-    let branches: Vec<Vec<ChainTarget>> = branches
-        .map(|branch| branch_targets(reader, branch, &mut problems))
-        .collect();
-    let share = |weight: u32, branch: usize| ChainShare {
-        weight,
-        targets: branches.get(branch).cloned().unwrap_or_default(),
+    let mut written_bytes = 0;
+    let branches = branch_summaries(reader, service, &chain, &mut problems);
+    let branches = branches.unwrap_or_else(|problem| {
+        if problem.reason == CHAIN_NOT_DESCRIBED {
+            written_bytes = usize::MAX;
+        }
+        problems.push(problem);
+        chain.routes.clear();
+        Vec::new()
+    });
+    let mut share = |weight: u32, branch: usize| {
+        let BranchSummary { targets, bytes } = branches.get(branch).cloned().unwrap_or_default();
+        written_bytes = written_bytes.saturating_add(bytes);
+        ChainShare { weight, targets }
     };
     let routes = chain.routes.iter().map(|route| {
         let splits = route.splits.iter();
@@ -135,6 +178,7 @@ pub fn summarize_chain(reader: StateReader<'_>, service: &str, datacenter: &str)
         protocol,
         routes,
         problems,
+        written_bytes,
     }
 }
 
@@ -180,31 +224,78 @@ fn catalog_name(reader: StateReader<'_>, service: &str) -> String {
     instance.map_or_else(|| service.to_owned(), |row| row.service.name.clone())
 }
 
-fn branch_targets(
+/// The targets of a branch, and their size.
+#[derive(Clone, Debug, Default)]
+struct BranchSummary {
+    targets: Arc<[ChainTarget]>,
+    bytes: usize,
+}
+
+/// Describes each branch of the chain.
+///
+/// Errors: the targets are too many for the proxies, or too large for a summary.
+fn branch_summaries(
     reader: StateReader<'_>,
-    branch: &DiscoveryBranch,
+    service: &str,
+    chain: &DiscoveryChain,
     problems: &mut Vec<ProxyProblem>,
-) -> Vec<ChainTarget> {
-    let mut targets = Vec::new();
-    for target in &branch.targets {
-        if target.place != ClusterPlace::Local {
-            targets.push(remote_target(reader, target, problems));
-            continue;
+) -> Result<Vec<BranchSummary>, ProxyProblem> {
+    let (mut endpoints, mut bytes) = (0, 0);
+    let mut branches = Vec::new();
+    for branch in &chain.branches {
+        let bytes_before = bytes;
+        let mut targets = Vec::new();
+        for target in &branch.targets {
+            let target = match target.place {
+                ClusterPlace::Local => local_target(reader, target, problems),
+                _ => remote_target(reader, target, problems),
+            };
+            endpoints += 1 + target.instances.iter().filter(|one| one.is_used).count();
+            bytes += target.bytes();
+            if endpoints > CHAIN_ENDPOINTS_MAX {
+                return Err(too_many_endpoints(service));
+            }
+            if bytes > DESCRIPTION_BYTES_MAX {
+                return Err(not_described(&catalog_name(reader, service)));
+            }
+            targets.push(target);
         }
-        let rows = reader.connect_instances(&target.service).rows;
-        let instances = selected_instances(target, &rows);
-        let is_served = instances.iter().any(|instance| instance.is_used);
-        if !is_served && reader.is_outside_mesh(&target.service).rows {
-            let (reason, what) = compile::no_gateway_problem(&target.service);
-            problems.push(ProxyProblem::new(reason, what));
-        }
-        targets.push(ChainTarget {
-            service: catalog_name(reader, &target.service),
-            subset: target.subset.clone(),
-            instances,
+        branches.push(BranchSummary {
+            targets: targets.into(),
+            bytes: bytes - bytes_before,
         });
     }
-    targets
+    Ok(branches)
+}
+
+fn not_described(service: &str) -> ProxyProblem {
+    let why = format!(
+        "the routes of {service} are not shown: with the instances of each share, they need more than {} MiB",
+        DESCRIPTION_BYTES_MAX >> 20
+    );
+    ProxyProblem {
+        severity: ProblemSeverity::Warning,
+        ..ProxyProblem::new(CHAIN_NOT_DESCRIBED, why)
+    }
+}
+
+fn local_target(
+    reader: StateReader<'_>,
+    target: &DiscoveryTarget,
+    problems: &mut Vec<ProxyProblem>,
+) -> ChainTarget {
+    let rows = reader.connect_instances(&target.service).rows;
+    let instances = selected_instances(target, &rows);
+    let is_served = instances.iter().any(|instance| instance.is_used);
+    if !is_served && reader.is_outside_mesh(&target.service).rows {
+        let (reason, what) = compile::no_gateway_problem(&target.service);
+        problems.push(ProxyProblem::new(reason, what));
+    }
+    ChainTarget {
+        service: catalog_name(reader, &target.service),
+        subset: target.subset.clone(),
+        instances,
+    }
 }
 
 /// A target in another cluster.

@@ -33,6 +33,7 @@ use super::chain::{
 use super::cluster_place::{ClusterPlace, GatewayMode};
 use super::compile::{ChainKey, DiscoveryChains, NodeContext, TargetEndpoints};
 use super::config::MeshConfig;
+use super::endpoint_budget::read_service_endpoints;
 use super::locality::KnownEndpoints;
 use super::problem::ProxyProblem;
 use super::virtual_upstreams::RequestedVirtualAddresses;
@@ -200,20 +201,20 @@ impl CatalogInputReader {
             .map(|upstream| GatewayMode::parse(&upstream.mesh_gateway))
             .collect();
         let mut endpoints = TargetEndpoints::new();
-        for (key, chain) in &chains {
-            let legs: BTreeSet<DiscoveryTarget> = chain.targets().cloned().collect();
-            for leg in legs {
-                let found = self.endpoints(&leg, proxies);
+        for (key, chain) in &mut chains {
+            // Targets of other chains are read again, to learn whether this one is unconfirmed too.
+            let mut own = TargetEndpoints::new();
+            read_service_endpoints(chain, &key.service, &mut own, &mut |leg| {
+                let found = self.endpoints(leg, proxies);
                 if self.catalog.take_unconfirmed() {
                     doubtful.insert(key.service.clone());
                 }
-                let found = found.and_then(|(at, mut endpoints)| {
-                    index = index.max(at);
-                    let is_complete = self.add_gateways(&mut endpoints, &leg.place, &modes);
-                    is_complete.then_some(endpoints)
-                });
-                endpoints.insert(leg, found);
-            }
+                let (at, mut endpoints) = found?;
+                index = index.max(at);
+                let is_complete = self.add_gateways(&mut endpoints, &leg.place, &modes);
+                is_complete.then_some(endpoints)
+            });
+            endpoints.extend(own);
         }
         let needs_egress = read.iter().any(|(_, proxy)| proxy.is_transparent) && is_mesh_known;
         let egress = needs_egress.then(|| self.egress(mesh.as_deref())).flatten();

@@ -19,6 +19,7 @@ mod compile;
 mod compiled_mesh;
 mod config;
 mod egress;
+mod endpoint_budget;
 mod envoy;
 mod envoy_connection;
 mod external_proxy;
@@ -71,12 +72,14 @@ use tokio_util::sync::CancellationToken;
 use weft_proto::clock::Clock;
 use weft_proxy::telemetry::{PairMetrics, ServicePair};
 
+pub use self::chain_budget::CHAIN_TOO_LARGE;
 pub use self::chain_graph::{
     ChainGraph, ChainNode, ChainOverrides, ChainRequest, GraphResolver, GraphRoute, GraphSplit,
     GraphTarget, compile_chain,
 };
 pub use self::chain_summary::{
-    ChainInstance, ChainRoute, ChainShare, ChainSummary, ChainTarget, summarize_chain,
+    CHAIN_NOT_DESCRIBED, ChainInstance, ChainRoute, ChainShare, ChainSummary, ChainTarget,
+    summarize_chain,
 };
 pub use self::config::{MeshConfig, MeshDeps};
 pub use self::envoy::{ENVOY_REJECTED, EnvoyPlan, EnvoyPlans, SUPPORTED_ENVOYS};

@@ -212,7 +212,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
     if request.detail.to_ascii_lowercase().contains("refused") {
         // The machine responds, so it is no matter of the network.
         let shares = case.shares();
-        let targets = shares.iter().flat_map(|share| &share.targets);
+        let targets = shares.iter().flat_map(|share| share.targets.iter());
         let mut instances = targets.flat_map(|target| &target.instances);
         let called = instances.find(|instance| instance.address == request.upstream);
         let mut proxies = case.destination.proxies.iter();

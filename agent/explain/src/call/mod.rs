@@ -18,6 +18,8 @@ mod terminating;
 mod upstream;
 mod wrong_protocol;
 
+use std::collections::BTreeSet;
+
 use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher};
 use weft_mesh::{ChainRoute, ChainShare, ChainSummary, summarize_chain};
 
@@ -184,7 +186,11 @@ impl<'a> CallCase<'a> {
     /// The upstream, then the services that its requests may go to.
     fn called_services(&self) -> Vec<String> {
         let mut services = vec![self.upstream.clone()];
-        for target in self.shares().into_iter().flat_map(|share| &share.targets) {
+        for target in self
+            .shares()
+            .into_iter()
+            .flat_map(|share| share.targets.iter())
+        {
             if !services
                 .iter()
                 .any(|known| known.eq_ignore_ascii_case(&target.service))
@@ -208,7 +214,13 @@ impl<'a> CallCase<'a> {
             }
         };
         let shares = routes.into_iter().flat_map(|route| &route.shares);
-        shares.filter(|share| share.weight > 0).collect()
+        // Many routes can have the same shares.
+        let mut seen = BTreeSet::new();
+        let is_new = |share: &&ChainShare| seen.insert((share.weight, share.targets.as_ptr()));
+        shares
+            .filter(|share| share.weight > 0)
+            .filter(is_new)
+            .collect()
     }
 
     /// Whether the question is about a certain request.

@@ -42,7 +42,7 @@ pub(super) fn destination(case: &CallCase<'_>) -> ExplainStep {
     }
     let service = &case.destination;
     let shares = case.shares();
-    let targets = shares.iter().flat_map(|share| &share.targets);
+    let targets = shares.iter().flat_map(|share| share.targets.iter());
     let mut others = targets.filter(|target| !target.service.eq_ignore_ascii_case(&service.name));
     let other = others.find(|target| !target.instances.is_empty());
     if let (Some(other), true) = (other, service.proxies.is_empty()) {

@@ -1,8 +1,10 @@
 //! Where the requests go: protocol, routes, and the instances that get them.
 
+use std::collections::BTreeSet;
+
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
-use weft_mesh::{ChainShare, ChainTarget};
+use weft_mesh::{CHAIN_NOT_DESCRIBED, CHAIN_TOO_LARGE, ChainShare, ChainTarget};
 
 use super::chain_repair::{DeadTarget, repair, without_redirect};
 use super::{CallCase, terminating};
@@ -64,7 +66,7 @@ pub(super) fn protocol_entry<'a>(case: &CallCase<'a>) -> Option<&'a ParsedConfig
 }
 
 pub(super) fn route(case: &CallCase<'_>) -> ExplainStep {
-    if let Some(step) = unknown_cluster(case) {
+    if let Some(step) = unknown_cluster(case).or_else(|| too_large(case)) {
         return step;
     }
     let shares = case.shares();
@@ -112,6 +114,21 @@ fn unknown_cluster(case: &CallCase<'_>) -> Option<ExplainStep> {
     let remedy = without_redirect(cluster.reader, &case.upstream);
     let step = step.because(reason).decided_by(chain_entry(case));
     Some(step.mended_by(remedy))
+}
+
+/// The step of a call whose chain is too large for the proxies, or for an explanation.
+fn too_large(case: &CallCase<'_>) -> Option<ExplainStep> {
+    let mut problems = case.chain.problems.iter();
+    let step = problems.find_map(|problem| match problem.reason {
+        CHAIN_TOO_LARGE => {
+            let entry = chain_entry(case)?;
+            let remedy = format!("weft config read -kind {} -name {} # and write it with fewer routes, splits or failover targets", entry.kind, shell_word(&entry.name));
+            Some(ROUTE.failed(&problem.detail).because(problem.reason).mended_by(remedy))
+        }
+        CHAIN_NOT_DESCRIBED => Some(ROUTE.unknown(&problem.detail)),
+        _ => None,
+    })?;
+    Some(step.decided_by(chain_entry(case)))
 }
 
 /// Whether none of the targets has an instance, healthy or not.
@@ -302,7 +319,8 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
             .mended_by(remedy);
     }
     let targets = live.iter().filter_map(|share| share.targets.first());
-    let all: Vec<_> = targets.flat_map(|target| &target.instances).collect();
+    // Several shares can lead to one instance.
+    let all: BTreeSet<_> = targets.flat_map(|target| &target.instances).collect();
     let used = all.iter().filter(|instance| instance.is_used).count();
     if used == all.len() {
         return INSTANCES.ok(format!("{} can be called", counted(used, "instance")));

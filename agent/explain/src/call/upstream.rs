@@ -46,7 +46,7 @@ pub(super) fn detour(
     names.into_iter().take(DETOURS_MAX).find_map(|name| {
         let chain = summarize_chain(cluster.reader, name, cluster.datacenter);
         let shares = chain.routes.iter().flat_map(|route| &route.shares);
-        let mut targets = shares.flat_map(|share| &share.targets);
+        let mut targets = shares.flat_map(|share| share.targets.iter());
         let leads_there = targets.any(|target| target.service.eq_ignore_ascii_case(destination));
         leads_there.then_some((name.to_owned(), chain))
     })

@@ -52,6 +52,7 @@ const FAULTS: &[FaultCase] = &[
     ("a redirect leads to an unknown datacenter", |w| { w.entry(resolver(json!({"Redirect": {"Service": "spare", "Datacenter": "dc2"}}))); w.problem("web-proxy", "proxy.upstream_datacenter", "upstream db: no datacenter dc2 is known: weft catalog datacenters lists them"); }, "route", "weft config delete -kind service-resolver -name db"),
     ("the default subset is empty", |w| w.entry(subsets(json!({"DefaultSubset": "v3"}))), "route", "weft config write -"),
     ("a route leads to an unknown service", |w| { http(w); w.entry(json!({"Kind": "service-router", "Name": "db", "Routes": [{"Match": {"HTTP": {"PathPrefix": "/old"}}, "Destination": {"Service": "gone"}}]})); }, "route", r#""Routes":[]"#),
+    ("the chain is too large", |w| { http(w); w.entry(json!({"Kind": "service-splitter", "Name": "db", "Splits": [{"Weight": 100, "RequestHeaders": {"Set": {"x-large": "v".repeat(100_000)}}}]})); routes(w, 400); }, "route", "weft config read -kind service-router -name db"),
     // ---- certificates
     ("the certificate has expired", |w| w.observed("web-proxy").leaf_not_after = 1_700_000_000, "certificate", "weft check -only=ca"),
     ("the token may not get a certificate", |w| w.problem("db-proxy", "proxy.leaf_unknown", "Permission denied"), "certificate", "weft acl token create -for-service=db"),
@@ -165,6 +166,12 @@ fn http(world: &mut TestWorld) {
         .entry(json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}));
 }
 
+/// A router with so many routes to `db` itself, besides the default one.
+fn routes(world: &mut TestWorld, count: usize) {
+    let routes = vec![json!({"Destination": {"Service": "db"}}); count];
+    world.entry(json!({"Kind": "service-router", "Name": "db", "Routes": routes}));
+}
+
 fn resolver(mut fields: serde_json::Value) -> serde_json::Value {
     fields["Kind"] = json!("service-resolver");
     fields["Name"] = json!("db");
@@ -222,6 +229,16 @@ fn a_healthy_call_works() {
     let busy = world.explain_call();
     assert_eq!(busy.verdict, ExplainVerdict::Works, "{busy:#?}");
     assert!(busy.summary.contains("2.0 times a second"), "{busy:#?}");
+}
+
+#[test]
+fn an_instance_counts_once_however_many_routes_lead_to_it() {
+    let mut world = TestWorld::healthy();
+    http(&mut world);
+    routes(&mut world, 3);
+    let explanation = world.explain_call();
+    let step = explanation.steps.iter().find(|step| step.id == "instances");
+    assert_eq!(step.unwrap().text, "1 instance can be called");
 }
 
 #[test]

@@ -26,7 +26,8 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
             let unknown = unknown_service(&call, pass.reader, &name);
             return ReadResult::coarse(index, unknown.into_reply());
         }
-        let chain = summarize_chain(pass.reader, &name, datacenter);
+        let mut chain = summarize_chain(pass.reader, &name, datacenter);
+        chain.omit_routes_if_too_large();
         let reply = ApiReply::json_from(|json| {
             json.object(|json| {
                 json.key("Service").string(&chain.service);

@@ -138,3 +138,30 @@ async fn a_plan_shows_which_calls_would_be_decided_otherwise() {
     assert_eq!(world.ask_as("t", request, deny).await.status, 403);
     world.stop().await;
 }
+
+#[tokio::test]
+async fn routes_that_are_too_large_are_left_out_and_named() {
+    let world = with_web_and_db(World::start().await).await;
+    let sidecar = json!({"Node": "n2", "Address": "10.0.0.2", "Service": {"ID": "x".repeat(100_000),
+        "Service": "db-proxy", "Kind": "connect-proxy", "Port": 21_001, "Proxy": {"DestinationServiceName": "db"}}});
+    let sidecar = sidecar.to_string();
+    let written = world.ask("PUT /v1/catalog/register", &sidecar).await;
+    assert_eq!(written.text(), "true");
+    let routes = vec![json!({"Destination": {"Service": "db"}}); 700];
+    let router = json!({"Kind": "service-router", "Name": "db", "Routes": routes}).to_string();
+    let plan = world.ask("PUT /v1/config?dry-run", &router).await.json();
+    assert_eq!(plan["Routes"].as_array().unwrap().len(), 0);
+    let warnings = plan["Warnings"].to_string();
+    assert!(
+        warnings.contains("the routes of db were not compared"),
+        "{warnings}"
+    );
+
+    assert_eq!(world.ask("PUT /v1/config", &router).await.text(), "true");
+    let chain = world.get("/v1/internal/ui/chain/db").await.json();
+    assert_eq!(chain["Routes"].as_array().unwrap().len(), 0);
+    assert_eq!(
+        chain["Problems"][0]["Reason"],
+        "observation.chain_too_large"
+    );
+}

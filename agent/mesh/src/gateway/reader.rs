@@ -18,7 +18,9 @@ use super::certificates::{CertificateUse, GatewayCertificates, UsableCertificate
 use crate::chain::{self, DiscoveryChain, DiscoveryTarget};
 use crate::cluster_place::GatewayMode;
 use crate::compile::TargetEndpoints;
+use crate::endpoint_budget::{read_rule_endpoints, read_service_endpoints};
 use crate::inputs::{CatalogInputReader, with_entry_problems};
+use crate::locality::KnownEndpoints;
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
 /// Name of the only `proxy-defaults` entry.
@@ -115,28 +117,26 @@ impl<'a> GatewayReader<'a> {
     pub(super) fn host_chain(&self, protocol: &str, rules: &[BoundRule]) -> DiscoveryChain {
         let datacenter = &self.inputs.config.datacenter;
         let mut fetch = |kind: Kind, name: &str| self.entry(kind, name);
-        let chain = with_entry_problems(&mut fetch, |fetch| {
-            let service = rules.first().and_then(|rule| rule.services.first());
-            match service {
-                _ if chain::is_http(protocol) => chain::resolve_rules(rules, datacenter, fetch),
-                Some(service) => chain::resolve(&service.name, protocol, datacenter, fetch),
-                None => DiscoveryChain::default(),
-            }
+        let service = rules.first().and_then(|rule| rule.services.first());
+        let chain = with_entry_problems(&mut fetch, |fetch| match service {
+            _ if chain::is_http(protocol) => chain::resolve_rules(rules, datacenter, fetch),
+            Some(service) => chain::resolve(&service.name, protocol, datacenter, fetch),
+            None => DiscoveryChain::default(),
         });
         let mut index = 0;
-        let chain = self.inputs.with_peer_targets(chain, &mut index);
+        let mut chain = self.inputs.with_peer_targets(chain, &mut index);
         self.note_index(index);
-        let targets: BTreeSet<DiscoveryTarget> = chain.targets().cloned().collect();
-        for target in &targets {
-            self.read_endpoints(target);
+        let known = &mut *self.endpoints.borrow_mut();
+        let read = &mut |target: &DiscoveryTarget| self.read_endpoints(target);
+        if chain::is_http(protocol) {
+            read_rule_endpoints(&mut chain, rules, known, read);
+        } else if let Some(service) = service {
+            read_service_endpoints(&mut chain, &service.name, known, read);
         }
         chain
     }
 
-    fn read_endpoints(&self, target: &DiscoveryTarget) {
-        if self.endpoints.borrow().contains_key(target) {
-            return;
-        }
+    fn read_endpoints(&self, target: &DiscoveryTarget) -> Option<KnownEndpoints> {
         let found = self.inputs.endpoints(target, self.proxies);
         let found = found.and_then(|(at, mut endpoints)| {
             self.note_index(at);
@@ -147,7 +147,7 @@ impl<'a> GatewayReader<'a> {
         if found.is_none() {
             self.note_unknown(format!("the instances of {}", target.service));
         }
-        self.endpoints.borrow_mut().insert(target.clone(), found);
+        found
     }
 
     /// A certificate for clients outside the mesh, or the certificates of their authorities.

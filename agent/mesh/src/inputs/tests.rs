@@ -254,3 +254,44 @@ fn a_peer_may_call_what_is_exported_to_it() {
     assert_eq!(trusts[0].trust.domain.as_str(), "east.consul");
     assert_eq!(trusts[0].trust.cut_offs[0].1, UnixMillis(7));
 }
+
+#[test]
+fn an_upstream_with_too_many_endpoints_is_refused() {
+    let mut west = west();
+    for port in 21_000..21_100 {
+        west.apply(Command::Register(v1::Register {
+            node: Some(v1::Node {
+                name: "n1".to_owned(),
+                address: "10.0.0.1".to_owned(),
+                ..v1::Node::default()
+            }),
+            service: Some(v1::Service {
+                name: format!("db-proxy-{port}"),
+                kind: CONNECT_PROXY.to_owned(),
+                port,
+                proxy_json: json!({"DestinationServiceName": "db"}).to_string(),
+                ..v1::Service::default()
+            }),
+            ..v1::Register::default()
+        }));
+    }
+    let names = || (0..50).map(|number| format!("v{number}"));
+    let subsets: serde_json::Map<_, _> = names().map(|name| (name, json!({}))).collect();
+    let splits = names().map(|name| json!({"Weight": 2, "ServiceSubset": name}));
+    let splits: Vec<Value> = splits.collect();
+    let targets: Vec<Value> = names().map(|name| json!({"ServiceSubset": name})).collect();
+    west.write(&json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"}));
+    west.write(&json!({"Kind": "service-resolver", "Name": "db", "Subsets": subsets}));
+    west.write(&json!({"Kind": "service-splitter", "Name": "db", "Splits": splits}));
+    let upstream = json!({"DestinationName": "db", "LocalBindPort": 1});
+    assert_eq!(compiled(&mut west, &upstream).len(), 1 + 50);
+    west.write(
+        &json!({"Kind": "service-resolver", "Name": "db", "Subsets": subsets,
+        "Failover": {"*": {"Targets": targets}}}),
+    );
+    assert_eq!(compiled(&mut west, &upstream), ["proxy.chain_too_large"]);
+    let trace = weft_catalog::ReadTrace::off();
+    let summary = crate::summarize_chain(west.catalog.state().read(&trace), "db", "dc1");
+    let reasons: Vec<_> = summary.problems.iter().map(|it| it.reason).collect();
+    assert_eq!(reasons, ["proxy.chain_too_large"]);
+}

@@ -30,6 +30,7 @@ export function Routing({ name, rows }: { name: string; rows: readonly InstanceR
     <LoadedData of={chain}>
       {({ Protocol, Routes, Problems }) => {
         const routes = mergedRoutes(Routes);
+        const areOmitted = Problems.some((problem) => problem.Reason === "observation.chain_too_large");
         return (
           <>
             {Problems.map((problem) => (
@@ -37,7 +38,7 @@ export function Routing({ name, rows }: { name: string; rows: readonly InstanceR
                 <StatusMark status="warning">{problem.Detail}</StatusMark>
               </p>
             ))}
-            {routes.length === 0 && <EmptyMessage title="No route" text="All requests to this service fail." />}
+            {routes.length === 0 && !areOmitted && <EmptyMessage title="No route" text="All requests to this service fail." />}
             {routes.map((route) => (
               <Section key={route.Matches} title={route.Matches} aside={<span class="soft">{[Protocol, route.TimeoutMillis > 0 && `timeout ${duration(route.TimeoutMillis)}`].filter(Boolean).join(", ")}</span>}>
                 <ul class="shares">
