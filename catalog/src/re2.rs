@@ -18,7 +18,8 @@ pub(crate) fn full_match_builder(pattern: &str) -> RegexBuilder {
     RegexBuilder::new(&format!("^(?:{})$", translate(pattern)))
 }
 
-fn translate(pattern: &str) -> String {
+/// The pattern in the syntax of the `regex` crate.
+pub(crate) fn translate(pattern: &str) -> String {
     let mut translation = PatternTranslation {
         rest: pattern,
         out: String::with_capacity(pattern.len()),

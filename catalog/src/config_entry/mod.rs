@@ -16,6 +16,7 @@ pub mod grpc_status;
 pub mod intentions;
 mod kind;
 pub mod mesh;
+mod patterns;
 pub mod quantity;
 pub mod resolver;
 pub mod routing;
@@ -366,6 +367,7 @@ impl ParsedConfigEntry {
     ) -> Result<Self, ConfigEntryError> {
         let name = kind.check_name(name)?;
         body.normalise(&name);
+        patterns::check_total_size(&body)?;
         body.validate(&name)?;
         for (key, value) in body.meta() {
             if key.is_empty() {

@@ -174,6 +174,18 @@ pub fn parse_request(expression: &str) -> Result<RecordFilter, RecordFilterError
     parser::parse(tokens, budget).map(RecordFilter)
 }
 
+/// The patterns of `matches` in an expression, without compiling them. Of an unquoted pattern, only its first word.
+pub(crate) fn patterns_of(expression: &str) -> Vec<String> {
+    use lexer::FilterToken::{Text, Word};
+    let tokens = tokens_of(expression).unwrap_or_default();
+    let pairs = tokens.iter().zip(tokens.iter().skip(1));
+    let patterns = pairs.filter_map(|(first, second)| match (&first.token, &second.token) {
+        (Word(word), Word(pattern) | Text(pattern)) if word == "matches" => Some(pattern.clone()),
+        _ => None,
+    });
+    patterns.collect()
+}
+
 fn tokens_of(expression: &str) -> Result<Vec<lexer::SpannedToken>, RecordFilterError> {
     if expression.len() > FILTER_BYTES_MAX {
         return Err(RecordFilterError::TooLong {

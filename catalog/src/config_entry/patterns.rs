@@ -1,0 +1,147 @@
+//! The limit on all regular expressions of a config entry together. A pattern of ten characters can need a mebibyte when it
+//! is compiled, and proxies keep all patterns of an entry.
+//!
+//! Owns: where an entry has patterns, and their sum.
+//! Never: runs for a stored entry, or reports an invalid pattern; the validation of each kind does that.
+
+use regex_automata::meta::Regex;
+
+use super::api_gateway::HttpRoute;
+use super::routing::HeaderMatch;
+use super::{ConfigEntryBody, ConfigEntryError, PATTERN_BYTES_MAX};
+use crate::{filter, re2};
+
+/// Maximum size of all compiled patterns of an entry in bytes.
+const ENTRY_PATTERNS_BYTES_MAX: usize = 64 << 20;
+
+/// Checks the total size of the compiled patterns. Compiles no further ones once it is too large.
+pub(super) fn check_total_size(body: &ConfigEntryBody) -> Result<(), ConfigEntryError> {
+    let (copies, remedy) = match body {
+        ConfigEntryBody::HttpRoute(route) if route.hostnames.len() > 1 => (
+            route.hostnames.len(),
+            "use fewer of them, fewer repetitions, or fewer Hostnames, each of which has a copy",
+        ),
+        _ => (1, "use fewer of them, or fewer repetitions"),
+    };
+    let mut bytes: usize = 0;
+    for pattern in patterns(body).iter().filter(|pattern| !pattern.is_empty()) {
+        let config = Regex::config().nfa_size_limit(Some(PATTERN_BYTES_MAX));
+        let built = Regex::builder()
+            .configure(config)
+            .build(&re2::translate(pattern));
+        // A pattern that fails has cost time as well.
+        bytes = bytes.saturating_add(built.map_or(PATTERN_BYTES_MAX, |regex| {
+            regex.memory_usage().saturating_mul(copies)
+        }));
+        if bytes > ENTRY_PATTERNS_BYTES_MAX {
+            return Err(ConfigEntryError::invalid(format!(
+                "the regular expressions of the entry have more than {} MiB when they are compiled: {remedy}",
+                ENTRY_PATTERNS_BYTES_MAX >> 20
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// All patterns of an entry. Conditions without one give an empty text.
+fn patterns(body: &ConfigEntryBody) -> Vec<String> {
+    let of_header = |header: &HeaderMatch| header.regex.clone();
+    let mut found = Vec::new();
+    match body {
+        ConfigEntryBody::Router(router) => {
+            let matches = router
+                .routes
+                .iter()
+                .filter_map(|route| route.matching.as_ref());
+            for http in matches.filter_map(|matching| matching.http.as_ref()) {
+                found.push(http.path_regex.clone());
+                found.extend(http.header.iter().map(of_header));
+                found.extend(http.query_param.iter().map(|query| query.regex.clone()));
+            }
+        }
+        ConfigEntryBody::Intentions(intentions) => {
+            let permissions = intentions
+                .sources
+                .iter()
+                .flat_map(|source| &source.permissions);
+            for http in permissions.filter_map(|permission| permission.http.as_ref()) {
+                found.push(http.path_regex.clone());
+                found.extend(http.header.iter().map(of_header));
+            }
+        }
+        ConfigEntryBody::Resolver(resolver) => {
+            let subsets = resolver.subsets.values();
+            found.extend(subsets.flat_map(|subset| filter::patterns_of(&subset.filter)));
+        }
+        ConfigEntryBody::HttpRoute(route) => found.extend(route_patterns(route)),
+        _ => {}
+    }
+    found
+}
+
+fn route_patterns(route: &HttpRoute) -> impl Iterator<Item = String> {
+    let matches = route.rules.iter().flat_map(|rule| &rule.matches);
+    let conditions = matches.flat_map(|one| {
+        let headers = one.headers.iter().map(|it| (&it.matching, &it.value));
+        let query = one.query.iter().map(|it| (&it.matching, &it.value));
+        std::iter::once((&one.path.matching, &one.path.value))
+            .chain(headers)
+            .chain(query)
+    });
+    conditions
+        .filter(|(kind, _)| *kind == "regex")
+        .map(|(_, pattern)| pattern.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::config_entry::ParsedConfigEntry;
+
+    /// Entries with `count` patterns, in each place where one can be.
+    fn entries(count: usize, pattern: &str) -> Vec<Value> {
+        let router = |http: Value| json!({"Kind": "service-router", "Name": "db", "Routes": vec![json!({"Match": {"HTTP": http}}); count]});
+        let intentions = |http: Value| {
+            let permissions = vec![json!({"Action": "allow", "HTTP": http}); count];
+            json!({"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Permissions": permissions}]})
+        };
+        let hostnames: Vec<String> = (0..count)
+            .map(|number| format!("h{number}.example"))
+            .collect();
+        let route = |matching: Value| {
+            json!({"Kind": "http-route", "Name": "r", "Parents": [{"Name": "gw"}], "Hostnames": hostnames,
+                "Rules": [{"Matches": [matching], "Services": [{"Name": "db"}]}]})
+        };
+        let named = json!([{"Name": "x", "Regex": pattern}]);
+        let condition = json!([{"Name": "x", "Match": "regex", "Value": pattern}]);
+        let subset = json!({"Filter": format!("Service.ID matches `{pattern}`")});
+        let subsets = (0..count).map(|number| (format!("v{number}"), subset.clone()));
+        vec![
+            router(json!({"PathRegex": pattern})),
+            router(json!({"Header": named})),
+            router(json!({"QueryParam": named})),
+            intentions(json!({"PathRegex": pattern})),
+            intentions(json!({"Header": named})),
+            route(json!({"Path": {"Match": "regex", "Value": pattern}})),
+            route(json!({"Headers": condition})),
+            route(json!({"Query": condition})),
+            json!({"Kind": "service-resolver", "Name": "db", "Subsets": Value::Object(subsets.collect())}),
+        ]
+    }
+
+    #[test]
+    fn patterns_that_are_too_large_together_are_refused() {
+        for (one, many) in entries(1, "/.{900}").iter().zip(entries(100, "/.{900}")) {
+            assert_eq!(ParsedConfigEntry::parse(one).err(), None);
+            let refusal = ParsedConfigEntry::parse(&many).unwrap_err().to_string();
+            assert!(refusal.contains("more than 64 MiB"), "{one}: {refusal}");
+        }
+    }
+
+    #[test]
+    fn thousands_of_usual_patterns_fit() {
+        let router = &entries(3_000, r"/api/v1/[^/]+/items/\d+")[0];
+        assert_eq!(ParsedConfigEntry::parse(router).err(), None);
+    }
+}
