@@ -165,3 +165,35 @@ async fn routes_that_are_too_large_are_left_out_and_named() {
         "observation.chain_too_large"
     );
 }
+
+#[tokio::test]
+async fn a_plan_warns_of_a_chain_with_too_many_endpoints() {
+    let world = with_web_and_db(World::start().await).await;
+    for port in 22_000..22_100 {
+        let sidecar = json!({"Node": "n2", "Address": "10.0.0.2", "Service": {"ID": format!("db-proxy-{port}"),
+            "Service": "db-proxy", "Kind": "connect-proxy", "Port": port, "Proxy": {"DestinationServiceName": "db"}}});
+        let sidecar = sidecar.to_string();
+        let written = world.ask("PUT /v1/catalog/register", &sidecar).await;
+        assert_eq!(written.text(), "true");
+    }
+    let names = || (0..50).map(|number| format!("v{number}"));
+    let subsets: serde_json::Map<_, _> = names().map(|name| (name, json!({}))).collect();
+    let mut resolver = json!({"Kind": "service-resolver", "Name": "db", "Subsets": subsets});
+    let splits = names().map(|name| json!({"Weight": 2, "ServiceSubset": name}));
+    let splits: Vec<_> = splits.collect();
+    let splitter = json!({"Kind": "service-splitter", "Name": "db", "Splits": splits});
+    for entry in [resolver.to_string(), splitter.to_string()] {
+        let plan = world.ask("PUT /v1/config?dry-run", &entry).await.json();
+        assert_eq!(plan["Warnings"], json!([]));
+        assert_eq!(world.ask("PUT /v1/config", &entry).await.text(), "true");
+    }
+
+    let targets: Vec<_> = names().map(|name| json!({"ServiceSubset": name})).collect();
+    resolver["Failover"] = json!({"*": {"Targets": targets}});
+    let resolver = resolver.to_string();
+    let plan = world.ask("PUT /v1/config?dry-run", &resolver).await.json();
+    let warnings = plan["Warnings"].to_string();
+    let expected = "the discovery chain of db has more than 250000 endpoints";
+    assert_eq!(warnings.matches(expected).count(), 1, "{warnings}");
+    world.stop().await;
+}
