@@ -43,7 +43,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(150);
 const CHANGE_LIMIT: Duration = Duration::from_secs(20);
 
 /// Client agents that have joined a cluster.
-struct ClientAgents {
+pub(crate) struct ClientAgents {
     addresses: Vec<IpAddr>,
     children: Vec<Child>,
     dir: TempDir,
@@ -51,7 +51,7 @@ struct ClientAgents {
 
 impl ClientAgents {
     /// Starts `count` agents, each on its own address, and waits until each of them is healthy in the catalog.
-    async fn ready(cluster: &BenchCluster, count: u8, data: &Path) -> Result<Self> {
+    pub(crate) async fn ready(cluster: &BenchCluster, count: u8, data: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("agents").tempdir_in(data)?;
         let config = dir.path().join("agents.json");
         std::fs::write(
@@ -126,7 +126,7 @@ impl ClientAgents {
         SocketAddr::new(self.addresses[number], 8600)
     }
 
-    fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).collect()
     }
 }

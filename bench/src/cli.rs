@@ -15,8 +15,8 @@ use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
 use crate::turns::{in_turns, uninterrupted};
 use crate::{
-    acl, agents, catalog, control_plane, failover, mesh, overload, rows, scale, soak, view_streams,
-    watch,
+    acl, agents, catalog, control_plane, failover, members, mesh, overload, rows, scale, soak,
+    view_streams, watch,
 };
 
 const EARLIER_HOSTS: [IpAddr; 3] = [
@@ -118,6 +118,9 @@ enum BenchmarkGroup {
     /// View streams of 10,000 agents: memory and CPU time of the servers for each, and the time until all have a change;
     /// not part of `all`, weft only.
     Streams,
+    /// A server and a client agent in a gossip pool of 100, 1,000 and 10,000 simulated members: memory, idle CPU time, and
+    /// the cost of joins; not part of `all`, weft only.
+    Members,
     /// An agent that configures 1,000 proxies (external Envoys): time until the last one has a change; not part of
     /// `all`, weft only.
     Proxies,
@@ -410,6 +413,7 @@ impl BenchmarkRunner<'_> {
             BenchmarkGroup::Scale,
             BenchmarkGroup::Overload,
             BenchmarkGroup::Streams,
+            BenchmarkGroup::Members,
             BenchmarkGroup::Proxies,
         ] {
             let asked = match what {
@@ -438,6 +442,9 @@ impl BenchmarkRunner<'_> {
                 }
                 BenchmarkGroup::Streams => {
                     view_streams::agents(system, hosts, &data, &mut found).await
+                }
+                BenchmarkGroup::Members => {
+                    members::members(system, hosts[0], &data, &mut found).await
                 }
                 BenchmarkGroup::Proxies => {
                     control_plane::proxies(system, hosts, &data, &mut found).await

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::figures::{EARLIER, RowSample, median, over_rounds, ratios_by_round};
-use crate::scale;
+use crate::{members, scale};
 
 /// A complete run: its environment and all results.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct BenchmarkRun {
 }
 
 /// Columns: heading, name of the figure, number of decimals.
-const COLUMNS: [(&str, &str, usize); 54] = [
+const COLUMNS: [(&str, &str, usize); 59] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
     ("p99 µs", "p99_us", 0),
@@ -83,6 +83,11 @@ const COLUMNS: [(&str, &str, usize); 54] = [
     ("snapshot ms", "snapshot_ms", 0),
     ("KiB/agent", "kib_per_agent", 1),
     ("idle CPU µs/s of an agent", "idle_cpu_us_per_agent", 1),
+    ("join ms", "join_ms", 0),
+    ("100 joins CPU ms", "burst_cpu_ms", 0),
+    ("agent start ms", "agent_start_ms", 0),
+    ("agent RSS MiB", "agent_rss_mib", 1),
+    ("agent idle CPU %", "agent_cpu_percent", 2),
 ];
 
 /// Figures that are compared: label, name of the figure, and whether smaller is better.
@@ -169,8 +174,10 @@ impl BenchmarkRun {
     }
 
     fn figures(&self, row: &str, system: &str) -> String {
-        if row == scale::EXPONENTS {
-            return self.exponents(system);
+        match row {
+            scale::EXPONENTS => return self.exponents(row, system, &scale::GROWTH),
+            members::EXPONENTS => return self.exponents(row, system, &members::GROWTH),
+            _ => {}
         }
         let mut parts = Vec::new();
         for (heading, figure, digits) in COLUMNS {
@@ -188,11 +195,11 @@ impl BenchmarkRun {
         parts.join(", ")
     }
 
-    /// Exponents of the growth with the catalog. Those above their limit are in bold type.
-    fn exponents(&self, system: &str) -> String {
+    /// Exponents of the growth with the size. Those above their limit are in bold type.
+    fn exponents(&self, row: &str, system: &str, limits: &[scale::GrowthLimit]) -> String {
         let mut parts = Vec::new();
-        for growth in scale::GROWTH {
-            let values = over_rounds(&self.samples, scale::EXPONENTS, system, growth.figure);
+        for growth in limits {
+            let values = over_rounds(&self.samples, row, system, growth.figure);
             let (heading, exponent) = (growth.heading, median(&values));
             if exponent > growth.exponent_max {
                 let max = growth.exponent_max;
@@ -233,8 +240,18 @@ impl BenchmarkRun {
             };
             parts.push(format!("{name} {better:.2}×"));
         }
+        if row.contains(".paced.") {
+            parts.extend(self.p99_by_round(row, system, peer));
+        }
         parts.extend(self.cpu_beside_weft(row, system));
         parts.join(", ")
+    }
+
+    /// The p99 of each round as a multiple of the peer's. It varies too much for a median to describe it.
+    fn p99_by_round(&self, row: &str, system: &str, peer: &str) -> Option<String> {
+        let ratios = ratios_by_round(&self.samples, row, (system, peer), "p99_us");
+        let ratios: Vec<_> = ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
+        (!ratios.is_empty()).then(|| format!("p99 {} of its p99", ratios.join(" / ")))
     }
 
     /// The CPU time of weft as a multiple of the earlier build's, and that of another configuration as a multiple of
@@ -333,6 +350,19 @@ mod tests {
         }
     }
 
+    fn table(rounds: usize, samples: Vec<RowSample>) -> String {
+        let run = BenchmarkRun {
+            date: String::new(),
+            commit: String::new(),
+            command: String::new(),
+            machine: String::new(),
+            rounds,
+            samples,
+            failures: Vec::new(),
+        };
+        run.to_markdown()
+    }
+
     #[test]
     fn a_section_has_medians_and_ratios() {
         let samples = vec![
@@ -369,20 +399,29 @@ mod tests {
             sample(EARLIER, 3, 100.0),
             sample("weft", 4, 500.0),
         ];
-        let run = BenchmarkRun {
-            date: String::new(),
-            commit: String::new(),
-            command: String::new(),
-            machine: String::new(),
-            rounds: 4,
-            samples,
-            failures: Vec::new(),
-        };
-        let text = run.to_markdown();
+        let text = table(4, samples);
         assert!(
             text.contains("| uses 0.90 of the earlier build's CPU |"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_fixed_rate_shows_the_p99_of_each_round() {
+        let samples = [
+            ("weft", 1, 400.0),
+            ("envoy", 1, 1e3),
+            ("envoy", 2, 500.0),
+            ("weft", 2, 600.0),
+        ];
+        let samples = samples.map(|(system, round, p99)| RowSample {
+            row: "mesh.http.paced.2000".into(),
+            system,
+            round,
+            figures: RowFigures::from([("p99_us", p99)]),
+        });
+        let text = table(2, samples.into());
+        assert!(text.contains("| p99 0.40 / 1.20 of its p99 |"), "{text}");
     }
 
     #[test]
@@ -393,16 +432,7 @@ mod tests {
             round: 1,
             figures: RowFigures::from([("load_s", 1.0), ("read_cpu_us", 0.5)]),
         };
-        let run = BenchmarkRun {
-            date: String::new(),
-            commit: String::new(),
-            command: String::new(),
-            machine: String::new(),
-            rounds: 1,
-            samples: vec![sample],
-            failures: Vec::new(),
-        };
-        let text = run.to_markdown();
+        let text = table(1, vec![sample]);
         assert!(
             text.contains("| load 1.00, **read CPU 0.50, limit 0.1** |"),
             "{text}"

@@ -31,7 +31,7 @@ const IDLE_WATCH: Duration = Duration::from_secs(10);
 /// Name of the row with the exponents.
 pub(crate) const EXPONENTS: &str = "scale.exponents";
 
-/// A figure that may grow with the catalog at most with this exponent: 1 means in proportion, 0 not at all.
+/// A figure that may grow with the size at most with this exponent: 1 means in proportion, 0 not at all.
 pub(crate) struct GrowthLimit {
     pub(crate) figure: &'static str,
     pub(crate) heading: &'static str,
@@ -53,7 +53,7 @@ pub(crate) const GROWTH: [GrowthLimit; 10] = [
     constant("change_kib", "change bytes"),
 ];
 
-const fn total(figure: &'static str, heading: &'static str) -> GrowthLimit {
+pub(crate) const fn total(figure: &'static str, heading: &'static str) -> GrowthLimit {
     GrowthLimit {
         figure,
         heading,
@@ -85,19 +85,24 @@ pub(crate) async fn scale(
         sizes.push((f64::from(instances), figures.clone()));
         found(format!("scale.{instances}"), figures);
     }
+    found(EXPONENTS.to_owned(), exponents(&sizes, &GROWTH));
+    Ok(())
+}
+
+/// The exponent of each figure in `limits` that is positive at all sizes.
+pub(crate) fn exponents(sizes: &[(f64, RowFigures)], limits: &[GrowthLimit]) -> RowFigures {
     let mut exponents = RowFigures::new();
-    for GrowthLimit { figure, .. } in GROWTH {
+    for &GrowthLimit { figure, .. } in limits {
         let points = sizes.iter().filter_map(|(size, figures)| {
             let value = figures.get(figure).filter(|value| **value > 0.0)?;
             Some((size.ln(), value.ln()))
         });
         let points: Vec<_> = points.collect();
-        if points.len() == SIZES.len() {
+        if points.len() == sizes.len() {
             exponents.insert(figure, slope(&points));
         }
     }
-    found(EXPONENTS.to_owned(), exponents);
-    Ok(())
+    exponents
 }
 
 /// Slope of the line with the smallest squares of distances.
@@ -179,7 +184,7 @@ async fn restart(cluster: &mut BenchCluster, server: usize, instances: u32) -> R
     Ok(clock.elapsed())
 }
 
-fn millis(time: Duration) -> f64 {
+pub(crate) fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 

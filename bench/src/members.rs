@@ -1,0 +1,150 @@
+//! Measures how the cost of a server and of a client agent grows with the gossip pool: 100, 1,000 and 10,000 members.
+//!
+//! Owns: the sizes and the figures. Never: measures how fast an update spreads; `weft-sim` does.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tokio::task::LocalSet;
+
+use crate::agents::ClientAgents;
+use crate::cluster::{BenchCluster, BenchSystem};
+use crate::figures::{RowFigures, median};
+use crate::http::{self, BenchConnection};
+use crate::procfs::{self, ThreadTimes};
+use crate::rows::RowSink;
+use crate::scale::{self, GrowthLimit, millis, total};
+use crate::simulated_pool::{self, SimulatedPool};
+use crate::stopwatch::BenchStopwatch;
+
+const SIZES: [u16; 3] = [100, 1_000, 10_000];
+/// Pause before the measurements. Only after 30 seconds does a new leader look for nodes that are not in the pool.
+const SETTLE: Duration = Duration::from_secs(32);
+const IDLE_WATCH: Duration = Duration::from_secs(20);
+/// Number of members that join one after the other, and the pause before each.
+const SINGLE_JOINS: usize = 5;
+const JOIN_PAUSE: Duration = Duration::from_secs(1);
+/// Number of members that join at once, and the time afterwards that counts towards their CPU time.
+const BURST_JOINS: usize = 100;
+const BURST_WATCH: Duration = Duration::from_secs(10);
+const CATALOG_LIMIT: Duration = Duration::from_secs(180);
+
+/// Name of the row with the exponents.
+pub(crate) const EXPONENTS: &str = "members.exponents";
+
+/// Each member has a list of all others, so every figure may grow in proportion.
+pub(crate) const GROWTH: [GrowthLimit; 8] = [
+    total("load_s", "load"),
+    total("rss_mib", "RSS"),
+    total("cpu_percent_per_server", "idle CPU"),
+    total("join_ms", "join"),
+    total("burst_cpu_ms", "100 joins CPU"),
+    total("agent_start_ms", "agent start"),
+    total("agent_rss_mib", "agent RSS"),
+    total("agent_cpu_percent", "agent idle CPU"),
+];
+
+/// Measures each size with a new server. There is only one, because simulated members pass nothing on to the others.
+pub(crate) async fn members(
+    system: &BenchSystem,
+    host: IpAddr,
+    data: &Path,
+    found: RowSink<'_>,
+) -> Result<()> {
+    let mut sizes = Vec::new();
+    for size in SIZES {
+        let cluster = BenchCluster::ready(system, &[host], data).await?;
+        let figures = LocalSet::new().run_until(one(&cluster, size, data)).await;
+        let figures = figures.with_context(|| format!("{size} members"))?;
+        sizes.push((f64::from(size), figures.clone()));
+        found(format!("members.{size}"), figures);
+    }
+    // In the smallest pool, fixed costs would hide a figure that grows too fast.
+    found(EXPONENTS.to_owned(), scale::exponents(&sizes[1..], &GROWTH));
+    Ok(())
+}
+
+async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowFigures> {
+    let (server, mut pool) = (cluster.client(0), SimulatedPool::start(size).await?);
+    let clock = BenchStopwatch::start();
+    let join = format!("/v1/agent/join/{}", simulated_pool::address(0));
+    BenchConnection::open(server).await?.put(&join, "").await?;
+    wait_for_newest(server, &pool).await?;
+    let mut figures = RowFigures::from([("load_s", clock.elapsed().as_secs_f64())]);
+
+    let clock = BenchStopwatch::start();
+    let agent = ClientAgents::ready(cluster, 1, data).await?;
+    figures.insert("agent_start_ms", millis(clock.elapsed()));
+
+    tokio::time::sleep(SETTLE).await;
+    let (of_server, of_agent) = tokio::try_join!(idle(cluster.pids()[0]), idle(agent.pids()[0]))?;
+    figures.extend([
+        ("cpu_percent_per_server", of_server.cpu_percent),
+        ("rss_mib", of_server.rss_mib),
+        ("agent_cpu_percent", of_agent.cpu_percent),
+        ("agent_rss_mib", of_agent.rss_mib),
+    ]);
+
+    let mut joins = Vec::new();
+    for _ in 0..SINGLE_JOINS {
+        tokio::time::sleep(JOIN_PAUSE).await;
+        let clock = BenchStopwatch::start();
+        pool.add_member().await?;
+        wait_for_newest(server, &pool).await?;
+        joins.push(millis(clock.elapsed()));
+    }
+    figures.insert("join_ms", median(&joins));
+
+    let threads = ThreadTimes::of(&cluster.pids())?;
+    for _ in 0..BURST_JOINS {
+        pool.add_member().await?;
+    }
+    wait_for_newest(server, &pool).await?;
+    tokio::time::sleep(BURST_WATCH).await;
+    figures.insert("burst_cpu_ms", millis(threads.used_since()?));
+
+    let healthy = gossip_checks(server, "/v1/health/state/passing").await?;
+    // The server and the agent are members too.
+    let all = usize::from(pool.count()) + 2;
+    ensure!(healthy == all, "{healthy} of {all} nodes are healthy");
+    Ok(figures)
+}
+
+struct IdleCost {
+    cpu_percent: f64,
+    rss_mib: f64,
+}
+
+async fn idle(pid: u32) -> Result<IdleCost> {
+    let share = crate::turns::idle_cpu_share(&[pid], IDLE_WATCH).await?;
+    Ok(IdleCost {
+        cpu_percent: 100.0 * share,
+        rss_mib: f64::from(u32::try_from(procfs::memory(pid)?.rss_kib)?) / 1024.0,
+    })
+}
+
+/// Waits until the newest member is in the catalog. The leader registers members in the order of their names.
+async fn wait_for_newest(server: SocketAddr, pool: &SimulatedPool) -> Result<()> {
+    let name = simulated_pool::name(pool.count() - 1);
+    let (path, waited) = (format!("/v1/health/node/{name}"), BenchStopwatch::start());
+    while gossip_checks(server, &path).await? == 0 {
+        let waited = waited.elapsed();
+        ensure!(waited < CATALOG_LIMIT, "{name} is not in the catalog");
+        // The result is exact to 5 %, and the requests cost the server little.
+        tokio::time::sleep(waited / 20).await;
+    }
+    Ok(())
+}
+
+/// Number of `serfHealth` checks in the response.
+async fn gossip_checks(server: SocketAddr, path: &str) -> Result<usize> {
+    let (mut connection, mut request) = (BenchConnection::open(server).await?, Vec::new());
+    http::request(&mut request, "GET", path, b"");
+    let response = tokio::time::timeout(CATALOG_LIMIT, connection.exchange(&request)).await;
+    let status = response.with_context(|| format!("no response to {path}"))??;
+    ensure!(status == 200, "{path}: status {status}");
+    let body = String::from_utf8_lossy(connection.body());
+    Ok(body.matches("serfHealth").count())
+}
