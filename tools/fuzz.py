@@ -4,7 +4,7 @@
     tools/fuzz.py                            every target for an hour, one after the other
     tools/fuzz.py --minutes 5 hcl filter     only these targets
     tools/fuzz.py --jobs 4 -o json           four targets at a time; the result as JSON
-    tools/fuzz.py --minutes 2 --until 60     turns of two minutes, until every target has had 60 minutes of CPU time
+    tools/fuzz.py --minutes 2 --until 60     turns of at most two minutes, until every target has had an hour of CPU time
 
 fuzz/totals.json adds up the CPU time and the inputs of all runs, so that a long search can be interrupted and continued.
 A few inputs that reach more code are added to fuzz/corpus/TARGET, and those that are no longer needed are removed. Inputs
@@ -19,9 +19,11 @@ from __future__ import annotations
 import argparse
 import hashlib
 import json
+import math
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -80,10 +82,14 @@ class Totals:
         self.taken: set[str] = set()
         self.lock = threading.Lock()
 
+    def cpu_seconds(self, target: str) -> int:
+        """The CPU time of all finished runs of a target."""
+        return self.rows.get(target, {}).get("cpu_seconds", 0)
+
     def take(self, targets: list[str], until_minutes: float) -> str | None:
         """The free target with the least CPU time; None if all have reached `until_minutes`."""
         with self.lock:
-            free = [(self.rows.get(name, {}).get("cpu_seconds", 0), name) for name in targets if name not in self.taken]
+            free = [(self.cpu_seconds(name), name) for name in targets if name not in self.taken]
             if not free or min(free)[0] >= until_minutes * 60:
                 return None
             self.taken.add(min(free)[1])
@@ -118,18 +124,30 @@ def build(targets: list[str]) -> dict[str, Path]:
     return {artifact["target"]["name"]: Path(artifact["executable"]) for artifact in artifacts if artifact.get("executable")}
 
 
-def run_fuzzer(command: list[str], environment: dict[str, str]) -> tuple[bool, str, float]:
+def process_cpu_seconds(pid: int) -> float:
+    """The user and system time of a process that has not been waited for."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def run_fuzzer(command: list[str], environment: dict[str, str], cpu_seconds_max: float) -> tuple[bool, str, float]:
     """Whether the fuzzer has ended regularly, its output, and its CPU time in seconds."""
-    pipe = subprocess.PIPE
-    with subprocess.Popen(command, env=environment, stdout=pipe, stderr=subprocess.STDOUT, text=True, errors="replace") as process:
-        output = process.stdout.read() if process.stdout else ""
-        _, status, usage = os.wait4(process.pid, 0)
-        process.returncode = os.waitstatus_to_exitcode(status)
-    return status == 0, output, usage.ru_utime + usage.ru_stime
+    with tempfile.TemporaryFile("w+", errors="replace") as output:
+        with subprocess.Popen(command, env=environment, stdout=output, stderr=subprocess.STDOUT) as process:
+            while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
+                # libFuzzer's own limit is elapsed time, of which a busy machine gives it only a part. It ends regularly on this
+                # signal, once it has had the time to install its handler.
+                if process_cpu_seconds(process.pid) >= max(cpu_seconds_max, 1):
+                    os.kill(process.pid, signal.SIGUSR1)
+                time.sleep(0.5)
+            _, status, usage = ended
+            process.returncode = os.waitstatus_to_exitcode(status)
+        output.seek(0)
+        return status == 0, output.read(), usage.ru_utime + usage.ru_stime
 
 
-def run_target(target: str, program: Path, minutes: float) -> TargetResult:
-    """Runs a target until its time is over, then reduces its corpus."""
+def run_target(target: str, program: Path, minutes: float, cpu_seconds_max: float) -> TargetResult:
+    """Runs a target until its elapsed time or its CPU time is over, then reduces its corpus."""
     corpus = FUZZ / "corpus" / target
     artifacts = FUZZ / "artifacts" / target
     found = FUZZ / "found" / target
@@ -146,7 +164,7 @@ def run_target(target: str, program: Path, minutes: float) -> TargetResult:
         while failures < FAILURES_MAX and (left := int(end - time.monotonic())) > 0:
             options = [*LIMITS, f"-max_total_time={left}", f"-artifact_prefix={artifacts}/", "-print_final_stats=1"]
             command = [str(program), *options, "-report_slow_units=1", str(found), str(corpus)]
-            is_regular, output, used = run_fuzzer(command, environment)
+            is_regular, output, used = run_fuzzer(command, environment, cpu_seconds_max - cpu_seconds)
             cpu_seconds += used
             runs += sum(int(count) for count in EXECUTED.findall(output))
             written = {Path(path) for path in WRITTEN.findall(output)}
@@ -236,7 +254,8 @@ def main() -> None:
     is_table, totals = arguments.output == "table", Totals()
 
     def run(target: str) -> TargetResult:
-        result = run_target(target, programs[target], arguments.minutes)
+        missing_seconds = math.inf if arguments.until is None else math.ceil(arguments.until * 60) - totals.cpu_seconds(target)
+        result = run_target(target, programs[target], arguments.minutes, missing_seconds)
         totals.add(result)
         if is_table:
             print_row(result)
