@@ -2,7 +2,7 @@
 //!
 //! Owns: the SWIM core ([`core`], sans-IO, over foca), the member table, the keyring ([`keyring`]), the tokio driver
 //! ([`driver`]) and the file of known addresses ([`known_addresses`]).
-//! Never: knows what a service, a log or a certificate is. Members carry opaque tags.
+//! Never: knows what a service, a log or a certificate is. Of a member's tags, it reads only `role`.
 //! Source: Das et al., "SWIM" (2002); Consul docs, "Gossip protocol".
 //!
 //! Imports go one way: [`driver`] uses [`core`]; `core` uses the wire formats (`wire`), the member table and the

@@ -36,6 +36,12 @@ impl GossipMember {
         SocketAddr::new(self.address, self.port)
     }
 
+    /// Whether it has the server role.
+    #[must_use]
+    pub fn is_server(&self) -> bool {
+        self.tag("role") == "consul"
+    }
+
     /// A tag's value; empty if it is not set.
     #[must_use]
     pub fn tag(&self, key: &str) -> &str {
@@ -96,4 +102,24 @@ pub enum MemberEvent {
     Reaped(Arc<GossipMember>),
     /// Events were skipped because the subscriber was too slow: the complete current list.
     Resync(Arc<Vec<Arc<GossipMember>>>),
+}
+
+impl MemberEvent {
+    /// The members that the event is about.
+    pub(crate) fn members(&self) -> &[Arc<GossipMember>] {
+        match self {
+            Self::Joined(member)
+            | Self::Updated(member)
+            | Self::Failed(member)
+            | Self::Left(member)
+            | Self::Reaped(member) => std::slice::from_ref(member),
+            Self::Resync(members) => members,
+        }
+    }
+}
+
+/// The members with the server role.
+pub(crate) fn servers_among(members: &[Arc<GossipMember>]) -> Vec<Arc<GossipMember>> {
+    let servers = members.iter().filter(|member| member.is_server());
+    servers.cloned().collect()
 }

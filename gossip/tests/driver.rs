@@ -258,6 +258,55 @@ async fn events_begin_with_the_snapshot_and_a_slow_consumer_is_resynced() {
 }
 
 #[tokio::test]
+async fn skipped_events_are_in_the_list_and_later_ones_arrive() {
+    let a = node(1, None).await;
+    let mut events = a.events();
+    let tags = |value: &str| MemberTags::from([("n".into(), value.into())]);
+    a.set_tags(tags("skipped")).await.unwrap();
+    until("the tags are listed", || {
+        a.members()[0].tag("n") == "skipped"
+    })
+    .await;
+    events.skip_waiting();
+    a.set_tags(tags("later")).await.unwrap();
+    assert!(matches!(events.next().await, Some(MemberEvent::Updated(m)) if m.tag("n") == "later"));
+}
+
+#[tokio::test]
+async fn the_list_of_servers_follows_joins_roles_and_removals() {
+    let (a, b) = (node(1, None).await, node(2, None).await);
+    assert_eq!(a.servers(), a.members());
+    assert_eq!(b.join(&at(&a)).await.contacted, 1);
+    until("both are servers", || a.servers().len() == 2).await;
+    for (role, count) in [("node", 1), ("consul", 2)] {
+        let tags = MemberTags::from([("role".into(), role.into())]);
+        b.set_tags(tags).await.unwrap();
+        until(role, || a.servers().len() == count).await;
+    }
+    b.shutdown().await;
+    until("it has failed", || {
+        a.servers()[1].status == GossipMemberStatus::Failed
+    })
+    .await;
+    a.force_leave("n2", true).await.unwrap();
+    until("it is removed", || a.servers().len() == 1).await;
+}
+
+#[tokio::test]
+async fn no_datagram_of_a_burst_is_dropped() {
+    let a = node(1, None).await;
+    // The driver runs on this thread, so all datagrams wait in its socket. They are more than it reads in one turn.
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    for _ in 0..100 {
+        socket.send_to(b"x", a.bound()).unwrap();
+    }
+    until("all are received", || {
+        a.metrics().packets_received.get() == 100
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_port_in_use_says_so() {
     let a = node(1, None).await;
     let mut twin = config(2, None);

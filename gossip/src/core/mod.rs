@@ -442,13 +442,7 @@ impl GossipCore {
             .filter(|r| r.peer.id != own && r.member.status != GossipMemberStatus::Left)
             .map(|r| &r.member)
             .collect();
-        known.sort_by_key(|m| {
-            (
-                m.tag("role") != "consul",
-                !m.status.is_active(),
-                m.name.clone(),
-            )
-        });
+        known.sort_by_cached_key(|&m| (!m.is_server(), !m.status.is_active(), &m.name));
         known.truncate(KNOWN_MAX);
         known
             .into_iter()

@@ -11,6 +11,7 @@ use std::time::Duration;
 use weft_proto::clock::Clock;
 
 use super::duplicate_id;
+use crate::hash::fnv1a;
 use crate::keyring::FrameCipher;
 use crate::member::{GossipMember, GossipMemberStatus};
 
@@ -75,30 +76,33 @@ pub(super) struct ClockSkewTable {
 
 impl ClockSkewTable {
     /// The member to query next: alternately a server and any member, so that servers are covered soon and the whole
-    /// pool eventually. Drops measurements of members that are not alive.
+    /// pool eventually.
     pub(super) fn next(
         &mut self,
         members: &[Arc<GossipMember>],
+        servers: &[Arc<GossipMember>],
         own: &str,
     ) -> Option<Arc<GossipMember>> {
-        let others = || {
-            members
-                .iter()
-                .filter(|m| m.id != own && m.status == GossipMemberStatus::Alive)
-        };
-        self.by_id.retain(|id, _| others().any(|m| m.id == *id));
         self.turn += 1;
-        let (round, any) = (self.turn / 2, self.turn.is_multiple_of(2));
-        let chosen: Vec<_> = others()
-            .filter(|m| any || m.tag("role") == "consul")
-            .collect();
-        let chosen = match chosen.is_empty() {
-            true => others().collect(),
-            false => chosen,
+        // Each node begins elsewhere in the list: those that start together would otherwise all query the same member.
+        let position = usize::from(fnv1a(own.as_bytes()) as u16) + self.turn / 2;
+        let choose = |list: &[Arc<GossipMember>]| {
+            let is_other =
+                |m: &&Arc<GossipMember>| m.status == GossipMemberStatus::Alive && m.id != own;
+            let others: Vec<_> = list.iter().filter(is_other).collect();
+            Some(Arc::clone(others[position.checked_rem(others.len())?]))
         };
-        chosen
-            .get(round % chosen.len().max(1))
-            .map(|member| Arc::clone(member))
+        if self.turn.is_multiple_of(2) {
+            return choose(members);
+        }
+        choose(servers).or_else(|| choose(members))
+    }
+
+    /// Drops the measurement of a member that has changed, unless it is alive.
+    pub(super) fn member_changed(&mut self, member: &GossipMember) {
+        if member.status != GossipMemberStatus::Alive {
+            self.by_id.remove(&member.id);
+        }
     }
 
     pub(super) fn note(&mut self, id: String, skew: ClockSkew) {
@@ -118,7 +122,63 @@ impl ClockSkewTable {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    fn member(number: u8, status: GossipMemberStatus) -> Arc<GossipMember> {
+        Arc::new(GossipMember {
+            name: format!("n{number}"),
+            id: number.to_string(),
+            address: [127, 0, 0, number].into(),
+            port: 8301,
+            tags: BTreeMap::new(),
+            status,
+            incarnation: 1,
+        })
+    }
+
+    fn pool() -> Vec<Arc<GossipMember>> {
+        (0..100)
+            .map(|n| member(n, GossipMemberStatus::Alive))
+            .collect()
+    }
+
+    #[test]
+    fn servers_and_all_other_live_members_are_queried_in_turn() {
+        let (mut members, mut table) = (pool(), ClockSkewTable::default());
+        members[9] = member(9, GossipMemberStatus::Failed);
+        let (mut servers, mut others) = (BTreeSet::new(), BTreeSet::new());
+        for _ in 0..98 {
+            for queried in [&mut servers, &mut others] {
+                queried.insert(table.next(&members, &members[..3], "7").unwrap().id.clone());
+            }
+        }
+        assert_eq!(Vec::from_iter(servers), ["0", "1", "2"]);
+        assert_eq!(others.len(), 98);
+        assert!(!others.contains("7") && !others.contains("9"));
+        assert_eq!(table.next(&members[7..8], &[], "7"), None);
+    }
+
+    #[test]
+    fn nodes_that_start_together_query_different_members() {
+        let members = pool();
+        let first = |own: &Arc<GossipMember>| {
+            let queried = ClockSkewTable::default().next(&members, &[], &own.id);
+            queried.unwrap().id.clone()
+        };
+        assert!(members.iter().map(first).collect::<BTreeSet<_>>().len() > 40);
+    }
+
+    #[test]
+    fn the_measurement_of_a_failed_member_is_dropped() {
+        let mut table = ClockSkewTable::default();
+        table.note("1".into(), ClockSkew::between(0, 5_000, 0));
+        table.member_changed(&member(1, GossipMemberStatus::Alive));
+        assert_eq!(table.worst_millis(), 5_000);
+        table.member_changed(&member(1, GossipMemberStatus::Failed));
+        assert_eq!(table.worst_millis(), 0);
+    }
 
     #[test]
     fn a_difference_within_the_round_trip_is_ignored() {

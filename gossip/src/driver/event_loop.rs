@@ -17,7 +17,7 @@ use crate::error::GossipError;
 use crate::events::UserEvent;
 use crate::keyring::FrameError;
 use crate::known_addresses::KnownAddresses;
-use crate::member::GossipMemberStatus;
+use crate::member::{GossipMember, GossipMemberStatus, MemberEvent, servers_among};
 use crate::metrics::GossipMetrics;
 use crate::warning_throttle::WarningThrottle;
 
@@ -59,6 +59,7 @@ pub(super) fn spawn(
         published,
         commands,
         known: parts.known,
+        is_known_outdated: true,
         known_path: config.known_path.clone(),
         rejoin_after_leave: config.rejoin_after_leave,
         port: config.core.advertise.port(),
@@ -83,6 +84,8 @@ struct GossipEventLoop {
     /// Weak, so that the loop ends when the last handle is dropped.
     commands: mpsc::WeakSender<DriverCommand>,
     known: KnownAddresses,
+    /// Whether a member has changed since `known` was computed.
+    is_known_outdated: bool,
     known_path: Option<PathBuf>,
     rejoin_after_leave: bool,
     port: u16,
@@ -232,16 +235,15 @@ impl GossipEventLoop {
         first: std::io::Result<(usize, SocketAddr)>,
         buffer: &mut [u8],
     ) -> LoopControl {
-        let mut received = first;
-        for _ in 0..DATAGRAMS_PER_TURN {
-            // Errors here are ICMP responses to earlier datagrams; probes detect unreachable members.
-            if let Ok((length, from)) = received {
-                self.datagram(from, &buffer[..length]);
-            }
-            received = self.udp.try_recv_from(buffer);
-            if received.is_err() {
+        // Errors here are ICMP responses to earlier datagrams; probes detect unreachable members.
+        if let Ok((length, from)) = first {
+            self.datagram(from, &buffer[..length]);
+        }
+        for _ in 1..DATAGRAMS_PER_TURN {
+            let Ok((length, from)) = self.udp.try_recv_from(buffer) else {
                 break;
-            }
+            };
+            self.datagram(from, &buffer[..length]);
         }
         LoopControl::Go
     }
@@ -305,6 +307,22 @@ impl GossipEventLoop {
     }
 
     async fn housekeeping(&mut self) -> LoopControl {
+        if std::mem::take(&mut self.is_known_outdated) {
+            self.update_known().await;
+        }
+        self.measure_clock_skew();
+        let now = self.clock.monotonic();
+        self.lately.update_gauges(now, &self.published.metrics);
+        if self.core.peers_active() == 0 && now >= self.reseed_at && self.leaving.is_none() {
+            self.reseed_at = now + RESEED;
+            for name in self.seed_names.clone() {
+                self.start_exchange(name);
+            }
+        }
+        LoopControl::Go
+    }
+
+    async fn update_known(&mut self) {
         let known = KnownAddresses {
             incarnation: self.core.local().incarnation,
             address: self.known.address,
@@ -322,16 +340,6 @@ impl GossipEventLoop {
             self.known = KnownAddresses { addresses, ..known };
             self.save_known().await;
         }
-        self.measure_clock_skew();
-        let now = self.clock.monotonic();
-        self.lately.update_gauges(now, &self.published.metrics);
-        if self.core.peers_active() == 0 && now >= self.reseed_at && self.leaving.is_none() {
-            self.reseed_at = now + RESEED;
-            for name in self.seed_names.clone() {
-                self.start_exchange(name);
-            }
-        }
-        LoopControl::Go
     }
 
     async fn save_known(&self) {
@@ -386,7 +394,8 @@ impl GossipEventLoop {
     /// Measures the clock difference to one other member in a separate task.
     fn measure_clock_skew(&mut self) {
         let own = self.core.local().id;
-        let Some(member) = self.clocks.next(&self.core.members(), &own) else {
+        let (members, servers) = (self.published.members.load(), self.published.servers.load());
+        let Some(member) = self.clocks.next(&members, &servers, &own) else {
             return;
         };
         let Some(commands) = self.commands.upgrade() else {
@@ -402,7 +411,12 @@ impl GossipEventLoop {
         });
     }
 
-    fn clock_read(&mut self, member: &crate::member::GossipMember, skew: clock_skew::ClockSkew) {
+    fn clock_read(&mut self, member: &GossipMember, skew: clock_skew::ClockSkew) {
+        // If the member has gone in the meantime, no event would remove its measurement.
+        let current = self.core.member_named(&member.name);
+        if !current.is_some_and(|m| m.id == member.id && m.status == GossipMemberStatus::Alive) {
+            return;
+        }
         self.clocks.note(member.id.clone(), skew);
         let metrics = &self.published.metrics;
         metrics.clock_skew_millis.set(self.clocks.worst_millis());
@@ -469,6 +483,9 @@ impl GossipEventLoop {
                 GossipAction::Sync { peer } => self.sync(peer),
                 GossipAction::Event(event) => {
                     self.published.metrics.changed(&event);
+                    for member in event.members() {
+                        self.clocks.member_changed(member);
+                    }
                     events.push(event);
                 }
                 GossipAction::UserEvent(event) => self.publish_user_event(event),
@@ -517,7 +534,11 @@ impl GossipEventLoop {
             let took = self.clock.monotonic().saturating_sub(begun);
             self.published.metrics.send_durations.observe(took);
         }
-        self.publish();
+        self.publish_metrics();
+        if self.core.take_changed() {
+            self.is_known_outdated = true;
+            self.publish_members(&events);
+        }
         // Sent after the snapshot is published, so that subscribers find the change there. Having no subscriber is not
         // an error.
         if !events.is_empty()
@@ -573,7 +594,7 @@ impl GossipEventLoop {
         }
     }
 
-    fn publish(&mut self) {
+    fn publish_metrics(&self) {
         let refused = self.core.members_refused();
         let metrics = &self.published.metrics;
         metrics.members_refused.set(refused);
@@ -601,10 +622,17 @@ impl GossipEventLoop {
         metrics.flaps.set(swim.flaps);
         metrics.slow_probes.set(swim.slow_probes);
         metrics.suspects.set(self.core.suspects() as u64);
-        if !self.core.take_changed() {
-            return;
+    }
+
+    /// `events`: those since the last call.
+    fn publish_members(&self, events: &[MemberEvent]) {
+        let (members, servers) = (self.core.members(), self.published.servers.load_full());
+        let mut changed = events.iter().flat_map(MemberEvent::members);
+        if changed.any(|m| m.is_server() || servers.iter().any(|server| server.id == m.id)) {
+            self.published
+                .servers
+                .store(Arc::new(servers_among(&members)));
         }
-        let members = self.core.members();
         let count = |status| members.iter().filter(|m| m.status == status).count() as u64;
         let metrics = &self.published.metrics;
         metrics.members_alive.set(count(GossipMemberStatus::Alive));

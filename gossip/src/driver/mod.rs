@@ -30,7 +30,7 @@ use crate::events::{EventId, UserEvent};
 use crate::keyring::{FrameCipher, GossipKeyring};
 use crate::keyring_file::KeyringFile;
 use crate::known_addresses::KnownAddresses;
-use crate::member::{GossipMember, MemberEvent, MemberTags};
+use crate::member::{GossipMember, MemberEvent, MemberTags, servers_among};
 use crate::metrics::GossipMetrics;
 
 /// Capacity of the queue of commands; callers wait when it is full.
@@ -84,6 +84,7 @@ enum DriverCommand {
 /// State that the core's task publishes for all handles.
 struct PublishedPool {
     members: ArcSwap<Vec<Arc<GossipMember>>>,
+    servers: ArcSwap<Vec<Arc<GossipMember>>>,
     removed: ArcSwap<Vec<Arc<GossipMember>>>,
     local: ArcSwap<GossipMember>,
     /// `None` once the task has ended, which closes every stream.
@@ -168,6 +169,7 @@ impl Gossip {
         core.add_seeds(known.addresses.iter().map(|(_, address)| *address));
         let published = Arc::new(PublishedPool {
             members: ArcSwap::from_pointee(core.members()),
+            servers: ArcSwap::from_pointee(servers_among(&core.members())),
             removed: ArcSwap::from_pointee(core.removed_members()),
             local: ArcSwap::from_pointee(core.local()),
             coordinate: ArcSwapOption::from_pointee(core.coordinate()),
@@ -260,6 +262,12 @@ impl Gossip {
     #[must_use]
     pub fn members(&self) -> Arc<Vec<Arc<GossipMember>>> {
         self.published.members.load_full()
+    }
+
+    /// Those of [`Self::members`] that have the server role, whatever their status. Never blocks.
+    #[must_use]
+    pub fn servers(&self) -> Arc<Vec<Arc<GossipMember>>> {
+        self.published.servers.load_full()
     }
 
     /// Members that were pruned or whose time in the list has run out, as they were last. They are kept until they
@@ -428,6 +436,12 @@ pub struct EventStream {
 }
 
 impl EventStream {
+    /// Drops the events that wait. [`Gossip::members`] already has their changes.
+    pub fn skip_waiting(&mut self) {
+        self.receiver = self.receiver.resubscribe();
+        self.resync = false;
+    }
+
     /// Waits for the next event; `None` when the pool has stopped. Cancel-safe.
     ///
     /// A subscriber that fell more than 1,024 events behind gets [`MemberEvent::Resync`] instead of them.
