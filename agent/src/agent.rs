@@ -422,7 +422,7 @@ impl RunningAgent {
         for member in members.iter() {
             if member.status == weft_gossip::GossipMemberStatus::Alive {
                 alive += 1;
-                servers += usize::from(member.tag("role") == "consul");
+                servers += usize::from(member.is_server());
             }
         }
         let datacenter = &self.config().datacenter;

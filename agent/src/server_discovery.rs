@@ -7,7 +7,7 @@ use weft_gossip::{Gossip, GossipMember, GossipMemberStatus};
 
 /// The RPC address of a member, if it is a live server of `datacenter`.
 pub(crate) fn server_port(member: &GossipMember, datacenter: &str) -> Option<SocketAddr> {
-    let is_ours = member.tag("role") == "consul" && member.tag("dc") == datacenter;
+    let is_ours = member.is_server() && member.tag("dc") == datacenter;
     let port = member.tag("port").parse().ok()?;
     (is_ours && member.status == GossipMemberStatus::Alive)
         .then(|| SocketAddr::new(member.address, port))
@@ -19,7 +19,7 @@ pub(crate) fn live_servers<T>(
     datacenter: &str,
     take: impl Fn(&GossipMember, SocketAddr) -> T,
 ) -> Vec<T> {
-    let members = gossip.members();
+    let members = gossip.servers();
     let servers = members
         .iter()
         .filter_map(|member| Some(take(member, server_port(member, datacenter)?)));

@@ -39,7 +39,7 @@ pub(super) async fn run(server: &ServerCore, health: &Mutex<ServerHealth>) {
         }
         let now = server.clock.monotonic();
         // A server that was pruned from the gossip pool must leave the cluster, too.
-        let members = [gossip.members(), gossip.removed_members()];
+        let members = [gossip.servers(), gossip.removed_members()];
         let members: Vec<_> = members
             .iter()
             .flat_map(|list| list.iter().cloned())

@@ -4,7 +4,7 @@
 //! Never: deregisters a node only because gossip does not know it yet, or one that has come back since.
 //! Source: Consul docs, "Consul Architecture", gossip and catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,9 @@ use crate::server_core::ServerCore;
 
 /// Maximum time between two full comparisons, even without gossip events.
 const FULL_COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause after a comparison, for each member. Events that arrive meanwhile share the next one, so that a large pool with
+/// many changes does not keep a CPU busy.
+const PAUSE_PER_MEMBER: Duration = Duration::from_micros(20);
 /// Maximum delay until a replaced machine is noticed. An agent that seems to have started earlier than that has a wrong
 /// clock.
 const REPLACEMENT_NOTICED_WITHIN: Duration = Duration::from_mins(10);
@@ -48,6 +51,7 @@ pub(super) async fn run(server: &ServerCore) {
             wall,
             cluster: server.time.now(server.clock.monotonic(), wall),
         };
+        events.skip_waiting();
         let (removed, members) = (gossip.removed_members(), gossip.members());
         let commands = deregister_removed(&removed, &members, &server.state());
         let are_deregistered = propose_all(server, commands).await;
@@ -60,11 +64,16 @@ pub(super) async fn run(server: &ServerCore) {
             unseen_is_dead,
         );
         let is_done = propose_all(server, commands).await && are_deregistered;
-        let pause = if !is_done {
-            Duration::from_secs(1)
+        let pause = if is_done {
+            until_next(
+                server.clock.monotonic().saturating_sub(began),
+                unseen_is_dead,
+            )
         } else {
-            until_next(server.clock.monotonic(), began)
+            Duration::from_secs(1)
         };
+        let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
+        tokio::time::sleep(PAUSE_PER_MEMBER * count).await;
         tokio::select! {
             event = events.next() => if event.is_none() { tokio::time::sleep(pause).await },
             () = tokio::time::sleep(pause) => {}
@@ -82,13 +91,13 @@ async fn propose_all(server: &ServerCore, commands: Vec<Command>) -> bool {
     are_applied
 }
 
-/// Time until the next full comparison; one takes place right after `UNSEEN_CRITICAL_AFTER`.
-fn until_next(now: Duration, began: Duration) -> Duration {
-    let led_for = now.saturating_sub(began);
-    if led_for < UNSEEN_CRITICAL_AFTER {
-        UNSEEN_CRITICAL_AFTER - led_for + Duration::from_millis(10)
-    } else {
+/// Time until the next full comparison; one takes place right after `UNSEEN_CRITICAL_AFTER`, also if the last one began
+/// before that time and ended after it.
+fn until_next(led_for: Duration, has_marked_unseen: bool) -> Duration {
+    if has_marked_unseen {
         FULL_COMPARISON_INTERVAL
+    } else {
+        UNSEEN_CRITICAL_AFTER.saturating_sub(led_for) + Duration::from_millis(10)
     }
 }
 
@@ -207,14 +216,9 @@ fn register_alive(
         .node(&member.name)
         .rows
         .filter(|node| node.id.is_empty() || node.id.eq_ignore_ascii_case(&member.id));
-    let wanted = v1::Node {
-        // Tagged addresses and metadata come from the agent: keep its values for this address.
-        tagged_addresses: known.map_or_else(BTreeMap::new, |n| n.tagged_addresses.clone()),
-        meta: known.map_or_else(BTreeMap::new, |n| n.meta.clone()),
-        ..node_of(member, datacenter)
-    };
-    let node_agrees = known
-        .is_some_and(|n| n.id == wanted.id && n.address == wanted.address && n.name == wanted.name);
+    let node_agrees = known.is_some_and(|n| {
+        n.id == member.id && n.name == member.name && n.address == member.address.to_string()
+    });
     let service = server_service(member);
     let service_agrees = service.as_ref().is_none_or(|wanted| {
         read.node_services(&member.name)
@@ -228,6 +232,12 @@ fn register_alive(
     {
         return None;
     }
+    let wanted = v1::Node {
+        // Tagged addresses and metadata come from the agent: keep its values for this address.
+        tagged_addresses: known.map_or_else(BTreeMap::new, |n| n.tagged_addresses.clone()),
+        meta: known.map_or_else(BTreeMap::new, |n| n.meta.clone()),
+        ..node_of(member, datacenter)
+    };
     // The agent may register the node between this read and the write. Keep its registration then, unless the node must
     // change.
     let keep_node = known.is_none() || node_agrees;
@@ -268,8 +278,10 @@ pub(crate) fn deregister_removed(
     state: &CatalogState,
 ) -> Vec<Command> {
     let trace = ReadTrace::off();
-    let has_returned = |gone: &GossipMember| members.iter().any(|member| member.id == gone.id);
-    let gone = removed.iter().filter(|gone| !has_returned(gone));
+    let current: HashSet<&str> = members.iter().map(|member| member.id.as_str()).collect();
+    let gone = removed
+        .iter()
+        .filter(|gone| !current.contains(gone.id.as_str()));
     let nodes = gone.filter_map(|gone| {
         let node = state.read(&trace).node(&gone.name).rows?;
         let is_same = node.id.eq_ignore_ascii_case(&gone.id);
@@ -282,11 +294,20 @@ pub(crate) fn deregister_removed(
 fn mark_unseen_nodes_critical(members: &[Arc<GossipMember>], state: &CatalogState) -> Vec<Command> {
     let trace = ReadTrace::off();
     let nodes = state.read(&trace).nodes().rows;
-    let known = |name: &str| members.iter().any(|m| m.name.eq_ignore_ascii_case(name));
+    let names: HashSet<String> = members
+        .iter()
+        .map(|m| m.name.to_ascii_lowercase())
+        .collect();
+    // The node of a live member with another name is being renamed. A registration under the old name would undo that.
+    let alive = members
+        .iter()
+        .filter(|m| m.status == GossipMemberStatus::Alive);
+    let ids: HashSet<&str> = alive.map(|m| m.id.as_str()).collect();
     nodes
         .into_iter()
         .filter(|node| {
-            !known(&node.name)
+            !names.contains(&node.name.to_ascii_lowercase())
+                && !ids.contains(node.id.to_ascii_lowercase().as_str())
                 && serf_status(state, &node.name).is_some_and(|status| status != "critical")
         })
         .map(|node| {
@@ -497,6 +518,27 @@ mod tests {
         assert_eq!(settle(&mut catalog, &only, false), 0);
         settle(&mut catalog, &only, true);
         assert_eq!(serf(&catalog, "s2").as_deref(), Some("critical"));
+    }
+
+    #[test]
+    fn a_renamed_member_keeps_its_new_name() {
+        let mut catalog = Catalog::new();
+        let old = [member("old", "127.0.0.1", GossipMemberStatus::Alive)];
+        settle(&mut catalog, &old, true);
+        let renamed = [Arc::new(GossipMember {
+            name: "new".into(),
+            ..GossipMember::clone(&old[0])
+        })];
+        assert_eq!(settle(&mut catalog, &renamed, true), 1);
+        assert_eq!(serf(&catalog, "new").as_deref(), Some("passing"));
+        assert_eq!(serf(&catalog, "old"), None);
+    }
+
+    #[test]
+    fn a_long_comparison_does_not_delay_the_search_for_unseen_nodes() {
+        let late = UNSEEN_CRITICAL_AFTER + Duration::from_secs(5);
+        assert!(until_next(late, false) < Duration::from_secs(1));
+        assert_eq!(until_next(late, true), FULL_COMPARISON_INTERVAL);
     }
 
     #[test]

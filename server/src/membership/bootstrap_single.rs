@@ -55,7 +55,7 @@ impl Membership {
         if let Some(why) = unanswered_join(&asked) {
             return Ok(BootstrapStep::Wait(why));
         }
-        let pool = pool_servers(&gossip.members(), &server.config.datacenter);
+        let pool = pool_servers(&gossip.servers(), &server.config.datacenter);
         let hellos = self.hello_all(&pool).await;
         let me = (server.raft.status().id, server.config.node_name.as_str());
         Ok(next_bootstrap_step(me, &pool, &hellos))

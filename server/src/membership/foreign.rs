@@ -35,7 +35,7 @@ impl Membership {
         }
         let status = server.raft.status();
         let mut pool = pool_servers(
-            &server.gossip.load_full()?.members(),
+            &server.gossip.load_full()?.servers(),
             &server.config.datacenter,
         );
         pool.retain(|s| status.members.iter().all(|m| m.peer.id != s.raft_id));

@@ -37,7 +37,7 @@ impl Membership {
         let Some(gossip) = server.gossip.load_full() else {
             return Ok(());
         };
-        let pool = pool_servers(&gossip.members(), &server.config.datacenter);
+        let pool = pool_servers(&gossip.servers(), &server.config.datacenter);
         let hellos = self.hello_all(&pool).await;
         match hellos.values().find(|hello| hello.initialized) {
             Some(member) => self.join_through(&member.rpc_address).await,
@@ -132,7 +132,7 @@ impl Membership {
         let server = &self.server;
         let (status, state) = (server.raft.status(), server.published.load());
         let pool = server.gossip.load_full().map_or_else(Vec::new, |gossip| {
-            pool_servers(&gossip.members(), &server.config.datacenter)
+            pool_servers(&gossip.servers(), &server.config.datacenter)
         });
         let now = server.clock.monotonic();
         let seen = ClusterSnapshot {

@@ -131,7 +131,7 @@ impl Membership {
             return;
         };
         let directory: BTreeMap<RaftId, String> =
-            pool_servers(&gossip.members(), &self.server.config.datacenter)
+            pool_servers(&gossip.servers(), &self.server.config.datacenter)
                 .into_iter()
                 .filter(|s| s.alive)
                 .map(|s| (s.raft_id, s.address))
@@ -151,7 +151,7 @@ impl Membership {
         let Some(gossip) = server.gossip.load_full() else {
             return Err("gossip is not up yet".into());
         };
-        let pool = pool_servers(&gossip.members(), &server.config.datacenter);
+        let pool = pool_servers(&gossip.servers(), &server.config.datacenter);
         let hellos = self.hello_all(&pool).await;
         if let Some(member) = hellos.values().find(|hello| hello.initialized) {
             return self.join_through(&member.rpc_address).await;
