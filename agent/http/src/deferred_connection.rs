@@ -5,7 +5,7 @@
 //!
 //! Owns: which connections are deferred, and noticing that their clients have left. [`super::write_queue`] decides when
 //! they go on.
-//! Never: consumes data, refuses a connection, or delays one that begins with anything but a write of a key.
+//! Never: consumes data, refuses a connection, or delays one that begins with anything but a write of the flood's kind.
 
 use std::io;
 use std::time::Duration;
@@ -16,28 +16,31 @@ use rustix::net::{RecvFlags, recv};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::write_queue::WriteQueue;
+use super::write_queue::{WriteQueue, WriteQueues};
 
 /// Number of connections of an address that are read in any case. So a flood does not delay small clients, and one large
 /// client cannot take all turns from another.
 pub(super) const UNDEFERRED_PER_CLIENT: usize = 64;
 /// Beginning of a request that writes a key.
-const KEY_WRITE: &[u8; 11] = b"PUT /v1/kv/";
+const KEY_WRITE: &[u8] = b"PUT /v1/kv/";
+/// Beginning of a request that registers or deregisters in the catalog.
+const CATALOG_WRITE: &[u8] = b"PUT /v1/catalog/";
 /// Maximum time to wait for the first bytes. After it, the connection is served like any other.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the connection when it is to be served. `None`: its client has left. `on_deferred` is called if it has to wait.
+/// Returns the connection when it is to be served. `None`: its client has left. If it begins with a write, `must_wait` is
+/// called with the queue of that write.
 ///
 /// Errors: the runtime cannot watch the socket.
 pub(super) async fn admit(
     stream: TcpStream,
-    queue: &WriteQueue,
-    on_deferred: impl FnOnce(),
+    queues: &WriteQueues,
+    must_wait: impl FnOnce(&WriteQueue) -> bool,
 ) -> io::Result<Option<TcpStream>> {
-    if !begins_with_write(&stream).await {
+    let queue = queue_of_request(&stream, queues).await;
+    let Some(queue) = queue.filter(|queue| must_wait(queue)) else {
         return Ok(Some(stream));
-    }
-    on_deferred();
+    };
     // The runtime does not watch the socket meanwhile, so that nothing the client sends wakes it.
     let stream = stream.into_std()?;
     match queue.defer(|| has_left(&stream)).await {
@@ -46,13 +49,20 @@ pub(super) async fn admit(
     }
 }
 
-async fn begins_with_write(stream: &TcpStream) -> bool {
-    let mut start = [0; KEY_WRITE.len()];
+/// The queue of the write with which a connection begins. `None`: it begins with something else.
+async fn queue_of_request<'a>(
+    stream: &TcpStream,
+    queues: &'a WriteQueues,
+) -> Option<&'a WriteQueue> {
+    let mut start = [0; CATALOG_WRITE.len()];
     // Usually the request is there already, and needs neither a timer nor an event. After an error, `start` is as it was.
     if recv(stream, &mut start, RecvFlags::PEEK) == Err(Errno::WOULDBLOCK) {
         let _ = timeout(FIRST_BYTES_TIMEOUT, stream.peek(&mut start)).await;
     }
-    start == *KEY_WRITE
+    if start.starts_with(KEY_WRITE) {
+        return Some(&queues.keys);
+    }
+    start.starts_with(CATALOG_WRITE).then_some(&queues.catalog)
 }
 
 /// Whether the client has closed or reset the connection. hyper would drop its request in both cases.
@@ -63,13 +73,11 @@ fn has_left(stream: &std::net::TcpStream) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::write_queue::{WriteQueueMetrics, WriteQueues};
+    use crate::write_queue::WriteQueueMetrics;
 
     const WRITE: &str = "PUT /v1/kv/a HTTP/1.1\r\n";
 
@@ -88,21 +96,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_writes_of_keys_wait_and_no_byte_is_lost() {
-        let queues = WriteQueues::new(&WriteQueueMetrics::default());
-        for (text, waits) in [
-            (WRITE, true),
-            ("PUT /v1/agent/check/pass/web HTTP/1.1\r\n", false),
-            ("PUT /v1/session/renew/1 HTTP/1.1\r\n", false),
-            ("GET /v1/kv/a HTTP/1.1\r\n", false),
-            ("PUT /v1/", false),
-            ("", false),
+    async fn only_writes_of_the_flooded_queue_wait_and_no_byte_is_lost() {
+        let metrics = WriteQueueMetrics::default();
+        let queues = WriteQueues::new(&metrics);
+        let (keys, catalog) = (&queues.keys, &queues.catalog);
+        for (flooded, text, waits) in [
+            (keys, WRITE, true),
+            (keys, "PUT /v1/catalog/register HTTP/1.1\r\n", false),
+            (keys, "PUT /v1/agent/check/pass/web HTTP/1.1\r\n", false),
+            (keys, "PUT /v1/session/renew/1 HTTP/1.1\r\n", false),
+            (keys, "GET /v1/kv/a HTTP/1.1\r\n", false),
+            (keys, "PUT /v1/", false),
+            (keys, "", false),
+            (catalog, "PUT /v1/catalog/register HTTP/1.1\r\n", true),
+            (catalog, "GET /v1/catalog/nodes HTTP/1.1\r\n", false),
+            (catalog, "PUT /v1/agent/check/pass/web HTTP/1.1\r\n", false),
+            (catalog, WRITE, false),
         ] {
             let (client, server) = connection(text).await;
-            let has_waited = Cell::new(false);
-            let admitting = admit(server, &queues.keys, || has_waited.set(true));
-            let admitted = after_a_turn(admitting, &queues.keys).await;
-            assert_eq!(has_waited.get(), waits, "{text:?}");
+            let admitting = admit(server, &queues, |queue| std::ptr::eq(queue, flooded));
+            let counting = async { metrics.deferred.get() };
+            let both = async { tokio::join!(biased; admitting, counting) };
+            let (admitted, deferred) = after_a_turn(both, flooded).await;
+            assert_eq!(deferred, i64::from(waits), "{text:?}");
             drop(client);
             let (mut server, mut received) = (admitted.unwrap().unwrap(), String::new());
             server.read_to_string(&mut received).await.unwrap();
@@ -119,7 +135,10 @@ mod tests {
             if resets {
                 client.set_zero_linger().unwrap();
             }
-            let admitting = admit(server, &queues.keys, || drop(client));
+            let admitting = admit(server, &queues, |_| {
+                drop(client);
+                true
+            });
             let admitted = after_a_turn(admitting, &queues.keys).await;
             assert!(admitted.unwrap().is_none());
         }

@@ -28,6 +28,7 @@ use super::head_timeout::{ClientTimeouts, RequestProgress, TimeoutStream};
 use super::metrics::GaugeGuard;
 use super::router::{ApiRouter, ConnectionSource};
 use super::table;
+use super::write_queue::WriteQueue;
 
 /// Smallest buffer that hyper accepts.
 const BUFFER_MIN_BYTES: usize = 8 * 1024;
@@ -414,7 +415,8 @@ impl ConnectionAcceptor {
 
     /// Counts a client's new connection as deferred if it may be part of a flood of writes.
     fn try_defer(&self, client: IpAddr) -> bool {
-        self.api.writes.keys.is_flooded()
+        let writes = &self.api.writes;
+        (writes.keys.is_flooded() || writes.catalog.is_flooded())
             && (self.clients.lock().by_address.get_mut(&client))
                 .is_some_and(ClientConnections::try_defer)
     }
@@ -428,8 +430,14 @@ impl ConnectionAcceptor {
         let acceptor = Arc::clone(self);
         self.tasks.spawn(async move {
             let api = &acceptor.api;
-            let log = || api.log_deferred(client);
-            let admitted = deferred_connection::admit(stream, &api.writes.keys, log).await;
+            let must_wait = |queue: &WriteQueue| {
+                let is_flooded = queue.is_flooded();
+                if is_flooded {
+                    api.log_deferred(client);
+                }
+                is_flooded
+            };
+            let admitted = deferred_connection::admit(stream, &api.writes, must_wait).await;
             if let Some(count) = acceptor.clients.lock().by_address.get_mut(&client) {
                 count.deferred -= 1;
             }
