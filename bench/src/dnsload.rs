@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
+use quinn_udp::{Transmit, UdpSocketState};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
@@ -107,13 +108,17 @@ async fn send_on_time(
 ) -> std::io::Result<()> {
     let socket = UdpSocket::bind("127.0.0.1:0").await?;
     socket.connect(load.target).await?;
-    socket.writable().await?;
+    // The kernel cuts one buffer into datagrams (UDP GSO). With a system call for each, a CPU cannot send ten times as many
+    // queries as another one answers.
+    let segments = UdpSocketState::new((&socket).into())?;
+    let batch_max = segments.max_gso_segments().min(QUERIES_PER_TURN) * packet.len();
+    let mut batch = Vec::with_capacity(batch_max);
     let mut waiting: Vec<Option<Duration>> = vec![None; 1 << 16];
     let (mut id, mut answer) = (0_u16, [0; 4096]);
     while clock.elapsed() < load.time + ANSWER_LIMIT {
         let now = clock.elapsed();
-        let mut sent = 0;
-        while sent < QUERIES_PER_TURN {
+        batch.clear();
+        while batch.len() < batch_max {
             let Some((due, is_in_time)) = schedule.take_sendable(now) else {
                 break;
             };
@@ -121,13 +126,20 @@ async fn send_on_time(
             if !is_in_time {
                 continue;
             }
-            sent += 1;
             id = id.wrapping_add(1);
             packet[..2].copy_from_slice(&id.to_be_bytes());
-            if socket.try_send(&packet).is_ok() {
-                waiting[usize::from(id)] = Some(due);
-                tally.count_sent();
-            }
+            batch.extend_from_slice(&packet);
+            waiting[usize::from(id)] = Some(due);
+        }
+        let datagrams = Transmit {
+            destination: load.target,
+            ecn: None,
+            contents: &batch,
+            segment_size: Some(packet.len()),
+            src_ip: None,
+        };
+        if !batch.is_empty() && segments.try_send((&socket).into(), &datagrams).is_ok() {
+            tally.count_sent(batch.len() / packet.len());
         }
         while let Ok(length) = socket.try_recv(&mut answer) {
             let id = usize::from(u16::from_be_bytes([answer[0], answer[1]]));
@@ -158,5 +170,28 @@ mod tests {
         let packet = question("a.bc", 33);
         assert_eq!(packet[12..], [1, b'a', 2, b'b', b'c', 0, 0, 33, 0, 1]);
         assert_eq!(packet[4..6], [0, 1]);
+    }
+
+    #[tokio::test]
+    async fn queries_that_are_sent_together_arrive_as_single_datagrams() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let load = OpenLoad {
+            target: server.local_addr().unwrap(),
+            per_second: 100_000.0,
+            connections: 1,
+            // No query counts as late, also on a busy machine.
+            pause: ANSWER_LIMIT,
+            ramp: Duration::ZERO,
+            time: Duration::from_millis(1),
+        };
+        let (packet, tally) = (question("a.bc", 33), Rc::new(OpenTally::default()));
+        let queries = send(load, packet.clone(), Rc::clone(&tally));
+        tokio::task::LocalSet::new().run_until(queries).await;
+        assert_eq!(tally.sent_and_refused(), (100, 0));
+        let mut query = [0; 4096];
+        for id in 1..=100_u16 {
+            let length = server.recv(&mut query).await.unwrap();
+            assert_eq!(query[..length], [&id.to_be_bytes(), &packet[2..]].concat());
+        }
     }
 }

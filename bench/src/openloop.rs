@@ -21,12 +21,13 @@ use crate::stopwatch::BenchStopwatch;
 
 /// Time after which a client gives up. It then closes the connection, and all requests that wait there have failed.
 pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// Requests that this program cannot send within this time are never sent: their latency would be its own.
+/// Requests that this program cannot send within this time after [`OpenLoad::pause`] are never sent: their latency
+/// would be its own.
 const SEND_LIMIT: Duration = Duration::from_millis(100);
 /// Length of the periods for which results are counted.
 pub(crate) const WINDOW: Duration = Duration::from_millis(250);
 /// Maximum number of requests that wait for a response on a connection. Further ones fail.
-const WAITING_MAX: usize = 256;
+const WAITING_MAX: usize = 1_024;
 const READ_BYTES: usize = 16 << 10;
 /// Pause before another connection, after one that failed.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
@@ -53,6 +54,7 @@ pub(crate) struct RequestSchedule {
     next: Duration,
     every: Duration,
     end: Duration,
+    delay_max: Duration,
 }
 
 impl RequestSchedule {
@@ -64,6 +66,7 @@ impl RequestSchedule {
             next: (every + load.ramp) * number / load.connections,
             every,
             end: load.time,
+            delay_max: load.pause + SEND_LIMIT,
         }
     }
 
@@ -77,7 +80,7 @@ impl RequestSchedule {
     /// As [`Self::take_due`], and whether the request can still be sent on time.
     pub(crate) fn take_sendable(&mut self, now: Duration) -> Option<(Duration, bool)> {
         let due = self.take_due(now)?;
-        Some((due, now.saturating_sub(due) < SEND_LIMIT))
+        Some((due, now.saturating_sub(due) < self.delay_max))
     }
 
     /// Time until the next request is due.
@@ -114,8 +117,9 @@ impl OpenTally {
         self.change(due, |window| window.due += 1);
     }
 
-    pub(crate) fn count_sent(&self) {
-        self.sent.set(self.sent.get() + 1);
+    pub(crate) fn count_sent(&self, requests: usize) {
+        let requests = u32::try_from(requests).unwrap_or(u32::MAX);
+        self.sent.update(|sent| sent.saturating_add(requests));
     }
 
     /// Records the response to a request that was due at `due`.
@@ -273,9 +277,8 @@ impl OpenClient {
             Err(error) => return Err(error),
         }
         // Requests of a row differ by a few digits at most.
-        for _ in requests.unsent.len().div_ceil(length)..before {
-            self.tally.count_sent();
-        }
+        let left = requests.unsent.len().div_ceil(length);
+        self.tally.count_sent(before - left);
         Ok(())
     }
 

@@ -44,11 +44,14 @@ const PEAK_CONNECTIONS: u32 = 500;
 const SURGE_CONNECTIONS: u32 = 5_000;
 const SURGE_TIMES: f64 = 10.0;
 const SURGE_TIME: Duration = Duration::from_secs(30);
+const SURGE_RAMP: Duration = ANSWER_LIMIT;
+/// Time between two writes to a connection of the surge. With less, system calls keep one CPU from sending ten times the peak.
+const SURGE_PAUSE: Duration = Duration::from_millis(250);
 /// Half the peak is sent all the time: before the surge, during it, and for so long afterwards.
 const STEADY_SHARE: f64 = 0.5;
 const STEADY_CONNECTIONS: u32 = 100;
 const BEFORE: Duration = Duration::from_secs(4);
-const AFTER: Duration = Duration::from_secs(20);
+const AFTER: Duration = Duration::from_secs(12);
 /// Number of sockets for DNS, in place of connections.
 const DNS_SOCKETS: u32 = 16;
 const SRV: u16 = 33;
@@ -177,6 +180,7 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
             #[expect(clippy::cast_precision_loss, reason = "numbers far below 2^52")]
             figures.extend([
                 ("peak_per_s", peak),
+                ("sent_times_peak", figures["sent_per_s"] / peak),
                 ("goodput_percent", 100.0 * served / peak),
                 ("terms_passed", terms as f64),
                 ("contact_max_ms", board.contact_max_ms.get() as f64),
@@ -217,7 +221,9 @@ impl OverloadTraffic {
                     OverloadKind::StaleRead => ReadMode::Stale,
                     _ => ReadMode::Default,
                 };
-                numbered(move |n, out| system.get(out, &scattered_key(n), mode))
+                repeated(rows::KEYS, |n, out| {
+                    system.get(out, &scattered_key(n), mode)
+                })
             }
             OverloadKind::Registration => numbered(|n, out| {
                 let body = catalog::instance(n % INSTANCES, n);
@@ -300,8 +306,8 @@ impl OverloadTraffic {
             BEFORE + SURGE_TIME + AFTER,
         );
         let surge = OpenLoad {
-            pause: Duration::from_millis(100),
-            ramp: ANSWER_LIMIT,
+            pause: SURGE_PAUSE,
+            ramp: SURGE_RAMP,
             ..self.load(
                 (SURGE_TIMES - STEADY_SHARE) * peak,
                 SURGE_CONNECTIONS,
@@ -320,7 +326,9 @@ impl OverloadTraffic {
         let served = surge.served_per_second(Duration::ZERO, SURGE_TIME)
             + steady.served_per_second(from, to);
         let (sent, refused) = surge.sent_and_refused();
-        let (windows, seconds) = (steady.windows(), SURGE_TIME.as_secs_f64());
+        // On average, a connection begins in the middle of the ramp.
+        let seconds = SURGE_TIME.saturating_sub(SURGE_RAMP / 2).as_secs_f64();
+        let windows = steady.windows();
         let recovery = recovery(&windows, window_at(from), window_at(to));
         let figures = RowFigures::from([
             (
@@ -347,6 +355,20 @@ fn numbered(make: impl Fn(u64, &mut Vec<u8>) + 'static) -> RequestTemplate {
         let number = next.get();
         next.set(number + 1);
         make(number, out);
+    }))
+}
+
+/// The same `count` requests again and again. They are made in advance, which leaves more CPU time for sending.
+fn repeated(count: u64, make: impl Fn(u64, &mut Vec<u8>)) -> RequestTemplate {
+    let requests = (0..count).map(|number| {
+        let mut request = Vec::new();
+        make(number, &mut request);
+        request
+    });
+    let (requests, next) = (requests.collect::<Vec<_>>(), Cell::new(0));
+    RequestTemplate::Http(Rc::new(move |out| {
+        out.clone_from(&requests[next.get()]);
+        next.update(|index| (index + 1) % requests.len());
     }))
 }
 

@@ -38,7 +38,9 @@ pub(crate) fn is_wanted(name: &str, wanted: &[String]) -> bool {
 
 /// A value of 128 bytes that is different for each number, because writing the same value again would change nothing.
 pub(crate) fn value(number: u64) -> String {
-    format!("{number:0>VALUE_BYTES$}")
+    // `format!` would pad character by character, which is too slow for the overload rows.
+    let digits = number.to_string();
+    "0".repeat(VALUE_BYTES - digits.len()) + &digits
 }
 
 pub(crate) fn key(number: u64) -> String {
