@@ -1,6 +1,5 @@
 """What the tests of real programs share: the server's API, small web servers to be found, and one line per check."""
 
-import http.client
 import http.server
 import json
 import subprocess
@@ -42,8 +41,7 @@ def ask(url, method="GET", body=None):
             return answer.read().decode()
     except urllib.error.HTTPError as error:
         raise RuntimeError(f"{method} {url}: {error.code} {error.read().decode()}") from error
-    except (OSError, http.client.IncompleteRead):
-        # A new intention that denies a call also closes its open connections, which may be within a response.
+    except OSError:
         return None
 
 
