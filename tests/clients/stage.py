@@ -1,5 +1,6 @@
 """What the tests of real programs share: the server's API, small web servers to be found, and one line per check."""
 
+import http.client
 import http.server
 import json
 import subprocess
@@ -41,7 +42,8 @@ def ask(url, method="GET", body=None):
             return answer.read().decode()
     except urllib.error.HTTPError as error:
         raise RuntimeError(f"{method} {url}: {error.code} {error.read().decode()}") from error
-    except OSError:
+    except (OSError, http.client.IncompleteRead):
+        # A new intention that denies a call also closes its open connections, which may be within a response.
         return None
 
 
