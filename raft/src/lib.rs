@@ -9,6 +9,7 @@
 pub mod log;
 
 mod applier;
+mod checksum;
 mod compaction;
 mod config;
 #[cfg(test)]

@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
+use crate::checksum::{Sha256Digest, SnapshotChecksum};
 use crate::peer::{Peer, RaftId};
 use crate::types::{
     LogId, RaftMembership, SnapshotMeta, StoredMembership, corrupt, log_id, term_of,
@@ -31,8 +31,6 @@ const FORMAT: u32 = 1;
 /// Number of snapshots kept on disk: the current one and a fallback.
 const KEPT: usize = 2;
 const BUFFER_BYTES: usize = 256 * 1024;
-
-pub(crate) type Sha256Digest = [u8; 32];
 
 /// Content of a complete snapshot; on disk only a handle to it.
 #[derive(Clone, Debug)]
@@ -228,7 +226,7 @@ impl SnapshotStore {
         };
         Ok(IncomingSnapshot {
             sink,
-            sha: Sha256::new(),
+            sha: SnapshotChecksum::new(),
             size_bytes: 0,
         })
     }
@@ -293,13 +291,13 @@ enum SnapshotSink {
 /// A snapshot being written or received.
 pub(crate) struct IncomingSnapshot {
     sink: SnapshotSink,
-    sha: Sha256,
+    sha: SnapshotChecksum,
     size_bytes: u64,
 }
 
 impl IncomingSnapshot {
     pub(crate) fn sha256(&self) -> Sha256Digest {
-        self.sha.clone().finalize().into()
+        self.sha.digest()
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
@@ -422,13 +420,13 @@ impl ManifestPosition {
 }
 
 fn digest(mut file: File) -> io::Result<(u64, Sha256Digest)> {
-    let mut sha = Sha256::new();
+    let mut sha = SnapshotChecksum::new();
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut size_bytes = 0;
     loop {
         let read = file.read(&mut buffer)?;
         if read == 0 {
-            return Ok((size_bytes, sha.finalize().into()));
+            return Ok((size_bytes, sha.digest()));
         }
         sha.update(&buffer[..read]);
         size_bytes += read as u64;

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::conn::RaftConnection;
 use super::convert;
+use crate::checksum::{Sha256Digest, SnapshotChecksum};
 use crate::config::SNAPSHOT_CHUNK_BYTES;
 use crate::runtime::spawn;
 use crate::simulation::current_process;
-use crate::snapshot::{IncomingSnapshot, Sha256Digest, SnapshotContent, SnapshotStore};
+use crate::snapshot::{IncomingSnapshot, SnapshotContent, SnapshotStore};
 use crate::state_machine_adapter::on_thread;
 use crate::types::{RaftVote, SnapshotMeta, corrupt};
 use crate::wire::{self, frame::Kind};
@@ -101,7 +101,7 @@ fn read_ahead(data: SnapshotContent) -> io::Result<mpsc::Receiver<io::Result<Sna
 struct SnapshotPieces {
     data: SnapshotContent,
     from: Option<Box<dyn Read + Send>>,
-    sha: Sha256,
+    sha: SnapshotChecksum,
     has_ended: bool,
 }
 
@@ -110,7 +110,7 @@ impl SnapshotPieces {
         Self {
             data,
             from: None,
-            sha: Sha256::new(),
+            sha: SnapshotChecksum::new(),
             has_ended: false,
         }
     }
@@ -125,7 +125,7 @@ impl SnapshotPieces {
             .take(SNAPSHOT_CHUNK_BYTES as u64)
             .read_to_end(&mut chunk)?;
         if chunk.is_empty() {
-            return Ok(SnapshotPiece::End(self.sha.clone().finalize().into()));
+            return Ok(SnapshotPiece::End(self.sha.digest()));
         }
         self.sha.update(&chunk);
         Ok(SnapshotPiece::Chunk(Bytes::from(chunk)))
