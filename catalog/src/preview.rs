@@ -29,6 +29,7 @@ impl CatalogState {
             touched: &mut TouchedTopics::default(),
             rows: None,
             stale_nodes: None,
+            is_rebuild: false,
         };
         config_entry::command(&mut change, &command)?;
         Ok(state)

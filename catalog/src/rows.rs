@@ -13,10 +13,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use weft_proto::v1;
 
 use crate::config_entry::{Kind, ParsedConfigEntry, chain};
+use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
 use crate::mesh::address::NUMBER_MAX;
 use crate::mesh::{self, CONNECT_SCOPE};
@@ -34,6 +35,8 @@ pub(crate) struct StateChange<'a> {
     pub(crate) index: u64,
     /// Within [`Self::in_batch`]: nodes whose instances have outdated cached rows.
     pub(crate) stale_nodes: Option<BTreeSet<FoldedName>>,
+    /// The rows come from a snapshot, which has the indexes of their nodes and services too.
+    pub(crate) is_rebuild: bool,
 }
 
 impl StateChange<'_> {
@@ -61,27 +64,29 @@ impl StateChange<'_> {
     }
 
     fn bump_node(&mut self, node: &FoldedName) {
-        if self.state.nodes.contains_key(node) {
-            self.state.node_scopes.insert(node.clone(), self.index);
-            self.state.removed_nodes.remove(node);
+        if self.is_rebuild {
+            return;
+        }
+        let state = &mut *self.state;
+        let (present, removed) = (&mut state.node_scopes, &mut state.removed_nodes);
+        if state.nodes.contains_key(node) {
+            move_index(node, self.index, removed, present);
         } else {
-            self.state.node_scopes.remove(node);
-            self.state.removed_nodes.insert(node.clone(), self.index);
+            move_index(node, self.index, present, removed);
         }
         self.touched.row(WatchTopic::Node(node.clone()));
     }
 
     fn bump_service(&mut self, service: &FoldedName) {
-        if self.state.instances_by_service.contains_key(service) {
-            self.state
-                .service_scopes
-                .insert(service.clone(), self.index);
-            self.state.removed_services.remove(service);
+        if self.is_rebuild {
+            return;
+        }
+        let state = &mut *self.state;
+        let (present, removed) = (&mut state.service_scopes, &mut state.removed_services);
+        if state.instances_by_service.contains_key(service) {
+            move_index(service, self.index, removed, present);
         } else {
-            self.state.service_scopes.remove(service);
-            self.state
-                .removed_services
-                .insert(service.clone(), self.index);
+            move_index(service, self.index, present, removed);
         }
         self.touched.row(WatchTopic::Service(service.clone()));
     }
@@ -179,14 +184,11 @@ impl StateChange<'_> {
         if let Some(rows) = &mut self.rows {
             rows.add_service(node, &id, before.clone(), Some(service.clone()));
         }
-        let offered = before
-            .as_ref()
-            .and_then(|before| self.unindex_service(node, &id, before));
-        if let Ok(address) = service.address.parse::<IpAddr>() {
-            self.state
-                .service_addresses
-                .insert((address, node.clone(), id.clone()));
-        }
+        self.index_service_address(node, &id, before.as_deref(), Some(&service));
+        let offered = before.as_ref().and_then(|before| {
+            let is_replaced = before.name == service.name && self.state.nodes.contains_key(node);
+            self.unindex_instance(node, &id, before, is_replaced)
+        });
         self.refresh_instance(node, &id);
         for service in offered.into_iter().chain(mesh::offered_service(&service)) {
             self.update_virtual_address(&service);
@@ -208,7 +210,8 @@ impl StateChange<'_> {
         let Some(before) = self.state.services.remove(&NamePairRef(node, id)) else {
             return;
         };
-        if let Some(offered) = self.unindex_service(node, id, &before) {
+        self.index_service_address(node, id, Some(&before), None);
+        if let Some(offered) = self.unindex_instance(node, id, &before, false) {
             self.update_virtual_address(&offered);
         }
         self.bump_service(&keys::name(&before.name));
@@ -248,21 +251,37 @@ impl StateChange<'_> {
         }
     }
 
-    /// Removes an instance from the secondary indexes. Returns the service that it offered to the mesh.
-    fn unindex_service(
+    fn index_service_address(
+        &mut self,
+        node: &FoldedName,
+        id: &FoldedName,
+        before: Option<&v1::Service>,
+        now: Option<&v1::Service>,
+    ) {
+        replace_key(
+            &mut self.state.service_addresses,
+            [before, now].map(|service| service?.address.parse::<IpAddr>().ok()),
+            |address| (address, node.clone(), id.clone()),
+        );
+    }
+
+    /// Removes an instance's cached row. Returns the service that it offered to the mesh. `is_replaced`: the caller is
+    /// about to overwrite the row among the instances of its service, so it stays there.
+    fn unindex_instance(
         &mut self,
         node: &FoldedName,
         id: &FoldedName,
         before: &v1::Service,
+        is_replaced: bool,
     ) -> Option<FoldedName> {
-        if let Ok(address) = before.address.parse::<IpAddr>() {
-            self.state
-                .service_addresses
-                .remove(&(address, node.clone(), id.clone()));
-        }
         let name = keys::fold(&before.name);
         let key = NamePairRef(node, id);
-        let row = remove_from_group(&mut self.state.instances_by_service, &name, key);
+        let groups = &mut self.state.instances_by_service;
+        let row = if is_replaced {
+            groups.get(&*name)?.get(&key).cloned()
+        } else {
+            remove_from_group(groups, &name, key)
+        };
         let offered = row.and_then(|row| row.offers.clone())?;
         remove_from_group(&mut self.state.instances_by_mesh_service, &offered, key);
         self.bump_mesh(CONNECT_SCOPE, offered.clone());
@@ -281,18 +300,7 @@ impl StateChange<'_> {
         if let Some(rows) = &mut self.rows {
             rows.add_check(node, &id, before.clone(), Some(check.clone()));
         }
-        if let Some(before) = &before {
-            self.unindex_check(node, &id, before);
-        }
-        let service = keys::name(&check.service_id);
-        self.state
-            .checks_by_instance
-            .insert(NameTriple(node.clone(), service, id.clone()));
-        self.state.checks_by_status.insert(NameTriple(
-            Arc::from(check.status.as_str()),
-            node.clone(),
-            id,
-        ));
+        self.index_check(node, &id, before.as_deref(), Some(&check));
         if let Some(before) = before.filter(|before| before.service_id != check.service_id) {
             self.check_scope_changed(node, &before);
         }
@@ -305,7 +313,7 @@ impl StateChange<'_> {
         let Some(before) = self.state.checks.remove(&NamePairRef(node, id)) else {
             return;
         };
-        self.unindex_check(node, id, &before);
+        self.index_check(node, id, Some(&before), None);
         self.check_scope_changed(node, &before);
         if let Some(rows) = &mut self.rows {
             rows.add_check(node, id, Some(before), None);
@@ -314,16 +322,25 @@ impl StateChange<'_> {
         self.bump_node(node);
     }
 
-    fn unindex_check(&mut self, node: &FoldedName, id: &FoldedName, before: &v1::Check) {
-        let service = keys::name(&before.service_id);
-        self.state
-            .checks_by_instance
-            .remove(&NameTriple(node.clone(), service, id.clone()));
-        self.state.checks_by_status.remove(&NameTriple(
-            Arc::from(before.status.as_str()),
-            node.clone(),
-            id.clone(),
-        ));
+    /// Updates those secondary indexes of a check whose keys have changed.
+    fn index_check(
+        &mut self,
+        node: &FoldedName,
+        id: &FoldedName,
+        before: Option<&v1::Check>,
+        now: Option<&v1::Check>,
+    ) {
+        let checks = [before, now];
+        replace_key(
+            &mut self.state.checks_by_instance,
+            checks.map(|check| Some(check?.service_id.as_str())),
+            |service| NameTriple(node.clone(), keys::name(service), id.clone()),
+        );
+        replace_key(
+            &mut self.state.checks_by_status,
+            checks.map(|check| Some(check?.status.as_str())),
+            |status| NameTriple(status.into(), node.clone(), id.clone()),
+        );
     }
 
     fn check_scope_changed(&mut self, node: &FoldedName, check: &v1::Check) {
@@ -656,6 +673,38 @@ impl StateChange<'_> {
         if let Some(deadline) = deadline(before) {
             self.state.deadlines.remove(&(deadline, key.clone()));
         }
+    }
+}
+
+/// Updates a secondary index after the indexed value of a row has changed from `was` to `is`. Most changes of a row keep
+/// that value, and must not touch the index: that copies the tree nodes on the way to the key, which readers share.
+fn replace_key<V: PartialEq, K: Ord + Clone>(
+    index: &mut OrdSet<K>,
+    [was, is]: [Option<V>; 2],
+    key_of: impl Fn(V) -> K,
+) {
+    if was == is {
+        return;
+    }
+    if let Some(was) = was {
+        index.remove(&key_of(was));
+    }
+    if let Some(is) = is {
+        index.insert(key_of(is));
+    }
+}
+
+/// Records the index of a scope in `to`, and removes the scope from `from`.
+fn move_index(
+    scope: &FoldedName,
+    index: u64,
+    from: &mut HashedTable<FoldedName, u64>,
+    to: &mut HashedTable<FoldedName, u64>,
+) {
+    to.insert(scope.clone(), index);
+    // Removing a missing key copies tree nodes too.
+    if from.contains_key(scope) {
+        from.remove(scope);
     }
 }
 

@@ -4,6 +4,7 @@
 //! records and back.
 //! Never: opens a file; it works with a reader or writer.
 
+mod record_ref;
 mod state_rebuild;
 mod state_records;
 
@@ -14,6 +15,7 @@ use prost::Message;
 
 use crate::record::{RecordMessage, RestoreError, SnapshotRecord};
 use crate::state::CatalogState;
+pub(crate) use state_rebuild::rebuild;
 
 /// The first bytes of every snapshot.
 pub const MAGIC: [u8; 8] = *b"WEFTSNAP";
@@ -75,8 +77,11 @@ pub fn write(state: &CatalogState, to: &mut impl Write) -> Result<u64, SnapshotE
     };
     writer.raw(&MAGIC)?;
     writer.raw(&VERSION.to_le_bytes())?;
-    for record in state.records() {
-        writer.record(record)?;
+    let mut encoded = Vec::new();
+    for record in state.record_refs() {
+        encoded.clear();
+        record.encode(&mut encoded);
+        writer.record(&encoded)?;
     }
     writer.flush()?;
     Ok(writer.offset)
@@ -100,16 +105,12 @@ impl<W: Write> SnapshotFrameWriter<'_, W> {
         Ok(())
     }
 
-    fn record(&mut self, record: SnapshotRecord) -> Result<(), SnapshotError> {
-        let frame = RecordMessage {
-            record: Some(record),
-        };
-        if !self.buffer.is_empty() && self.buffer.len() + frame.encoded_len() > FRAME_BYTES {
+    fn record(&mut self, encoded: &[u8]) -> Result<(), SnapshotError> {
+        if !self.buffer.is_empty() && self.buffer.len() + encoded.len() > FRAME_BYTES {
             self.flush()?;
         }
-        frame
-            .encode_length_delimited(&mut self.buffer)
-            .expect("a vector has room for every record");
+        prost::encoding::encode_varint(encoded.len() as u64, &mut self.buffer);
+        self.buffer.extend_from_slice(encoded);
         Ok(())
     }
 
@@ -133,7 +134,7 @@ impl<W: Write> SnapshotFrameWriter<'_, W> {
 ///
 /// Errors: [`SnapshotError`] with frame, offset and record; no state is created.
 pub(crate) fn read_state(from: &mut impl Read) -> Result<CatalogState, SnapshotError> {
-    state_rebuild::rebuild(records(from)?)
+    rebuild(records(from)?)
 }
 
 /// Checks that a snapshot of `state` could be restored. Call it for a snapshot from a user: if its records contradict
@@ -141,7 +142,7 @@ pub(crate) fn read_state(from: &mut impl Read) -> Result<CatalogState, SnapshotE
 ///
 /// Errors: [`RestoreError::Inconsistent`].
 pub fn check_consistent(state: &CatalogState) -> Result<(), SnapshotError> {
-    match state_rebuild::rebuild(state.records().map(Ok)) {
+    match rebuild(state.records().map(Ok)) {
         Ok(_) => Ok(()),
         Err(_) => Err(RestoreError::Inconsistent.into()),
     }

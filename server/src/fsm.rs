@@ -18,6 +18,7 @@ use crate::changes::RecentChanges;
 use crate::cluster_time::ClusterTime;
 use crate::fast_apply;
 use crate::metrics::ServerMetrics;
+use crate::parallel_restore;
 use crate::published::PublishedState;
 use crate::state_hashes::StateHashes;
 
@@ -156,7 +157,7 @@ impl StateMachine for CatalogStateMachine {
 ///
 /// Errors: why no server of this version can use it.
 pub(crate) fn catalog_from_snapshot(from: &mut dyn io::Read) -> Result<Catalog, String> {
-    let catalog = Catalog::read_snapshot(&mut io::BufReader::new(from))
+    let catalog = parallel_restore::read_snapshot(&mut io::BufReader::new(from))
         .map_err(|cause| format!("snapshot cannot be restored: {cause}"))?;
     let version = catalog.state().cluster_version();
     if version > CLUSTER_VERSION_MAX {

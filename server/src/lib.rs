@@ -44,6 +44,7 @@ mod metrics;
 mod observation;
 mod observation_rounds;
 mod operator;
+mod parallel_restore;
 mod peering;
 mod primary_follower;
 mod published;

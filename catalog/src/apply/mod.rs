@@ -29,7 +29,7 @@ use std::sync::Arc;
 use weft_proto::ids::{CatalogIndex, LogIndex, UnixMillis};
 use weft_proto::v1::{self, outcome, stamped::Command};
 
-use crate::record::HASH_FORM;
+use crate::record::{HASH_FORM, SnapshotRecord};
 use crate::record_change::RecordChange;
 use crate::refusal::{CatalogCommandResult, invalid};
 use crate::row_changes::ChangedRows;
@@ -126,8 +126,15 @@ impl Catalog {
     ///
     /// Errors: [`SnapshotError`] with frame, offset and record; no catalog is created.
     pub fn read_snapshot(from: &mut impl Read) -> Result<Self, SnapshotError> {
+        Self::from_records(snapshot::records(from)?)
+    }
+
+    /// As [`Catalog::read_snapshot`], with the result of [`snapshot::records`], which another thread may produce.
+    pub fn from_records(
+        records: impl Iterator<Item = Result<SnapshotRecord, SnapshotError>>,
+    ) -> Result<Self, SnapshotError> {
         let mut catalog = Self {
-            state: snapshot::read_state(from)?,
+            state: snapshot::rebuild(records)?,
             ..Self::new()
         };
         catalog.touched.touch_everything();
@@ -258,6 +265,7 @@ impl Catalog {
             rows: Some(&mut self.rows),
             index,
             stale_nodes: None,
+            is_rebuild: false,
         };
         match command {
             Command::Register(command) => register::register(&mut change, command),

@@ -135,6 +135,7 @@ fn import_services(
         rows: None,
         index: change.index,
         stale_nodes: None,
+        is_rebuild: false,
     };
     for name in &import.removed {
         remove_service(&mut imported, now, &keys::name(name));

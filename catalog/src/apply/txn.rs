@@ -42,6 +42,7 @@ pub(crate) fn transact(
         rows: Some(&mut rows),
         index: change.index,
         stale_nodes: None,
+        is_rebuild: false,
     };
     let outcome = inner.in_batch(|inner| reads::run(&command.ops, |op| step(inner, now, op)));
     if outcome.errors.is_empty() {

@@ -20,7 +20,7 @@ use crate::topics::TouchedTopics;
 /// Rebuilds a state, including its derived indexes.
 ///
 /// Errors: those of `records`, or [`RestoreError`] if the records do not form a valid state.
-pub(super) fn rebuild(
+pub(crate) fn rebuild(
     records: impl Iterator<Item = Result<SnapshotRecord, SnapshotError>>,
 ) -> Result<CatalogState, SnapshotError> {
     let mut rebuild = StateRebuilder::default();
@@ -64,13 +64,12 @@ impl StateRebuilder {
             rows: None,
             index: meta.index,
             stale_nodes: None,
+            is_rebuild: true,
         };
         match record {
             SnapshotRecord::Meta(_) => {}
             SnapshotRecord::Node(node) => change.put_node(node),
-            SnapshotRecord::Check(check) => {
-                change.put_check(&keys::name(&check.node.clone()), check)
-            }
+            SnapshotRecord::Check(check) => change.put_check(&keys::name(&check.node), check),
             SnapshotRecord::Service(row) => {
                 let service = row
                     .service

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use weft_proto::v1;
 
+use super::record_ref::RecordRef;
 use crate::digest::HashedTable;
 use crate::keys::FoldedName;
 use crate::record::{
@@ -17,39 +18,41 @@ use crate::state::CatalogState;
 impl CatalogState {
     /// All records of this snapshot in a fixed order: equal states have equal records.
     pub fn records(&self) -> impl Iterator<Item = SnapshotRecord> + '_ {
+        self.record_refs().map(RecordRef::into_record)
+    }
+
+    /// As [`Self::records`], without copying the rows of the large tables.
+    pub(super) fn record_refs(&self) -> impl Iterator<Item = RecordRef<'_>> {
+        let services = self.services.iter();
+        let sessions = self.sessions.values();
+        let sessions = sessions.map(|row| SnapshotRecord::Session(v1::Session::clone(row)));
+        let body = std::iter::once(RecordRef::owned(SnapshotRecord::Meta(self.meta())))
+            .chain(self.nodes.values().map(|row| RecordRef::Node(row)))
+            .chain(self.checks.values().map(|row| RecordRef::Check(row)))
+            .chain(services.map(|(key, row)| RecordRef::Service(&key.0, row)))
+            .chain(sessions.map(RecordRef::owned))
+            .chain(self.kv.values().map(|row| RecordRef::Kv(row)))
+            .chain(self.other_records().map(RecordRef::owned));
         let mut count = 0_u64;
-        let body = std::iter::once(SnapshotRecord::Meta(self.meta()))
-            .chain(
-                self.nodes
-                    .values()
-                    .map(|row| SnapshotRecord::Node(v1::Node::clone(row))),
-            )
-            .chain(
-                self.checks
-                    .values()
-                    .map(|row| SnapshotRecord::Check(v1::Check::clone(row))),
-            )
-            .chain(self.services.iter().map(|(key, row)| {
-                SnapshotRecord::Service(v1::NodeService {
-                    node: key.0.to_string(),
-                    service: Some(v1::Service::clone(row)),
-                })
-            }))
-            .chain(
-                self.sessions
-                    .values()
-                    .map(|row| SnapshotRecord::Session(v1::Session::clone(row))),
-            )
-            .chain(
-                self.kv
-                    .values()
-                    .map(|row| SnapshotRecord::Kv(v1::KvEntry::clone(row))),
-            )
-            .chain(
-                self.server_keys
-                    .values()
-                    .map(|row| SnapshotRecord::ServerKey(v1::ServerKey::clone(row))),
-            )
+        let with_end = body.map(Some).chain(std::iter::once(None));
+        with_end.map(move |record| match record {
+            Some(record) => {
+                count += 1;
+                record
+            }
+            None => RecordRef::owned(SnapshotRecord::End(SnapshotEnd {
+                records: count,
+                hash: self.hash(),
+                hash_form: HASH_FORM,
+            })),
+        })
+    }
+
+    /// The records between the keys and the end.
+    fn other_records(&self) -> impl Iterator<Item = SnapshotRecord> + '_ {
+        self.server_keys
+            .values()
+            .map(|row| SnapshotRecord::ServerKey(v1::ServerKey::clone(row)))
             .chain(
                 self.autopilot
                     .iter()
@@ -84,19 +87,6 @@ impl CatalogState {
             .chain(self.peering_records())
             .chain(self.index_records())
             .chain(self.staging_records())
-            .map(Some)
-            .chain(std::iter::once(None));
-        body.map(move |record| match record {
-            Some(record) => {
-                count += 1;
-                record
-            }
-            None => SnapshotRecord::End(SnapshotEnd {
-                records: count,
-                hash: self.hash(),
-                hash_form: HASH_FORM,
-            }),
-        })
     }
 
     fn meta(&self) -> StateMetadata {

@@ -52,6 +52,7 @@ impl CatalogState {
             rows: None,
             index: frame.index,
             stale_nodes: None,
+            is_rebuild: false,
         };
         change.in_batch(|change| remove(change, &frame))?;
         change.in_batch(|change| {

@@ -1,0 +1,118 @@
+//! Restores a snapshot with two threads: one reads and decodes its records while the other inserts them.
+//!
+//! Owns: the second thread, and the queue between the two.
+//! Never: gives another result than [`Catalog::read_snapshot`], or reads beyond the last record.
+
+use std::io::Read;
+use std::sync::mpsc;
+use std::thread;
+
+use weft_catalog::snapshot::{self, SnapshotError};
+use weft_catalog::{Catalog, SnapshotRecord};
+
+/// Number of records that are handed over at once. A snapshot with fewer needs no second thread.
+const BATCH_RECORDS: usize = 512;
+/// Maximum number of batches that wait to be inserted.
+const QUEUED_BATCHES_MAX: usize = 16;
+
+/// Reads a snapshot into a new catalog.
+///
+/// Errors: those of [`Catalog::read_snapshot`].
+pub(crate) fn read_snapshot(from: &mut impl Read) -> Result<Catalog, SnapshotError> {
+    let mut records = snapshot::records(from)?;
+    let mut is_complete = false;
+    let mut records = std::iter::from_fn(move || {
+        let record = if is_complete { None } else { records.next() };
+        is_complete = matches!(record, None | Some(Ok(SnapshotRecord::End(_))));
+        record
+    });
+    let mut next_batch = || Vec::from_iter(records.by_ref().take(BATCH_RECORDS));
+    let mut batch = next_batch();
+    if batch.len() < BATCH_RECORDS {
+        return Catalog::from_records(batch.into_iter());
+    }
+    let (sender, receiver) = mpsc::sync_channel::<Vec<_>>(QUEUED_BATCHES_MAX);
+    let inserting = thread::Builder::new()
+        .name("weft-restore".to_owned())
+        .spawn(move || Catalog::from_records(receiver.into_iter().flatten()));
+    let Ok(inserting) = inserting else {
+        // The process may start no more threads.
+        return Catalog::from_records(batch.into_iter().chain(records));
+    };
+    // The queue is closed if the other thread has found an error, which it returns.
+    while !batch.is_empty() && sender.send(batch).is_ok() {
+        batch = next_batch();
+    }
+    drop(sender);
+    inserting
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::v1::{self, stamped::Command};
+
+    use super::*;
+
+    fn snapshot_with_keys(count: usize) -> Vec<u8> {
+        let mut catalog = Catalog::new();
+        for number in 0..count {
+            catalog.apply_accepted(Command::Kv(v1::KvCommand {
+                verb: v1::KvVerb::Set.into(),
+                entry: Some(v1::KvEntry {
+                    key: format!("key/{number}").into(),
+                    value: vec![7; 100].into(),
+                    ..v1::KvEntry::default()
+                }),
+            }));
+        }
+        let mut bytes = Vec::new();
+        snapshot::write(catalog.state(), &mut bytes).unwrap();
+        bytes
+    }
+
+    /// The state hash or the error, which must be the same with one thread and with two.
+    fn restore(bytes: &[u8]) -> Result<u64, String> {
+        let [parallel, plain] = [
+            read_snapshot(&mut &bytes[..]),
+            Catalog::read_snapshot(&mut &bytes[..]),
+        ]
+        .map(|read| match read {
+            Ok(catalog) => Ok(catalog.state().hash()),
+            Err(error) => Err(error.to_string()),
+        });
+        assert_eq!(parallel, plain);
+        parallel
+    }
+
+    #[test]
+    fn snapshots_of_any_size_are_restored() {
+        // A snapshot has two more records than keys.
+        let around_a_batch = BATCH_RECORDS - 3..=BATCH_RECORDS;
+        let more_than_the_queue = BATCH_RECORDS * (QUEUED_BATCHES_MAX + 4);
+        for count in around_a_batch.chain([0, more_than_the_queue]) {
+            assert!(restore(&snapshot_with_keys(count)).is_ok(), "{count} keys");
+        }
+    }
+
+    #[test]
+    fn damage_after_the_first_batch_is_reported() {
+        let mut bytes = snapshot_with_keys(BATCH_RECORDS * 6);
+        let late = bytes.len() - 1_000;
+        assert!(restore(&bytes[..late]).unwrap_err().contains("cut off"));
+        bytes[late] ^= 1;
+        assert!(restore(&bytes).unwrap_err().contains("checksum"));
+    }
+
+    #[test]
+    fn reading_ends_when_a_record_cannot_be_inserted() {
+        let bytes = snapshot_with_keys(BATCH_RECORDS * (QUEUED_BATCHES_MAX + 8));
+        // Without its first frame, the snapshot lacks the record that must come first.
+        let first_frame = 8 + u32::from_le_bytes(bytes[12..16].try_into().unwrap()) as usize;
+        let bytes = [&bytes[..12], &bytes[12 + first_frame..]].concat();
+        assert!(restore(&bytes).unwrap_err().contains("does not begin"));
+        let mut unread = &bytes[..];
+        assert!(read_snapshot(&mut unread).is_err() && !unread.is_empty());
+    }
+}
