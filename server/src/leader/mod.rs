@@ -11,6 +11,7 @@ mod autopilot;
 mod canary;
 mod certificate_keys;
 mod health;
+mod node_proposals;
 mod real_time;
 pub(crate) mod reconcile;
 mod sessions;

@@ -14,6 +14,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
+use super::node_proposals::propose_all;
 use crate::membership::tags;
 use crate::server_core::ServerCore;
 
@@ -79,16 +80,6 @@ pub(super) async fn run(server: &ServerCore) {
             () = tokio::time::sleep(pause) => {}
         }
     }
-}
-
-/// Proposes the commands in order. Returns whether all were applied.
-async fn propose_all(server: &ServerCore, commands: Vec<Command>) -> bool {
-    let mut are_applied = true;
-    for command in commands {
-        let outcome = super::propose(server, "reconcile", command).await;
-        are_applied &= outcome.is_some();
-    }
-    are_applied
 }
 
 /// Time until the next full comparison; one takes place right after `UNSEEN_CRITICAL_AFTER`, also if the last one began
