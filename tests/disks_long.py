@@ -51,6 +51,7 @@ SETTINGS = {
     "retry_interval": "1s",
     "raft_logstore": {"wal": {"segment_size_mb": 1}},
     "raft_snapshot_threshold": 1000,
+    "raft_snapshot_interval": "100ms",
     "raft_trailing_logs": 1000,
     "autopilot": {"server_stabilization_time": "1s"},
     "proxy": {"in_process": True},

@@ -388,3 +388,36 @@ impl Watcher {
         self.thread.join().expect("no index ran back");
     }
 }
+
+#[test]
+fn small_writes_to_a_large_state_cause_no_snapshot_within_the_interval() {
+    let w = World::servers(1)
+        .with("-hcl=raft_snapshot_threshold = 50")
+        .with(r#"-hcl=raft_snapshot_interval = "1h""#)
+        .start();
+    let at = w.at(1);
+    let snapshot_bytes = || -> f64 {
+        let metrics = at.get("/v1/agent/metrics?format=prometheus").unwrap().ok();
+        let text = metrics.text();
+        let mut lines = text.lines();
+        let size = lines.find_map(|line| line.strip_prefix("weft_raft_snapshot_size_bytes "));
+        size.unwrap().parse().unwrap()
+    };
+    let put_small = |prefix: &str| (0..60).for_each(|n| at.kv_put(&format!("{prefix}/{n}"), "x"));
+
+    at.kv_put("large/1", "x".repeat(400_000));
+    put_small("before");
+    let first = w.until("a snapshot with the large value", || {
+        Some(snapshot_bytes()).filter(|size| *size > 400_000.0)
+    });
+
+    put_small("after");
+    // The server decides five times a second.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    assert_eq!(snapshot_bytes(), first);
+
+    at.kv_put("large/2", "x".repeat(300_000));
+    w.until("a snapshot after enough bytes in entries", || {
+        (snapshot_bytes() > 700_000.0).then_some(())
+    });
+}

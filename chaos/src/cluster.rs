@@ -97,6 +97,7 @@ impl<'a> ChaosCluster<'a> {
             // A server that was away for some seconds needs a snapshot.
             .args([
                 "-hcl=raft_snapshot_threshold = 1000",
+                r#"-hcl=raft_snapshot_interval = "100ms""#,
                 "-hcl=raft_trailing_logs = 1000",
             ]);
         for other in self.names().into_iter().filter(|other| *other != server) {

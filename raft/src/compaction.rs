@@ -9,12 +9,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::applier::ApplyProgress;
 use crate::config::RaftNodeConfig;
 use crate::log::{LogStore, LogUsage};
 use crate::net::OpenraftHandle;
+use crate::snapshot::SnapshotStore;
 use crate::status::OpenraftMetrics;
 use crate::types::{LogId, Types};
 
@@ -25,6 +26,12 @@ const MARGIN_ENTRIES: u64 = 256;
 const PURGE_ENTRIES_MIN: u64 = 512;
 /// Number of checks (5 minutes) after which a requested but missing snapshot is requested again.
 const SNAPSHOT_CHECKS_MAX: u32 = 1_500;
+/// Bytes of snapshot that may be written for each byte of entries, within the snapshot interval. A snapshot costs as much as
+/// the state is large, so with a fixed number of entries between them, each write would too. A smaller factor would leave
+/// more entries to replay at a restart.
+///
+/// Source: Ongaro, "Consensus: Bridging Theory and Practice", §5.1.2.
+const SNAPSHOT_BYTES_PER_ENTRY_BYTE: u64 = 6;
 
 /// The state on which a decision is based. Fields ending in `_next` are an index plus one, so that 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,12 +41,16 @@ struct CompactionInputs {
     snapshot_next: u64,
     purged_next: u64,
     bytes_since_snapshot: u64,
+    last_snapshot_bytes: u64,
+    /// Time since the last snapshot was requested, or since the start.
+    last_snapshot_age: Duration,
     usage: LogUsage,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct CompactionLimits {
     snapshot_entries: u64,
+    snapshot_interval: Duration,
     snapshot_bytes: u64,
     trailing_entries: u64,
     trailing_bytes: u64,
@@ -50,7 +61,10 @@ impl CompactionLimits {
     fn wants_snapshot(&self, view: &CompactionInputs) -> bool {
         let since = view.applied_next.saturating_sub(view.snapshot_next);
         let lag = view.committed_next.saturating_sub(view.applied_next);
-        let due = since >= self.snapshot_entries
+        let is_affordable = view.last_snapshot_age >= self.snapshot_interval
+            || view.bytes_since_snapshot
+                >= view.last_snapshot_bytes / SNAPSHOT_BYTES_PER_ENTRY_BYTE;
+        let due = (since >= self.snapshot_entries && is_affordable)
             || (since > 0 && view.bytes_since_snapshot >= self.snapshot_bytes);
         due && lag <= self.trailing_entries / 2
     }
@@ -78,10 +92,12 @@ pub(crate) async fn compact_until_stopped(
     raft: OpenraftHandle,
     config: RaftNodeConfig,
     store: Arc<dyn LogStore>,
+    snapshots: Arc<SnapshotStore>,
     progress: Arc<ApplyProgress>,
 ) {
     let limits = CompactionLimits {
         snapshot_entries: config.snapshot_entries,
+        snapshot_interval: config.snapshot_interval,
         snapshot_bytes: config.snapshot_bytes,
         trailing_entries: config.trailing_entries,
         trailing_bytes: config.trailing_bytes,
@@ -91,9 +107,11 @@ pub(crate) async fn compact_until_stopped(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The index that the requested snapshot must cover, and the number of checks left to wait for it.
     let mut building: Option<(u64, u32)> = None;
+    let mut requested = Instant::now();
     loop {
         tick.tick().await;
-        let view = compaction_inputs(&metrics, store.as_ref(), &progress);
+        let age = requested.elapsed();
+        let view = compaction_inputs(&metrics, store.as_ref(), &snapshots, &progress, age);
         building = building
             .filter(|(from, looks)| view.snapshot_next < *from && *looks > 0)
             .map(|(from, looks)| (from, looks - 1));
@@ -102,6 +120,7 @@ pub(crate) async fn compact_until_stopped(
                 return;
             }
             building = Some((view.applied_next, SNAPSHOT_CHECKS_MAX));
+            requested = Instant::now();
         }
         if let Some(up_to) = limits.purge_up_to(&view)
             && raft.trigger().purge_log(up_to).await.is_err()
@@ -114,7 +133,9 @@ pub(crate) async fn compact_until_stopped(
 fn compaction_inputs(
     metrics: &openraft::alias::WatchReceiverOf<Types, OpenraftMetrics>,
     store: &dyn LogStore,
+    snapshots: &SnapshotStore,
     progress: &ApplyProgress,
+    last_snapshot_age: Duration,
 ) -> CompactionInputs {
     let metrics = metrics.borrow_watched();
     let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
@@ -124,6 +145,8 @@ fn compaction_inputs(
         snapshot_next: next(metrics.snapshot),
         purged_next: next(metrics.purged),
         bytes_since_snapshot: progress.bytes_since_snapshot.load(Ordering::Relaxed),
+        last_snapshot_bytes: snapshots.current_size_bytes(),
+        last_snapshot_age,
         usage: store.usage(),
     }
 }
@@ -134,6 +157,7 @@ mod tests {
 
     const LIMITS: CompactionLimits = CompactionLimits {
         snapshot_entries: 1_000,
+        snapshot_interval: Duration::from_secs(30),
         snapshot_bytes: 1 << 20,
         trailing_entries: 600,
         trailing_bytes: 600_000,
@@ -164,6 +188,26 @@ mod tests {
             committed_next: 2_301,
             ..view(2_000, 1_000)
         }));
+    }
+
+    #[test]
+    fn a_large_state_waits_for_a_sixth_of_its_size_in_entries_or_for_the_interval() {
+        for (last_snapshot_bytes, entries, bytes_since_snapshot, seconds, is_due) in [
+            (300_000, 1_000, 49_999, 29, false),
+            (300_000, 1_000, 50_000, 0, true),
+            (300_000, 1_000, 1_000, 30, true),
+            (300_000, 999, 50_000, 30, false),
+            // The limit in bytes bounds the log, however large the state is.
+            (1 << 30, 1, 1 << 20, 0, true),
+        ] {
+            let inputs = CompactionInputs {
+                last_snapshot_bytes,
+                bytes_since_snapshot,
+                last_snapshot_age: Duration::from_secs(seconds),
+                ..view(1_000 + entries, 1_000)
+            };
+            assert_eq!(LIMITS.wants_snapshot(&inputs), is_due, "{inputs:?}");
+        }
     }
 
     #[test]

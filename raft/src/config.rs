@@ -24,6 +24,8 @@ pub struct RaftNodeConfig {
     pub multiplier: u32,
     /// Number of entries applied since the last snapshot that triggers the next one. Default 16,384.
     pub snapshot_entries: u64,
+    /// Minimum time between two snapshots while the new entries have less than half the size of the last one. Default 30 s.
+    pub snapshot_interval: Duration,
     /// Bytes of entries applied since the last snapshot that trigger the next one. Default 256 MiB.
     pub snapshot_bytes: u64,
     /// Number of entries kept behind a snapshot for followers that lag. Default 10,240.
@@ -67,6 +69,7 @@ impl RaftNodeConfig {
             election_max: Duration::from_millis(400),
             multiplier: 1,
             snapshot_entries: 16_384,
+            snapshot_interval: Duration::from_secs(30),
             snapshot_bytes: 256 * 1024 * 1024,
             trailing_entries: 10_240,
             trailing_bytes: 1024 * 1024 * 1024,

@@ -704,7 +704,7 @@ impl RaftNodeStartup {
             raft: raft.clone(),
             votes,
             read_index: leader_reads.into_source(),
-            snapshots: self.snapshots,
+            snapshots: self.snapshots.clone(),
             metrics: metrics.clone(),
             clock: clock.clone(),
             transport: transport.clone(),
@@ -740,6 +740,7 @@ impl RaftNodeStartup {
             raft.clone(),
             config.clone(),
             store.clone(),
+            self.snapshots,
             progress.clone(),
         ));
         elect_only_voter(&raft, &config).await;

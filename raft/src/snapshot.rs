@@ -142,6 +142,12 @@ impl SnapshotStore {
         self.current.lock().clone()
     }
 
+    /// Size of the current snapshot; 0 if there is none.
+    pub(crate) fn current_size_bytes(&self) -> u64 {
+        let current = self.current.lock();
+        current.as_ref().map_or(0, |it| it.data.size_bytes())
+    }
+
     pub(crate) fn set_current(&self, stored: StoredSnapshot) {
         *self.current.lock() = Some(stored);
     }

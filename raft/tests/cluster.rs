@@ -344,6 +344,7 @@ async fn leadership_is_handed_over_on_request() {
 
 const SNAPPY: fn(&mut weft_raft::RaftNodeConfig) = |config| {
     config.snapshot_entries = 200;
+    config.snapshot_interval = Duration::ZERO;
     config.trailing_entries = 300;
 };
 

@@ -20,6 +20,7 @@ use world::{Options, World};
 /// Small on purpose: many snapshots and purges, and a follower that is away misses the log's start.
 const BUSY: fn(&mut RaftNodeConfig) = |config| {
     config.snapshot_entries = 500;
+    config.snapshot_interval = Duration::ZERO;
     config.trailing_entries = 400;
     config.trailing_bytes = 64 * 1024;
 };

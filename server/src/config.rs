@@ -95,6 +95,8 @@ pub struct ServerConfig {
     pub raft_multiplier: u32,
     /// Log entries applied between two snapshots (`raft_snapshot_threshold`).
     pub snapshot_threshold: u64,
+    /// Minimum time between two snapshots of a large state (`raft_snapshot_interval`).
+    pub snapshot_interval: Duration,
     /// Log entries kept after a snapshot for slow followers (`raft_trailing_logs`).
     pub trailing_logs: u64,
     /// Maximum time a request waits for a leader (`performance.rpc_hold_timeout`).
@@ -146,6 +148,7 @@ pub(crate) fn for_tests() -> ServerConfig {
         compare_states_interval: Duration::from_secs(60),
         raft_multiplier: 1,
         snapshot_threshold: 16_384,
+        snapshot_interval: Duration::from_secs(30),
         trailing_logs: 10_240,
         hold_timeout: Duration::from_secs(7),
         lease_reads: false,

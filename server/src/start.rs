@@ -361,6 +361,7 @@ fn raft_config(config: &ServerConfig, id: RaftId) -> RaftNodeConfig {
     RaftNodeConfig {
         multiplier: config.raft_multiplier,
         snapshot_entries: config.snapshot_threshold,
+        snapshot_interval: config.snapshot_interval,
         trailing_entries: config.trailing_logs,
         ..RaftNodeConfig::new(id, &config.datacenter)
     }

@@ -381,7 +381,7 @@ pub struct RuntimeRaftConfig {
     pub multiplier: u32,
     /// Log entries since the last snapshot that trigger a new one. Default: 16,384.
     pub snapshot_threshold: u64,
-    /// How often the threshold is checked. Default: 30 s.
+    /// Minimum time between two snapshots of a large state. Default: 30 s.
     pub snapshot_interval: Duration,
     /// Log entries kept after a snapshot, for followers that lag. Default: 10,240.
     pub trailing_logs: u64,

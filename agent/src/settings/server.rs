@@ -34,6 +34,7 @@ pub(crate) fn server_config(config: &RuntimeConfig, id: &str, seed: u64) -> Serv
         compare_states_interval: Duration::from_mins(1),
         raft_multiplier: config.raft.multiplier,
         snapshot_threshold: config.raft.snapshot_threshold,
+        snapshot_interval: config.raft.snapshot_interval,
         trailing_logs: config.raft.trailing_logs,
         hold_timeout: config.raft.rpc_hold_timeout,
         lease_reads: config.raft.lease_reads,

@@ -98,6 +98,7 @@ impl SimulatedServer {
             server.spawn(log.clone().write_back(seed));
             let mut config = RaftNodeConfig::new(peer(number).id, DATACENTER);
             config.snapshot_entries = SNAPSHOT_ENTRIES;
+            config.snapshot_interval = Duration::ZERO;
             config.trailing_entries = TRAILING_ENTRIES;
             let (catalog, machine) = CatalogReplica::new(clock.clone());
             let dialer = Arc::new(SimulatedDialer::new(number, network.clone()));

@@ -129,7 +129,7 @@ pub(crate) const TOP: &[SchemaKey] = &[
     key("raft_logstore", Section(LOGSTORE)),
     inert("raft_prevote_disabled", Bool),
     silent("raft_protocol", Int),
-    inert("raft_snapshot_interval", Duration),
+    key("raft_snapshot_interval", Duration),
     key("raft_snapshot_threshold", Int),
     key("raft_trailing_logs", Int),
     key("read_replica", Bool),
