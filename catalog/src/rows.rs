@@ -6,6 +6,7 @@
 
 mod acl;
 pub(crate) mod destination;
+mod instance;
 mod peering;
 
 use std::collections::BTreeSet;
@@ -13,17 +14,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 use weft_proto::v1;
 
 use crate::config_entry::{Kind, ParsedConfigEntry, chain};
 use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
+use crate::mesh;
 use crate::mesh::address::NUMBER_MAX;
-use crate::mesh::{self, CONNECT_SCOPE};
 use crate::prepared_query_name;
 use crate::row_changes::ChangedRows;
-use crate::state::{CatalogState, InstanceGroup, InstanceRow, MESH_CA_KEY};
+use crate::state::{CatalogState, MESH_CA_KEY};
 use crate::topics::{TableTopic, TouchedTopics, WatchTopic};
 
 /// A command that is being applied: the working state, the topics it touches, and its index.
@@ -185,15 +186,20 @@ impl StateChange<'_> {
             rows.add_service(node, &id, before.clone(), Some(service.clone()));
         }
         self.index_service_address(node, &id, before.as_deref(), Some(&service));
+        let machine = self.state.nodes.get(node).cloned();
         let offered = before.as_ref().and_then(|before| {
-            let is_replaced = before.name == service.name && self.state.nodes.contains_key(node);
+            let is_replaced = before.name == service.name && machine.is_some();
             self.unindex_instance(node, &id, before, is_replaced)
         });
-        self.refresh_instance(node, &id);
-        for service in offered.into_iter().chain(mesh::offered_service(&service)) {
+        let now_named = keys::name(&service.name);
+        let offers = mesh::offered_service(&service);
+        if let Some(machine) = machine {
+            let key = NamePair(node.clone(), id);
+            self.put_instance_row(now_named.clone(), key, machine, service, offers.clone());
+        }
+        for service in offered.into_iter().chain(offers) {
             self.update_virtual_address(&service);
         }
-        let now_named = keys::name(&service.name);
         if let Some(was_named) = before
             .map(|before| keys::name(&before.name))
             .filter(|was| *was != now_named)
@@ -265,29 +271,6 @@ impl StateChange<'_> {
         );
     }
 
-    /// Removes an instance's cached row. Returns the service that it offered to the mesh. `is_replaced`: the caller is
-    /// about to overwrite the row among the instances of its service, so it stays there.
-    fn unindex_instance(
-        &mut self,
-        node: &FoldedName,
-        id: &FoldedName,
-        before: &v1::Service,
-        is_replaced: bool,
-    ) -> Option<FoldedName> {
-        let name = keys::fold(&before.name);
-        let key = NamePairRef(node, id);
-        let groups = &mut self.state.instances_by_service;
-        let row = if is_replaced {
-            groups.get(&*name)?.get(&key).cloned()
-        } else {
-            remove_from_group(groups, &name, key)
-        };
-        let offered = row.and_then(|row| row.offers.clone())?;
-        remove_from_group(&mut self.state.instances_by_mesh_service, &offered, key);
-        self.bump_mesh(CONNECT_SCOPE, offered.clone());
-        Some(offered)
-    }
-
     // ---- checks -------------------------------------------------------------------------
 
     pub(crate) fn put_check(&mut self, node: &FoldedName, check: v1::Check) {
@@ -348,85 +331,10 @@ impl StateChange<'_> {
             self.refresh_node(node);
             return;
         }
-        let id = keys::name(&check.service_id);
-        self.refresh_instance(node, &id);
-        if let Some(service) = self.state.services.get(&NamePairRef(node, &id)) {
-            let name = keys::name(&service.name);
-            self.bump_service(&name);
-        }
+        self.refresh_instance(node, &keys::name(&check.service_id));
     }
 
-    // ---- the instances' ready-made rows -----------------------------------------------------
-
-    /// Runs `change_rows`, then rebuilds the cached rows of each changed node once. Each instance has a list of its node's
-    /// checks, so rebuilding after every check would take time quadratic in their number. `change_rows` must not read
-    /// the node or the checks of a cached row.
-    pub(crate) fn in_batch<T>(&mut self, change_rows: impl FnOnce(&mut Self) -> T) -> T {
-        let outer = self.stale_nodes.replace(BTreeSet::new());
-        let result = change_rows(self);
-        let stale = std::mem::replace(&mut self.stale_nodes, outer);
-        for node in stale.iter().flatten() {
-            self.refresh_node(node);
-        }
-        result
-    }
-
-    /// Rebuilds the cached rows of all services on a node, and marks them as changed.
-    fn refresh_node(&mut self, node: &FoldedName) {
-        if let Some(stale) = &mut self.stale_nodes {
-            stale.insert(node.clone());
-            return;
-        }
-        for id in self.service_ids(node) {
-            self.refresh_instance(node, &id);
-            if let Some(service) = self.state.services.get(&NamePairRef(node, &id)) {
-                let name = keys::name(&service.name);
-                self.bump_service(&name);
-            }
-        }
-    }
-
-    pub(crate) fn refresh_instance(&mut self, node: &FoldedName, id: &FoldedName) {
-        let state = &mut *self.state;
-        let Some(service) = state.services.get(&NamePairRef(node, id)).cloned() else {
-            return;
-        };
-        let Some(machine) = state.nodes.get(node).cloned() else {
-            return;
-        };
-        let checks = state
-            .instance_checks(node, "")
-            .chain(state.instance_checks(node, id))
-            .cloned()
-            .collect();
-        let name = keys::name(&service.name);
-        let key = NamePair(node.clone(), id.clone());
-        // The registration is only parsed again if it has changed.
-        let known = state
-            .instances_by_service
-            .get(&name)
-            .and_then(|group| group.get(&key));
-        let offers = match known.filter(|row| Arc::ptr_eq(&row.service, &service)) {
-            Some(row) => row.offers.clone(),
-            None => mesh::offered_service(&service),
-        };
-        let row = Arc::new(InstanceRow {
-            node: machine,
-            service,
-            checks,
-            offers: offers.clone(),
-        });
-        if let Some(offered) = offers {
-            let group = state
-                .instances_by_mesh_service
-                .entry(offered.clone())
-                .or_default();
-            group.insert(key.clone(), row.clone());
-            self.bump_mesh(CONNECT_SCOPE, offered);
-        }
-        let group = self.state.instances_by_service.entry(name).or_default();
-        group.insert(key, row);
-    }
+    // ---- the rows of a node ---------------------------------------------------------------
 
     /// Folded ids of the services on a node.
     pub(crate) fn service_ids(&self, node: &FoldedName) -> Vec<FoldedName> {
@@ -706,20 +614,6 @@ fn move_index(
     if from.contains_key(scope) {
         from.remove(scope);
     }
-}
-
-/// Removes an instance from a group, and the group if it is empty.
-fn remove_from_group(
-    groups: &mut OrdMap<FoldedName, InstanceGroup>,
-    name: &str,
-    key: NamePairRef<'_>,
-) -> Option<Arc<InstanceRow>> {
-    let group = groups.get_mut(name)?;
-    let row = group.remove(&key);
-    if group.is_empty() {
-        groups.remove(name);
-    }
-    row
 }
 
 /// When a session expires: twice its TTL after the last renewal, as in Consul.

@@ -16,7 +16,7 @@ use weft_proto::v1;
 
 use crate::config_entry::ParsedConfigEntry;
 use crate::digest::{HashedTable, WordHasher};
-use crate::keys::{FoldedName, NamePair, NameTriple};
+use crate::keys::{FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
 use crate::record::IndexRow;
 use crate::staged_restore::StagedRestore;
 
@@ -415,16 +415,23 @@ impl CatalogState {
         self.scalars.reaped
     }
 
-    /// The checks of one instance, sorted by check id. `service` is folded; if empty, returns the node's own checks.
-    pub(crate) fn instance_checks<'a>(
-        &'a self,
-        node: &'a str,
-        service: &'a str,
-    ) -> impl Iterator<Item = &'a Arc<v1::Check>> + 'a {
-        self.checks_by_instance
-            .range(crate::keys::NameTripleRef(node, service, "")..)
-            .take_while(move |key| *key.0 == *node && *key.1 == *service)
-            .filter_map(|key| self.checks.get(&crate::keys::NamePairRef(&key.0, &key.2)))
+    /// The node's own checks, then those of the instance, each sorted by id. Both names are folded.
+    pub(crate) fn instance_checks(&self, node: &str, service: &str) -> Vec<Arc<v1::Check>> {
+        let keys_from = |service: &str| {
+            let from = NameTripleRef(node, service, "");
+            let keys = self.checks_by_instance.range(from..);
+            keys.take_while(|key| *key.0 == *node).peekable()
+        };
+        let check = |key: &NameTriple| self.checks.get(&NamePairRef(&key.0, &key.2)).cloned();
+        let mut keys = keys_from("");
+        let of_node = std::iter::from_fn(|| keys.next_if(|key| key.1.is_empty()));
+        let mut checks: Vec<_> = of_node.filter_map(check).collect();
+        // A second search is needed only if the checks of other instances lie in between.
+        if keys.peek().is_some_and(|key| *key.1 < *service) {
+            keys = keys_from(service);
+        }
+        checks.extend(keys.take_while(|key| *key.1 == *service).filter_map(check));
+        checks
     }
 }
 
