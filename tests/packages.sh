@@ -75,15 +75,19 @@ on python3 -m http.server 9090 --bind 127.0.0.1 --directory site >/dev/null 2>&1
 expect "weft takes its services" on systemctl reload weft
 expect "web reaches db" wait_for 30 on curl -sf -m 2 http://127.0.0.1:5000/small
 agent=$(on systemctl show --value -p MainPID weft)
-# One call that takes longer than the upgrade, and many short ones.
-on curl -s --limit-rate 5M -o fetched http://127.0.0.1:5000/large &
+# One call that is read slowly until the upgrade has ended, however long that takes, and many short ones.
+slowly='until [ -e upgraded ]; do dd bs=10K count=1 iflag=fullblock status=none; sleep 0.1; done'
+on bash -o pipefail -c "curl -sS http://127.0.0.1:5000/large | { $slowly; cat; } >fetched" &
 long=$!
 on sh -c 'while ! [ -e enough ]; do curl -sf -m 5 http://127.0.0.1:5000/small || echo failed; done' >"$MACHINES/calls" &
 calls=$!
+expect "the long call has begun" wait_for 30 on test -s fetched
 expect "apt upgrades it" on sh -c 'apt-get install -y /packages/new/*.deb'
 expect "weft runs after it" wait_for 30 on curl -sf http://127.0.0.1:8500/v1/health/service/db?passing
 [ "$agent" != "$(on systemctl show --value -p MainPID weft)" ] || die "the agent was not restarted by the upgrade"
-kill -0 $long 2>/dev/null || die "the long call ended before the upgrade did: this test shows nothing"
+# The buffers on the way hold far less than the other half.
+[ "$(on stat -c %s fetched)" -lt 50000000 ] || die "the long call was nearly over before the upgrade was: this test shows nothing"
+on touch upgraded
 expect "a call that was open ends well" wait $long
 expect "and nothing of it is lost" on cmp site/large fetched
 on touch enough
