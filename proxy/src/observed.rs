@@ -11,9 +11,13 @@ use serde_json::{Value, json};
 use weft_proto::v1;
 
 use crate::access_log::line_queue::{LineDestination, LineQueue};
+use crate::telemetry::ServicePair;
 
-/// Maximum number of failures that a shard records per second.
+/// Number of failures that a shard records per second, of whichever services.
 const FAILURES_PER_SECOND: u32 = 20;
+/// Number of pairs of services whose first failure in a second is recorded even beyond that. Otherwise a service that
+/// fails all the time would hide the failures of all others.
+const FAILED_PAIRS_MAX: usize = 64;
 /// Maximum length of a path and of a detail. Both may contain what a client has sent.
 const LONG_TEXT_BYTES_MAX: usize = 1_024;
 /// Maximum length of all other texts.
@@ -25,6 +29,7 @@ pub(crate) struct ObservationWriter {
     /// `None`: no agent receives them.
     outbox: Option<Arc<LineQueue>>,
     failures: RecordLimit,
+    failed_pairs: Mutex<FailedPairs>,
 }
 
 impl ObservationWriter {
@@ -32,15 +37,26 @@ impl ObservationWriter {
         Self {
             outbox,
             failures: RecordLimit::default(),
+            failed_pairs: Mutex::default(),
         }
     }
 
     /// Writes the record of a failure, unless there were too many in this second. `now`: seconds on any clock that does
     /// not jump.
-    pub(crate) fn write_failure(&self, now: u64, record: impl FnOnce() -> v1::ObservedRequest) {
-        if self.outbox.is_some()
-            && let Some(skipped) = self.failures.admit(now, FAILURES_PER_SECOND)
-        {
+    pub(crate) fn write_failure(
+        &self,
+        now: u64,
+        pair: &ServicePair,
+        record: impl FnOnce() -> v1::ObservedRequest,
+    ) {
+        if self.outbox.is_none() {
+            return;
+        }
+        let limit = match self.failed_pairs.lock().insert(now, pair) {
+            true => u32::MAX,
+            false => FAILURES_PER_SECOND,
+        };
+        if let Some(skipped) = self.failures.admit(now, limit) {
             self.write(&v1::ObservedRequest {
                 skipped,
                 ..record()
@@ -65,6 +81,28 @@ impl ObservationWriter {
         if let Some(outbox) = &self.outbox {
             outbox.push(&LineDestination::Observed, |line| write_line(record, line));
         }
+    }
+}
+
+/// The pairs of services with a failure in one second.
+#[derive(Debug, Default)]
+struct FailedPairs {
+    second: u64,
+    pairs: Vec<ServicePair>,
+}
+
+impl FailedPairs {
+    /// Returns whether the pair is new in the second `now`, and there was room for it.
+    fn insert(&mut self, now: u64, pair: &ServicePair) -> bool {
+        if self.second != now {
+            self.second = now;
+            self.pairs.clear();
+        }
+        let is_added = self.pairs.len() < FAILED_PAIRS_MAX && !self.pairs.contains(pair);
+        if is_added {
+            self.pairs.push(pair.clone());
+        }
+        is_added
     }
 }
 
@@ -181,6 +219,7 @@ pub fn parse_line(line: &[u8]) -> Option<v1::ObservedRequest> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::TrafficDirection;
 
     fn record() -> v1::ObservedRequest {
         v1::ObservedRequest {
@@ -244,23 +283,51 @@ mod tests {
         assert_eq!(read.request_id.len(), SHORT_TEXT_BYTES_MAX);
     }
 
-    #[test]
-    fn what_exceeds_the_limit_is_counted_in_the_next_record() {
+    /// The records that are written for these failures, each with its second and its destination.
+    fn written(failures: impl IntoIterator<Item = (u64, usize)>) -> Vec<v1::ObservedRequest> {
         let outbox = Arc::new(LineQueue::default());
         let writer = ObservationWriter::new(Some(outbox.clone()));
-        for _ in 0..FAILURES_PER_SECOND + 5 {
-            writer.write_failure(7, record);
+        for (second, destination) in failures {
+            let pair = ServicePair {
+                direction: TrafficDirection::Outbound,
+                source: "web".into(),
+                destination: destination.to_string().into(),
+                instance: "web-proxy".into(),
+            };
+            writer.write_failure(second, &pair, || v1::ObservedRequest {
+                destination: destination.to_string(),
+                ..record()
+            });
         }
-        writer.write_failure(8, record);
-        writer.write_failure(8, record);
         let batch = outbox.take();
         let [(LineDestination::Observed, lines)] = &batch.parts[..] else {
             panic!("{batch:?}");
         };
-        let lines = lines.split(|byte| *byte == b'\n').filter_map(parse_line);
-        let skipped: Vec<u64> = lines.map(|record| record.skipped).collect();
+        let lines = lines.split(|byte| *byte == b'\n');
+        lines.filter_map(parse_line).collect()
+    }
+
+    #[test]
+    fn what_exceeds_the_limit_is_counted_in_the_next_record() {
+        let flood = [(7, 0); FAILURES_PER_SECOND as usize + 5];
+        let records = written(flood.into_iter().chain([(8, 0); 2]));
+        let skipped: Vec<u64> = records.iter().map(|record| record.skipped).collect();
         assert_eq!(skipped.len(), FAILURES_PER_SECOND as usize + 2);
         assert_eq!(skipped[FAILURES_PER_SECOND as usize..], [5, 0]);
         assert_eq!(skipped.iter().sum::<u64>(), 5);
+    }
+
+    #[test]
+    fn a_flood_of_failures_does_not_hide_those_of_other_services() {
+        let second = |now| [(now, 0); 100].into_iter().chain([(now, 1); 3]);
+        let records = written(second(7).chain(second(8)));
+        let others = records.iter().filter(|record| record.destination == "1");
+        assert_eq!(others.count(), 2);
+    }
+
+    #[test]
+    fn the_number_of_pairs_is_limited() {
+        let records = written((0..1_000).map(|destination| (7, destination)));
+        assert_eq!(records.len(), FAILED_PAIRS_MAX);
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Owns: their order and their bounds. Never: decides what is recorded; the proxies do.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use weft_proto::v1;
@@ -10,6 +11,8 @@ use weft_proxy::observed;
 
 /// Failures that are kept.
 const FAILURES_MAX: usize = 256;
+/// Age up to which a rare failure is kept in preference to newer, frequent ones.
+const PREFERRED_MILLIS: u64 = 5 * 60_000;
 /// Tapped requests that wait for a report.
 const TAPPED_MAX: usize = 1_024;
 /// Maximum length of a line; longer ones are dropped. The proxy process is less trusted than the agent.
@@ -70,7 +73,8 @@ impl ObservedRequests {
         let is_tapped = !request.tap.is_empty();
         if !is_tapped || has_failed(&request) {
             if recorded.failures.len() >= FAILURES_MAX {
-                recorded.failures.pop_front();
+                let position = failure_to_drop(&recorded.failures, request.began_millis);
+                recorded.failures.remove(position);
             }
             recorded.failures.push_back(request.clone());
         }
@@ -122,6 +126,23 @@ impl ObservedRequests {
     pub(super) fn forget_tapped(&self) {
         self.0.lock().tapped = VecDeque::new();
     }
+}
+
+/// Position of the failure that makes room for a new one: the oldest of the two services with the most failures. So a
+/// service that fails all the time does not displace the recent failures of others.
+fn failure_to_drop(failures: &VecDeque<v1::ObservedRequest>, now_millis: u64) -> usize {
+    let mut pairs = BTreeMap::new();
+    for (position, failure) in failures.iter().enumerate() {
+        // Unlike the time at which a long connection began, its number follows the order of arrival.
+        if now_millis.saturating_sub(failure.number) > PREFERRED_MILLIS {
+            return position;
+        }
+        let pair = pairs.entry((&failure.source, &failure.destination));
+        let (count, _) = pair.or_insert((0_usize, Reverse(position)));
+        *count += 1;
+    }
+    let most = pairs.into_values().max();
+    most.map_or(0, |(_, Reverse(oldest))| oldest)
 }
 
 fn has_failed(request: &v1::ObservedRequest) -> bool {
@@ -183,5 +204,21 @@ mod tests {
         let tapped = observed.take_tapped(0, SHIFT);
         let skipped: u64 = tapped.iter().map(|request| request.skipped).sum();
         assert_eq!((tapped.len(), skipped), (TAPPED_MAX, 976));
+    }
+
+    #[test]
+    fn a_rare_failure_outlasts_frequent_ones_for_some_minutes() {
+        let observed = ObservedRequests::default();
+        observed.add(v1::ObservedRequest {
+            destination: "rare".to_owned(),
+            ..request(1, "", "proxy.connect")
+        });
+        for _ in 0..2 * FAILURES_MAX {
+            observed.add(request(PREFERRED_MILLIS, "", "proxy.connect"));
+        }
+        assert_eq!(observed.failures(SHIFT).len(), FAILURES_MAX);
+        assert_eq!(observed.failures(SHIFT)[0].destination, "rare");
+        observed.add(request(PREFERRED_MILLIS + 2, "", "proxy.connect"));
+        assert_eq!(observed.failures(SHIFT)[0].destination, "");
     }
 }

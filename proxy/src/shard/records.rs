@@ -98,7 +98,7 @@ impl ProxyShard {
         };
         let is_audited = finished.is_some_and(|finished| finished.notes.is_audited.get());
         if !is_well || is_audited {
-            self.observe_failure(observed);
+            self.observe_failure(record.pair, observed);
         }
         if let Some(taps) = finished.and_then(|finished| finished.notes.taps.as_ref()) {
             self.observe_tapped(taps, (record.status, is_well), observed);
@@ -116,7 +116,7 @@ impl ProxyShard {
     ) {
         let observed = || with_decision(observed(record), decision, false);
         if !is_well {
-            self.observe_failure(observed);
+            self.observe_failure(record.pair, observed);
         }
         if let Some(taps) = taps {
             self.observe_tapped(taps, (record.status, is_well), observed);
@@ -126,7 +126,7 @@ impl ProxyShard {
     /// Counts and records a connection that the intentions deny, but audit mode lets pass.
     pub(super) fn audit_connection(&self, pair: &ServicePair, decision: &IntentionDecision) {
         self.telemetry.borrow_mut().refused(pair, AUDITED);
-        self.observe_failure(|| {
+        self.observe_failure(pair, || {
             let record = AccessRecord::new(pair, self.clock.wall(), Duration::ZERO);
             with_decision(observed(&record), Some(decision), true)
         });
@@ -143,13 +143,13 @@ impl ProxyShard {
         telemetry.handshake_failed(&service.name, cause.reason);
         drop(telemetry);
         self.log_failed_handshake(&service.name, cause);
-        self.observe_failure(|| {
-            let pair = ServicePair {
-                direction: TrafficDirection::Inbound,
-                source: Arc::default(),
-                destination: service.name.clone(),
-                instance: service.id.clone(),
-            };
+        let pair = ServicePair {
+            direction: TrafficDirection::Inbound,
+            source: Arc::default(),
+            destination: service.name.clone(),
+            instance: service.id.clone(),
+        };
+        self.observe_failure(&pair, || {
             let from = address.map(|address| format!("from {address}: "));
             let detail = from.unwrap_or_default() + &cause.detail;
             let record = AccessRecord {
@@ -161,9 +161,9 @@ impl ProxyShard {
         });
     }
 
-    fn observe_failure(&self, record: impl FnOnce() -> v1::ObservedRequest) {
+    fn observe_failure(&self, pair: &ServicePair, record: impl FnOnce() -> v1::ObservedRequest) {
         let now = u64::from(self.tick.get());
-        self.observed.write_failure(now, record);
+        self.observed.write_failure(now, pair, record);
     }
 
     fn observe_tapped(
