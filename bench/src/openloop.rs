@@ -31,6 +31,8 @@ const WAITING_MAX: usize = 1_024;
 const READ_BYTES: usize = 16 << 10;
 /// Pause before another connection, after one that failed.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+/// Time after which the kernel repeats a SYN that the server has dropped, because its accept queue was full.
+const SYN_RETRY: Duration = Duration::from_secs(1);
 
 /// Load of a fixed rate.
 #[derive(Debug, Clone)]
@@ -110,6 +112,7 @@ pub(crate) struct OpenTally {
     windows: RefCell<Vec<LoadWindow>>,
     sent: Cell<u32>,
     refused: Cell<u32>,
+    unconnected: Cell<u32>,
 }
 
 impl OpenTally {
@@ -158,6 +161,11 @@ impl OpenTally {
     /// Number of requests that were sent, and of those that were refused.
     pub(crate) fn sent_and_refused(&self) -> (u32, u32) {
         (self.sent.get(), self.refused.get())
+    }
+
+    /// Number of requests that failed unsent, because the server did not accept a connection in time.
+    pub(crate) fn unconnected(&self) -> u32 {
+        self.unconnected.get()
     }
 }
 
@@ -208,19 +216,36 @@ impl OpenClient {
     async fn run(mut self) {
         tokio::time::sleep(self.schedule.pause(self.clock.elapsed())).await;
         while !self.schedule.is_over() {
-            let connected = TcpStream::connect(self.load.target);
-            let is_broken = match tokio::time::timeout(ANSWER_LIMIT, connected).await {
-                Ok(Ok(stream)) => self.use_connection(&stream).await.is_err(),
-                _ => true,
-            };
-            if is_broken {
-                // What is due without a connection fails.
+            if let Some(stream) = self.connect().await {
+                if self.use_connection(&stream).await.is_ok() {
+                    continue;
+                }
+                // What is due when the server closes the connection fails.
                 while let Some(due) = self.schedule.take_due(self.clock.elapsed()) {
                     self.tally.count_due(due);
                 }
-                tokio::time::sleep(RECONNECT_PAUSE).await;
             }
+            tokio::time::sleep(RECONNECT_PAUSE).await;
         }
+    }
+
+    /// Opens a connection, and counts the requests that the server's delay has made too late.
+    async fn connect(&mut self) -> Option<TcpStream> {
+        let began = self.clock.elapsed();
+        let connected = TcpStream::connect(self.load.target);
+        let connected = tokio::time::timeout(ANSWER_LIMIT, connected).await;
+        let (stream, now) = (connected.ok().and_then(Result::ok), self.clock.elapsed());
+        let missed_until = match stream {
+            None => now,
+            Some(_) if now >= began + SYN_RETRY => now.saturating_sub(self.schedule.delay_max),
+            // A shorter delay may be that of this program.
+            Some(_) => return stream,
+        };
+        while let Some(due) = self.schedule.take_due(missed_until) {
+            self.tally.count_due(due);
+            self.tally.unconnected.update(|count| count + 1);
+        }
+        stream
     }
 
     /// Sends requests until one of them has no response within [`ANSWER_LIMIT`], or all are done.
@@ -379,5 +404,23 @@ mod tests {
             .map(|window| window.micros.len())
             .sum();
         assert_eq!((served, tally.sent_and_refused()), (100, (100, 0)));
+        assert_eq!(tally.unconnected(), 0);
+    }
+
+    #[tokio::test]
+    async fn requests_without_a_connection_are_not_counted_as_sent() {
+        // The socket holds the port, but does not listen.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (load, tally) = (
+            load(socket.local_addr().unwrap()),
+            Rc::new(OpenTally::default()),
+        );
+        let clients = send(load, Rc::new(|_| {}), Rc::clone(&tally));
+        tokio::task::LocalSet::new().run_until(clients).await;
+        assert_eq!(
+            (tally.unconnected(), tally.sent_and_refused()),
+            (100, (0, 0))
+        );
     }
 }

@@ -181,6 +181,10 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
             figures.extend([
                 ("peak_per_s", peak),
                 ("sent_times_peak", figures["sent_per_s"] / peak),
+                (
+                    "unconnected_times_peak",
+                    figures["unconnected_per_s"] / peak,
+                ),
                 ("goodput_percent", 100.0 * served / peak),
                 ("terms_passed", terms as f64),
                 ("contact_max_ms", board.contact_max_ms.get() as f64),
@@ -334,6 +338,10 @@ impl OverloadTraffic {
             (
                 "sent_per_s",
                 f64::from(sent) / seconds + STEADY_SHARE * peak,
+            ),
+            (
+                "unconnected_per_s",
+                f64::from(surge.unconnected()) / seconds,
             ),
             ("refused_per_s", f64::from(refused) / seconds),
             ("recovery_s", recovery.unwrap_or(AFTER).as_secs_f64()),

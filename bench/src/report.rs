@@ -28,7 +28,7 @@ pub(crate) struct BenchmarkRun {
 }
 
 /// Columns: heading, name of the figure, number of decimals.
-const COLUMNS: [(&str, &str, usize); 60] = [
+const COLUMNS: [(&str, &str, usize); 61] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
     ("p99 µs", "p99_us", 0),
@@ -67,6 +67,7 @@ const COLUMNS: [(&str, &str, usize); 60] = [
     ("peak/s", "peak_per_s", 0),
     ("sent/s", "sent_per_s", 0),
     ("times the peak", "sent_times_peak", 1),
+    ("plus without a connection", "unconnected_times_peak", 1),
     ("refused/s", "refused_per_s", 0),
     ("served % of peak", "goodput_percent", 0),
     ("normal after s", "recovery_s", 1),
