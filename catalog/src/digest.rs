@@ -11,7 +11,7 @@ use imbl::OrdMap;
 use prost::Message;
 use weft_proto::v1;
 
-use crate::keys::{FoldedName, NamePair, NameTriple};
+use crate::keys::{NamePair, NameTriple};
 
 /// A fast 64-bit hash that multiplies each word to 128 bits and combines both halves.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ impl DigestContent for u64 {
     }
 }
 
-impl DigestContent for FoldedName {
+impl DigestContent for Arc<str> {
     fn digest(&self, fold: &mut WordHasher) {
         fold.bytes(self.as_bytes());
     }
@@ -90,7 +90,7 @@ impl DigestContent for NameTriple {
     }
 }
 
-impl DigestContent for (FoldedName, u64) {
+impl DigestContent for (Arc<str>, u64) {
     fn digest(&self, fold: &mut WordHasher) {
         self.0.digest(fold);
         self.1.digest(fold);

@@ -5,15 +5,12 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use equivalent::{Comparable, Equivalent};
-use smol_str::SmolStr;
 
 /// A case-folded name, as used in the keys of nodes, services, checks and sessions.
-///
-/// Up to 23 bytes are stored in place. Every write copies some nodes of each tree, and in a large catalog the reference
-/// count of each name in them would be a cache miss.
-pub(crate) type FoldedName = SmolStr;
+pub(crate) type FoldedName = Arc<str>;
 
 /// Folds a name for comparison. Only ASCII is folded: Unicode tables change between compiler versions, and replicas
 /// built with different ones must agree.
@@ -27,7 +24,7 @@ pub(crate) fn fold(name: &str) -> Cow<'_, str> {
 
 /// The folded name as an owned key.
 pub(crate) fn name(text: &str) -> FoldedName {
-    SmolStr::new(fold(text))
+    Arc::from(fold(text).as_ref())
 }
 
 /// A key of two names, such as (node, service id).

@@ -72,7 +72,7 @@ pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>>
             group.is_none_or(|group| group.values().any(|row| row.service.kind.is_empty()));
         is_application && **name != *SERVERS
     });
-    names.into_iter().map(Arc::from).collect()
+    names
 }
 
 /// A service as its peers get it. Each instance has one check, with the worst status of its own checks, those of its node
