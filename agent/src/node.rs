@@ -120,8 +120,8 @@ pub(crate) fn record(config: &RuntimeConfig, id: &str) -> v1::Node {
         name: config.node.name.clone(),
         address: config.network.advertise.to_string(),
         datacenter: config.datacenter.clone(),
-        tagged_addresses: config.network.tagged_addresses.clone(),
-        meta,
+        tagged_addresses: config.network.tagged_addresses.clone().into(),
+        meta: meta.into(),
         ..v1::Node::default()
     }
 }

@@ -1,11 +1,12 @@
 //! Types shared by all crates: ids, indexes, domain records, commands, and their encodings.
 //!
-//! Owns: the protobuf records of [`v1`], distinct types for terms and indexes ([`ids`]), the time source ([`clock`]),
+//! Owns: the protobuf records of [`v1`] and their maps ([`compact_map`]), distinct types for terms and indexes ([`ids`]), the time source ([`clock`]),
 //! network coordinates ([`coordinate`]), the locality of nodes ([`locality`]), Go's duration text ([`duration`]), a histogram of durations ([`duration_histogram`])
 //! and Consul's JSON forms ([`json`]).
 //! Never: does IO, spawns a task, or contains rules of the domain.
 
 pub mod clock;
+pub mod compact_map;
 pub mod coordinate;
 pub mod duration;
 pub mod duration_histogram;

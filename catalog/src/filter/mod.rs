@@ -12,6 +12,7 @@ mod selectors;
 use std::collections::BTreeMap;
 
 use regex::Regex;
+use weft_proto::compact_map::CompactMap;
 
 use patterns::PatternBudget;
 
@@ -105,6 +106,8 @@ pub enum SelectedValue<'a> {
     Texts(&'a [String]),
     /// A map with string values.
     Map(&'a BTreeMap<String, String>),
+    /// A map of a node or a service.
+    CompactMap(&'a CompactMap),
     /// The names in a list or map whose values cannot be selected as a whole.
     Names(&'a [&'a str]),
     /// The map does not have the selected key.
@@ -312,6 +315,7 @@ impl FilterOperator {
             (Self::Empty, SelectedValue::Text(text)) => text.is_empty(),
             (Self::Empty, SelectedValue::Texts(texts)) => texts.is_empty(),
             (Self::Empty, SelectedValue::Map(map)) => map.is_empty(),
+            (Self::Empty, SelectedValue::CompactMap(map)) => map.is_empty(),
             (Self::Empty, SelectedValue::Names(names)) => names.is_empty(),
             (Self::Equal(literal), SelectedValue::Text(text)) => literal.text == text,
             (Self::Equal(literal), SelectedValue::Number(number)) => literal.number == Some(number),
@@ -321,6 +325,7 @@ impl FilterOperator {
             (Self::In(wanted), SelectedValue::Text(text)) => text.contains(wanted.as_str()),
             (Self::In(wanted), SelectedValue::Texts(texts)) => texts.contains(wanted),
             (Self::In(wanted), SelectedValue::Map(map)) => map.contains_key(wanted),
+            (Self::In(wanted), SelectedValue::CompactMap(map)) => map.contains_key(wanted),
             (Self::In(wanted), SelectedValue::Names(names)) => names.contains(&wanted.as_str()),
             (Self::Matches(pattern), SelectedValue::Text(text)) => pattern.is_match(text),
             _ => false,

@@ -4,8 +4,7 @@
 //! Never: evaluates an operator.
 //! Source: Consul HTTP API, "Filtering".
 
-use std::collections::BTreeMap;
-
+use weft_proto::compact_map::CompactMap;
 use weft_proto::v1::{Check, Node, Service, ServiceAddress};
 
 use super::{Selectable, SelectedValue, SelectorType};
@@ -13,11 +12,11 @@ use crate::service_instance::{InstanceHealth, ServiceInstance};
 
 type ValuePredicate<'t> = &'t mut dyn FnMut(SelectedValue<'_>) -> bool;
 
-fn in_map(map: &BTreeMap<String, String>, rest: &[&str], test: ValuePredicate<'_>) -> bool {
+fn in_map(map: &CompactMap, rest: &[&str], test: ValuePredicate<'_>) -> bool {
     match rest {
-        [] => test(SelectedValue::Map(map)),
+        [] => test(SelectedValue::CompactMap(map)),
         [key] => test(
-            map.get(*key)
+            map.get(key)
                 .map_or(SelectedValue::Missing, |value| SelectedValue::Text(value)),
         ),
         _ => false,
@@ -32,16 +31,12 @@ const fn map_kind(rest: &[&str]) -> Option<SelectorType> {
     }
 }
 
-fn in_addresses(
-    map: &BTreeMap<String, ServiceAddress>,
-    rest: &[&str],
-    test: ValuePredicate<'_>,
-) -> bool {
+fn in_addresses(map: &CompactMap<ServiceAddress>, rest: &[&str], test: ValuePredicate<'_>) -> bool {
     match rest {
         [] => test(SelectedValue::Names(
             &map.keys().map(String::as_str).collect::<Vec<_>>(),
         )),
-        [name, field] => test(match (map.get(*name), *field) {
+        [name, field] => test(match (map.get(name), *field) {
             (Some(address), "Address") => SelectedValue::Text(&address.address),
             (Some(address), _) => SelectedValue::Number(i64::from(address.port)),
             (None, _) => SelectedValue::Missing,

@@ -37,8 +37,8 @@ fn node_with_meta(object: &JsonObject<'_>, meta: &str) -> Result<v1::Node, Decod
         name: object.text("Node")?,
         address: object.text("Address")?,
         datacenter: object.text("Datacenter")?,
-        tagged_addresses: object.text_map("TaggedAddresses")?,
-        meta,
+        tagged_addresses: object.text_map("TaggedAddresses")?.into(),
+        meta: meta.into(),
         create_index: object.unsigned("CreateIndex")?,
         modify_index: object.unsigned("ModifyIndex")?,
     })
@@ -82,8 +82,8 @@ pub fn service(object: &JsonObject<'_>) -> Result<v1::Service, DecodeError> {
         tags: object.texts("Tags")?,
         address: object.text("Address")?,
         port: object.unsigned32("Port")?,
-        meta: object.text_map("Meta")?,
-        tagged_addresses: service_addresses(object)?,
+        meta: object.text_map("Meta")?.into(),
+        tagged_addresses: service_addresses(object)?.into(),
         weights: object
             .object("Weights")?
             .map(|weights| weights_of(&weights))
@@ -425,7 +425,10 @@ mod tests {
             register.service.unwrap(),
             &register.checks[0],
         );
-        assert_eq!((node.meta["k"].as_str(), service.id.as_str()), ("v", "pg"));
+        assert_eq!(
+            (node.meta.get("k").unwrap().as_str(), service.id.as_str()),
+            ("v", "pg")
+        );
         assert_eq!(
             (
                 check.id.as_str(),

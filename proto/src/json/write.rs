@@ -5,8 +5,6 @@
 //! Never: knows a record type.
 //! Source: Go documentation, `json.Marshal` (HTML-safe escaping) and `json.Indent`.
 
-use std::collections::BTreeMap;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -215,7 +213,7 @@ impl JsonWriter {
     }
 
     /// A map of strings; `{}` when empty.
-    pub fn string_map(&mut self, map: &BTreeMap<String, String>) {
+    pub fn string_map<'a>(&mut self, map: impl IntoIterator<Item = (&'a String, &'a String)>) {
         self.object(|json| {
             for (name, value) in map {
                 json.dynamic_key(name).string(value);

@@ -4,12 +4,13 @@
 //! Never: deregisters a node only because gossip does not know it yet, or one that has come back since.
 //! Source: Consul docs, "Consul Architecture", gossip and catalog.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::{CatalogState, NODE_REPLACEMENT_MIN_VERSION, ReadTrace};
 use weft_gossip::{GossipMember, GossipMemberStatus};
+use weft_proto::compact_map::CompactMap;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
@@ -225,8 +226,8 @@ fn register_alive(
     }
     let wanted = v1::Node {
         // Tagged addresses and metadata come from the agent: keep its values for this address.
-        tagged_addresses: known.map_or_else(BTreeMap::new, |n| n.tagged_addresses.clone()),
-        meta: known.map_or_else(BTreeMap::new, |n| n.meta.clone()),
+        tagged_addresses: known.map_or_else(CompactMap::new, |n| n.tagged_addresses.clone()),
+        meta: known.map_or_else(CompactMap::new, |n| n.meta.clone()),
         ..node_of(member, datacenter)
     };
     // The agent may register the node between this read and the write. Keep its registration then, unless the node must

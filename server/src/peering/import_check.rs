@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use weft_catalog::MESH_CUT_OFFS_MAX;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_identity::ca::{SpiffeId, TrustDomain, root_facts};
+use weft_proto::compact_map::CompactMap;
 use weft_proto::v1;
 
 use super::token::{check_peer_name, is_host_port};
@@ -138,7 +139,7 @@ fn check_instance(service: &v1::Service) -> Result<(), String> {
     check_pairs(&service.meta)
 }
 
-fn check_pairs(pairs: &BTreeMap<String, String>) -> Result<(), String> {
+fn check_pairs(pairs: &CompactMap) -> Result<(), String> {
     if pairs.len() > ITEMS_MAX {
         return Err("a record has too much metadata".to_owned());
     }

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use serde_json::{Map, Value, json};
 use weft_catalog::config_entry::form::{FieldSchema, same_name};
 use weft_catalog::mesh::{self, registration};
+use weft_proto::compact_map::CompactMap;
 use weft_proto::v1;
 
 use super::check::CheckDefinition;
@@ -74,7 +75,7 @@ pub fn record<'a>(
         tags: fields.texts(&["Tags"])?,
         address: address(fields.text(&["Address"])?)?,
         port: port(fields, "Port")?,
-        meta: checked_meta(fields.text_map(&["Meta"])?)?,
+        meta: checked_meta(fields.text_map(&["Meta"])?.into())?,
         tagged_addresses: tagged_addresses(fields, unknown)?.into_iter().collect(),
         weights: weights(fields, unknown)?,
         enable_tag_override: fields.flag(&["EnableTagOverride"])?,
@@ -153,10 +154,9 @@ pub fn with_tagged_address(mut service: v1::Service) -> v1::Service {
             address: service.address.clone(),
             port: service.port,
         };
-        service
-            .tagged_addresses
-            .entry(tag.to_owned())
-            .or_insert(own);
+        if !service.tagged_addresses.contains_key(tag) {
+            service.tagged_addresses.insert(tag.to_owned(), own);
+        }
     }
     service
 }
@@ -182,15 +182,13 @@ fn port(fields: &mut ObjectReader<'_>, name: &'static str) -> Result<u32, Defini
     }
 }
 
-fn checked_meta(
-    meta: BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>, DefinitionError> {
+fn checked_meta(meta: CompactMap) -> Result<CompactMap, DefinitionError> {
     check_meta(&meta)?;
     Ok(meta)
 }
 
 /// Validates the metadata of a service.
-pub fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), DefinitionError> {
+pub fn check_meta(meta: &CompactMap) -> Result<(), DefinitionError> {
     let refuse = |why: String| {
         Err(DefinitionError::invalid(
             "service.meta",

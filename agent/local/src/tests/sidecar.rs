@@ -52,7 +52,10 @@ async fn what_is_left_out_is_as_the_service_has_it() {
         *record,
         "all else is the service's"
     );
-    assert_eq!(record.tagged_addresses["lan_ipv4"].port, 21_000);
+    assert_eq!(
+        record.tagged_addresses.get("lan_ipv4").unwrap().port,
+        21_000
+    );
     assert_eq!((sidecar.token.as_str(), parent.is_sidecar), ("t", false));
     assert_eq!(
         proxy(&local, "web-1-sidecar-proxy"),
@@ -89,7 +92,10 @@ async fn what_is_said_holds() {
         ("edge", 5000, ["t".to_owned()].as_slice())
     );
     assert_eq!(
-        (record.meta["own"].as_str(), edge.token.as_str()),
+        (
+            record.meta.get("own").unwrap().as_str(),
+            edge.token.as_str()
+        ),
         ("1", "u")
     );
     assert_eq!(record.weights.as_ref().unwrap().passing, 9);
