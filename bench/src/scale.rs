@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use crate::catalog::{self, PER_SERVICE};
 use crate::cluster::{BenchCluster, BenchSystem};
 use crate::failover;
-use crate::figures::RowFigures;
+use crate::figures::{RowFigures, median};
 use crate::http;
 use crate::load::{self, LoadSettings};
 use crate::procfs;
@@ -19,7 +19,9 @@ use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 use crate::watch;
 
-const SIZES: [u32; 3] = [1_000, 10_000, 100_000];
+/// Numbers of instances, each with the number of times that they are loaded into new servers. A single load of the
+/// smallest takes 0.2 s, and its noise would decide the exponent.
+const SIZES: [(u32, u32); 3] = [(1_000, 7), (10_000, 3), (100_000, 1)];
 /// Number of watchers of the service that changes.
 const WATCHERS: usize = 100;
 /// Number of instances that registrations change in turn, at every size.
@@ -40,7 +42,8 @@ pub(crate) struct GrowthLimit {
 
 /// Limits of all figures. Totals may grow in proportion, and the cost of one operation not at all; both have a margin
 /// for the noise of the measurement.
-pub(crate) const GROWTH: [GrowthLimit; 10] = [
+pub(crate) const GROWTH: [GrowthLimit; 11] = [
+    total("rss_mib", "RSS"),
     total("rss_grown_mib", "RSS grown"),
     total("load_s", "load"),
     total("snapshot_ms", "snapshot"),
@@ -78,10 +81,21 @@ pub(crate) async fn scale(
     found: RowSink<'_>,
 ) -> Result<()> {
     let mut sizes = Vec::new();
-    for instances in SIZES {
+    for (instances, loads) in SIZES {
+        let mut seconds = Vec::new();
+        for _ in 1..loads {
+            let cluster = BenchCluster::ready(system, hosts, data).await?;
+            seconds.push(catalog::register_many(&cluster, instances.into()).await?["load_s"]);
+        }
         let mut cluster = BenchCluster::ready(system, hosts, data).await?;
         let figures = one(&mut cluster, instances, time).await;
-        let figures = figures.with_context(|| format!("{instances} instances"))?;
+        let mut figures = figures.with_context(|| format!("{instances} instances"))?;
+        seconds.push(figures["load_s"]);
+        let seconds = median(&seconds);
+        figures.extend([
+            ("load_s", seconds),
+            ("rate_per_s", f64::from(instances) / seconds),
+        ]);
         sizes.push((f64::from(instances), figures.clone()));
         found(format!("scale.{instances}"), figures);
     }
@@ -195,7 +209,7 @@ mod tests {
     #[test]
     fn the_slope_is_the_exponent() {
         for exponent in [0.0, 0.5, 1.0, 2.0] {
-            let points = SIZES.map(f64::from);
+            let points = SIZES.map(|(size, _)| f64::from(size));
             let points = points.map(|size| (size.ln(), (3.0 * size.powf(exponent)).ln()));
             assert!((slope(&points) - exponent).abs() < 1e-9);
         }
