@@ -3,6 +3,9 @@
 //! Owns: which parts of the reports it has, and its maximum size.
 //! Never: waits or locks: it may take a while in a large cluster, and runs on a thread for such work.
 
+use std::cmp::Reverse;
+use std::collections::HashSet;
+
 use prost::Message as _;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::v1;
@@ -14,6 +17,8 @@ use super::traffic::{CALLS_MAX, TrafficSum};
 
 /// Maximum number of refused requests in a reply, and of tapped ones; the newest count.
 const REQUESTS_MAX: usize = 1_000;
+/// Maximum number of pairs of services whose newest request is in a reply in addition. Each side counts as one.
+const PAIRS_MAX: usize = 1_000;
 /// Maximum size of the reports in a reply. Nodes beyond it are left out, as if they had not reported.
 const REPORTS_BYTES_MAX: usize = 9 << 20;
 /// Maximum size of a reply; servers accept messages of 16 MiB.
@@ -102,22 +107,53 @@ fn tapped_of(report: &mut v1::NodeReport) -> &mut Vec<v1::ObservedRequest> {
     &mut report.tapped
 }
 
-/// Keeps the newest requests of all nodes together.
+/// Keeps the newest requests of all nodes together. The newest one on each side of each pair of services stays as well, so
+/// that a service that fails on many nodes does not hide a rare failure.
 fn keep_newest(
     reports: &mut [v1::NodeReport],
     list: fn(&mut v1::NodeReport) -> &mut Vec<v1::ObservedRequest>,
 ) {
-    let mut times = Vec::new();
-    for report in reports.iter_mut() {
-        times.extend(list(report).iter().map(|request| request.began_millis));
-    }
-    let excess = times.len().saturating_sub(REQUESTS_MAX);
-    if excess == 0 {
+    let requests = reports.iter_mut().flat_map(|report| list(report).iter());
+    let mut requests: Vec<_> = requests.enumerate().collect();
+    if requests.len() <= REQUESTS_MAX {
         return;
     }
-    let (_, oldest, _) = times.select_nth_unstable(excess);
-    let oldest = *oldest;
+    requests.sort_unstable_by_key(|(_, request)| Reverse(request.began_millis));
+    let oldest = requests[REQUESTS_MAX - 1].1.began_millis;
+    let (mut is_kept, mut pairs) = (vec![false; requests.len()], HashSet::new());
+    for (position, request) in requests {
+        let pair = (&request.source, &request.destination, request.outbound);
+        let is_first = pairs.len() < PAIRS_MAX && pairs.insert(pair);
+        is_kept[position] = is_first || request.began_millis >= oldest;
+    }
+    let mut is_kept = is_kept.into_iter();
     for report in reports {
-        list(report).retain(|request| request.began_millis >= oldest);
+        list(report).retain(|_| is_kept.next() == Some(true));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(destination: &str, times: std::ops::Range<u64>) -> v1::NodeReport {
+        let request = |began_millis| v1::ObservedRequest {
+            began_millis,
+            destination: destination.to_owned(),
+            ..v1::ObservedRequest::default()
+        };
+        v1::NodeReport {
+            refusals: times.map(request).collect(),
+            ..v1::NodeReport::default()
+        }
+    }
+
+    #[test]
+    fn failures_on_many_nodes_do_not_hide_a_rare_one() {
+        let mut reports = vec![report("noisy", 100..350); 5];
+        reports.insert(2, report("rare", 1..4));
+        keep_newest(&mut reports, refusals_of);
+        assert_eq!(reports.remove(2), report("rare", 3..4));
+        assert_eq!(reports, vec![report("noisy", 150..350); 5]);
     }
 }
