@@ -3,6 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use rustix::process::{Resource, getrlimit, setrlimit};
+
 use crate::support::{World, said};
 
 /// A world whose agent `n` reads `limits.hcl` beside its flags, so that a reload can change it.
@@ -265,4 +267,40 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
     assert_eq!(w.at(1).kv_get("refused", ""), None);
     assert_eq!(w.at(1).kv_get("700", ""), None);
     w.at(1).kv_put("later", "x");
+}
+
+#[test]
+fn new_connections_of_a_flood_of_reads_wait_and_are_answered() {
+    // Together with other tests, this one needs more than the usual 1,024 files.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).unwrap();
+    let w = World::servers(3)
+        .with("-hcl=limits { http_max_conns_per_client = 10000 }")
+        .start();
+    w.at(1).kv_put("color", "red");
+    let send = |requests: &str| {
+        let mut stream = TcpStream::connect((w.address(1), 8500)).unwrap();
+        stream.write_all(requests.as_bytes()).unwrap();
+        stream
+    };
+    let read = "GET /v1/kv/color?raw HTTP/1.1\r\n\r\n";
+    let flood: Vec<_> = (0..640).map(|_| send(&read.repeat(1_000))).collect();
+
+    let patient = w.until("a deferred connection", || {
+        // These clients give up at once.
+        (0..250).for_each(|_| drop(send(read)));
+        let patient = send("GET /v1/kv/color?raw HTTP/1.0\r\n\r\n");
+        (metric(&w, 1, "weft_http_connections_deferred", "") >= 1.0).then_some(patient)
+    });
+    w.until("a warning", || {
+        w.log(1).contains("a client reads too much").then_some(())
+    });
+    let response = std::io::read_to_string(patient).unwrap();
+    assert!(response.ends_with("red"), "{response}");
+
+    drop(flood);
+    w.until("no deferred connection", || {
+        (metric(&w, 1, "weft_http_connections_deferred", "") == 0.0).then_some(())
+    });
 }

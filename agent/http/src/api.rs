@@ -20,12 +20,14 @@ use super::cache::BodyCache;
 use super::config::{HttpApiConfig, HttpDependencies, HttpLimits};
 use super::consul_metrics::ConsulMetricNaming;
 use super::decision_path::DecisionExplainer;
+use super::deferred_connection::RequestQueue;
 use super::error::ApiError;
 use super::log_throttle::HttpLogThrottle;
 use super::metrics::HttpMetrics;
 use super::observation_period::ObservationPeriod;
 use super::quantiles::RecentHistograms;
 use super::rates::{HttpRateLimits, RateLimiter};
+use super::read_backlog::ReadBacklogs;
 use super::route::ApiRoute;
 use super::waiting::BlockingQueryLimiter;
 use super::write_queue::WriteQueues;
@@ -42,6 +44,7 @@ pub(super) struct HttpApi {
     pub(super) explainer: DecisionExplainer,
     pub(super) blocking_queries: BlockingQueryLimiter,
     pub(super) writes: WriteQueues,
+    pub(super) reads: ReadBacklogs,
     log_throttle: HttpLogThrottle,
     limits: ArcSwap<HttpLimits>,
     pub(super) rates: RateLimiter,
@@ -80,6 +83,7 @@ impl HttpApi {
             explainer: DecisionExplainer::default(),
             blocking_queries: BlockingQueryLimiter::new(metrics.waiting()),
             writes: WriteQueues::new(&metrics.writes),
+            reads: ReadBacklogs::new(&metrics.writes.deferred),
             log_throttle: HttpLogThrottle::default(),
             limits: ArcSwap::from_pointee(config.limits),
             rates,
@@ -132,11 +136,18 @@ impl HttpApi {
         }
     }
 
-    /// Logs that a connection waits because of a flood of writes, at most once a second.
-    pub(super) fn log_deferred(&self, client: IpAddr) {
+    /// Logs that a connection waits because of a flood, at most once a second.
+    pub(super) fn log_deferred(&self, client: IpAddr, queue: RequestQueue<'_>) {
         let now = self.deps.clock.monotonic();
         if let Some(repeated) = self.log_throttle.admit("deferred connection", now) {
-            tracing::warn!(peer.addr = %client, repeated, "a client writes too much, so its new connections wait");
+            match queue {
+                RequestQueue::Writes(_) => {
+                    tracing::warn!(peer.addr = %client, repeated, "a client writes too much, so its new connections wait");
+                }
+                RequestQueue::Reads(_) => {
+                    tracing::warn!(peer.addr = %client, repeated, "a client reads too much, so its new connections wait");
+                }
+            }
         }
     }
 

@@ -1,21 +1,21 @@
-//! Leaves new connections of a flood of writes unread until the servers have time for them.
+//! Leaves new connections of a flood of writes or reads unread until the servers have time for them.
 //!
-//! A client that gives up on a write connects again. Setting up HTTP for the new connection and parsing a request that
+//! A client that gives up on a request connects again. Setting up HTTP for the new connection and parsing a request that
 //! will be abandoned as well costs as much as executing a write, and thousands of clients do that every second.
 //!
-//! Owns: which connections are deferred, and noticing that their clients have left. [`super::write_queue`] decides when
-//! they go on.
-//! Never: consumes data, refuses a connection, or delays one that begins with anything but a write of the flood's kind.
+//! Owns: which connections are deferred, and noticing that their clients have left. [`super::write_queue`] and
+//! [`super::read_backlog`] decide when they go on.
+//! Never: consumes data, refuses a connection, or delays one that begins with anything but a request of the flood's kind.
 
-use std::io;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::read_backlog::{ReadBacklog, ReadBacklogs};
 use super::write_queue::{WriteQueue, WriteQueues};
 
 /// Number of connections of an address that are read in any case. So a flood does not delay small clients, and one large
@@ -25,50 +25,71 @@ pub(super) const UNDEFERRED_PER_CLIENT: usize = 64;
 const KEY_WRITE: &[u8] = b"PUT /v1/kv/";
 /// Beginning of a request that registers or deregisters in the catalog.
 const CATALOG_WRITE: &[u8] = b"PUT /v1/catalog/";
+/// Number of bytes that are peeked at. A read with a longer path and query is not deferred.
+const PEEKED_BYTES: usize = 256;
 /// Maximum time to wait for the first bytes. After it, the connection is served like any other.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the connection when it is to be served. `None`: its client has left. If it begins with a write, `must_wait` is
-/// called with the queue of that write.
-///
-/// Errors: the runtime cannot watch the socket.
-pub(super) async fn admit(
-    stream: TcpStream,
-    queues: &WriteQueues,
-    must_wait: impl FnOnce(&WriteQueue) -> bool,
-) -> io::Result<Option<TcpStream>> {
-    let queue = queue_of_request(&stream, queues).await;
-    let Some(queue) = queue.filter(|queue| must_wait(queue)) else {
-        return Ok(Some(stream));
-    };
-    // The runtime does not watch the socket meanwhile, so that nothing the client sends wakes it.
-    let stream = stream.into_std()?;
-    match queue.defer(|| has_left(&stream)).await {
-        true => TcpStream::from_std(stream).map(Some),
-        false => Ok(None),
+/// Where the requests of one kind wait.
+#[derive(Clone, Copy)]
+pub(super) enum RequestQueue<'a> {
+    Writes(&'a WriteQueue),
+    Reads(&'a ReadBacklog),
+}
+
+impl<'a> RequestQueue<'a> {
+    /// The queue of the request that begins with these bytes. `None`: it is never deferred.
+    fn of(start: &[u8], writes: &'a WriteQueues, reads: &'a ReadBacklogs) -> Option<Self> {
+        if start.starts_with(KEY_WRITE) {
+            return Some(Self::Writes(&writes.keys));
+        }
+        if start.starts_with(CATALOG_WRITE) {
+            return Some(Self::Writes(&writes.catalog));
+        }
+        let rest = start.strip_prefix(b"GET ")?;
+        let target = &rest[..rest.iter().position(|byte| *byte == b' ')?];
+        reads.of(str::from_utf8(target).ok()?).map(Self::Reads)
+    }
+
+    pub(super) fn is_flooded(self) -> bool {
+        match self {
+            Self::Writes(queue) => queue.is_flooded(),
+            Self::Reads(backlog) => backlog.is_flooded(),
+        }
     }
 }
 
-/// The queue of the write with which a connection begins. `None`: it begins with something else.
-async fn queue_of_request<'a>(
-    stream: &TcpStream,
-    queues: &'a WriteQueues,
-) -> Option<&'a WriteQueue> {
-    let mut start = [0; CATALOG_WRITE.len()];
+/// Returns the connection when it is to be served. `None`: its client has left. `must_wait` is called with the queue of
+/// its first request, if that has one.
+pub(super) async fn admit(
+    stream: TcpStream,
+    (writes, reads): (&WriteQueues, &ReadBacklogs),
+    must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
+) -> Option<TcpStream> {
+    let queue = RequestQueue::of(&first_bytes(&stream).await, writes, reads);
+    let is_there = match queue.filter(|queue| must_wait(*queue)) {
+        None => true,
+        Some(RequestQueue::Writes(queue)) => queue.defer(client_left(&stream)).await,
+        Some(RequestQueue::Reads(backlog)) => backlog.defer(client_left(&stream)).await,
+    };
+    is_there.then_some(stream)
+}
+
+/// What the client has sent so far, followed by zeros.
+async fn first_bytes(stream: &TcpStream) -> [u8; PEEKED_BYTES] {
+    let mut start = [0; PEEKED_BYTES];
     // Usually the request is there already, and needs neither a timer nor an event. After an error, `start` is as it was.
     if recv(stream, &mut start, RecvFlags::PEEK) == Err(Errno::WOULDBLOCK) {
         let _ = timeout(FIRST_BYTES_TIMEOUT, stream.peek(&mut start)).await;
     }
-    if start.starts_with(KEY_WRITE) {
-        return Some(&queues.keys);
-    }
-    start.starts_with(CATALOG_WRITE).then_some(&queues.catalog)
+    start
 }
 
-/// Whether the client has closed or reset the connection. hyper would drop its request in both cases.
-fn has_left(stream: &std::net::TcpStream) -> bool {
-    let mut socket = [PollFd::new(stream, PollFlags::RDHUP)];
-    poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+/// Waits until the client has closed or reset the connection. hyper would drop its request in both cases. If this were
+/// noticed only when its turn comes, such connections would use up `limits.http_max_conns`.
+async fn client_left(stream: &TcpStream) {
+    // This interest includes the end of the stream, but not its data. An error means that the runtime stops.
+    let _ = stream.ready(Interest::PRIORITY).await;
 }
 
 #[cfg(test)]
@@ -79,6 +100,7 @@ mod tests {
     use super::*;
     use crate::write_queue::WriteQueueMetrics;
 
+    const READ: &str = "GET /v1/kv/a HTTP/1.1\r\n";
     const WRITE: &str = "PUT /v1/kv/a HTTP/1.1\r\n";
 
     /// The client's and the server's end of a connection on which the client has sent `text`.
@@ -99,6 +121,7 @@ mod tests {
     async fn only_writes_of_the_flooded_queue_wait_and_no_byte_is_lost() {
         let metrics = WriteQueueMetrics::default();
         let queues = WriteQueues::new(&metrics);
+        let reads = ReadBacklogs::new(&metrics.deferred);
         let (keys, catalog) = (&queues.keys, &queues.catalog);
         for (flooded, text, waits) in [
             (keys, WRITE, true),
@@ -114,34 +137,82 @@ mod tests {
             (catalog, WRITE, false),
         ] {
             let (client, server) = connection(text).await;
-            let admitting = admit(server, &queues, |queue| std::ptr::eq(queue, flooded));
+            let admitting = admit(
+                server,
+                (&queues, &reads),
+                |queue| matches!(queue, RequestQueue::Writes(queue) if std::ptr::eq(queue, flooded)),
+            );
             let counting = async { metrics.deferred.get() };
             let both = async { tokio::join!(biased; admitting, counting) };
             let (admitted, deferred) = after_a_turn(both, flooded).await;
             assert_eq!(deferred, i64::from(waits), "{text:?}");
             drop(client);
-            let (mut server, mut received) = (admitted.unwrap().unwrap(), String::new());
+            let (mut server, mut received) = (admitted.unwrap(), String::new());
             server.read_to_string(&mut received).await.unwrap();
             assert_eq!(received, text);
         }
     }
 
     #[tokio::test]
-    async fn a_connection_is_dropped_if_its_client_has_closed_or_reset_it() {
+    async fn a_connection_is_dropped_as_soon_as_its_client_closes_or_resets_it() {
         let metrics = WriteQueueMetrics::default();
         let queues = WriteQueues::new(&metrics);
-        for resets in [false, true] {
-            let (client, server) = connection(WRITE).await;
+        let reads = ReadBacklogs::new(&metrics.deferred);
+        let _flood = reads.of("/v1/kv/a").unwrap().flood().await;
+        for (text, resets) in [(WRITE, false), (WRITE, true), (READ, false), (READ, true)] {
+            let (mut client, server) = connection(text).await;
             if resets {
                 client.set_zero_linger().unwrap();
             }
-            let admitting = admit(server, &queues, |_| {
+            let leaving = async {
+                client.write_all(b"\r\n").await.unwrap();
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                assert_eq!(metrics.deferred.get(), 1, "data does not end the wait");
                 drop(client);
-                true
-            });
-            let admitted = after_a_turn(admitting, &queues.keys).await;
-            assert!(admitted.unwrap().is_none());
+            };
+            // No turn comes, and at the end of its time the connection would be returned.
+            let admitting = admit(server, (&queues, &reads), |_| true);
+            assert!(tokio::join!(biased; admitting, leaving).0.is_none());
         }
         assert_eq!((metrics.abandoned.get(), metrics.deferred.get()), (2, 0));
+    }
+
+    #[tokio::test]
+    async fn only_reads_of_the_flooded_kind_wait() {
+        let metrics = WriteQueueMetrics::default();
+        let queues = WriteQueues::new(&metrics);
+        let reads = ReadBacklogs::new(&metrics.deferred);
+        for (flooded, text, waits) in [
+            ("/v1/kv/a", "GET /v1/kv/b HTTP/1.1", true),
+            ("/v1/kv/a", "GET /v1/kv/stale?raw&consistent ", true),
+            ("/v1/kv/a", "GET /v1/kv/a?raw&stale= ", false),
+            ("/v1/kv/a", "GET /v1/kv/a?index=7 ", false),
+            ("/v1/kv/a", "GET /v1/kv/a?dc=far ", false),
+            ("/v1/kv/a", "GET /v1/kv/a?ind", false),
+            ("/v1/kv/a", "GET /v1/health/service/web ", false),
+            ("/v1/kv/a", WRITE, false),
+            ("/v1/kv/a?stale", "GET /v1/kv/b?stale ", true),
+            ("/v1/catalog/nodes", "GET /v1/health/service/web ", true),
+            (
+                "/v1/catalog/nodes",
+                "GET /v1/health/service/web?cached ",
+                false,
+            ),
+            (
+                "/v1/catalog/nodes",
+                "GET /v1/agent/health/service/name/web ",
+                false,
+            ),
+            ("/v1/catalog/nodes", "GET /v1/status/leader ", false),
+        ] {
+            let (_client, server) = connection(text).await;
+            let flood = reads.of(flooded).unwrap().flood().await;
+            let admitting = admit(server, (&queues, &reads), |queue| queue.is_flooded());
+            let ending = async {
+                assert_eq!(metrics.deferred.get(), i64::from(waits), "{text:?}");
+                drop(flood);
+            };
+            assert!(tokio::join!(biased; admitting, ending).0.is_some());
+        }
     }
 }

@@ -90,6 +90,7 @@ mod push;
 mod quantiles;
 mod query;
 mod rates;
+mod read_backlog;
 mod relay;
 mod replicated_rows;
 mod reply;

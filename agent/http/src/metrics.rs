@@ -137,7 +137,7 @@ impl HttpMetrics {
         );
         registry.register(
             "weft_http_connections_deferred",
-            "New connections that are not read yet, because they belong to a flood of writes",
+            "New connections that are not read yet, because they belong to a flood of writes or reads",
             metrics.writes.deferred.clone(),
         );
         registry.register(

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,12 +24,11 @@ use tokio_util::task::TaskTracker;
 
 use super::api::HttpApi;
 use super::config::{HttpApiConfig, HttpDependencies, ListenAddress, TlsSource};
-use super::deferred_connection::{self, UNDEFERRED_PER_CLIENT};
+use super::deferred_connection::{self, RequestQueue, UNDEFERRED_PER_CLIENT};
 use super::head_timeout::{ClientTimeouts, RequestProgress, TimeoutStream};
 use super::metrics::GaugeGuard;
 use super::router::{ApiRouter, ConnectionSource};
 use super::table;
-use super::write_queue::WriteQueue;
 
 /// Smallest buffer that hyper accepts.
 const BUFFER_MIN_BYTES: usize = 8 * 1024;
@@ -413,10 +413,10 @@ impl ConnectionAcceptor {
         });
     }
 
-    /// Counts a client's new connection as deferred if it may be part of a flood of writes.
+    /// Counts a client's new connection as deferred if it may be part of a flood.
     fn try_defer(&self, client: IpAddr) -> bool {
         let writes = &self.api.writes;
-        (writes.keys.is_flooded() || writes.catalog.is_flooded())
+        (writes.keys.is_flooded() || writes.catalog.is_flooded() || self.api.reads.is_any_flooded())
             && (self.clients.lock().by_address.get_mut(&client))
                 .is_some_and(ClientConnections::try_defer)
     }
@@ -430,21 +430,20 @@ impl ConnectionAcceptor {
         let acceptor = Arc::clone(self);
         self.tasks.spawn(async move {
             let api = &acceptor.api;
-            let must_wait = |queue: &WriteQueue| {
+            let must_wait = |queue: RequestQueue<'_>| {
                 let is_flooded = queue.is_flooded();
                 if is_flooded {
-                    api.log_deferred(client);
+                    api.log_deferred(client, queue);
                 }
                 is_flooded
             };
-            let admitted = deferred_connection::admit(stream, &api.writes, must_wait).await;
+            let admitted =
+                deferred_connection::admit(stream, (&api.writes, &api.reads), must_wait).await;
             if let Some(count) = acceptor.clients.lock().by_address.get_mut(&client) {
                 count.deferred -= 1;
             }
-            match admitted {
-                Ok(Some(stream)) => acceptor.serve(permit, stream, false),
-                Ok(None) => {}
-                Err(error) => tracing::warn!(error = %error, "cannot accept a connection"),
+            if let Some(stream) = admitted {
+                acceptor.serve(permit, stream, false);
             }
         });
     }
@@ -513,17 +512,24 @@ async fn serve_h1(
     let received = Arc::clone(&first);
     let stream = TimeoutStream::new(stream, answering.clone(), client_timeouts(api));
     let progress = answering.clone();
+    let last_backlog = &Mutex::new(None);
     let service = service_fn(move |request| {
         let guard = answering.begin();
         received.notify_one();
+        let backlog = api.reads.of_request(&request);
+        *last_backlog.lock() = backlog;
         let response = router.answer(request);
         async move {
-            if guard.has_to_yield() {
-                tokio::task::yield_now().await;
+            let response = pin!(async {
+                if guard.has_to_yield() {
+                    tokio::task::yield_now().await;
+                }
+                response.await
+            });
+            match backlog {
+                Some(backlog) => backlog.track(response, is_answer).await,
+                None => response.await,
             }
-            let response = response.await;
-            drop(guard);
-            response
         }
     });
     let connection = http1::Builder::new()
@@ -547,8 +553,17 @@ async fn serve_h1(
             tokio::time::timeout(DRAIN, connection).await.unwrap_or(Ok(()))
         }
     };
+    if let (Err(_), Some(backlog)) = (&result, *last_backlog.lock()) {
+        backlog.count_abandoned();
+    }
     log_end(result);
-    drop(permit);
+}
+
+/// Whether the servers could answer a request.
+fn is_answer<B, E>(result: &Result<http::Response<B>, E>) -> bool {
+    result
+        .as_ref()
+        .is_ok_and(|response| !response.status().is_server_error())
 }
 
 /// `head_max`: maximum bytes of a request's headers.

@@ -293,8 +293,8 @@ impl WriteQueue {
         writes.is_newest_first && !writes.waiting.is_empty()
     }
 
-    /// Lets a new connection wait until few writes do, or for [`OVERDUE_AFTER`]. Returns whether the client is still there then.
-    pub(super) async fn defer(&self, has_left: impl FnOnce() -> bool) -> bool {
+    /// Lets a new connection wait until few writes do, or for [`OVERDUE_AFTER`]. Returns false if `client_left` ends first.
+    pub(super) async fn defer(&self, client_left: impl Future<Output = ()>) -> bool {
         let (sender, admitted) = oneshot::channel();
         let ticket = {
             let mut writes = self.writes.lock();
@@ -304,8 +304,11 @@ impl WriteQueue {
             ticket
         };
         let _deferred = GaugeGuard::increment(&self.metrics.deferred);
-        let is_overdue = timeout(OVERDUE_AFTER, admitted).await.is_err();
-        let has_left = has_left();
+        let (has_left, is_overdue) = tokio::select! {
+            biased;
+            () = client_left => (true, false),
+            admitted = timeout(OVERDUE_AFTER, admitted) => (false, admitted.is_err()),
+        };
         let mut writes = self.writes.lock();
         writes.deferred.remove(&ticket);
         if has_left {
@@ -505,7 +508,8 @@ mod tests {
         assert!(!queue.is_flooded(), "all clients wait");
         drop(add_waiting(&queue, GIVING_UP).await);
         assert!(queue.is_flooded());
-        let [mut older, mut newer] = [(); 2].map(|()| Box::pin(queue.defer(|| false)));
+        let [mut older, mut newer] =
+            [(); 2].map(|()| Box::pin(queue.defer(std::future::pending())));
         assert_eq!(poll_immediate(&mut older).await, None);
         assert_eq!(poll_immediate(&mut newer).await, None);
         assert_eq!(queue.metrics.deferred.get(), 2);
