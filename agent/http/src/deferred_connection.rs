@@ -3,18 +3,20 @@
 //! A client that gives up on a request connects again. Setting up HTTP for the new connection and parsing a request that
 //! will be abandoned as well costs as much as executing a write, and thousands of clients do that every second.
 //!
-//! Owns: which connections are deferred, and noticing that their clients have left. [`super::write_queue`] and
-//! [`super::read_backlog`] decide when they go on.
+//! Owns: which connections are deferred. [`super::write_queue`] and [`super::read_backlog`] decide when they go on.
 //! Never: consumes data, refuses a connection, or delays one that begins with anything but a request of the flood's kind.
 
+use std::io;
+use std::net::TcpStream;
+use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::disconnect_watch::{DisconnectWatch, register_readable};
 use super::read_backlog::{ReadBacklog, ReadBacklogs};
 use super::write_queue::{WriteQueue, WriteQueues};
 
@@ -63,14 +65,17 @@ impl<'a> RequestQueue<'a> {
 /// its first request, if that has one.
 pub(super) async fn admit(
     stream: TcpStream,
+    disconnects: &DisconnectWatch,
     (writes, reads): (&WriteQueues, &ReadBacklogs),
     must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
 ) -> Option<TcpStream> {
     let queue = RequestQueue::of(&first_bytes(&stream).await, writes, reads);
+    // If this were noticed only when their turn comes, such connections would use up `limits.http_max_conns`.
+    let left = || disconnects.client_left(&stream);
     let is_there = match queue.filter(|queue| must_wait(*queue)) {
         None => true,
-        Some(RequestQueue::Writes(queue)) => queue.defer(client_left(&stream)).await,
-        Some(RequestQueue::Reads(backlog)) => backlog.defer(client_left(&stream)).await,
+        Some(RequestQueue::Writes(queue)) => queue.defer(left()).await,
+        Some(RequestQueue::Reads(backlog)) => backlog.defer(left()).await,
     };
     is_there.then_some(stream)
 }
@@ -80,22 +85,22 @@ async fn first_bytes(stream: &TcpStream) -> [u8; PEEKED_BYTES] {
     let mut start = [0; PEEKED_BYTES];
     // Usually the request is there already, and needs neither a timer nor an event. After an error, `start` is as it was.
     if recv(stream, &mut start, RecvFlags::PEEK) == Err(Errno::WOULDBLOCK) {
-        let _ = timeout(FIRST_BYTES_TIMEOUT, stream.peek(&mut start)).await;
+        let _ = timeout(FIRST_BYTES_TIMEOUT, peek(stream, &mut start)).await;
     }
     start
 }
 
-/// Waits until the client has closed or reset the connection. hyper would drop its request in both cases. If this were
-/// noticed only when its turn comes, such connections would use up `limits.http_max_conns`.
-async fn client_left(stream: &TcpStream) {
-    // This interest includes the end of the stream, but not its data. An error means that the runtime stops.
-    let _ = stream.ready(Interest::PRIORITY).await;
+async fn peek(stream: &TcpStream, to: &mut [u8]) -> io::Result<usize> {
+    let socket = register_readable(stream.as_fd())?;
+    socket
+        .async_io(Interest::READABLE, |_| stream.peek(to))
+        .await
 }
 
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::write_queue::WriteQueueMetrics;
@@ -110,6 +115,19 @@ mod tests {
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(text.as_bytes()).await.unwrap();
         (client, listener.accept().await.unwrap().0)
+    }
+
+    /// As [`super::admit`], with a watch of its own.
+    async fn admit(
+        stream: TcpStream,
+        queues: (&WriteQueues, &ReadBacklogs),
+        must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
+    ) -> Option<TcpStream> {
+        let (stream, watch) = (stream.into_std().unwrap(), DisconnectWatch::new().unwrap());
+        tokio::select! {
+            stream = super::admit(stream, &watch, queues, must_wait) => Some(TcpStream::from_std(stream?).unwrap()),
+            ended = watch.run() => panic!("{ended:?}"),
+        }
     }
 
     /// Ends a turn while `admitting` waits.

@@ -1,4 +1,4 @@
-//! Listeners and connections.
+//! Connections of the API.
 //!
 //! Owns: [`HttpServer`]: accepting connections on TCP, TLS and unix sockets, the limits on their number, and the
 //! graceful shutdown.
@@ -6,7 +6,6 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +14,18 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::api::HttpApi;
-use super::config::{HttpApiConfig, HttpDependencies, ListenAddress, TlsSource};
+use super::config::{HttpApiConfig, HttpDependencies};
 use super::deferred_connection::{self, RequestQueue, UNDEFERRED_PER_CLIENT};
+use super::disconnect_watch::DisconnectWatch;
 use super::head_timeout::{ClientTimeouts, RequestProgress, TimeoutStream};
+use super::listener::HttpListener;
 use super::metrics::GaugeGuard;
 use super::router::{ApiRouter, ConnectionSource};
 use super::table;
@@ -40,14 +40,6 @@ const DRAIN: Duration = Duration::from_secs(5);
 const FIRST_REQUEST: Duration = Duration::from_millis(500);
 /// Interval of pings on an idle HTTP/2 connection, and the timeout of their responses.
 const PING_AFTER: Duration = Duration::from_secs(20);
-/// Idle time before the first TCP keep-alive probe. With the number and interval below, the connection of a host that
-/// has lost power is closed within a minute.
-const PROBE_AFTER: Duration = Duration::from_secs(30);
-const PROBES: u32 = 3;
-const PROBE_EVERY: Duration = Duration::from_secs(10);
-/// Length of the queue of connections to be accepted. A client that finds it full tries again only after a second, so
-/// bursts have to fit. A longer queue would admit more clients during an overload than can be answered before they give up.
-const BACKLOG: u32 = 1_024;
 /// Pause after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Consul's text for too many connections from one client.
@@ -173,82 +165,6 @@ impl HttpServer {
     }
 }
 
-enum HttpListener {
-    Tcp(TcpListener, Option<TlsSource>),
-    Unix(UnixListener),
-}
-
-impl HttpListener {
-    async fn bind(listen: &ListenAddress) -> std::io::Result<Self> {
-        Ok(match listen {
-            ListenAddress::Tcp(address) => Self::Tcp(bind_tcp(*address)?, None),
-            ListenAddress::Tls(address, tls) => {
-                Self::Tcp(bind_tcp(*address)?, Some(Arc::clone(tls)))
-            }
-            ListenAddress::InheritedTcp { socket, tls } => {
-                let socket = socket.try_clone()?;
-                socket.set_nonblocking(true)?;
-                tune(&SockRef::from(&socket))?;
-                Self::Tcp(TcpListener::from_std(socket)?, tls.clone())
-            }
-            ListenAddress::InheritedUnix(socket) => {
-                let socket = socket.try_clone()?;
-                socket.set_nonblocking(true)?;
-                Self::Unix(UnixListener::from_std(socket)?)
-            }
-            ListenAddress::Unix { path, mode } => Self::Unix(bind_unix(path, *mode).await?),
-        })
-    }
-
-    fn address(&self) -> Option<SocketAddr> {
-        match self {
-            Self::Tcp(listener, _) => listener.local_addr().ok(),
-            Self::Unix(_) => None,
-        }
-    }
-}
-
-fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.set_reuseaddr(true)?;
-    tune(&SockRef::from(&socket))?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
-
-/// Binds a unix socket. An existing socket file is replaced only if it refuses connections.
-async fn bind_unix(path: &Path, mode: Option<u32>) -> std::io::Result<UnixListener> {
-    let listener = match UnixListener::bind(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            let answered = tokio::net::UnixStream::connect(path).await;
-            if !answered.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused) {
-                return Err(error);
-            }
-            std::fs::remove_file(path)?;
-            UnixListener::bind(path)?
-        }
-        other => other?,
-    };
-    if let Some(mode) = mode {
-        use std::os::unix::fs::PermissionsExt as _;
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
-    }
-    Ok(listener)
-}
-
-/// Sets the options of TCP connections on their listener, from which they inherit them.
-fn tune(listener: &SockRef<'_>) -> std::io::Result<()> {
-    listener.set_tcp_nodelay(true)?;
-    let probes = socket2::TcpKeepalive::new()
-        .with_time(PROBE_AFTER)
-        .with_interval(PROBE_EVERY)
-        .with_retries(PROBES);
-    listener.set_tcp_keepalive(&probes)
-}
-
 /// Accepts connections and enforces the limits on their number.
 struct ConnectionAcceptor {
     api: Arc<HttpApi>,
@@ -342,11 +258,18 @@ impl ConnectionAcceptor {
                 };
                 match (self.acquire_permit(source), tls) {
                     (Ok(permit), None) if self.try_defer(peer.ip()) => {
-                        self.serve_deferred(permit, stream, peer.ip());
+                        self.serve_deferred(
+                            permit,
+                            stream,
+                            peer.ip(),
+                            Arc::clone(&listener.disconnects),
+                        );
                     }
-                    (Ok(permit), None) => self.serve(permit, stream, false),
-                    (Ok(permit), Some(tls)) => self.serve_tls(permit, stream, peer, tls()),
-                    (Err(refusal), None) => self.refuse(stream, refusal),
+                    (Ok(permit), None) => self.serve(permit, TcpStream::from_std(stream)?, false),
+                    (Ok(permit), Some(tls)) => {
+                        self.serve_tls(permit, TcpStream::from_std(stream)?, peer, tls());
+                    }
+                    (Err(refusal), None) => self.refuse(TcpStream::from_std(stream)?, refusal),
                     // A TLS client could not read a refusal in clear text.
                     (Err(_), Some(_)) => {}
                 }
@@ -424,8 +347,9 @@ impl ConnectionAcceptor {
     fn serve_deferred(
         self: &Arc<Self>,
         permit: ConnectionPermit,
-        stream: TcpStream,
+        stream: std::net::TcpStream,
         client: IpAddr,
+        disconnects: Arc<DisconnectWatch>,
     ) {
         let acceptor = Arc::clone(self);
         self.tasks.spawn(async move {
@@ -437,13 +361,20 @@ impl ConnectionAcceptor {
                 }
                 is_flooded
             };
-            let admitted =
-                deferred_connection::admit(stream, (&api.writes, &api.reads), must_wait).await;
+            let admitted = deferred_connection::admit(
+                stream,
+                &disconnects,
+                (&api.writes, &api.reads),
+                must_wait,
+            )
+            .await;
             if let Some(count) = acceptor.clients.lock().by_address.get_mut(&client) {
                 count.deferred -= 1;
             }
-            if let Some(stream) = admitted {
-                acceptor.serve(permit, stream, false);
+            match admitted.map(TcpStream::from_std) {
+                Some(Ok(stream)) => acceptor.serve(permit, stream, false),
+                Some(Err(error)) => tracing::warn!(error = %error, "cannot accept a connection"),
+                None => {}
             }
         });
     }
@@ -611,20 +542,6 @@ mod tests {
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
-
-    #[tokio::test]
-    async fn the_system_asks_a_silent_peer_for_a_sign_of_life() {
-        let listener = bind_tcp(([127, 0, 0, 1], 0).into()).unwrap();
-        let _client = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
-            .await
-            .unwrap();
-        let (stream, _) = listener.accept().await.unwrap();
-        let socket = SockRef::from(&stream);
-        assert!(socket.keepalive().unwrap() && socket.tcp_nodelay().unwrap());
-        assert_eq!(socket.tcp_keepalive_time().unwrap(), PROBE_AFTER);
-        assert_eq!(socket.tcp_keepalive_interval().unwrap(), PROBE_EVERY);
-        assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);
-    }
 
     /// Type of a PING frame (RFC 9113 §6.7).
     const PING: u8 = 6;
