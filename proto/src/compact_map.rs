@@ -2,7 +2,7 @@
 //!
 //! A catalog has several such maps for each instance, mostly with a few entries. A `BTreeMap` allocates room for eleven.
 //!
-//! Owns: [`CompactMap`]. [`protobuf`] has its encoding.
+//! Owns: [`CompactMap`]. The module `protobuf` has its encoding.
 //! Never: limits the number of entries, or validates them.
 
 pub(crate) mod protobuf;
