@@ -11,8 +11,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use bytes::Bytes;
+use http::{Method, StatusCode};
 use rustix::fs::{MemfdFlags, memfd_create};
-use serde_json::Value;
+use serde_json::{Value, json};
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, field_text};
@@ -22,6 +24,9 @@ use super::proxy::{self, ConnectProxyArgs};
 
 /// Address of Envoy's own API by default, as in Consul.
 const ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 19_000);
+/// The agent's gRPC ports by convention, with their names in `/v1/agent/self`.
+const USUAL_PORT: (&str, u16) = ("Plaintext", 8502);
+const USUAL_TLS_PORT: (&str, u16) = ("TLS", 8503);
 /// Arguments with which a user wants hot restarts. They need shared memory, so Envoy starts without them otherwise.
 const HOT_RESTART: [&str; 4] = [
     "--restart-epoch",
@@ -150,8 +155,7 @@ async fn agent_address(
     if let Some(address) = args.grpc_addr.clone().or_else(|| variable("GRPC_ADDR")) {
         return GrpcTarget::parse(&address, roots);
     }
-    let about = client.get("/v1/agent/self", &[]).await?;
-    let ports = &about["xDS"]["Ports"];
+    let ports = grpc_ports(client, roots.is_some()).await?;
     let port = |name: &str| ports[name].as_u64().filter(|port| *port > 0);
     let host = client.host().unwrap_or("127.0.0.1");
     let host = match host.contains(':') {
@@ -168,6 +172,23 @@ async fn agent_address(
             Err(CliFailure::new(CliExit::Negative, text).hint(hint))
         }
     }
+}
+
+/// The gRPC ports that the agent reports. The token of a service may not read them: then the usual one, as in Consul.
+async fn grpc_ports(client: &AgentHttpClient, has_tls: bool) -> Result<Value, CliFailure> {
+    let about = client.send(Method::GET, "/v1/agent/self", &[], Bytes::new());
+    let about = about.await?;
+    if about.status == StatusCode::FORBIDDEN {
+        let (kind, port) = if has_tls { USUAL_TLS_PORT } else { USUAL_PORT };
+        weft_config::stderr::note!(
+            "note: the token may not read the agent's gRPC port, so Envoy will use {port}; set -grpc-addr for another"
+        );
+        return Ok(json!({kind: port}));
+    }
+    if !about.status.is_success() {
+        return Err(about.failure_of_status());
+    }
+    Ok(about.json()?["xDS"]["Ports"].take())
 }
 
 fn admin_address(text: &str) -> Result<SocketAddr, CliFailure> {
