@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Makes the files of one data format, which `tests/formats.rs` opens with every later version:
+# Makes the files of one data format, which `tests/e2e/cluster/formats.rs` opens with every later version:
 #   tests/data/make.sh WEFT tests/data/v1        WEFT: the release's binary
 # Needs `unshare`, `curl`, `openssl`, `python3` and `tar`. A server is filled with something of every kind, once for each log store; its data
-# directory, a snapshot, and what it answered are kept.
+# directory, a snapshot, and what it answered are kept. From format 4 on, make_production.sh adds a cluster as users run it.
 set -euo pipefail
+here=$(dirname "$(realpath "$0")")
 weft=$(realpath "$1")
 mkdir -p "$2"
 out=$(realpath "$2")
@@ -73,3 +74,4 @@ for store in wal sled; do
   rm -f "$store/proxy/control.sock"
   tar --sort=name --owner=0 --group=0 -czf "$out/$store.tar.gz" -C "$store" .
 done
+"$here/make_production.sh" "$weft" "$out"

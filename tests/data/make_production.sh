@@ -1,0 +1,114 @@
+#!/usr/bin/env bash
+# The part of make.sh for a cluster as users run it: the files of `weft init`, sealed secrets, a client agent that has joined
+# with a token, narrow tokens, each kind of gateway, and a peer. All keys and tokens in the result are for this test only.
+#   tests/data/make_production.sh WEFT FOLDER
+set -euo pipefail
+weft=$(realpath "$1")
+out=$(realpath "$2")
+[ "${3:-}" = inside ] || exec unshare --net --mount --pid --fork --mount-proc --kill-child bash "$0" "$weft" "$out" inside
+
+# Files and certificates contain these paths and addresses, so the test uses the same.
+mount -t tmpfs tmpfs /run
+mkdir /run/weft-data
+cd /run/weft-data
+ip link set lo up
+for host in 1 2 11; do ip address add "10.77.0.$host/32" dev lo; done
+umask 077
+# The test must still pass in many years.
+DAYS=7300
+agents=()
+
+until_ok() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; tail /run/*.log; echo "not in 30 s: $*" >&2; exit 1; }
+# use NODE SERVER: later commands go to this agent, with the first token of the server's cluster.
+use() { export WEFT_HTTP_ADDR=10.77.0.${1#?}:8500 WEFT_HTTP_TOKEN_FILE=$PWD/$2.token; }
+api() { curl -sS --fail-with-body -H "X-Consul-Token: ${token:-$(cat "$WEFT_HTTP_TOKEN_FILE")}" "http://$WEFT_HTTP_ADDR$1" "${@:2}"; }
+has() { api "$1" | grep -q "$2"; }
+entry() { api /v1/config -X PUT -d "$1"; }
+secret() { "$weft" acl token create "$@" | awk '/^SecretID/ {print $2}'; }
+# register DEFINITION SERVICE...: with a token for only these services.
+register() { token=$(secret "${@:2}") api /v1/agent/service/register -X PUT -d "$1"; }
+
+# start NODE ARGUMENT...
+start() {
+  mkdir -p "$1/etc"
+  "$weft" keygen >"$1/sealing.key"
+  cat >"$1/etc/zz-machine.hcl" <<END
+sealing_key_file   = "$PWD/$1/sealing.key"
+allow_open_http    = true
+leave_on_terminate = false
+proxy { in_process = true }
+END
+  "$weft" agent -config-dir="$1/etc" -data-dir="$PWD/$1/data" -bind="10.77.0.${1#?}" -client="10.77.0.${1#?}" "${@:2}" >"/run/$1.log" 2>&1 &
+  agents+=($!)
+  until_ok has "/v1/health/node/$1" passing
+}
+
+# server NODE DATACENTER
+server() {
+  "$weft" init -directory="$1/etc" -datacenter="$2" -server="$1=10.77.0.${1#?}" -days=$DAYS -token-sink-file="$1.token"
+  rm "$1/etc/consul-agent-ca-key.pem"
+  echo "join_tokens { certificate_ttl = \"$((DAYS * 24 - 24))h\" }" >"$1/etc/zz-join.hcl"
+  use "$1" "$1"
+  start "$1"
+  until_ok "$weft" ca status
+}
+
+fill() {
+  server s2 east
+  register '{"Name": "orders", "Port": 8080}' -for-service=orders
+  until_ok "$weft" peering generate-token -name=home
+  peering=$("$weft" peering generate-token -name=home)
+  "$weft" services export -name=orders -consumer-peers=home
+
+  server s1 dc1
+  until_ok "$weft" peering establish -name=east -peering-token="$peering"
+  "$weft" join-token create -node=c11 >/run/join.token
+  use c11 s1
+  start c11 -join-token-file=/run/join.token
+
+  "$weft" kv put app/color red
+  "$weft" kv put secret hidden
+  "$weft" acl policy create -name=app -rules='key_prefix "app/" { policy = "write" }'
+  "$weft" acl role create -name=apps -policy-name=app
+  secret -role-name=apps >app.token
+
+  # For the routes of the gateway.
+  "$weft" acl policy create -name=mesh -rules='mesh = "read"'
+  own=$(api /v1/acl/tokens | jq -r '.[] | select(.NodeIdentities[0].NodeName == "c11").AccessorID')
+  "$weft" acl token update -accessor-id="$own" -append-policy-name=mesh
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /run/edge.key -out /run/edge.pem -days $DAYS \
+    -subj /CN=edge -addext subjectAltName=DNS:api.example.com 2>/dev/null
+  entry "$(jq -n --rawfile c /run/edge.pem --rawfile k /run/edge.key '{Kind: "inline-certificate", Name: "edge", Certificate: $c, PrivateKey: $k}')"
+  entry '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}'
+  entry '{"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8081, "Protocol": "http"},
+    {"Name": "tls", "Port": 8443, "Protocol": "http", "TLS": {"Certificates": [{"Kind": "inline-certificate", "Name": "edge"}]}}]}'
+  entry '{"Kind": "http-route", "Name": "web", "Parents": [{"Name": "edge"}], "Rules": [{"Services": [{"Name": "web"}]}]}'
+  entry '{"Kind": "ingress-gateway", "Name": "front", "Listeners": [{"Port": 8082, "Protocol": "http", "Services": [{"Name": "web"}]}]}'
+  entry '{"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "bank"}]}'
+  api /v1/catalog/register -X PUT -d '{"Node": "bank", "Address": "10.77.0.99", "Service": {"Service": "bank", "Port": 443}}'
+  "$weft" intention create edge web
+  "$weft" intention create front web
+  register '{"Name": "web", "Port": 8080, "Connect": {"SidecarService": {}}}' -for-service=web
+  register '{"Name": "edge", "Kind": "api-gateway", "Port": 8081}' -for-service=edge
+  register '{"Name": "front", "Kind": "ingress-gateway", "Port": 8082}' -for-service=front
+  register '{"Name": "out", "Kind": "terminating-gateway", "Port": 8444}' -service-identity=out -service-identity=bank
+  register '{"Name": "mesh-gateway", "Kind": "mesh-gateway", "Port": 8445}' -for-service=mesh-gateway
+  until_ok has /v1/catalog/services mesh-gateway
+  until_ok has "/v1/health/service/orders?peer=east&cached" 8080
+  until_ok has "/v1/health/service/web?cached" 8080
+  # Views and leaf certificates are on the agent's disk a little later.
+  sleep 12
+}
+
+fill >/dev/null
+for path in "/v1/kv/?recurse" /v1/acl/{policies,roles,tokens} /v1/config/{inline-certificate,api-gateway,http-route} \
+  /v1/config/{ingress-gateway,terminating-gateway,service-intentions} /v1/connect/ca/roots /v1/agent/services \
+  /v1/catalog/services /v1/imported-services "/v1/catalog/service/orders?peer=east"; do
+  body=$(api "$path")
+  printf '%s %s\n' "$path" "${body//$'\n'/}"
+done >"$out/production.answers"
+"$weft" snapshot save snapshot.tgz
+kill "${agents[@]}"
+wait
+tar --sort=name --owner=0 --group=0 -czf "$out/production.tar.gz" .
+chmod 644 "$out"/production.*
