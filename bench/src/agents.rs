@@ -4,16 +4,15 @@
 //! Owns: the agents, which join a running cluster and are killed when dropped.
 //! Never: starts a server.
 
-use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 use tokio::task::LocalSet;
+use weft_harness::process::{Process, agent_command};
 
 use crate::change_board::ChangeBoard;
 use crate::cluster::BenchCluster;
@@ -45,7 +44,7 @@ const CHANGE_LIMIT: Duration = Duration::from_secs(20);
 /// Client agents that have joined a cluster.
 pub(crate) struct ClientAgents {
     addresses: Vec<IpAddr>,
-    children: Vec<Child>,
+    processes: Vec<Process>,
     dir: TempDir,
 }
 
@@ -60,7 +59,7 @@ impl ClientAgents {
         )?;
         let mut agents = Self {
             addresses: Vec::new(),
-            children: Vec::new(),
+            processes: Vec::new(),
             dir,
         };
         for number in 1..=count {
@@ -77,11 +76,9 @@ impl ClientAgents {
         let net = if cluster.name() == EARLIER { 41 } else { 40 };
         let address = IpAddr::V4(Ipv4Addr::new(127, 0, net, number));
         let name = format!("agent{number}");
-        let log = File::create(self.dir.path().join(format!("{name}.log")))?;
-        let mut command = Command::new(cluster.binary());
+        let mut command = agent_command(cluster.binary(), &name, address, address);
         command
-            .args(["agent", &format!("-node={name}"), "-log-level=warn"])
-            .args([&format!("-bind={address}"), &format!("-client={address}")])
+            .arg("-log-level=warn")
             .arg(format!("-config-file={}", config.display()))
             .arg(format!(
                 "-data-dir={}",
@@ -90,14 +87,8 @@ impl ClientAgents {
         for server in cluster.addresses() {
             command.arg(format!("-retry-join={server}"));
         }
-        let child = command
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .context("start an agent")?;
-        self.children.push(child);
+        let log = self.dir.path().join(format!("{name}.log"));
+        self.processes.push(Process::spawn(&mut command, &log)?);
         self.addresses.push(address);
         Ok(())
     }
@@ -106,7 +97,7 @@ impl ClientAgents {
         let waited = BenchStopwatch::start();
         let target = format!("/v1/health/node/agent{}", number + 1);
         while waited.elapsed() < READY_LIMIT {
-            if let Some(status) = self.children[number].try_wait()? {
+            if let Some(status) = self.processes[number].exit_status() {
                 bail!("agent{} ended ({status})", number + 1);
             }
             let answer = http::once(self.http(number), "GET", &target, b"").await;
@@ -127,17 +118,7 @@ impl ClientAgents {
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.children.iter().map(Child::id).collect()
-    }
-}
-
-impl Drop for ClientAgents {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            // Errors mean that the process has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.processes.iter().map(Process::id).collect()
     }
 }
 

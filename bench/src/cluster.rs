@@ -2,15 +2,15 @@
 //!
 //! Owns: how weft, Consul and etcd are started, and when they count as ready. Never: measures.
 
-use std::fs::File;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tempfile::TempDir;
+use weft_harness::process::{Process, agent_command, log_tail};
 
 use crate::acl;
 use crate::http;
@@ -51,7 +51,7 @@ pub(crate) const ENVOY_PORT: u16 = 8502;
 #[derive(Debug)]
 struct BenchServer {
     address: IpAddr,
-    child: Option<Child>,
+    process: Option<Process>,
 }
 
 /// One or more servers of the same system.
@@ -59,6 +59,7 @@ struct BenchServer {
 pub(crate) struct BenchCluster {
     pub(crate) kind: SystemKind,
     system: BenchSystem,
+    /// Before `dir`: the servers end before their data is removed.
     servers: Vec<BenchServer>,
     dir: TempDir,
 }
@@ -80,7 +81,7 @@ impl BenchCluster {
             .iter()
             .map(|address| BenchServer {
                 address: *address,
-                child: None,
+                process: None,
             })
             .collect();
         let mut cluster = Self {
@@ -108,18 +109,8 @@ impl BenchCluster {
             SystemKind::Etcd => self.etcd(number),
             SystemKind::Weft | SystemKind::Consul => self.consul(number)?,
         };
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log(number))?;
-        let child = command
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn();
-        self.servers[number].child =
-            Some(child.with_context(|| format!("start {}", self.system.binary.display()))?);
+        let process = Process::spawn(command.env_clear(), &self.log(number))?;
+        self.servers[number].process = Some(process);
         Ok(())
     }
 
@@ -133,15 +124,13 @@ impl BenchCluster {
         };
         std::fs::write(&config, text)?;
         let address = self.servers[number].address;
-        let mut command = Command::new(&self.system.binary);
+        let node = format!("n{}", number + 1);
+        let mut command = agent_command(&self.system.binary, &node, address, address);
         command
             .args([
-                "agent",
                 "-server",
                 &format!("-bootstrap-expect={}", self.servers.len()),
-                &format!("-node=n{}", number + 1),
             ])
-            .args([&format!("-bind={address}"), &format!("-client={address}")])
             .arg(format!("-data-dir={}", self.data(number).display()))
             .arg(format!("-config-file={}", config.display()));
         for other in self.servers.iter().filter(|other| other.address != address) {
@@ -255,7 +244,7 @@ impl BenchCluster {
             }
             found = Some(leader);
         }
-        found.filter(|leader| self.servers[*leader].child.is_some())
+        found.filter(|leader| self.servers[*leader].process.is_some())
     }
 
     /// Number of the leader according to one server.
@@ -309,10 +298,8 @@ impl BenchCluster {
     /// A server has ended; the error contains the end of its log.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
         for number in 0..self.servers.len() {
-            let Some(child) = self.servers[number].child.as_mut() else {
-                continue;
-            };
-            if let Some(status) = child.try_wait()? {
+            let process = self.servers[number].process.as_mut();
+            if let Some(status) = process.and_then(Process::exit_status) {
                 bail!(
                     "{} n{} ended ({status}):\n{}",
                     self.kind.name(),
@@ -326,15 +313,11 @@ impl BenchCluster {
 
     /// Kills a server with SIGKILL. Its data remain.
     pub(crate) fn kill(&mut self, number: usize) {
-        if let Some(mut child) = self.servers[number].child.take() {
-            // Errors mean that the process has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.servers[number].process = None;
     }
 
     fn running(&self) -> impl Iterator<Item = usize> {
-        (0..self.servers.len()).filter(|n| self.servers[*n].child.is_some())
+        (0..self.servers.len()).filter(|n| self.servers[*n].process.is_some())
     }
 
     /// Address of a server's client API.
@@ -366,7 +349,7 @@ impl BenchCluster {
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.servers
             .iter()
-            .filter_map(|s| s.child.as_ref().map(Child::id))
+            .filter_map(|s| s.process.as_ref().map(Process::id))
             .collect()
     }
 
@@ -379,17 +362,7 @@ impl BenchCluster {
     }
 
     fn log_tail(&self, number: usize) -> String {
-        let text = std::fs::read_to_string(self.log(number)).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(15)..].join("\n")
-    }
-}
-
-impl Drop for BenchCluster {
-    fn drop(&mut self) {
-        for number in 0..self.servers.len() {
-            self.kill(number);
-        }
+        log_tail(&self.log(number), 15)
     }
 }
 

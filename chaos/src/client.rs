@@ -9,6 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use weft_harness::http::Reply;
 use weft_proto::clock::{Clock as _, SystemClock};
 
 use crate::history::{KvOutcome, KvRecord, KvRequest};
@@ -178,34 +179,16 @@ impl KvResponse {
 
 /// The response, once it is complete. weft sends a length with each response of the KV store.
 fn parse(received: &[u8]) -> io::Result<Option<KvResponse>> {
-    let invalid = || io::Error::from(io::ErrorKind::InvalidData);
-    let Some(end) = received.windows(4).position(|four| four == b"\r\n\r\n") else {
-        return Ok(None);
+    let reply = match Reply::parse(received, false) {
+        Err(cause) if cause.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        parsed => parsed?,
     };
-    let head = std::str::from_utf8(&received[..end]).map_err(|_| invalid())?;
-    let mut lines = head.split("\r\n");
-    let status = lines.next().and_then(|line| line.split(' ').nth(1));
-    let status = status.and_then(|code| code.parse().ok());
-    let (mut length, mut index, mut reason) = (None, None, String::new());
-    for (name, value) in lines.filter_map(|line| line.split_once(':')) {
-        let value = value.trim();
-        match name.to_ascii_lowercase().as_str() {
-            "content-length" => length = value.parse::<usize>().ok(),
-            "x-consul-index" => index = value.parse().ok(),
-            "x-weft-reason" => value.clone_into(&mut reason),
-            _ => (),
-        }
-    }
-    let body = &received[end + 4..];
-    let length = length.ok_or_else(invalid)?;
-    let Some(body) = body.get(..length) else {
-        return Ok(None);
-    };
+    let index = reply.header("X-Consul-Index");
     Ok(Some(KvResponse {
-        status: status.ok_or_else(invalid)?,
-        index,
-        reason,
-        body: body.to_vec(),
+        status: reply.status,
+        index: index.and_then(|text| text.parse().ok()),
+        reason: reply.header("X-Weft-Reason").unwrap_or_default().to_owned(),
+        body: reply.body,
     }))
 }
 

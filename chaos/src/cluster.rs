@@ -4,19 +4,19 @@
 //! Never: leaves a process behind.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
+use weft_harness::http::{Reply, Request};
+use weft_harness::process::{Process, agent_command, log_tail};
+use weft_harness::wait;
 use weft_proto::clock::{Clock as _, SystemClock};
 
-use crate::client::{KvClient, KvResponse};
 use crate::network::{client_address, in_namespace, server_address};
 use crate::sessions::{SESSION_NAME, SESSION_TTL};
 
@@ -33,7 +33,8 @@ pub(crate) struct ChaosCluster<'a> {
     weft: PathBuf,
     servers: u8,
     lease_reads: bool,
-    running: BTreeMap<u8, Child>,
+    /// Before `dir`: the servers end before their data is removed.
+    running: BTreeMap<u8, Process>,
     /// Servers that ended before they were killed.
     crashes: Vec<String>,
     dir: TempDir,
@@ -83,12 +84,10 @@ impl<'a> ChaosCluster<'a> {
     pub(crate) fn launch(&mut self, server: u8, faketime: Option<(&Path, &str)>) -> Result<()> {
         let address = server_address(server);
         let data = self.dir.path().join(format!("s{server}"));
-        let mut command = Command::new(&self.weft);
+        let node = format!("s{server}");
+        let mut command = agent_command(&self.weft, &node, address, client_address(server));
         command
-            .args(["agent", "-server", &format!("-node=s{server}")])
-            .arg(format!("-data-dir={}", data.display()))
-            .arg(format!("-bind={address}"))
-            .arg(format!("-client={}", client_address(server)))
+            .args(["-server", &format!("-data-dir={}", data.display())])
             .arg(format!("-bootstrap-expect={}", self.servers))
             .arg("-hcl=allow_unencrypted = true")
             .arg("-hcl=allow_open_http = true")
@@ -106,16 +105,6 @@ impl<'a> ChaosCluster<'a> {
         if self.lease_reads {
             command.arg("-hcl=performance { lease_reads = true }");
         }
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_path(server))
-            .context("open the log of a server")?;
-        command
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
         if let Some((library, shift)) = faketime {
             command
                 .env("LD_PRELOAD", library)
@@ -123,34 +112,30 @@ impl<'a> ChaosCluster<'a> {
                 // Only the wall clock jumps on a real machine, too.
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
-        let child = in_namespace(server, || command.spawn())?;
-        let child = child.with_context(|| format!("start {}", self.weft.display()))?;
-        self.running.insert(server, child);
+        let log = self.log_path(server);
+        let process = in_namespace(server, || Process::spawn(&mut command, &log))??;
+        self.running.insert(server, process);
         Ok(())
     }
 
     /// Kills a server with SIGKILL. Its data remain.
-    pub(crate) fn kill(&mut self, server: u8) -> Result<()> {
-        if let Some(mut child) = self.running.remove(&server) {
-            if let Some(status) = child.try_wait()? {
-                self.crashes.push(format!("server {server}: {status}"));
-            }
-            child.kill().context("kill a server")?;
-            child.wait().context("wait for a killed server")?;
+    pub(crate) fn kill(&mut self, server: u8) {
+        let process = self.running.remove(&server);
+        if let Some(status) = process.and_then(|mut process| process.exit_status()) {
+            self.crashes.push(format!("server {server}: {status}"));
         }
-        Ok(())
     }
 
     pub(crate) fn signal(&self, server: u8, signal: Signal) -> Result<()> {
-        let child = self.running.get(&server).context("the server is running")?;
-        kill_process(Pid::from_child(child), signal).context("send a signal to a server")
+        let process = self.running.get(&server).context("the server is running")?;
+        process.signal(signal).context("send a signal to a server")
     }
 
     /// # Errors
     /// A server has ended by itself.
     fn check_running(&mut self) -> Result<()> {
-        for (server, child) in &mut self.running {
-            if let Some(status) = child.try_wait()? {
+        for (server, process) in &mut self.running {
+            if let Some(status) = process.exit_status() {
                 self.crashes.push(format!("server {server}: {status}"));
             }
         }
@@ -203,7 +188,7 @@ impl<'a> ChaosCluster<'a> {
         let waited = || self.clock.monotonic() - begun;
         for server in self.names() {
             while waited() < READY_LIMIT {
-                let response = self.send(server, "PUT", "/v1/kv/ready");
+                let response = send(server, "PUT", "/v1/kv/ready", "");
                 if response.is_some_and(|response| response.status == 200) {
                     break;
                 }
@@ -215,19 +200,13 @@ impl<'a> ChaosCluster<'a> {
 
     /// Creates a session that ends only with the cluster. It fails until the first server is in the catalog.
     pub(crate) fn create_session(&self) -> Result<String> {
-        let begun = self.clock.monotonic();
         let body = r#"{"Checks": [], "LockDelay": "0s"}"#;
-        while self.clock.monotonic() < begun + READY_LIMIT {
-            let mut client = KvClient::new(http_address(1), self.clock);
-            let made = client.send("PUT", "/v1/session/create", body, REQUEST_LIMIT);
-            let made = made.ok().filter(|response| response.status == 200);
-            let id = made.and_then(|response| response.json());
-            if let Some(id) = id.as_ref().and_then(|session| session["ID"].as_str()) {
-                return Ok(id.to_owned());
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        bail!("no session could be created")
+        let id = wait::within(READY_LIMIT, || {
+            let made = send(1, "PUT", "/v1/session/create", body)?;
+            let session: Value = serde_json::from_slice(&made.body).ok()?;
+            session["ID"].as_str().map(str::to_owned)
+        });
+        id.context("no session could be created")
     }
 
     /// Waits until the abandoned sessions have ended. Returns those that have not.
@@ -252,17 +231,12 @@ impl<'a> ChaosCluster<'a> {
 
     /// The JSON of a successful response; null for a missing key.
     fn get(&self, server: u8, path: &str) -> Option<Value> {
-        let response = self.send(server, "GET", path)?;
+        let response = send(server, "GET", path, "")?;
         match response.status {
-            200 => response.json(),
+            200 => serde_json::from_slice(&response.body).ok(),
             404 => Some(Value::Null),
             _ => None,
         }
-    }
-
-    fn send(&self, server: u8, method: &str, path: &str) -> Option<KvResponse> {
-        let mut client = KvClient::new(http_address(server), self.clock);
-        client.send(method, path, "", REQUEST_LIMIT).ok()
     }
 
     fn log_path(&self, server: u8) -> PathBuf {
@@ -273,24 +247,21 @@ impl<'a> ChaosCluster<'a> {
     pub(crate) fn logs(&self, lines_max: usize) -> String {
         let mut text = String::new();
         for server in self.names() {
-            let log = std::fs::read(self.log_path(server)).unwrap_or_default();
-            let log = String::from_utf8_lossy(&log);
-            let lines: Vec<_> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(lines_max)..].join("\n");
+            let last = log_tail(&self.log_path(server), lines_max);
             text += &format!("\nlog of server {server}:\n{last}\n");
         }
         text
     }
 }
 
-impl Drop for ChaosCluster<'_> {
-    fn drop(&mut self) {
-        for child in self.running.values_mut() {
-            // Errors mean that the process has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
+fn send(server: u8, method: &str, target: &str, body: &str) -> Option<Reply> {
+    let request = Request {
+        method,
+        target,
+        headers: &[],
+        body: Some(body.as_bytes()),
+    };
+    request.send(http_address(server), REQUEST_LIMIT).ok()
 }
 
 fn http_address(server: u8) -> SocketAddr {

@@ -11,8 +11,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use weft_harness::netns::run;
 
-use crate::network::{SERVERS_BRIDGE, is_installed, link_of, namespace, run};
+use crate::network::{SERVERS_BRIDGE, is_installed, link_of, namespace};
 
 /// A link starts within milliseconds.
 const START_TRIES: u32 = 1_000;
@@ -69,7 +70,7 @@ impl DelayedLink {
             Self::Netem(server) => {
                 let (name, link) = (namespace(server), link_of(server));
                 run("tc", &format!("-n {name} qdisc del dev eth0 root"))?;
-                run("tc", &format!("qdisc del dev {link} root"))
+                Ok(run("tc", &format!("qdisc del dev {link} root"))?)
             }
             Self::Wirefilter(server, programs) => {
                 let (link, near) = (link_of(server), near_bridge(server));

@@ -124,7 +124,7 @@ pub(crate) fn inject(
     match kind {
         FaultKind::Kill | FaultKind::KillAll => {
             for server in &affected {
-                cluster.kill(*server)?;
+                cluster.kill(*server);
             }
             std::thread::sleep(length);
             for server in &affected {
@@ -213,7 +213,7 @@ fn restart(
     server: u8,
     faketime: Option<(&Path, &str)>,
 ) -> Result<()> {
-    cluster.kill(server)?;
+    cluster.kill(server);
     cluster.launch(server, faketime)
 }
 

@@ -3,7 +3,7 @@
 //! Exit code: 0 without a violation, 1 with one, 2 for wrong use or a missing tool, 3 if the test could not run.
 
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -128,17 +128,14 @@ fn start_in_namespaces(arguments: &ChaosArguments) -> Result<ExitCode> {
         eprintln!("error: {obstacle}");
         return Ok(ExitCode::from(WRONG_USE));
     }
-    let own = "--net --mount --pid --fork --kill-child --mount-proc";
-    let as_root = format!("--user --map-root-user {own}");
-    let works = |flags: &&str| {
-        let tried = unshare(flags).arg("true").output();
-        tried.is_ok_and(|output| output.status.success())
+    let mut unshare = match weft_harness::netns::unshare() {
+        Ok(command) => command,
+        Err(cause) => {
+            eprintln!("error: {cause}");
+            return Ok(ExitCode::from(WRONG_USE));
+        }
     };
-    let Some(flags) = [own, &as_root].into_iter().find(works) else {
-        eprintln!("error: this user cannot make network namespaces here; run it as root");
-        return Ok(ExitCode::from(WRONG_USE));
-    };
-    let mut inside = unshare(flags)
+    let mut inside = unshare
         .arg(std::env::current_exe().context("find this program")?)
         .args(std::env::args_os().skip(1))
         .env(INSIDE, "1")
@@ -150,12 +147,6 @@ fn start_in_namespaces(arguments: &ChaosArguments) -> Result<ExitCode> {
     let status = inside.wait().context("wait for unshare")?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(ExitCode::from(code.unwrap_or(NOT_RUN)))
-}
-
-fn unshare(flags: &str) -> Command {
-    let mut command = Command::new("unshare");
-    command.args(flags.split(' '));
-    command
 }
 
 /// Ends this process when the one that started it has ended, however that happened. All servers end with it, because it

@@ -5,16 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::File;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use weft_harness::netns::{self, BridgeLink, ip};
 use weft_proto::clock::{Clock as _, SystemClock};
 
 use crate::delay::{DelayedLink, LinkDelay};
@@ -69,40 +67,45 @@ impl ChaosNetwork {
             std::process::id() == 1 && routes.lines().count() <= 1,
             "this must run in network, mount and process namespaces of its own; weft-chaos makes them"
         );
-        // `ip netns` keeps its namespaces in /run.
-        run("mount", "-t tmpfs tmpfs /run")?;
-        run("ip", "link set lo up")?;
-        for bridge in [SERVERS_BRIDGE, CLIENTS_BRIDGE] {
-            run("ip", &format!("link add {bridge} type bridge"))?;
-            run("ip", &format!("link set {bridge} up"))?;
-        }
+        netns::prepare()?;
+        netns::add_bridge(SERVERS_BRIDGE)?;
+        netns::add_bridge(CLIENTS_BRIDGE)?;
         let clients = client_address(CLIENTS);
-        run("ip", &format!("addr add {clients}/24 dev {CLIENTS_BRIDGE}"))?;
+        ip(&format!("addr add {clients}/24 dev {CLIENTS_BRIDGE}"))?;
         for server in 1..=servers {
-            let (name, link) = (namespace(server), link_of(server));
-            let hardware = hardware_address(server);
-            let (address, for_clients) = (server_address(server), client_address(server));
-            for line in [
-                format!("netns add {name}"),
-                format!("-n {name} link set lo up"),
-                format!("link add {link} type veth peer name eth0 address {hardware} netns {name}"),
-                format!("link set {link} master {SERVERS_BRIDGE} up"),
-                format!("-n {name} addr add {address}/24 dev eth0"),
-                format!("-n {name} link set eth0 up"),
-                format!("link add {name}-clients type veth peer name eth1 netns {name}"),
-                format!("link set {name}-clients master {CLIENTS_BRIDGE} up"),
-                format!("-n {name} addr add {for_clients}/24 dev eth1"),
-                format!("-n {name} link set eth1 up"),
+            let name = namespace(server);
+            netns::add_namespace(&name)?;
+            for (device, address, bridge, port) in [
+                (
+                    "eth0",
+                    server_address(server),
+                    SERVERS_BRIDGE,
+                    link_of(server),
+                ),
+                (
+                    "eth1",
+                    client_address(server),
+                    CLIENTS_BRIDGE,
+                    format!("{name}-clients"),
+                ),
             ] {
-                run("ip", &line)?;
+                let link = BridgeLink {
+                    namespace: &name,
+                    device,
+                    address: &address.to_string(),
+                    bridge,
+                    port: &port,
+                };
+                link.add()?;
             }
+            let hardware = hardware_address(server);
+            ip(&format!("-n {name} link set eth0 address {hardware}"))?;
             // The kernel looks for a neighbour for three seconds only, which is too short for long delays.
             for other in (1..=servers).filter(|other| *other != server) {
                 let (address, hardware) = (server_address(other), hardware_address(other));
-                run(
-                    "ip",
-                    &format!("-n {name} neigh add {address} lladdr {hardware} dev eth0"),
-                )?;
+                ip(&format!(
+                    "-n {name} neigh add {address} lladdr {hardware} dev eth0"
+                ))?;
             }
         }
         Ok(Self {
@@ -142,7 +145,7 @@ impl ChaosNetwork {
             true => format!("master {SERVERS_BRIDGE}"),
             false => "nomaster".to_owned(),
         };
-        run("ip", &format!("link set {} {bridge}", link_of(server)))
+        Ok(ip(&format!("link set {} {bridge}", link_of(server)))?)
     }
 
     /// Delays the packets between each of `servers` and the others until [`Self::end_delays`].
@@ -206,19 +209,7 @@ fn load_rules(rules: &str) -> Result<()> {
 
 /// Runs `work` on a thread in the network namespace of a server. Processes that it starts stay there.
 pub(crate) fn in_namespace<T: Send>(server: u8, work: impl FnOnce() -> T + Send) -> Result<T> {
-    let path = format!("/run/netns/{}", namespace(server));
-    let space = File::open(&path).with_context(|| format!("open {path}"))?;
-    std::thread::scope(|scope| {
-        let inside = scope.spawn(move || -> Result<T> {
-            move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network))
-                .context("enter a network namespace")?;
-            Ok(work())
-        });
-        match inside.join() {
-            Ok(result) => result,
-            Err(panic) => std::panic::resume_unwind(panic),
-        }
-    })
+    netns::in_namespace(&namespace(server), work).context("enter a network namespace")
 }
 
 pub(crate) fn namespace(server: u8) -> String {
@@ -239,14 +230,4 @@ fn hardware_address(server: u8) -> String {
 pub fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
-}
-
-pub(crate) fn run(program: &str, line: &str) -> Result<()> {
-    let done = Command::new(program)
-        .args(line.split(' '))
-        .output()
-        .with_context(|| format!("start {program}"))?;
-    let message = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.success(), "{program} {line}: {message}");
-    Ok(())
 }

@@ -6,8 +6,8 @@ use std::io::Read;
 
 use flate2::read::GzDecoder;
 use serde_json::{Map, Value, json};
+use weft_harness::http::Reply;
 
-use crate::http::Answer;
 use crate::normal::{Names, rank_indexes, sort_arrays, sort_members};
 use crate::script::Qualifiers;
 
@@ -40,7 +40,7 @@ const PRESENT: [&str; 5] = [
 const COUNTED: [&str; 6] = ["CreateIndex", "ModifyIndex", "Index", "Term", "Size", "ID"];
 
 /// The document of an HTTP answer: status, headers, form and body.
-pub(crate) fn of_answer(answer: &Answer, names: &Names, with: &Qualifiers) -> Value {
+pub(crate) fn of_answer(answer: &Reply, names: &Names, with: &Qualifiers) -> Value {
     let mut headers = Map::new();
     for name in COMPARED {
         if let Some((spelled, value)) = answer
@@ -102,12 +102,12 @@ pub(crate) fn of_answer(answer: &Answer, names: &Names, with: &Qualifiers) -> Va
 }
 
 /// The answer's `X-Consul-Index`.
-pub(crate) fn index_of(answer: &Answer) -> Option<u64> {
+pub(crate) fn index_of(answer: &Reply) -> Option<u64> {
     answer.header("X-Consul-Index").and_then(|v| v.parse().ok())
 }
 
 /// The body without its content coding.
-pub(crate) fn plain_body(answer: &Answer) -> Vec<u8> {
+pub(crate) fn plain_body(answer: &Reply) -> Vec<u8> {
     if answer.header("Content-Encoding") != Some("gzip") {
         return answer.body.clone();
     }
@@ -150,7 +150,7 @@ pub(crate) fn of_output(text: &[u8], names: &Names, with: &Qualifiers) -> Value 
     Value::Array(lines.into_iter().map(Value::String).collect())
 }
 
-fn json_body(answer: &Answer, body: &[u8]) -> Option<Value> {
+fn json_body(answer: &Reply, body: &[u8]) -> Option<Value> {
     let is_json = answer
         .header("Content-Type")
         .is_some_and(|t| t.starts_with("application/json"));
@@ -258,12 +258,12 @@ pub(crate) fn find<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
 mod tests {
     use super::*;
 
-    fn answer(content_type: &str, body: &str) -> Answer {
+    fn answer(content_type: &str, body: &str) -> Reply {
         let headers = vec![
             ("Content-Type".to_owned(), content_type.to_owned()),
             ("X-Consul-Index".to_owned(), "7".to_owned()),
         ];
-        Answer {
+        Reply {
             status: 200,
             headers,
             body: body.as_bytes().to_vec(),

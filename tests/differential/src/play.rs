@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
+use weft_harness::http::Reply;
 
 use crate::dns::{self, Question};
-use crate::http::{self, Answer};
+use crate::http;
 use crate::normal::Names;
 use crate::outcome;
 use crate::script::{Body, Qualifiers, Request, Source, Step, Story, Until, Verb};
@@ -30,7 +31,7 @@ const LONG: usize = 5_000;
 
 /// A request left waiting: when it was sent, how long it may wait, and where its answer arrives.
 struct Waiting {
-    receiver: mpsc::Receiver<(Result<Answer>, Duration)>,
+    receiver: mpsc::Receiver<(Result<Reply>, Duration)>,
     wait: Option<Duration>,
 }
 
@@ -208,7 +209,7 @@ impl Player<'_> {
         );
     }
 
-    fn send(&self, request: &Request, with: &Qualifiers) -> Result<Answer> {
+    fn send(&self, request: &Request, with: &Qualifiers) -> Result<Reply> {
         let (target, body) = (self.fill(&request.target), self.body(&request.body)?);
         if target.contains("cached") {
             self.views_of_now();
@@ -232,7 +233,7 @@ impl Player<'_> {
         http::with_token(own.collect(), &self.place.token)
     }
 
-    fn take(&mut self, answer: &Answer, with: &Qualifiers) -> Result<(Value, String)> {
+    fn take(&mut self, answer: &Reply, with: &Qualifiers) -> Result<(Value, String)> {
         for (name, source) in &with.saves {
             let value = self
                 .value_at(answer, source)
@@ -251,7 +252,7 @@ impl Player<'_> {
         Ok((document, String::from_utf8_lossy(&plain).into_owned()))
     }
 
-    fn relation(&self, answer: &Answer, saved: &str) -> Result<String> {
+    fn relation(&self, answer: &Reply, saved: &str) -> Result<String> {
         let before: u64 = self
             .variables
             .get(saved)
@@ -265,7 +266,7 @@ impl Player<'_> {
         )
     }
 
-    fn value_at(&self, answer: &Answer, source: &Source) -> Option<String> {
+    fn value_at(&self, answer: &Reply, source: &Source) -> Option<String> {
         match source {
             Source::Header(name) => answer.header(name).map(str::to_owned),
             Source::Path(path) => {

@@ -4,14 +4,17 @@
 //! Owns: the process (killed by its handle when the side is dropped) and how it is started.
 //! Never: touches a process it did not start, or a port that is in use.
 
-use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use rustix::process::Signal;
 use tempfile::TempDir;
+use weft_harness::http::Reply;
+use weft_harness::process::{Process, agent_command, log_tail};
+use weft_harness::wait;
 
 use crate::http;
 use crate::normal::Names;
@@ -114,12 +117,13 @@ pub(crate) struct Side {
     pub(crate) names: Names,
     /// The management token of the configuration; empty without ACLs.
     pub(crate) token: String,
-    dir: TempDir,
-    child: Option<Child>,
+    child: Option<Process>,
     /// The server behind an agent that is none. It is never restarted.
-    server: Option<Child>,
+    server: Option<Process>,
     /// The server of the second datacenter. It is never restarted.
-    remote: Option<Child>,
+    remote: Option<Process>,
+    /// Last: the processes end before their data is removed.
+    dir: TempDir,
 }
 
 impl Side {
@@ -184,20 +188,13 @@ impl Side {
         role.push(format!("-datacenter={datacenter}"));
         role.push(format!("-retry-join-wan={server}"));
         self.remote = Some(self.spawn(REMOTE_NODE, address, "remote-", &role)?);
-        let waited = Stopwatch::start();
-        while waited.elapsed() < READY_LIMIT {
-            let health = format!("/v1/health/node/{REMOTE_NODE}?dc={datacenter}");
-            let node = format!("/v1/catalog/node/{REMOTE_NODE}?dc={datacenter}");
-            if self.says(&health, "serfHealth") && self.says(&node, "\"lan\"") {
-                return Ok(());
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        bail!(
-            "{}: datacenter {datacenter} was not reached within 30 s:\n{}",
-            self.recipe.label,
-            self.log_tail()
-        )
+        let health = format!("/v1/health/node/{REMOTE_NODE}?dc={datacenter}");
+        let node = format!("/v1/catalog/node/{REMOTE_NODE}?dc={datacenter}");
+        let is_known = || self.says(&health, "serfHealth") && self.says(&node, "\"lan\"");
+        wait::within(READY_LIMIT, || is_known().then_some(())).with_context(|| {
+            let (label, log) = (self.recipe.label, self.log_tail());
+            format!("{label}: datacenter {datacenter} was not reached within 30 s:\n{log}")
+        })
     }
 
     fn launch(&mut self) -> Result<()> {
@@ -214,17 +211,15 @@ impl Side {
         let address = self.recipe.server_address();
         self.names.add(&address.to_string(), "serveraddr");
         self.server = Some(self.spawn(SERVER_NODE, address, "server-", &server_role())?);
-        let waited = Stopwatch::start();
+        let http = SocketAddr::new(address, 8500);
         // The leader registers the node, and its agent adds the tagged addresses later.
-        let is_complete = |body: &str| body.contains("serfHealth") && body.contains("\"lan\"");
-        while waited.elapsed() < READY_LIMIT {
-            let answer = self.ask(SocketAddr::new(address, 8500), "/v1/health/service/consul");
-            if answer.is_some_and(|body| is_complete(&body)) {
-                return self.name_server(SocketAddr::new(address, 8500));
-            }
-            std::thread::sleep(Duration::from_millis(25));
-        }
-        bail!("{}: no server within 30 s", self.recipe.label)
+        let is_complete = |body: &String| body.contains("serfHealth") && body.contains("\"lan\"");
+        wait::within(READY_LIMIT, || {
+            self.ask(http, "/v1/health/service/consul")
+                .filter(is_complete)
+        })
+        .with_context(|| format!("{}: no server within 30 s", self.recipe.label))?;
+        self.name_server(http)
     }
 
     fn name_server(&mut self, at: SocketAddr) -> Result<()> {
@@ -240,28 +235,14 @@ impl Side {
     }
 
     /// `prefix`: of its folders.
-    fn spawn(&self, node: &str, address: IpAddr, prefix: &str, role: &[String]) -> Result<Child> {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_path())?;
+    fn spawn(&self, node: &str, address: IpAddr, prefix: &str, role: &[String]) -> Result<Process> {
         let dir = |name: &str| self.dir.path().join(format!("{prefix}{name}"));
-        Command::new(&self.recipe.binary)
-            .arg("agent")
-            .args(role)
-            .args([
-                format!("-data-dir={}", dir("data").display()),
-                format!("-config-dir={}", dir("config").display()),
-                format!("-node={node}"),
-                format!("-bind={address}"),
-                format!("-client={address}"),
-            ])
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("start {}", self.recipe.binary.display()))
+        let mut command = agent_command(&self.recipe.binary, node, address, address);
+        command.args(role).args([
+            format!("-data-dir={}", dir("data").display()),
+            format!("-config-dir={}", dir("config").display()),
+        ]);
+        Ok(Process::spawn(&mut command, &self.log_path())?)
     }
 
     /// Ready: a leader is known, the node is healthy, the servers' own service is in the catalog and the agent has
@@ -279,11 +260,7 @@ impl Side {
             {
                 return self.name_node();
             }
-            if let Some(status) = self
-                .child
-                .as_mut()
-                .and_then(|c| c.try_wait().ok().flatten())
-            {
+            if let Some(status) = self.child.as_mut().and_then(Process::exit_status) {
                 bail!(
                     "{} ended at start ({status}):\n{}",
                     self.recipe.label,
@@ -372,25 +349,20 @@ impl Side {
     }
 
     /// A request of the harness itself, with the management token if there is one.
-    fn get(&self, at: SocketAddr, target: &str) -> Result<http::Answer> {
+    fn get(&self, at: SocketAddr, target: &str) -> Result<Reply> {
         let headers = http::with_token(Vec::new(), &self.token);
         http::send(at, "GET", target, &headers, None, Duration::from_secs(2))
     }
 
     /// SIGKILL, then the same command again on the same data.
     pub(crate) fn restart(&mut self) -> Result<()> {
-        self.kill();
+        self.child = None;
         self.launch()
     }
 
-    /// SIGHUP, by the system's own `kill`.
     pub(crate) fn reload(&self) -> Result<()> {
-        let id = self.child.as_ref().context("no process")?.id().to_string();
-        let status = Command::new("kill").args(["-HUP", &id]).status()?;
-        if !status.success() {
-            bail!("kill -HUP {id}: {status}");
-        }
-        Ok(())
+        let process = self.child.as_ref().context("no process")?;
+        Ok(process.signal(Signal::HUP)?)
     }
 
     pub(crate) fn http(&self) -> SocketAddr {
@@ -412,36 +384,14 @@ impl Side {
 
     /// The last lines the server wrote.
     pub(crate) fn log_tail(&self) -> String {
-        let text = std::fs::read_to_string(self.log_path()).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(20)..].join("\n")
+        log_tail(&self.log_path(), 20)
     }
 
     /// Whether the process is still there.
     pub(crate) fn alive(&mut self) -> bool {
         self.child
             .as_mut()
-            .is_some_and(|child| matches!(child.try_wait(), Ok(None)))
-    }
-
-    fn kill(&mut self) {
-        end(&mut self.child);
-    }
-}
-
-impl Drop for Side {
-    fn drop(&mut self) {
-        self.kill();
-        end(&mut self.server);
-        end(&mut self.remote);
-    }
-}
-
-fn end(child: &mut Option<Child>) {
-    if let Some(mut child) = child.take() {
-        // Both fail only when the process is gone, which is what is wanted.
-        let _ = child.kill();
-        let _ = child.wait();
+            .is_some_and(|child| child.exit_status().is_none())
     }
 }
 

@@ -1,0 +1,137 @@
+//! Logins with an OpenID provider, while it works, replaces its key, and stops.
+
+use std::process::Output;
+
+use serde_json::{Value, json};
+use weft_harness::issuer::TokenIssuer;
+use weft_harness::{World, acl, said};
+
+/// In the year 2126.
+const IN_A_CENTURY: u64 = 4_922_899_200;
+const REDIRECT: &str = "http://localhost:8550/oidc/callback";
+
+/// Creates an auth method, and a binding rule that gives its users a token for their service.
+fn allow_logins(w: &World, method: &Value) {
+    let rule = json!({
+        "AuthMethod": method["Name"], "BindType": "service", "BindName": "${value.service}",
+    });
+    for (path, body) in [("auth-method", method), ("binding-rule", &rule)] {
+        let path = format!("/v1/acl/{path}");
+        w.at(1).put(&path, body.to_string()).unwrap().ok();
+    }
+}
+
+fn claims(audience: &str) -> Value {
+    json!({
+        "sub": "ci-7", "aud": audience, "svc": "web", "iat": 1_767_225_600, "exp": IN_A_CENTURY,
+    })
+}
+
+/// `weft login` with a token of the provider. The new secret is in the file `secret`.
+fn login(w: &World, bearer: &str) -> Output {
+    std::fs::write(w.path("bearer"), bearer).unwrap();
+    let arguments = [
+        "login",
+        "-method=ci",
+        "-bearer-token-file=bearer",
+        "-token-sink-file=secret",
+    ];
+    w.cli_with(1, "", &arguments)
+}
+
+#[test]
+fn logins_go_on_while_a_provider_replaces_its_key_and_stops() {
+    let (w, provider) = (acl::denying(1).start(), TokenIssuer::start());
+    let config = json!({
+        "OIDCDiscoveryURL": provider.url(), "BoundAudiences": ["weft"],
+        "ClaimMappings": {"svc": "service"},
+    });
+    allow_logins(&w, &json!({"Name": "ci", "Type": "jwt", "Config": config}));
+    let own_token = || {
+        let secret = std::fs::read_to_string(w.path("secret")).unwrap();
+        let api = w.at(1).with_token(secret.trim());
+        api.get("/v1/acl/token/self").unwrap()
+    };
+    let succeeds = |bearer: &str| {
+        let output = login(&w, bearer);
+        assert!(output.status.success(), "{}", said(&output));
+        let own = own_token().ok().json();
+        assert_eq!(own["ServiceIdentities"][0]["ServiceName"], "web", "{own}");
+    };
+    succeeds(&provider.sign(&claims("weft")));
+    succeeds(&provider.sign(&claims("weft")));
+    assert_eq!(provider.key_requests(), 1, "the keys are cached");
+    let of_another = login(&w, &provider.sign(&claims("another")));
+    assert!(!of_another.status.success(), "it is for somebody else");
+
+    provider.rotate();
+    let second = provider.sign(&claims("weft"));
+    succeeds(&second);
+    assert_eq!(provider.key_requests(), 2);
+
+    provider.stop();
+    succeeds(&second);
+    provider.rotate();
+    let unknown = login(&w, &provider.sign(&claims("weft")));
+    let text = said(&unknown);
+    assert!(
+        !unknown.status.success() && text.contains(&provider.url()),
+        "{text}"
+    );
+
+    let logout = w.cli_with(1, "", &["logout", "-token-file=secret"]);
+    assert!(logout.status.success(), "{}", said(&logout));
+    assert_eq!(own_token().status, 403);
+}
+
+/// A parameter of a URL, in which no character of its value is escaped.
+fn parameter(url: &str, name: &str) -> String {
+    let mut pairs = url
+        .split(['?', '&'])
+        .filter_map(|pair| pair.split_once('='));
+    let found = pairs.find(|(key, _)| *key == name);
+    let (_, value) = found.unwrap_or_else(|| panic!("no {name} in {url}"));
+    value.to_owned()
+}
+
+#[test]
+fn a_browser_login_passes_the_provider_and_returns_with_a_code() {
+    let (w, provider) = (acl::denying(1).start(), TokenIssuer::start());
+    let config = json!({
+        "OIDCDiscoveryURL": provider.url(), "OIDCClientID": "weft", "OIDCClientSecret": "of the client",
+        "AllowedRedirectURIs": [REDIRECT], "ClaimMappings": {"svc": "service"},
+    });
+    let method = json!({"Name": "people", "Type": "oidc", "MaxTokenTTL": "1h", "Config": config});
+    allow_logins(&w, &method);
+    let nobody = w.at(1).with_token("");
+    let post = |path: &str, body: Value| {
+        let path = format!("/v1/acl/oidc/{path}");
+        let reply = nobody.request("POST", &path, body.to_string().as_bytes());
+        reply.unwrap()
+    };
+    let nonce = "chosen-by-the-command-for-this-login";
+    let begin = json!({"AuthMethod": "people", "RedirectURI": REDIRECT, "ClientNonce": nonce});
+    let begun = post("auth-url", begin).ok().json();
+    let url = begun["AuthURL"].as_str().unwrap();
+    assert!(url.starts_with(&provider.url()), "{url}");
+
+    // The user logs in there, and the browser returns with the state and a code.
+    let callback = |state: &str| {
+        let body = json!({
+            "AuthMethod": "people", "State": state, "Code": "c0de", "ClientNonce": nonce,
+        });
+        post("callback", body)
+    };
+    let state = parameter(url, "state");
+    let mut user = claims("weft");
+    user["nonce"] = json!("of-another-login");
+    provider.expect_code(&user);
+    assert_eq!(callback(&state).status, 403);
+    user["nonce"] = json!(parameter(url, "nonce"));
+    provider.expect_code(&user);
+    assert_eq!(callback("of.another").status, 403);
+    let token = callback(&state).ok().json();
+    let identity = &token["ServiceIdentities"][0];
+    assert_eq!(identity["ServiceName"], "web", "{token}");
+    assert!(token["ExpirationTime"].is_string(), "{token}");
+}

@@ -1,0 +1,320 @@
+//! The calls of client agents to servers: those of `weft.v1.Agents`, and the views of `weft.v1.Views`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use weft_client::{
+    ClientConfig, DialResult, ResponseTimeout, ServerAddress, ServerChannel, ServerClient,
+    ServerDialer, ServerStream,
+};
+use weft_proto::clock::SystemClock;
+use weft_proto::coordinate::Coordinate;
+use weft_proto::v1;
+use weft_proto::v1::agents_client::AgentsClient;
+use weft_proto::v1::stamped::Command;
+use weft_proto::v1::subscribe_reply::Reply;
+use weft_proto::v1::subscribe_request::Request;
+use weft_proto::v1::views_client::ViewsClient;
+use weft_server::ServerTransport;
+
+use super::UNKNOWN;
+use super::stage::Stage;
+
+const TIME_LIMIT: Duration = Duration::from_secs(30);
+/// The definitions of the calls, in which a new one would be.
+const DEFINITIONS: &[&str] = &[
+    include_str!("../../../../proto/proto/weft/v1/agents.proto"),
+    include_str!("../../../../proto/proto/weft/v1/views.proto"),
+];
+
+const ALL_NODES: &str = r#"node_prefix "" { policy = "read" }"#;
+const ALL_SERVICES: &str = r#"service_prefix "" { policy = "read" }"#;
+const WEB: &str = r#"service "web" { policy = "read" }"#;
+
+/// Each call, with the rules of a token that may make it; none: every agent may.
+const CALLS: [(&str, &str); 7] = [
+    ("NodeRows", r#"node "n1" { policy = "read" }"#),
+    ("Sync", r#"node "n2" { policy = "write" }"#),
+    ("ReportCoordinate", r#"node "n1" { policy = "write" }"#),
+    // Who knows a secret's hash knows the token.
+    ("ResolveToken", ""),
+    // An agent reports only about its own node, which its connection proves.
+    ("Report", ""),
+    ("RelayReads", r#"key "app/a" { policy = "read" }"#),
+    // Its samples are `VIEWS`.
+    ("Subscribe", WEB),
+];
+
+/// Kind of a view, its name and what it is of, and the rules of a token that may have it.
+const VIEWS: [(v1::ViewTopicKind, &str, &str, &str); 15] = [
+    (v1::ViewTopicKind::Service, "web", "", WEB),
+    (v1::ViewTopicKind::Connect, "web", "", WEB),
+    (v1::ViewTopicKind::Ingress, "web", "", WEB),
+    (
+        v1::ViewTopicKind::Node,
+        "n1",
+        "",
+        r#"node "n1" { policy = "read" }"#,
+    ),
+    (v1::ViewTopicKind::Services, "", "", ALL_SERVICES),
+    (v1::ViewTopicKind::Nodes, "", "", ALL_NODES),
+    (v1::ViewTopicKind::Address, "10.1.0.1", "", ALL_NODES),
+    (v1::ViewTopicKind::Query, "q", "", ALL_SERVICES),
+    (
+        v1::ViewTopicKind::ConfigEntry,
+        "web",
+        "service-defaults",
+        WEB,
+    ),
+    (
+        v1::ViewTopicKind::ConfigKind,
+        "",
+        "service-defaults",
+        ALL_SERVICES,
+    ),
+    (v1::ViewTopicKind::Coordinates, "", "", ALL_NODES),
+    (v1::ViewTopicKind::MeshCa, "", "", ""),
+    (v1::ViewTopicKind::Destinations, "", "", ALL_SERVICES),
+    // The service `web` of the peer `east`.
+    (v1::ViewTopicKind::Peer, "east", "", WEB),
+    (v1::ViewTopicKind::Peerings, "", "", ALL_SERVICES),
+];
+
+/// Connects to one server as an agent without TLS.
+struct AgentDialer(ServerTransport);
+
+impl ServerDialer for AgentDialer {
+    fn dial(&self, address: &str) -> BoxFuture<'static, DialResult> {
+        let (transport, address) = (self.0.clone(), address.to_owned());
+        let greeting = v1::AgentGreeting {
+            datacenter: "dc1".to_owned(),
+            node_name: "n1".to_owned(),
+            node_id: "22222222-2222-4333-8444-555555555555".to_owned(),
+            ..v1::AgentGreeting::default()
+        };
+        async move {
+            let (stream, _) = transport.dial_agent(&address, &greeting).await?;
+            Ok(Box::new(stream) as Box<dyn ServerStream>)
+        }
+        .boxed()
+    }
+}
+
+fn connect(stage: &Stage) -> ServerClient {
+    let config = ClientConfig {
+        hold_timeout: TIME_LIMIT,
+        answer_limit: TIME_LIMIT,
+        max_calls: 16,
+        seed: 1,
+    };
+    let dialer = AgentDialer(ServerTransport::new(None, TIME_LIMIT));
+    let client = ServerClient::new(config, Arc::new(dialer), Arc::new(SystemClock::new()));
+    client.set_servers(vec![ServerAddress {
+        address: format!("{}:8300", stage.world.address(1)),
+        name: "s1".to_owned(),
+    }]);
+    client
+}
+
+#[test]
+fn every_call_of_agents_and_every_view_has_a_sample() {
+    let defined = |begin: &'static str, end: char| {
+        let lines = DEFINITIONS.iter().flat_map(|text| text.lines());
+        let names =
+            lines.filter_map(move |line| line.trim().strip_prefix(begin)?.split(end).next());
+        names.map(str::to_owned).collect::<BTreeSet<_>>()
+    };
+    let called = CALLS.map(|(method, _)| method.to_owned());
+    assert_eq!(defined("rpc ", '('), BTreeSet::from(called));
+    let mut views = defined("VIEW_TOPIC_KIND_", ' ');
+    views.remove("UNSPECIFIED");
+    let sampled = VIEWS.map(|(kind, ..)| {
+        let name = kind.as_str_name().trim_start_matches("VIEW_TOPIC_KIND_");
+        name.to_owned()
+    });
+    assert_eq!(views, BTreeSet::from(sampled));
+}
+
+#[test]
+fn a_server_checks_the_token_of_every_call_of_an_agent() {
+    let stage = Stage::open();
+    let mut problems = Vec::new();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let client = connect(&stage);
+        for (method, rules) in CALLS
+            .into_iter()
+            .filter(|(method, _)| *method != "Subscribe")
+        {
+            for (caller, token, allowed) in callers(&stage, rules) {
+                let result = make_call(&client, method, &token).await;
+                if result.is_ok() != allowed {
+                    problems.push(format!("{method} {caller}: {result:?}"));
+                }
+            }
+        }
+        for (kind, name, of, rules) in VIEWS {
+            for (caller, token, allowed) in callers(&stage, rules) {
+                let topic = v1::ViewTopic {
+                    kind: kind.into(),
+                    name: name.to_owned(),
+                    of: of.to_owned(),
+                    inner: (kind == v1::ViewTopicKind::Peer).then(|| {
+                        Box::new(v1::ViewTopic {
+                            kind: v1::ViewTopicKind::Service.into(),
+                            name: "web".to_owned(),
+                            ..v1::ViewTopic::default()
+                        })
+                    }),
+                };
+                let result = subscribe(&client, topic, &token).await;
+                if result.is_ok() != allowed {
+                    problems.push(format!("view {kind:?} {caller}: {result:?}"));
+                }
+            }
+        }
+    });
+    assert!(problems.is_empty(), "\n{}", problems.join("\n"));
+}
+
+/// Description and secret of each caller, and whether the call must succeed.
+fn callers(stage: &Stage, rules: &str) -> [(&'static str, String, bool); 4] {
+    let is_open = rules.is_empty();
+    let unrelated = "key \"x\" { policy = \"write\" }\nnode \"x\" { policy = \"write\" }";
+    [
+        ("without a token", String::new(), is_open),
+        ("with an unknown token", UNKNOWN.to_owned(), is_open),
+        ("with a narrow token", stage.token(unrelated), is_open),
+        ("with the right", stage.token(rules), true),
+    ]
+}
+
+/// Errors: the server's refusal.
+async fn make_call(client: &ServerClient, method: &str, token: &str) -> Result<(), String> {
+    let mut agents: AgentsClient<ServerChannel> =
+        AgentsClient::new(client.channel(ResponseTimeout::Ordinary));
+    let token = token.to_owned();
+    let failure = match method {
+        "NodeRows" => {
+            let request = v1::NodeRowsRequest {
+                node: "n1".to_owned(),
+                token,
+                ..v1::NodeRowsRequest::default()
+            };
+            let reply = agents.node_rows(request).await;
+            reply.map_err(|status| status.message().to_owned())?;
+            None
+        }
+        "Sync" => {
+            let written = client.sync(registration(), &token).await;
+            written.map_err(|error| error.to_string())?;
+            None
+        }
+        "ReportCoordinate" => {
+            let coordinate = Coordinate::default().to_record("n1");
+            let request = v1::ReportCoordinateRequest {
+                coordinate: Some(coordinate),
+                token,
+            };
+            let reply = agents.report_coordinate(request).await;
+            let reply = reply.map_err(|status| status.message().to_owned())?;
+            reply.into_inner().failure
+        }
+        "ResolveToken" => {
+            let reply = agents
+                .resolve_token(v1::ResolveTokenRequest::default())
+                .await;
+            reply.map_err(|status| status.message().to_owned())?;
+            None
+        }
+        "Report" => {
+            let reply = agents.report(v1::NodeReport::default()).await;
+            reply.map_err(|status| status.message().to_owned())?;
+            None
+        }
+        "RelayReads" => return read_key(client, &token).await,
+        other => panic!("{other} is not called here"),
+    };
+    match failure {
+        Some(failure) => Err(failure.message),
+        None => Ok(()),
+    }
+}
+
+/// Reads a key as one of several in a message. Errors: the status of the response.
+async fn read_key(client: &ServerClient, token: &str) -> Result<(), String> {
+    let read = v1::RelayedRead {
+        id: 1,
+        target: "/v1/kv/app/a".into(),
+        headers: format!("x-consul-token:{token}\n").into(),
+    };
+    let message = v1::RelayedReads {
+        reads: vec![read],
+        ..v1::RelayedReads::default()
+    };
+    let mut agents = AgentsClient::new(client.stream());
+    let replies = agents.relay_reads(futures::stream::iter([message])).await;
+    let mut replies = replies
+        .map_err(|status| status.message().to_owned())?
+        .into_inner();
+    let message = replies.message().await;
+    let message = message.map_err(|status| status.message().to_owned())?;
+    match message.ok_or("the stream ended")?.replies[0].status {
+        200 => Ok(()),
+        status => Err(format!("status {status}")),
+    }
+}
+
+fn registration() -> Command {
+    Command::Register(v1::Register {
+        node: Some(v1::Node {
+            name: "n2".to_owned(),
+            address: "10.1.0.2".to_owned(),
+            datacenter: "dc1".to_owned(),
+            ..v1::Node::default()
+        }),
+        ..v1::Register::default()
+    })
+}
+
+/// Waits for the content of a view. Errors: the server's refusal.
+async fn subscribe(client: &ServerClient, topic: v1::ViewTopic, token: &str) -> Result<(), String> {
+    let open = v1::SubscribeOpen {
+        node_name: "n1".to_owned(),
+        datacenter: "dc1".to_owned(),
+        token: token.to_owned(),
+        ..v1::SubscribeOpen::default()
+    };
+    let topic = v1::SubscribeTopic {
+        id: 1,
+        topic: Some(topic),
+        ..v1::SubscribeTopic::default()
+    };
+    let requests = [Request::Open(open), Request::Topic(topic)];
+    let requests = requests.map(|request| v1::SubscribeRequest {
+        request: Some(request),
+    });
+    // The stream must stay open until the content has arrived.
+    let requests = futures::stream::iter(requests).chain(futures::stream::pending());
+    let mut views = ViewsClient::new(client.stream());
+    let replies = views.subscribe(requests).await;
+    let mut replies = replies
+        .map_err(|status| status.message().to_owned())?
+        .into_inner();
+    let first = async {
+        loop {
+            let reply = replies.message().await;
+            let reply = reply.map_err(|status| status.message().to_owned())?;
+            match reply.ok_or("the stream ended")?.reply {
+                Some(Reply::Part(_) | Reply::Unchanged(_)) => return Ok::<(), String>(()),
+                Some(Reply::Refused(refused)) => return Err(refused.message),
+                _ => {}
+            }
+        }
+    };
+    let first = tokio::time::timeout(TIME_LIMIT, first).await;
+    first.unwrap_or_else(|_| Err("there was no content".to_owned()))
+}

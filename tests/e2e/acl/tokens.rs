@@ -1,0 +1,314 @@
+//! Access control as operators meet it: turned on while clients work, without servers, and when a right is missing.
+//!
+//! `acl_matrix.rs` has every route, and `acl_login.rs` the logins.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_harness::acl::{self, MANAGEMENT};
+use weft_harness::dns::{self, A};
+use weft_harness::{Api, World, said};
+
+/// No token has this secret.
+const UNKNOWN: &str = "11111111-2222-4333-8444-555555555555";
+const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
+
+/// Writes and reads a key at each server in turn. Returns how many requests succeeded, and the texts of all refusals.
+fn use_a_key(servers: &[Api], over: &AtomicBool) -> (u64, Vec<String>) {
+    let path = "/v1/kv/orders/1";
+    let (mut succeeded, mut refused) = (0, Vec::new());
+    for (n, api) in (0_u64..).zip(servers.iter().cycle()) {
+        if over.load(Ordering::SeqCst) {
+            break;
+        }
+        // A server that is restarting does not respond.
+        let replies = [api.put(path, n.to_string()), api.get(path)];
+        for reply in replies.into_iter().flatten() {
+            succeeded += u64::from(reply.status == 200);
+            if matches!(reply.status, 401 | 403) {
+                refused.push(reply.text());
+            }
+        }
+    }
+    (succeeded, refused)
+}
+
+fn restart_each(w: &mut World, default_policy: &str) {
+    for n in w.names() {
+        w.argument(n, acl::settings(default_policy));
+        w.stop(n);
+        w.restart(n);
+        w.wait_passing(n);
+    }
+}
+
+#[test]
+fn acls_are_turned_on_while_clients_work() {
+    let mut w = World::plain(3).with_token(MANAGEMENT).start();
+    let over = Arc::new(AtomicBool::new(false));
+    let servers: Vec<Api> = w.names().into_iter().map(|n| w.at(n)).collect();
+    let client = std::thread::spawn({
+        let over = Arc::clone(&over);
+        move || use_a_key(&servers, &over)
+    });
+    restart_each(&mut w, "allow");
+
+    // One client has no token yet. The report names its request before it is refused.
+    let forgotten = w.at(1).with_token("");
+    forgotten.get("/v1/kv/orders/1").unwrap().ok();
+    let report = w.cli(1, &["acl", "report", "-o", "json"]);
+    let rows: Value = serde_json::from_slice(&report.stdout).unwrap();
+    let is_it = |row: &&Value| row["AccessorID"] == ANONYMOUS && row["Name"] == "orders/1";
+    let row = rows.as_array().unwrap().iter().find(is_it);
+    let row = row.unwrap_or_else(|| panic!("{rows}"));
+    assert_eq!(row["Resource"], "key", "{row}");
+    assert_eq!(row["Access"], "read", "{row}");
+
+    restart_each(&mut w, "deny");
+    assert_eq!(forgotten.get("/v1/kv/orders/1").unwrap().status, 403);
+    over.store(true, Ordering::SeqCst);
+    let (succeeded, refused) = client.join().unwrap();
+    assert!(succeeded > 100, "{succeeded}");
+    assert_eq!(refused, [""; 0]);
+}
+
+#[test]
+fn a_new_cluster_is_closed_and_its_first_token_opens_it() {
+    let w = World::servers(3).start();
+    let nobody = w.at(1).with_token("");
+    assert_eq!(nobody.get("/v1/kv/color").unwrap().status, 403);
+    assert_eq!(nobody.put("/v1/kv/color", "red").unwrap().status, 403);
+    assert_eq!(nobody.get("/v1/catalog/nodes").unwrap().ok().text(), "[]");
+    let put = ["kv", "put", "color", "red"];
+    let refused = w.cli_with(2, "", &put);
+    assert!(!refused.status.success());
+    assert!(said(&refused).contains("Permission denied"));
+    let written = w.cli(2, &put);
+    assert!(written.status.success(), "{}", said(&written));
+    // Each server has a token of its own, which is enough for its node and for DNS.
+    for n in w.names() {
+        let answer = dns::udp(&w.address(n), "s3.node.consul.", A, None);
+        assert_eq!(answer.answers.len(), 1, "{answer:?}");
+    }
+}
+
+#[test]
+fn a_machine_that_joins_with_a_token_gets_an_acl_token() {
+    let mut w = World::servers(3).start();
+    let body = json!({"Node": "c11", "TTL": "10m"}).to_string();
+    let ticket = w.at(1).put("/v1/operator/join-token", body);
+    let ticket = ticket.unwrap().ok().json();
+    let file = w.path("join-token");
+    std::fs::write(&file, ticket["Token"].as_str().unwrap()).unwrap();
+    w.add_client(11);
+    w.keep_outside(11);
+    w.argument(11, format!("-join-token-file={}", file.display()));
+    w.launch(11);
+    w.wait_passing(11);
+    let path = format!("/v1/acl/token/{}", ticket["ID"].as_str().unwrap());
+    let token = w.at(1).get(&path).unwrap().ok().json();
+    assert_eq!(token["NodeIdentities"][0]["NodeName"], "c11", "{token}");
+    // Only the agent itself knows these addresses of its node.
+    w.until("the agent to write its node", || {
+        let node = w.at(1).get("/v1/catalog/node/c11").ok()?.text();
+        node.contains("\"lan\"").then_some(())
+    });
+    w.until("DNS at the new machine", || {
+        let answer = dns::udp(&w.address(11), "s1.node.consul.", A, None);
+        (answer.answers.len() == 1).then_some(())
+    });
+    // Its services need tokens of their own.
+    let register = |token: &str| {
+        let api = w.at(11).with_token(token);
+        let web = r#"{"Name":"web","Port":80}"#;
+        api.put("/v1/agent/service/register", web).unwrap().status
+    };
+    assert_eq!(register(""), 403);
+    let identity = json!({"ServiceIdentities": [{"ServiceName": "web"}]});
+    assert_eq!(register(&acl::create(&w.at(1), &identity).secret), 200);
+    w.until("the service to be in the catalog", || {
+        let rows = w.at(1).get("/v1/catalog/service/web").ok()?.text();
+        rows.contains("\"c11\"").then_some(())
+    });
+}
+
+#[test]
+fn an_agent_goes_on_with_the_rights_it_knows_when_no_server_responds() {
+    let more = format!(
+        "-hcl=acl {{ token_ttl = \"1s\" policy_ttl = \"1s\" role_ttl = \"1s\" tokens {{ dns = \"{MANAGEMENT}\" }} }}"
+    );
+    let mut w = acl::denying(1).with(more).clients(1).start();
+    let web = r#"{"Node":"n1","Address":"10.1.0.1","Service":{"Service":"web","Port":80}}"#;
+    w.at(1).put("/v1/catalog/register", web).unwrap().ok();
+    let local = r#"{"Name":"web-local","Port":81}"#;
+    let registered = w.at(11).put("/v1/agent/service/register", local);
+    registered.unwrap().ok();
+    let rules =
+        "service_prefix \"web\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }";
+    let reader = acl::token(&w.at(1), rules).secret;
+    let (agent, address) = (w.at(11), w.address(11));
+    let reads = [
+        ("/v1/health/service/web?cached", "10.1.0.1"),
+        ("/v1/agent/services", "web-local"),
+    ];
+    let shows = |token: &str, (path, text): (&str, &str)| {
+        let reply = agent.with_token(token).get(path).unwrap();
+        reply.status == 200 && reply.text().contains(text)
+    };
+    let resolves = || {
+        let answer = dns::udp(&address, "web.service.consul.", A, None);
+        answer.answers.len() == 1
+    };
+    w.until("the agent to know the service", || {
+        let all = reads.iter().all(|read| shows(&reader, *read));
+        (all && resolves()).then_some(())
+    });
+    w.kill(1);
+    // With a server, the agent would have asked for the token again by then.
+    std::thread::sleep(Duration::from_secs(4));
+    for read in reads {
+        assert!(shows(&reader, read), "{read:?}");
+        assert!(!shows("", read), "{read:?} without a token");
+        assert!(!shows(UNKNOWN, read), "{read:?} with an unknown token");
+    }
+    assert!(resolves());
+}
+
+#[test]
+fn a_blocking_query_ends_when_its_token_loses_the_right() {
+    let w = acl::denying(1).clients(1).start();
+    let server = w.at(1);
+    server.kv_put("app/a", "0");
+    for n in [1, 11] {
+        let token = acl::token(&server, r#"key "app/a" { policy = "read" }"#);
+        let api = w.at(n).with_token(&token.secret);
+        let index = api.get("/v1/kv/app/a").unwrap().ok().index();
+        let waiting = std::thread::spawn(move || {
+            let path = format!("/v1/kv/app/a?index={index}&wait=60s");
+            api.get(&path).unwrap()
+        });
+        w.until("the query to wait", || {
+            let metrics = server.get("/v1/agent/metrics?format=prometheus");
+            let text = metrics.ok()?.text();
+            text.contains("\nweft_http_blocking_queries 1")
+                .then_some(())
+        });
+        let path = format!("/v1/acl/token/{}", token.accessor);
+        let without = r#"{"Description":"without rights"}"#;
+        server.put(&path, without).unwrap().ok();
+        server.kv_put("app/a", n.to_string());
+        let ended = waiting.join().unwrap();
+        assert_eq!(ended.status, 403, "at {n}: {}", ended.text());
+    }
+}
+
+/// What a token was given, what its user expects of it, and a part of the explanation.
+struct Confusion {
+    policies: &'static [&'static str],
+    action: &'static str,
+    name: &'static str,
+    cause: &'static str,
+}
+
+const CONFUSIONS: [Confusion; 7] = [
+    Confusion {
+        policies: &[r#"key "app" { policy = "read" }"#],
+        action: "key:read",
+        name: "app/limits",
+        cause: "only a prefix rule includes longer names",
+    },
+    Confusion {
+        policies: &[r#"service "web" { policy = "write" }"#],
+        action: "intention:write",
+        name: "web",
+        cause: "Changing them needs `intentions = \"write\"`",
+    },
+    Confusion {
+        policies: &[r#"service "web" { policy = "read" }"#],
+        action: "service:read",
+        name: "web",
+        cause: "this token may read no node",
+    },
+    Confusion {
+        policies: &[
+            r#"key_prefix "" { policy = "write" }"#,
+            r#"key_prefix "app/" { policy = "read" }"#,
+        ],
+        action: "key:write",
+        name: "app/limits",
+        cause: "the rule with the longer prefix has precedence",
+    },
+    Confusion {
+        policies: &[
+            r#"key_prefix "app/" { policy = "write" }"#,
+            r#"key "app/limits" { policy = "read" }"#,
+        ],
+        action: "key:write",
+        name: "app/limits",
+        cause: "a rule for the exact name has precedence",
+    },
+    Confusion {
+        policies: &[
+            r#"service "web" { policy = "write" }"#,
+            r#"service "web" { policy = "deny" }"#,
+        ],
+        action: "service:write",
+        name: "web",
+        cause: "deny has precedence over any other access",
+    },
+    Confusion {
+        policies: &[r#"node "n1" { policy = "read" }"#],
+        action: "node:write",
+        name: "n1",
+        cause: "does not give write access",
+    },
+];
+
+#[test]
+fn weft_acl_why_names_the_cause_of_each_confusion() {
+    let w = acl::denying(1).start();
+    let api = w.at(1);
+    let why = |secret: &str, words: &[&str], cause: &str| {
+        let output = w.cli_with(1, secret, &[&["acl", "why"][..], words].concat());
+        let text = said(&output);
+        assert!(text.contains(cause), "{words:?}: {text}");
+    };
+    for one in CONFUSIONS {
+        let policies = one.policies.iter();
+        let policies = policies.map(|rules| json!({"Name": acl::policy(&api, rules)}));
+        let token = json!({"Policies": policies.collect::<Vec<_>>()});
+        let token = acl::create(&api, &token);
+        why(
+            MANAGEMENT,
+            &[&token.accessor, one.action, one.name],
+            one.cause,
+        );
+    }
+
+    // An identity is for its service, and not for the service's keys.
+    let identity = json!({"ServiceIdentities": [{"ServiceName": "web"}]});
+    let token = acl::create(&api, &identity);
+    let cause = "A service identity gives rights on its service";
+    why(MANAGEMENT, &[&token.accessor, "key:read", "web/a"], cause);
+
+    // The policy is for another datacenter.
+    let rules = r#"key "a" { policy = "read" }"#;
+    let far = json!({"Name": "far", "Rules": rules, "Datacenters": ["dc9"]});
+    api.put("/v1/acl/policy", far.to_string()).unwrap().ok();
+    let token = acl::create(&api, &json!({"Policies": [{"Name": "far"}]}));
+    let cause = "valid in datacenter dc9 and not in dc1";
+    why(MANAGEMENT, &[&token.accessor, "key:read", "a"], cause);
+
+    // The token was deleted, was never sent, or is that of the agent.
+    let read = ["key:read", "a"];
+    let path = format!("/v1/acl/token/{}", token.accessor);
+    api.delete(&path).unwrap().ok();
+    why(&token.secret, &read, "it was deleted, has expired");
+    why("", &read, "The request had no token");
+    let default = acl::token(&api, r#"key "b" { policy = "read" }"#).secret;
+    let set = json!({"Token": default}).to_string();
+    api.put("/v1/agent/token/default", set).unwrap().ok();
+    why("", &read, "the `default` token of agent s1");
+}

@@ -1,0 +1,113 @@
+//! `weft check` on a cluster that is well, and on one that is not.
+
+use serde_json::Value;
+use weft_harness::mesh::{Application, ask, proxy, register};
+use weft_harness::{World, said};
+
+/// What an agent's check finds: exit code, and ids by status.
+fn checked(world: &World, n: usize, more: &[&str]) -> (Option<i32>, Vec<(String, String)>) {
+    let output = world.cli(n, &[&["check", "-o", "json"], more].concat());
+    let found: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)));
+    let rows = found["Checks"].as_array().unwrap().iter();
+    let text = |row: &Value, name: &str| row[name].as_str().unwrap().to_owned();
+    let rows = rows.map(|row| (text(row, "Status"), text(row, "ID")));
+    (output.status.code(), rows.collect())
+}
+
+fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
+    let of = found.iter().filter(|(is, _)| is == status);
+    of.map(|(_, id)| id.as_str()).collect()
+}
+
+/// Checks without anything to examine on a client agent in a cluster on one machine, without ACLs and encryption.
+const SKIPPED_ON_CLIENTS: [&str; 22] = [
+    "agent.loopback_services",
+    "servers.disk",
+    "servers.same_state",
+    "servers.slow_disk",
+    "servers.slow_network",
+    "servers.connections",
+    "servers.tombstones",
+    "servers.snapshots",
+    "gossip.keys",
+    "gossip.old_keys",
+    "gossip.addresses",
+    "acme.certificates",
+    "ca.agent",
+    "ca.files",
+    "acl.default_policy",
+    "acl.anonymous",
+    "acl.expiring_tokens",
+    "acl.unknown_tokens",
+    "acl.denied",
+    "acl.audit_log",
+    "dns.recursors",
+    "proxies.loopback",
+];
+
+#[test]
+fn a_check_names_what_is_wrong_and_nothing_else() {
+    let mut w = World::plain(3).clients(1).start();
+    let there = w.at(11);
+    let db = Application::start("db", &format!("{}:5432", w.address(11)));
+    let web = Application::start("web", &format!("{}:8080", w.address(11)));
+    let upstream = format!("{}:9191", w.address(11));
+    let calls_db = proxy("web", 21_001, web.address(), &[("db", &upstream)]);
+    register(
+        &there,
+        db.address(),
+        &proxy("db", 21_000, db.address(), &[]),
+    );
+    register(&there, web.address(), &calls_db);
+    w.until("db to answer web", || ask(&upstream).ok());
+
+    // What a client has no figures of is the servers' alone, and the reverse: a name that was mistyped would be here too.
+    let (code, found) = checked(&w, 11, &["-wait=30s"]);
+    assert_eq!(code, Some(0), "{found:?}");
+    assert_eq!(of(&found, "critical"), [""; 0]);
+    // There is no sealing key, and the names of the mesh are not forwarded here. The first calls came before db was known.
+    let mut warnings = of(&found, "warning");
+    warnings.retain(|id| !id.starts_with("calls."));
+    assert_eq!(warnings, ["agent.secrets", "dns.resolver"]);
+    assert_eq!(of(&found, "skipped"), SKIPPED_ON_CLIENTS);
+    let (code, found) = checked(&w, 1, &["-wait=30s"]);
+    assert_eq!(code, Some(0), "{found:?}");
+    let skipped = of(&found, "skipped");
+    for of_servers in ["servers.disk", "servers.same_state", "servers.connections"] {
+        assert!(!skipped.contains(&of_servers), "{skipped:?}");
+    }
+
+    let brief = said(&w.cli(11, &["check", "-only=agent"]));
+    assert!(brief.starts_with("WARN  a copy of data_dir"), "{brief}");
+    assert!(brief.contains("nothing has failed, 1 warning."), "{brief}");
+    let all = said(&w.cli(11, &["check", "-only=agent", "-v"]));
+    assert!(!brief.contains("  ok  ") && all.contains("  ok  the agent answers: client c11"));
+
+    drop(db);
+    let (code, found) = checked(&w, 11, &["-only=mesh"]);
+    assert_eq!(
+        (code, of(&found, "warning")),
+        (Some(0), vec!["mesh.services"])
+    );
+
+    w.kill(1);
+    w.kill(2);
+    w.until("the client to miss its servers", || {
+        let (code, found) = checked(&w, 11, &["-only=servers", "-only=views"]);
+        let failed = of(&found, "critical");
+        let is_named = ["servers.leader", "servers.quorum"]
+            .iter()
+            .all(|id| failed.contains(id));
+        (code == Some(1) && is_named).then_some(())
+    });
+    let text = said(&w.cli(11, &["check", "-only=servers"]));
+    assert!(text.contains("FAIL  no leader is known"), "{text}");
+
+    w.kill(11);
+    let (code, found) = checked(&w, 11, &["-only=dns"]);
+    let failed = of(&found, "critical");
+    assert_eq!((code, failed), (Some(1), vec!["agent.answers"]));
+    let text = said(&w.cli(11, &["check", "-only=sevrers"]));
+    assert!(text.contains("no check's id begins with"), "{text}");
+}

@@ -1,0 +1,46 @@
+//! DNS on all addresses of a machine: each answer comes from the address that was asked.
+
+use weft_harness::dns::{self, A, AAAA, Does, Recursor};
+use weft_harness::machines::in_own_network;
+use weft_harness::{World, netns};
+
+#[test]
+fn an_answer_comes_from_the_address_that_was_asked() {
+    in_own_network(answers_come_from_each_address);
+}
+
+fn answers_come_from_each_address() {
+    for line in [
+        "link set lo up",
+        "address add 10.78.0.5/32 dev lo",
+        "address add 2001:db8::5/128 dev lo",
+        "address add 2001:db8::6/128 dev lo",
+    ] {
+        netns::ip(line).unwrap();
+    }
+    let recursor = Recursor::start(Does::Addresses(vec![[192, 0, 2, 1]]));
+    // `::` alone is both families, as for HTTP.
+    for listen in ["0.0.0.0 ::", "::"] {
+        let w = World::servers(1)
+            .with(format!("-hcl=addresses {{ dns = \"{listen}\" }}"))
+            .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
+            .start();
+        let node = format!("{}.node.consul", w.node(1));
+        for asked in [
+            "127.0.0.5",
+            "10.78.0.5",
+            "2001:db8::5",
+            "2001:db8::6",
+            "::1",
+        ] {
+            // A connected socket takes nothing from another address, as resolvers do.
+            assert_eq!(dns::udp(asked, &node, AAAA, None).rcode, 0, "{asked}");
+            assert_eq!(
+                dns::udp(asked, "www.example", A, None).answers,
+                ["www.example. 60 A 192.0.2.1"],
+                "{asked}, once a recursor has answered"
+            );
+            assert_eq!(dns::tcp(asked, &node, AAAA).rcode, 0, "{asked} by TCP");
+        }
+    }
+}

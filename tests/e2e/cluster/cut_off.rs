@@ -1,0 +1,172 @@
+//! A server that is cut off, from all others or from one of them, or frozen: answers go on, at it and at its agents.
+
+use std::time::Duration;
+
+use weft_harness::machines::{Network, in_own_network};
+use weft_harness::{Api, World};
+
+const SERVERS: [usize; 3] = [1, 2, 3];
+const AGENT: usize = 11;
+/// What the guide promises for a follower that is cut off from its leader alone.
+const PROMISED: Duration = Duration::from_secs(2);
+/// Far less than it took while a call waited for the server that was cut off.
+const SOON: Duration = Duration::from_secs(6);
+
+#[test]
+fn answers_arrive_although_a_server_is_cut_off() {
+    in_own_network(cut_off_servers);
+}
+
+fn cut_off_servers() {
+    let world = World::servers(3).clients(1);
+    let world = world.on_machines(Network::first()).start();
+    world.at(AGENT).kv_put("color", "red");
+    a_follower_reaches_its_leader_through_the_third(&world);
+    the_agent_leaves(
+        &world,
+        "a leader that has lost the others",
+        Cut::FromServers,
+    );
+    the_agent_leaves(&world, "a leader that nobody reaches", Cut::FromAll);
+    the_agent_leaves(&world, "a leader that is frozen", Cut::Frozen);
+}
+
+fn a_follower_reaches_its_leader_through_the_third(world: &World) {
+    let leader = world.confirmed_leader(&SERVERS);
+    let follower = SERVERS.into_iter().find(|s| *s != leader).unwrap();
+    let term = term(world, leader);
+    separate(world, leader, follower, true);
+    let read = first(world, follower, |api| {
+        let reply = api.get("/v1/kv/color?consistent&raw").ok()?;
+        (reply.text() == "red").then_some(())
+    });
+    let write = |api: &Api| {
+        let path = "/v1/kv/from-the-follower";
+        let reply = api.put(path, "1").ok()?;
+        (reply.status == 200).then_some(())
+    };
+    let written = first(world, follower, write);
+    println!(
+        "a follower was cut off from its leader: read after {read:?}, written after {written:?} more"
+    );
+    assert!(read < PROMISED && written < PROMISED);
+    world.until("the log to say how", || {
+        let detour = |server| world.log(server).contains("server.detour");
+        (detour(leader) || detour(follower)).then_some(())
+    });
+    assert_eq!(
+        world.at(follower).kv_get("from-the-follower", "stale"),
+        Some("1".into())
+    );
+    assert_eq!(
+        (world.confirmed_leader(&SERVERS), self::term(world, leader)),
+        (leader, term),
+        "no election"
+    );
+    separate(world, leader, follower, false);
+
+    let is_third = |server: &usize| ![leader, follower].contains(server);
+    let third = SERVERS.into_iter().find(is_third).unwrap();
+    for (end, role) in [(follower, "follower"), (leader, "leader")] {
+        // A connection stays on its detour when the direct route works again.
+        separate(world, leader, follower, true);
+        first(world, follower, write);
+        separate(world, leader, follower, false);
+        separate(world, third, end, true);
+        let written = first(world, follower, write);
+        println!("the detour was cut off from the {role}: written after {written:?}");
+        assert!(written < SOON);
+        separate(world, third, end, false);
+    }
+    world.wait_all_alive();
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Cut {
+    FromServers,
+    FromAll,
+    Frozen,
+}
+
+/// The agent's calls go to the leader, which is cut off; reads and writes must go on at once.
+fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
+    let leader = lead_the_agent(world);
+    let others = SERVERS.into_iter().filter(|s| *s != leader);
+    // It asks for changes there, too.
+    let agent = world.at(AGENT).within(Duration::from_secs(110));
+    let waiting = std::thread::spawn(move || {
+        let index = agent.get("/v1/kv/news").unwrap().index();
+        agent.get(&format!("/v1/kv/news?raw&index={index}&wait=100s"))
+    });
+    std::thread::sleep(Duration::from_millis(500));
+    match cut {
+        Cut::FromServers => others.for_each(|other| separate(world, leader, other, true)),
+        Cut::FromAll => world.machine(leader).cut_off(),
+        Cut::Frozen => world.pause(leader),
+    }
+    let read = first(world, AGENT, |api| {
+        let reply = api.get("/v1/kv/color?raw").ok()?;
+        (reply.status == 200).then_some(())
+    });
+    let written = first(world, AGENT, |api| {
+        let reply = api.put("/v1/kv/news", what).ok()?;
+        (reply.status == 200).then_some(())
+    });
+    let woken = world.now();
+    let news = waiting.join().unwrap().unwrap();
+    assert_eq!((news.status, news.text().as_str()), (200, what));
+    let woken = world.now().saturating_sub(woken);
+    println!(
+        "{what}: read after {read:?}, written after {written:?} more, seen after {woken:?} more"
+    );
+    assert!(read < SOON && written < SOON && woken < SOON, "{what}");
+    match cut {
+        Cut::FromServers => {
+            let others = SERVERS.into_iter().filter(|s| *s != leader);
+            others.for_each(|other| separate(world, leader, other, false));
+        }
+        Cut::FromAll => world.machine(leader).reconnect(),
+        Cut::Frozen => world.resume(leader),
+    }
+    world.wait_ready(leader);
+    world.wait_all_alive();
+}
+
+/// How long it takes until `probe` succeeds at an agent.
+fn first(world: &World, n: usize, probe: impl Fn(&Api) -> Option<()>) -> Duration {
+    let (api, begun) = (world.at(n).within(SOON), world.now());
+    world.until(&format!("an answer at {n}"), || probe(&api));
+    world.now().saturating_sub(begun)
+}
+
+/// Makes the server that the agent asks the leader, and names it.
+fn lead_the_agent(world: &World) -> usize {
+    world.until("the agent's server to lead", || {
+        let about = world.at(AGENT).get("/v1/agent/self").ok()?.json();
+        let asked = about["Stats"]["consul"]["current_server"]
+            .as_str()?
+            .to_owned();
+        let is_asked = |s: &usize| format!("{}:8300", world.address(*s)) == asked;
+        let server = SERVERS.into_iter().find(is_asked)?;
+        let leader = world.confirmed_leader(&SERVERS);
+        if leader == server {
+            return Some(server);
+        }
+        let about = world.at(server).get("/v1/agent/self").ok()?.json();
+        let id = about["Stats"]["raft"]["raft_id"].as_str()?.to_owned();
+        let path = format!("/v1/operator/raft/transfer-leader?id={id}");
+        world.at(leader).request("POST", &path, b"").ok()?;
+        None
+    })
+}
+
+fn term(world: &World, server: usize) -> String {
+    let about = world.at(server).get("/v1/agent/self").unwrap().ok().json();
+    about["Stats"]["raft"]["term"].as_str().unwrap().to_owned()
+}
+
+/// Drops the packets between two servers, or delivers them again.
+fn separate(world: &World, one: usize, other: usize, is_separated: bool) {
+    let other = world.machine(other);
+    world.machine(one).set_separated(&other, is_separated);
+}

@@ -1,0 +1,139 @@
+//! Lock-delays, session TTLs and join tokens over changes of the leader: each lasts at least as long as it says, also
+//! when a server that was restarted after a quiet spell leads in between.
+//!
+//! Clocks appear only one way: nothing may happen *earlier* than promised, counted from before the request.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use weft_harness::{Api, World, times};
+
+/// Restarted in each round, after nothing was written for [`QUIET`].
+const RESTARTED: usize = 1;
+/// Never restarted.
+const STEADY: usize = 2;
+const QUIET: Duration = Duration::from_secs(6);
+/// Nothing is written by itself in a cluster that learns no coordinates.
+const NO_COORDINATES: &str = "disable_coordinates = true";
+
+#[test]
+fn lock_delays_and_ttls_last_over_a_leader_that_was_restarted() {
+    let (delay, ttl) = (Duration::from_secs(7), Duration::from_secs(4));
+    let mut w = World::servers(3)
+        .with(format!("-hcl={NO_COORDINATES}"))
+        .with("-hcl=session_ttl_min = \"1s\"")
+        .start();
+    for round in 1..=times(2, 20) {
+        restart_after_a_quiet_spell(&mut w);
+        let at = w.at(RESTARTED);
+        // No node checks: nothing but time is to end them.
+        let holder = session(&at, r#"{"LockDelay":"7s","NodeChecks":[]}"#);
+        let rival = session(&at, r#"{"LockDelay":"0s","NodeChecks":[]}"#);
+        assert!(acquire(&at, "lock", &holder));
+        let begun = w.now();
+        let mortal = session(&at, r#"{"TTL":"4s","NodeChecks":[]}"#);
+        let destroyed = at.put(&format!("/v1/session/destroy/{holder}"), "");
+        destroyed.unwrap().ok();
+
+        lead(&w, STEADY);
+        let at = w.at(STEADY);
+        let (mut freed, mut ended) = (None, None);
+        w.until("the lock to be free and the session to end", || {
+            if freed.is_none() && acquire(&at, "lock", &rival) {
+                freed = Some(w.now() - begun);
+            }
+            if ended.is_none() && !is_there(&at, &mortal) {
+                ended = Some(w.now() - begun);
+            }
+            freed.zip(ended)
+        });
+        println!("round {round}: lock after {freed:?}, session ended after {ended:?}");
+        assert!(freed >= Some(delay), "the lock was free after {freed:?}");
+        assert!(ended >= Some(ttl), "the session ended after {ended:?}");
+        let destroyed = at.put(&format!("/v1/session/destroy/{rival}"), "");
+        destroyed.unwrap().ok();
+    }
+}
+
+#[test]
+fn a_join_token_is_good_for_its_time_whoever_leads() {
+    let ttl = Duration::from_secs(10);
+    let mut w = World::servers(3)
+        .with(format!("-hcl={NO_COORDINATES}"))
+        .start();
+    restart_after_a_quiet_spell(&mut w);
+    let begun = w.now();
+    let body = r#"{"Node":"web-1","TTL":"10s"}"#;
+    let made = w.at(RESTARTED).put("/v1/operator/join-token", body);
+    let token = made.unwrap().ok().json()["Token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    lead(&w, STEADY);
+
+    w.add_client(11);
+    let mut machine = std::process::Command::new(weft_harness::weft())
+        .args(["agent", &format!("-join-token={token}")])
+        .arg(format!("-data-dir={}", w.path("web-1").display()))
+        .arg(format!("-bind={}", w.address(11)))
+        .arg(format!("-client={}", w.address(11)))
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let certificate = w.path("web-1").join("identity/agent.pem");
+    let joined = w.until("a certificate or a refusal", || {
+        let refused = machine.try_wait().unwrap().is_some();
+        (refused || certificate.exists()).then_some(!refused)
+    });
+    let took = w.now() - begun;
+    let _ = machine.kill();
+    machine.wait().unwrap();
+    assert!(joined || took >= ttl, "refused after {took:?}");
+}
+
+/// Ends with [`RESTARTED`] as the leader, and nothing written since before it was restarted.
+fn restart_after_a_quiet_spell(w: &mut World) {
+    if w.leader() == RESTARTED {
+        lead(w, STEADY);
+    }
+    std::thread::sleep(QUIET);
+    w.kill(RESTARTED);
+    w.restart(RESTARTED);
+    lead(w, RESTARTED);
+}
+
+/// Hands leadership to server `n`.
+fn lead(w: &World, n: usize) {
+    let name = w.node(n);
+    w.until(&format!("{name} to lead"), || {
+        let leader = w.leader();
+        if leader == n {
+            return Some(());
+        }
+        let at = w.at(leader);
+        let servers = at.get("/v1/operator/raft/configuration").ok()?.json();
+        let servers = servers["Servers"].as_array()?;
+        let id = servers.iter().find(|server| server["Node"] == *name)?["ID"].as_str()?;
+        // Whether it was done shows in who leads.
+        let path = format!("/v1/operator/raft/transfer-leader?id={id}");
+        let _ = at.request("POST", &path, b"");
+        None
+    });
+}
+
+fn is_there(at: &Api, session: &str) -> bool {
+    let info = at.get(&format!("/v1/session/info/{session}")).unwrap();
+    info.ok().json() != serde_json::json!([])
+}
+
+fn session(at: &Api, body: &str) -> String {
+    let made = at.put("/v1/session/create", body).unwrap().ok().json();
+    made["ID"].as_str().unwrap().to_owned()
+}
+
+fn acquire(at: &Api, key: &str, session: &str) -> bool {
+    let path = format!("/v1/kv/{key}?acquire={session}");
+    at.put(&path, "held").unwrap().ok().text() == "true"
+}

@@ -1,0 +1,178 @@
+//! A full disk: writes are refused with a clear text, reads go on, and room makes writes go on.
+//!
+//! Mounts a small ext4 on a loop device, which only root may do.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use weft_harness::{World, cannot_run};
+
+const MIB: u64 = 1 << 20;
+
+#[test]
+fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
+    let mut w = World::servers(1);
+    let disk = SmallDisk::mount(&w.path("disk"), 512 * MIB);
+    w.keep_data_in(1, &disk.at.join("s1"));
+    let w = Guarded {
+        world: w.start(),
+        _disk: disk,
+    };
+    let (at, dir) = (w.world.at(1), w.world.path("disk").join("mnt"));
+    at.kv_put("color", "red");
+
+    let ballast = dir.join("ballast");
+    fill(&dir, &ballast, 2);
+    let refused = w.world.until("writes to be refused", || {
+        let reply = at.put("/v1/kv/color", "blue").unwrap();
+        (reply.status != 200).then_some(reply)
+    });
+    assert_eq!(refused.status, 500);
+    for words in ["disk nearly full", "reads go on", dir.to_str().unwrap()] {
+        assert!(
+            refused.text().contains(words),
+            "{words:?} is missing: {}",
+            refused.text()
+        );
+    }
+    let value = at.kv_get("color", "").unwrap();
+    assert!(value == "red" || value == "blue", "{value}");
+    assert_eq!(
+        at.kv_get("color", "stale"),
+        Some(value.clone()),
+        "reads go on"
+    );
+    assert!(
+        at.put("/v1/kv/color", "green")
+            .unwrap()
+            .text()
+            .contains("disk nearly full")
+    );
+    assert_eq!(
+        at.kv_get("color", ""),
+        Some(value),
+        "a refused write changes nothing"
+    );
+
+    std::fs::remove_file(&ballast).unwrap();
+    w.world.until("writes to go on", || {
+        at.put("/v1/kv/color", "green")
+            .ok()
+            .filter(|reply| reply.status == 200)
+    });
+    assert_eq!(at.kv_get("color", "").as_deref(), Some("green"));
+}
+
+#[test]
+fn a_server_waits_for_room_for_its_next_log_segment() {
+    let mut w = World::servers(1).with("-hcl=raft_logstore { wal { segment_size_mb = 1 } }");
+    let disk = SmallDisk::mount(&w.path("disk"), 64 * MIB);
+    w.keep_data_in(1, &disk.at.join("s1"));
+    let (dir, ballast) = (disk.at.clone(), disk.at.join("ballast"));
+    let mut w = Guarded {
+        world: w.start(),
+        _disk: disk,
+    };
+    let at = w.world.at(1);
+    at.kv_put("color", "red");
+    // Deletions are accepted on a full disk, and long names fill the segment soon.
+    let deletion = format!("/v1/kv/{}", "k".repeat(30_000));
+    let fill_segment = |world: &World, waits: usize| {
+        fill(&dir, &ballast, 0);
+        world.until("the log to wait for room", || {
+            at.within(Duration::from_secs(1)).delete(&deletion).ok();
+            (world.log(1).matches("raft log waits for room").count() == waits).then_some(())
+        });
+    };
+
+    fill_segment(&w.world, 1);
+    assert_eq!(at.kv_get("color", "stale").as_deref(), Some("red"));
+    assert_eq!(at.kv_get("color", "").as_deref(), Some("red"));
+    std::fs::remove_file(&ballast).unwrap();
+    w.world.until("writes to go on", || {
+        let reply = at.put("/v1/kv/color", "green").ok();
+        reply.filter(|reply| reply.status == 200)
+    });
+    assert!(w.world.log(1).contains("raft log has room again"));
+
+    // The wait does not delay a shutdown.
+    fill_segment(&w.world, 2);
+    let status = w.world.stop(1);
+    assert!(status.success(), "{status}\n{}", w.world.log(1));
+    std::fs::remove_file(&ballast).unwrap();
+    w.world.restart(1);
+    w.world.settle();
+    assert_eq!(at.kv_get("color", "").as_deref(), Some("green"));
+}
+
+/// Drops the world, and so its processes, before the disk they use.
+struct Guarded {
+    world: World,
+    _disk: SmallDisk,
+}
+
+/// Leaves `percent` of the file system free.
+fn fill(dir: &Path, ballast: &Path, percent: u64) {
+    let fs = rustix::fs::statvfs(dir).unwrap();
+    let (free, total) = (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize);
+    // The file's own metadata needs some blocks.
+    let length = free.saturating_sub((total * percent / 100).max(64 << 10));
+    run(
+        "fallocate",
+        &["-l", &length.to_string(), ballast.to_str().unwrap()],
+    )
+    .unwrap();
+}
+
+/// An ext4 of its own.
+struct SmallDisk {
+    at: PathBuf,
+}
+
+impl SmallDisk {
+    fn mount(dir: &Path, bytes: u64) -> Self {
+        if !rustix::process::geteuid().is_root() {
+            cannot_run("mounting a small ext4 needs root");
+        }
+        let (image, at) = (dir.join("image"), dir.join("mnt"));
+        std::fs::create_dir_all(&at).unwrap();
+        std::fs::File::create(&image)
+            .unwrap()
+            .set_len(bytes)
+            .unwrap();
+        let (image, mount) = (image.to_str().unwrap(), at.to_str().unwrap());
+        // No blocks set aside for root: what is free is free for the server.
+        run("mkfs.ext4", &["-q", "-F", "-m", "0", image]).unwrap();
+        if let Err(why) = run("mount", &["-o", "loop", image, mount]) {
+            cannot_run(format!("may not mount here: {why}"));
+        }
+        Self { at }
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        if let Err(why) = run("umount", &[self.at.to_str().unwrap()]) {
+            eprintln!("cannot unmount: {why}");
+        }
+    }
+}
+
+fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+    // Root's tools live in sbin, which a user's PATH may lack.
+    let path = format!(
+        "{}:/usr/sbin:/sbin",
+        std::env::var("PATH").unwrap_or_default()
+    );
+    let output = Command::new(program)
+        .args(arguments)
+        .env("PATH", path)
+        .output()
+        .map_err(|cause| format!("{program}: {cause}"))?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(weft_harness::said(&output))
+    }
+}

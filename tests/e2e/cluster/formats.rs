@@ -1,0 +1,169 @@
+//! Data of every released format opens whole: `tests/data/v*/`, each made by its release with `tests/data/make.sh`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use weft_harness::machines::{Network, in_own_network};
+use weft_harness::mesh::{Application, problems};
+use weft_harness::process::output_of;
+use weft_harness::wait::until;
+use weft_harness::{Api, World, dns, said};
+
+/// Fields that follow the address of the agent, its own re-registration, the time at which it renews something, or the
+/// stored form of a config entry.
+const VOLATILE: [&str; 7] = [
+    "Address",
+    "ServiceAddress",
+    "TaggedAddresses",
+    "ServiceTaggedAddresses",
+    "CreateIndex",
+    "ModifyIndex",
+    "Hash",
+];
+
+fn formats() -> Vec<PathBuf> {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
+    let mut found: Vec<_> = std::fs::read_dir(data)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_dir())
+        .collect();
+    found.sort();
+    assert!(!found.is_empty(), "the first format is version 1");
+    found
+}
+
+/// What the release answered: a path and a body a line.
+fn answers(file: &Path) -> Vec<(String, Value)> {
+    let lines = std::fs::read_to_string(file).unwrap();
+    lines
+        .lines()
+        .map(|line| {
+            let (path, body) = line.split_once(' ').unwrap();
+            (path.to_owned(), serde_json::from_str(body).unwrap())
+        })
+        .collect()
+}
+
+/// Whether `now` has all that `before` had. Later versions may add fields.
+fn holds(before: &Value, now: &Value) -> bool {
+    match (before, now) {
+        (Value::Object(before), Value::Object(now)) => before.iter().all(|(name, value)| {
+            VOLATILE.contains(&name.as_str()) || now.get(name).is_some_and(|now| holds(value, now))
+        }),
+        (Value::Array(before), Value::Array(now)) => {
+            before.len() == now.len() && before.iter().zip(now).all(|(a, b)| holds(a, b))
+        }
+        _ => before == now,
+    }
+}
+
+#[track_caller]
+fn compare(at: &Api, expected: &[(String, Value)]) {
+    for (path, before) in expected {
+        until(&format!("{path} to answer {before}"), || {
+            holds(before, &at.try_json(path)?).then_some(())
+        });
+    }
+}
+
+fn unpack(archive: &Path, folder: &Path) {
+    std::fs::create_dir(folder).unwrap();
+    let mut tar = Command::new("tar");
+    output_of(tar.arg("-xzf").arg(archive).arg("-C").arg(folder)).unwrap();
+}
+
+#[test]
+fn data_directories_open_whole() {
+    for format in formats() {
+        for store in ["wal", "sled"] {
+            let mut w =
+                World::plain(1).with(format!("-hcl=raft_logstore {{ backend = \"{store}\" }}"));
+            let dir = w.path(store);
+            unpack(&format.join(format!("{store}.tar.gz")), &dir);
+            w.keep_data_in(1, &dir);
+            let w = w.start();
+            compare(&w.at(1), &answers(&format.join(format!("{store}.answers"))));
+        }
+    }
+}
+
+#[test]
+fn snapshots_restore_whole() {
+    for format in formats() {
+        let w = World::plain(1).start();
+        let archive = format.join("snapshot.tgz");
+        let restored = w.cli(1, &["snapshot", "restore", archive.to_str().unwrap()]);
+        assert!(restored.status.success(), "{}", said(&restored));
+        // The agent's own services came from its data directory, and a cluster keeps the CA that it has.
+        let elsewhere = ["/v1/agent/", "/service/web", "/v1/connect/"];
+        let replicated: Vec<_> = answers(&format.join("wal.answers"))
+            .into_iter()
+            .filter(|(path, _)| !elsewhere.iter().any(|part| path.contains(part)))
+            .collect();
+        assert!(replicated.len() >= 10, "{}", archive.display());
+        compare(&w.at(1), &replicated);
+    }
+}
+
+#[test]
+fn a_production_cluster_of_format_4_continues_with_its_keys_tokens_gateways_and_peer() {
+    in_own_network(|| open_production_cluster("v4"));
+}
+
+/// Starts the machines of `tests/data/make_production.sh` with their files, at the addresses and paths that they had.
+fn open_production_cluster(format: &str) {
+    let format = formats().into_iter().find(|path| path.ends_with(format));
+    let (format, network) = (format.unwrap(), Network::first());
+    let folder = Path::new("/run/weft-data");
+    unpack(&format.join("production.tar.gz"), folder);
+    let token = |name: &str| {
+        let text = std::fs::read_to_string(folder.join(format!("{name}.token")));
+        text.unwrap().trim().to_owned()
+    };
+    let mut east = World::plain(0).in_datacenter("east");
+    east.add(2);
+    let [home, east] = [(World::plain(1).clients(1), "s1"), (east, "s2")].map(|(world, server)| {
+        let mut world = world.on_machines(network).with_token(&token(server));
+        for n in world.names() {
+            let machine = folder.join(world.node(n));
+            world.keep_data_in(n, &machine.join("data"));
+            world.argument(n, format!("-config-dir={}", machine.join("etc").display()));
+        }
+        world.start()
+    });
+    let agent = home.at(11);
+    compare(&agent, &answers(&format.join("production.answers")));
+
+    let app = agent.with_token(&token("app"));
+    assert_eq!(app.kv_get("app/color", "").as_deref(), Some("red"));
+    assert_eq!(app.get("/v1/kv/secret").unwrap().status, 403);
+    let found = home.on(11, || {
+        dns::udp("127.0.0.1", "web.service.consul", dns::A, None)
+    });
+    assert_eq!(found.answers.len(), 1, "{found:?}");
+
+    // The gateway's TLS listener has a problem unless the server can open the sealed key of its certificate.
+    let _web = home.on(11, || Application::start("web", "127.0.0.1:8080"));
+    until("a response through the gateway", || {
+        let reply = home.on(1, || Api::new("10.77.0.11:8081").get("/")).ok()?;
+        (reply.text() == "web").then_some(())
+    });
+    until("the proxies to have no problem", || {
+        problems(&agent).is_empty().then_some(())
+    });
+
+    let orders = json!({"Name": "orders", "Port": 9090});
+    east.at(2).as_service("orders").register(&orders);
+    until("a change to arrive from the peer", || {
+        let rows = agent.try_json("/v1/health/service/orders?peer=east")?;
+        (rows[0]["Service"]["Port"] == 9090).then_some(())
+    });
+
+    app.kv_put("app/color", "blue");
+    let snapshot = folder.join("snapshot.tgz");
+    let restored = home.cli(11, &["snapshot", "restore", snapshot.to_str().unwrap()]);
+    assert!(restored.status.success(), "{}", said(&restored));
+    assert_eq!(app.kv_get("app/color", "").as_deref(), Some("red"));
+}

@@ -1,0 +1,8 @@
+//! Several clusters: datacenters and peers.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
+
+mod datacenters;
+mod peering;
+mod secondary;
+mod through_gateways;

@@ -1,0 +1,202 @@
+//! Two clusters share services. `east` makes tokens and exports, `west` connects and imports.
+
+use serde_json::{Value, json};
+use weft_harness::dns::{self, A, SRV};
+use weft_harness::{Api, World, said};
+
+/// Size of DNS responses that the tests accept.
+const EDNS: Option<u16> = Some(4_096);
+const ORDERS: &str = "/v1/health/service/orders?peer=east";
+
+fn cluster(datacenter: &str) -> World {
+    World::servers(1).clients(1).in_datacenter(datacenter)
+}
+
+fn register(agent: &Api, service: &str, port: u16) {
+    let body = json!({"Name": service, "Port": port});
+    agent.as_service(service).register(&body);
+}
+
+/// Runs a command that must succeed, and returns its output.
+#[track_caller]
+fn run(w: &World, n: usize, arguments: &[&str]) -> String {
+    let output = w.cli(n, arguments);
+    assert!(output.status.success(), "{arguments:?}: {}", said(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// A new token of this cluster. Right after their start, servers cannot make one yet.
+fn new_token(w: &World, peer: &str) -> String {
+    let name = format!("-name={peer}");
+    w.until("a token", || {
+        let output = w.cli(11, &["peering", "generate-token", &name]);
+        let token = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        output.status.success().then_some(token)
+    })
+}
+
+/// Peers the clusters by the command line.
+fn peer(east: &World, west: &World) {
+    let token = format!("-peering-token={}", new_token(east, "west"));
+    let established = west.until("the peering to be established", || {
+        let output = west.cli(11, &["peering", "establish", "-name=east", &token]);
+        output.status.success().then(|| said(&output))
+    });
+    assert_eq!(
+        established,
+        "Successfully established peering connection with east\n"
+    );
+}
+
+/// Exports `orders`, and waits until `west` has it at this port.
+fn import_orders(east: &World, west: &World, port: u16) -> Value {
+    let export = ["services", "export", "-name=orders", "-consumer-peers=west"];
+    run(east, 11, &export);
+    west.until("the service to be imported", || {
+        let rows = west.at(1).get(ORDERS).ok()?.ok().json();
+        (rows[0]["Service"]["Port"] == port).then_some(rows)
+    })
+}
+
+fn state_of(w: &World, peer: &str) -> Option<String> {
+    let reply = w.at(1).get(&format!("/v1/peering/{peer}")).ok()?;
+    let state = || reply.json()["State"].as_str().map(str::to_owned);
+    (reply.status == 200).then(state).flatten()
+}
+
+#[test]
+fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
+    let mut east = cluster("east").start();
+    let west = cluster("west").start();
+    register(&east.at(11), "orders", 8080);
+    register(&east.at(11), "internal", 8081);
+    peer(&east, &west);
+    let rows = import_orders(&east, &west, 8080);
+    assert_eq!(rows[0]["Node"]["PeerName"], "east", "{rows}");
+    assert_eq!(rows[0]["Node"]["Datacenter"], "east", "{rows}");
+
+    // Only what is exported, and never among the cluster's own services.
+    let services = |path: &str| west.at(1).get(path).unwrap().ok().json();
+    assert_eq!(
+        services("/v1/catalog/services?peer=east"),
+        json!({"orders": []})
+    );
+    assert_eq!(services("/v1/catalog/service/orders"), json!([]));
+    let address = east.address(11);
+    for n in west.names() {
+        let at = west.address(n);
+        let target = west.until("the name of the service to resolve", || {
+            let srv = dns::udp(&at, "orders.service.east.peer.consul", SRV, EDNS);
+            let target = srv.answers.first()?.rsplit(' ').next()?.to_owned();
+            Some(target)
+        });
+        let found = west.until("the target to resolve", || {
+            dns::udp(&at, &target, A, EDNS).answers.pop()
+        });
+        assert!(found.ends_with(&format!(" A {address}")), "{found}");
+        let shop = west.at(n).as_service("shop");
+        let cached = west.until("the cached service", || {
+            let reply = shop.get(&format!("{ORDERS}&cached")).ok()?;
+            let rows = (reply.status == 200).then(|| reply.json())?;
+            rows[0]["Service"]["PeerName"].as_str().map(str::to_owned)
+        });
+        assert_eq!(cached, "east");
+        let listed = run(&west, n, &["peering", "list"]);
+        assert!(listed.contains("east  ACTIVE  1 "), "{listed}");
+    }
+    let read = run(&east, 1, &["peering", "read", "-name=west"]);
+    assert!(read.contains("Exported Services: 1\n"), "{read}");
+    let exported = run(&east, 1, &["peering", "exported-services", "-name=west"]);
+    assert_eq!(exported, "orders\n");
+    west.until("the import in the metrics", || {
+        let path = "/v1/agent/metrics?format=prometheus";
+        let reply = west.at(1).get(path).ok()?;
+        let value = |name: &str| {
+            let prefix = format!("weft_peering_{name}{{peer=\"east\"}} ");
+            let text = reply.text();
+            let value = text.lines().find_map(|line| line.strip_prefix(&prefix))?;
+            value.parse::<u64>().ok()
+        };
+        (value("imported_services")? == 1 && value("imported_bytes")? > 0).then_some(())
+    });
+
+    east.kill(1);
+    let kept = west.at(1).get(ORDERS).unwrap().ok().json();
+    assert_eq!(kept[0]["Service"]["Port"], 8080, "{kept}");
+    // The diagnosis names the step that fails.
+    let doctor = west.cli(1, &["peering", "doctor", "-name=east"]);
+    let findings = said(&doctor);
+    assert_eq!(doctor.status.code(), Some(1), "{findings}");
+    assert!(findings.contains("FAIL  "), "{findings}");
+    assert!(findings.contains("0 of 128 MiB are used"), "{findings}");
+
+    east.restart(1);
+    east.settle();
+    register(&east.at(11), "orders", 9090);
+    import_orders(&east, &west, 9090);
+}
+
+#[test]
+fn a_peering_ends_from_either_side_and_a_new_token_renews_it() {
+    let (east, west) = (cluster("east").start(), cluster("west").start());
+    register(&east.at(11), "orders", 8080);
+    for west_deletes in [true, false] {
+        peer(&east, &west);
+        import_orders(&east, &west, 8080);
+        let (deleting, name, other, name_there) = match west_deletes {
+            true => (&west, "east", &east, "west"),
+            false => (&east, "west", &west, "east"),
+        };
+        run(
+            deleting,
+            1,
+            &["peering", "delete", &format!("-name={name}")],
+        );
+        deleting.until("the peering to be deleted", || {
+            let reply = deleting.at(1).get(&format!("/v1/peering/{name}")).ok()?;
+            (reply.status == 404).then_some(())
+        });
+        other.until("the other side to know it", || {
+            (state_of(other, name_there)? == "TERMINATED").then_some(())
+        });
+        west.until("the imported service to be gone", || {
+            let imported = west.at(1).get("/v1/imported-services").ok()?;
+            (imported.ok().json() == json!([])).then_some(())
+        });
+    }
+    peer(&east, &west);
+    import_orders(&east, &west, 8080);
+}
+
+#[test]
+fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
+    let (east, west) = (cluster("east").start(), cluster("west").start());
+    let establish = |name: &str, token: &str| {
+        let body = json!({"PeerName": name, "PeeringToken": token}).to_string();
+        let sent = west
+            .at(1)
+            .request("POST", "/v1/peering/establish", body.as_bytes());
+        sent.unwrap()
+    };
+    let voided = new_token(&east, "west");
+    let good = new_token(&east, "west");
+    let own = new_token(&west, "north");
+    for (name, token, words) in [
+        ("east", "nonsense!", "base64"),
+        ("east", &good[..good.len() / 2], "token"),
+        ("East_1", &good, "name"),
+        ("east", &own, "own"),
+        ("east", &voided, "token"),
+    ] {
+        let refused = establish(name, token);
+        let text = refused.text();
+        assert!(refused.status >= 400, "{name} {words}: {text}");
+        assert!(text.contains(words), "{name} {words}: {text}");
+        let reason = refused.header("X-Weft-Reason").unwrap_or_default();
+        assert!(reason.starts_with("peering."), "{name} {words}: {reason}");
+    }
+    establish("east", &good).ok();
+    west.until("the peering to be active", || {
+        (state_of(&west, "east")? == "ACTIVE").then_some(())
+    });
+}

@@ -1,0 +1,105 @@
+//! A secondary datacenter follows the primary one, and goes on without it.
+
+use serde_json::json;
+use weft_harness::acl::{self, MANAGEMENT};
+use weft_harness::{Api, World};
+use weft_identity::ca::{TrustDomain, verify_client_chain};
+use weft_proto::clock::{Clock as _, SystemClock};
+
+/// A server of `dc2`. All its tokens come from `primary`, also its own.
+fn secondary(primary: &World) -> World {
+    World::plain(1)
+        .with("-datacenter=dc2")
+        .with("-hcl=primary_datacenter = \"dc1\"")
+        .with(format!(
+            "-hcl=retry_join_wan = [\"{}\"]",
+            primary.address(1)
+        ))
+        .with(format!(
+            "-hcl=acl {{ enabled = true default_policy = \"deny\" enable_token_replication = true \
+             tokens {{ replication = \"{MANAGEMENT}\" agent = \"{MANAGEMENT}\" }} }}"
+        ))
+        .with_token(MANAGEMENT)
+        .start()
+}
+
+/// The chain of a new leaf certificate; `None` while the CA is not ready.
+fn leaf_chain(api: &Api, service: &str) -> Option<String> {
+    let path = format!("/v1/agent/connect/ca/leaf/{service}");
+    let reply = api.get(&path).ok().filter(|reply| reply.status == 200)?;
+    Some(reply.json()["CertPEM"].as_str()?.to_owned())
+}
+
+fn status(api: &Api, path: &str) -> u16 {
+    api.get(path).unwrap().status
+}
+
+fn is_allowed(api: &Api) -> bool {
+    let path = "/v1/connect/intentions/check?source=web&destination=db";
+    api.get(path).unwrap().ok().json()["Allowed"] == true
+}
+
+#[test]
+fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
+    let mut first = acl::denying(1).start();
+    let second = secondary(&first);
+    let (dc1, dc2) = (first.at(1), second.at(1));
+
+    // What is written in the primary datacenter holds in the other one.
+    let intention = json!({"Action": "allow"}).to_string();
+    let path = "/v1/connect/intentions/exact?source=web&destination=db";
+    dc1.put(path, intention).unwrap().ok();
+    let token = acl::token(&dc1, "key_prefix \"app/\" { policy = \"write\" }");
+    let user = dc2.with_token(&token.secret);
+    second.until("the intention", || is_allowed(&dc2).then_some(()));
+    second.until("the token", || {
+        let reply = user.put("/v1/kv/app/color", "red").ok()?;
+        (reply.status == 200).then_some(())
+    });
+    assert_eq!(user.put("/v1/kv/other", "red").unwrap().status, 403);
+    let report = dc2.get("/v1/acl/replication").unwrap().ok().json();
+    assert_eq!(report["SourceDatacenter"], "dc1", "{report}");
+    assert_eq!(report["ReplicationType"], "tokens", "{report}");
+    assert!(report["Running"] == true && report["ReplicatedTokenIndex"] != 0);
+
+    // What is written in the secondary datacenter arrives in the primary one, unless each has its own.
+    let defaults = json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"});
+    dc2.put("/v1/config?dc=dc2", defaults.to_string())
+        .unwrap()
+        .ok();
+    let path = "/v1/config/service-defaults/web";
+    assert_eq!(status(&dc1, path), 200);
+    second.until("the defaults", || (status(&dc2, path) == 200).then_some(()));
+    dc1.delete(path).unwrap().ok();
+    second.until("their end", || (status(&dc2, path) == 404).then_some(()));
+    let exports = json!({"Kind": "exported-services", "Name": "default",
+        "Services": [{"Name": "web", "Consumers": [{"Peer": "east"}]}]});
+    dc2.put("/v1/config", exports.to_string()).unwrap().ok();
+    let path = "/v1/config/exported-services/default";
+    assert_eq!((status(&dc1, path), status(&dc2, path)), (404, 200));
+
+    // Services of both datacenters trust each other.
+    let chain = second.until("a leaf certificate", || leaf_chain(&dc2, "web"));
+    let roots = dc1.get("/v1/connect/ca/roots").unwrap().ok().json();
+    let root = roots["Roots"][0]["RootCert"].as_str().unwrap();
+    let here = dc2.get("/v1/connect/ca/roots").unwrap().ok().json();
+    assert_eq!(here["Roots"][0]["RootCert"], root);
+    let domain = TrustDomain::parse(roots["TrustDomain"].as_str().unwrap()).unwrap();
+    let now = SystemClock::new().wall();
+    let peer = verify_client_chain(&domain, &[root], &chain, now).unwrap();
+    assert!(
+        peer.id.to_string().ends_with("/dc/dc2/svc/web"),
+        "{}",
+        peer.id
+    );
+    assert_eq!(chain.matches("BEGIN CERTIFICATE").count(), 2, "{chain}");
+
+    first.kill(1);
+    assert!(is_allowed(&dc2));
+    user.put("/v1/kv/app/color", "blue").unwrap().ok();
+    assert!(leaf_chain(&dc2, "api").is_some(), "certificates are signed");
+    let refused = dc2.put("/v1/config", defaults.to_string()).unwrap();
+    assert_eq!(refused.status, 500);
+    assert!(refused.text().contains("\"dc1\""), "{}", refused.text());
+    assert_eq!(status(&dc2, "/v1/config/service-defaults/web"), 404);
+}

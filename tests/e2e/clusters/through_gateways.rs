@@ -1,0 +1,338 @@
+//! Two peered clusters whose machines cannot reach each other: only their mesh gateways have a network in common.
+
+use std::io;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+
+use serde_json::{Value, json};
+use weft_harness::capture::PacketCapture;
+use weft_harness::machines::{Network, in_own_network};
+use weft_harness::mesh::{Application, Call, ask, counted, proxy, register, register_gateway};
+use weft_harness::peer::{Leaf, Peer};
+use weft_harness::wait::until;
+use weft_harness::{World, dns, said};
+
+/// The clusters, each with the first three octets of its own network. `orders` is a service of both.
+const CLUSTERS: [(&str, &str); 2] = [("east", "10.81.1"), ("west", "10.81.2")];
+/// The machines of a cluster.
+const SERVER: usize = 1;
+const APPS: usize = 11;
+const GATE: usize = 12;
+/// Where the gateway of `east` is for other clusters.
+const EAST_GATEWAY: &str = "10.77.0.1:8443";
+/// Where the application of `orders` listens, in either cluster.
+const ORDERS: &str = "127.0.0.1:8080";
+
+/// Where `shop` in `west` calls `orders` of its own cluster.
+const AT_HOME: &str = "127.0.0.1:9191";
+/// Where it calls `orders` of `east`.
+const OF_PEER: &str = "127.0.0.1:9292";
+/// Where it calls `internal` of `east`, which is not exported.
+const NOT_EXPORTED: &str = "127.0.0.1:9393";
+/// Where `report` in `west`, which no intention allows, calls `orders` of `east`.
+const DENIED: &str = "127.0.0.1:9494";
+
+const PAYLOAD: &str = "a-payload-for-the-two-applications";
+const IN_CLEAR: &str = "a-word-that-everybody-may-read";
+
+#[test]
+fn clusters_share_services_through_their_gateways() {
+    in_own_network(share_services);
+}
+
+fn share_services() {
+    let mut clusters = PeeredClusters::start();
+    let [east, west] = clusters.services_are_registered();
+    clusters.gateways_are_registered();
+    clusters.a_service_of_the_peer_is_called();
+    clusters.only_the_applications_read_what_they_send();
+    let _west = clusters.the_peer_replaces_what_is_stopped_at_home(west);
+    let _east = clusters.a_local_service_never_answers_for_the_peer(east);
+    clusters.what_is_not_allowed_is_refused();
+    clusters.the_server_of_the_peer_is_away();
+}
+
+struct PeeredClusters {
+    east: World,
+    west: World,
+}
+
+/// Steps of the story.
+impl PeeredClusters {
+    fn start() -> Self {
+        let shared = Network::first();
+        let [east, west] = CLUSTERS.map(|(name, net)| {
+            let world = World::servers(1).clients(2).in_datacenter(name);
+            world.on_machines(shared.another(name, net)).start()
+        });
+        shared.connect(&east.machine(GATE), 1);
+        shared.connect(&west.machine(GATE), 2);
+        println!("two clusters, without a way between them");
+        Self { east, west }
+    }
+
+    /// Registers the services of both clusters. Returns the applications of `orders`.
+    fn services_are_registered(&self) -> [Application; 2] {
+        let orders = [("east", &self.east), ("west", &self.west)].map(|(name, cluster)| {
+            let application = cluster.on(APPS, || {
+                Application::start(&format!("orders@{name}"), ORDERS)
+            });
+            let address = application.address();
+            register(
+                &cluster.at(APPS),
+                address,
+                &proxy("orders", 21_000, address, &[]),
+            );
+            application
+        });
+        // Their applications are never called.
+        let other = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+        let internal = proxy("internal", 21_001, other(8_081), &[]);
+        register(&self.east.at(APPS), other(8_081), &internal);
+        let shop = proxy("shop", 21_001, other(8_081), &[("orders", AT_HOME)]);
+        let shop = calling_east(shop, "orders", OF_PEER);
+        let shop = calling_east(shop, "internal", NOT_EXPORTED);
+        register(&self.west.at(APPS), other(8_081), &shop);
+        let report = proxy("report", 21_002, other(8_082), &[]);
+        let report = calling_east(report, "orders", DENIED);
+        register(&self.west.at(APPS), other(8_082), &report);
+        let direct = self
+            .west
+            .on(APPS, || TcpStream::connect("10.81.1.11:21000"));
+        assert!(direct.is_err(), "there is a way between the clusters");
+        orders
+    }
+
+    fn gateways_are_registered(&self) {
+        for (number, cluster) in [(1, &self.east), (2, &self.west)] {
+            for entry in [
+                json!({"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": true}}),
+                json!({"Kind": "proxy-defaults", "Name": "global", "MeshGateway": {"Mode": "local"}}),
+            ] {
+                cluster.at(APPS).write_entry(&entry);
+            }
+            let wan = json!({"Address": format!("10.77.0.{number}"), "Port": 8443});
+            let gateway = json!({
+                "Name": "mesh-gateway", "Kind": "mesh-gateway", "Address": cluster.address(GATE), "Port": 8443,
+                "TaggedAddresses": {"wan": wan},
+                "Proxy": {"Config": {"envoy_gateway_bind_tagged_addresses": true}},
+            });
+            register_gateway(&cluster.at(GATE), &gateway);
+        }
+    }
+
+    fn a_service_of_the_peer_is_called(&self) {
+        // Right after the start, servers cannot make a token yet, and the gateway must be in the catalog.
+        let token = until("a token", || {
+            succeeds(
+                &self.east,
+                SERVER,
+                &["peering", "generate-token", "-name=west"],
+            )
+        });
+        let began = self.west.now();
+        let token = format!("-peering-token={}", token.trim());
+        until("the peering to be established", || {
+            let establish = ["peering", "establish", "-name=east", &token];
+            succeeds(&self.west, SERVER, &establish)
+        });
+        let export = ["services", "export", "-name=orders", "-consumer-peers=west"];
+        until("the export", || succeeds(&self.east, APPS, &export));
+        allow(
+            &self.east,
+            json!([{"Name": "shop", "Peer": "west", "Action": "allow"}]),
+        );
+        let configured = self.west.now();
+        self.answers(OF_PEER, "orders@east");
+        println!(
+            "a peer's service answers {:?} after the last of four commands, {:?} after the token",
+            self.west.now() - configured,
+            self.west.now() - began
+        );
+    }
+
+    fn only_the_applications_read_what_they_send(&self) {
+        let capture = PacketCapture::start();
+        for _ in 0..5 {
+            let answer = self.west.on(APPS, || Call::open(OF_PEER)?.ask(PAYLOAD));
+            assert_eq!(answer.unwrap(), "orders@east");
+        }
+        // What is sent in clear text between the gateways is seen.
+        until("a word on the shared network", || {
+            self.west.on(GATE, || {
+                let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+                socket.send_to(IN_CLEAR.as_bytes(), EAST_GATEWAY).unwrap();
+            });
+            capture.has(IN_CLEAR).then_some(())
+        });
+        assert!(!capture.has(PAYLOAD), "the payload crossed in clear text");
+        println!("nothing of the payload is on any network");
+    }
+
+    fn the_peer_replaces_what_is_stopped_at_home(&self, home: Application) -> Application {
+        allow(&self.west, json!([{"Name": "shop", "Action": "allow"}]));
+        let failover = json!({"*": {"Targets": [{"Peer": "east"}]}});
+        self.west.at(APPS).write_entry(
+            &json!({"Kind": "service-resolver", "Name": "orders", "Failover": failover}),
+        );
+        self.answers(AT_HOME, "orders@west");
+        self.west.on(APPS, move || drop(home));
+        let began = self.west.now();
+        self.answers(AT_HOME, "orders@east");
+        println!("the peer took over after {:?}", self.west.now() - began);
+        let home = self
+            .west
+            .on(APPS, || Application::start("orders@west", ORDERS));
+        let began = self.west.now();
+        self.answers(AT_HOME, "orders@west");
+        println!("and home again after {:?}", self.west.now() - began);
+        home
+    }
+
+    fn a_local_service_never_answers_for_the_peer(&self, peer: Application) -> Application {
+        for _ in 0..10 {
+            assert_eq!(self.called(AT_HOME).unwrap(), "orders@west");
+            assert_eq!(self.called(OF_PEER).unwrap(), "orders@east");
+        }
+        self.east.on(APPS, move || drop(peer));
+        for _ in 0..10 {
+            let answer = self.called(OF_PEER);
+            assert!(answer.is_err(), "{answer:?}");
+        }
+        let peer = self
+            .east
+            .on(APPS, || Application::start("orders@east", ORDERS));
+        self.answers(OF_PEER, "orders@east");
+        println!("the service of the same name never answered");
+        peer
+    }
+
+    fn what_is_not_allowed_is_refused(&self) {
+        assert!(self.called(NOT_EXPORTED).is_err());
+        let explain = ["explain", "call", "shop", "internal", "-o", "json"];
+        until("the missing export to be explained", || {
+            let explained = self.west.cli(APPS, &explain);
+            let is_it = said(&explained).contains("proxy.not_imported");
+            (explained.status.code() == Some(1) && is_it).then_some(())
+        });
+
+        // A proxy that asks for it nevertheless, with a certificate of `west`.
+        let roots = self.east.at(APPS).get("/v1/agent/connect/ca/roots");
+        let domain = roots.unwrap().ok().json()["TrustDomain"].clone();
+        let name = format!(
+            "internal.default.default.west.external.{}",
+            domain.as_str().unwrap()
+        );
+        let shop = self.west.at(APPS).as_service("shop");
+        let (caller, leaf) = (Peer::knowing(&shop, "internal"), Leaf::of(&shop, "shop"));
+        let refused = || {
+            let labels = [
+                r#"destination="mesh-gateway""#,
+                r#"reason="gateway.unknown_name""#,
+            ];
+            counted(
+                &self.east.at(GATE),
+                "weft_proxy_handshakes_refused_total",
+                &labels,
+            )
+        };
+        let before = refused();
+        let answer = self
+            .west
+            .on(GATE, || caller.ask_by_name(EAST_GATEWAY, &leaf, &name));
+        assert!(answer.is_err(), "{answer:?}");
+        until("the gateway to count it", || {
+            (refused() > before).then_some(())
+        });
+
+        let labels = [
+            r#"direction="inbound""#,
+            r#"source="report.west.peer""#,
+            r#"reason="intention.default_deny""#,
+        ];
+        until("report to be denied", || {
+            self.called(DENIED).err()?;
+            let denied = counted(&self.east.at(APPS), "weft_proxy_refusals_total", &labels);
+            (denied > 0).then_some(())
+        });
+        println!("refused: a service that is not exported, and a caller that is not allowed");
+    }
+
+    fn the_server_of_the_peer_is_away(&mut self) {
+        self.east.kill(SERVER);
+        until("west to notice", || {
+            let peering = self.west.at(APPS).get("/v1/peering/east").ok()?;
+            let peering = (peering.status == 200).then(|| peering.json())?;
+            let has_ended = peering["StreamStatus"]["LastError"].is_string();
+            has_ended.then_some(())
+        });
+        until("the name of the peer's service to resolve", || {
+            (self.resolved() == ["10.81.1.11"]).then_some(())
+        });
+        for _ in 0..20 {
+            assert_eq!(self.called(OF_PEER).unwrap(), "orders@east");
+            assert_eq!(self.resolved(), ["10.81.1.11"]);
+            let agent = self.west.at(APPS);
+            agent.kv_put("still", "here");
+            let rows = agent.get("/v1/health/service/orders?peer=east");
+            let rows = rows.unwrap().ok().json();
+            assert_eq!(rows[0]["Service"]["Port"], 8080, "{rows}");
+        }
+        println!("without the peer's server, calls, DNS and API go on");
+    }
+}
+
+/// What the steps are made of.
+impl PeeredClusters {
+    /// Waits until `who` answers `shop` at one of its upstreams.
+    fn answers(&self, upstream: &str, who: &str) {
+        until(&format!("{who} to answer"), || {
+            self.called(upstream).ok().filter(|answer| answer == who)
+        });
+    }
+
+    /// Who answers an application in `west` at this upstream.
+    fn called(&self, upstream: &str) -> io::Result<String> {
+        self.west.on(APPS, || ask(upstream))
+    }
+
+    /// Addresses of the peer's `orders`, by DNS in `west`.
+    fn resolved(&self) -> Vec<String> {
+        let name = "orders.service.east.peer.consul";
+        let found = self
+            .west
+            .on(APPS, || dns::udp("127.0.0.1", name, dns::A, None));
+        let addresses = found
+            .answers
+            .iter()
+            .filter_map(|row| row.rsplit(' ').next());
+        addresses.map(str::to_owned).collect()
+    }
+}
+
+/// Writes who may call `orders` of a cluster.
+fn allow(cluster: &World, sources: Value) {
+    let entry = json!({"Kind": "service-intentions", "Name": "orders", "Sources": sources});
+    cluster.at(APPS).write_entry(&entry);
+}
+
+/// The output of a command, once it succeeds. Why it did not is in the output of the test.
+fn succeeds(cluster: &World, n: usize, arguments: &[&str]) -> Option<String> {
+    let output = cluster.cli(n, arguments);
+    if !output.status.success() {
+        println!("{}: {}", arguments[1], said(&output).trim());
+        return None;
+    }
+    Some(String::from_utf8(output.stdout).unwrap())
+}
+
+/// Adds an upstream in `east` to a proxy's registration.
+fn calling_east(mut proxy: Value, service: &str, bind: &str) -> Value {
+    let bind: SocketAddr = bind.parse().unwrap();
+    let upstream = json!({
+        "DestinationName": service, "DestinationPeer": "east",
+        "LocalBindAddress": bind.ip(), "LocalBindPort": bind.port(),
+    });
+    let upstreams = proxy["Proxy"]["Upstreams"].as_array_mut();
+    upstreams.unwrap().push(upstream);
+    proxy
+}

@@ -1,0 +1,118 @@
+//! What a proxy must not let in or cannot do: each is refused by name in log, metric and status, and disturbs nothing.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+
+use serde_json::json;
+use weft_harness::World;
+use weft_harness::mesh::{Application, Call, ask, counted, intend, problems, proxy, register};
+
+#[test]
+fn what_is_amiss_has_a_name_and_disturbs_nobody() {
+    let w = World::servers(1)
+        .clients(1)
+        .with("-log-level=debug")
+        .start();
+    let (there, here) = (w.at(1), w.at(11));
+    intend(&here, "web", "*", "allow");
+    let upstream = format!("{}:9191", w.address(11));
+    let db_address = format!("{}:5432", w.address(1));
+    let db = Application::start("db", &db_address);
+    let web = Application::start("web", &format!("{}:8080", w.address(11)));
+    register(
+        &there,
+        db.address(),
+        &proxy("db", 21_000, db.address(), &[]),
+    );
+    let plain = proxy("web", 21_001, web.address(), &[("db", &upstream)]);
+    register(&here, web.address(), &plain);
+    w.until("db to answer web", || ask(&upstream).ok());
+    let mut open = Call::open(&upstream).unwrap();
+    let refused = |agent, metric: &str, reason: &str| {
+        counted(agent, metric, &[&format!("reason={reason:?}")]) > 0
+    };
+
+    // Plain text to the port that wants TLS.
+    let mut stream = TcpStream::connect(format!("{}:21000", w.address(1))).unwrap();
+    stream.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+    // An alert or a reset: no answer of the application's either way.
+    let mut heard = Vec::new();
+    let _ = stream.read_to_end(&mut heard);
+    assert!(!heard.starts_with(b"db"), "{heard:?}");
+    w.until("the caller without TLS to be counted", || {
+        let metric = "weft_proxy_handshakes_refused_total";
+        refused(&there, metric, "tls.not_tls").then_some(())
+    });
+    assert!(w.log(1).contains("reason=tls.not_tls"));
+
+    // TLS to a port that speaks plain text: an endpoint that is no proxy.
+    let echo = Application::start("plain", &format!("{}:7000", w.address(1)));
+    let native = json!({"Name": "plain", "Port": 7000, "Address": w.address(1), "Connect": {"Native": true}});
+    there.as_service("plain").register(&native);
+    let other = format!("{}:9192", w.address(11));
+    let both = [("db", upstream.as_str()), ("plain", other.as_str())];
+    let calls_both = proxy("web", 21_001, web.address(), &both);
+    register(&here, web.address(), &calls_both);
+    w.until("the endpoint without TLS to be counted", || {
+        ask(&other).err()?;
+        let metric = "weft_proxy_refusals_total";
+        refused(&here, metric, "tls.not_tls").then_some(())
+    });
+    drop(echo);
+
+    // The application is gone: said on both sides; back, it is called at once.
+    drop(db);
+    open.ended().unwrap();
+    for _ in 0..10 {
+        assert!(ask(&upstream).is_err());
+    }
+    let metric = "weft_proxy_refusals_total";
+    assert!(refused(&there, metric, "proxy.no_application"));
+    let _db = Application::start("db", &db_address);
+    assert_eq!(ask(&upstream).unwrap(), "db");
+    let mut open = Call::open(&upstream).unwrap();
+    assert_eq!(open.ask("one").unwrap(), "db");
+
+    // A port that another program has, and one that two proxies want.
+    let taken = TcpListener::bind(format!("{}:21002", w.address(11))).unwrap();
+    register(
+        &here,
+        web.address(),
+        &proxy("late", 21_002, web.address(), &[]),
+    );
+    register(
+        &here,
+        web.address(),
+        &proxy("twin", 21_001, web.address(), &[]),
+    );
+    for port in [":21002", ":21001"] {
+        w.until(&format!("the status to name {port}"), || {
+            let found = problems(&here);
+            let says = |p: &&String| p.starts_with("proxy.listen ") && p.contains(port);
+            found.iter().find(says).map(drop)
+        });
+    }
+    assert!(w.log(11).contains("reason=proxy.listen"));
+    drop(taken);
+    w.until("the port to be taken once it is free", || {
+        let found = problems(&here);
+        (!found.iter().any(|p| p.contains(":21002"))).then_some(())
+    });
+
+    // Who wants to hear of each connection does.
+    let log = w.log(11);
+    let closed = log
+        .lines()
+        .filter(|line| line.contains("connection closed"));
+    let to_db = [
+        "direction=outbound",
+        "service.source=web",
+        "request_bytes=6",
+    ];
+    let is_told = |line: &str| to_db.iter().all(|field| line.contains(field));
+    assert!(closed.into_iter().any(is_told), "{log}");
+
+    // Whoever was well goes on.
+    assert_eq!(open.ask("two").unwrap(), "db");
+    assert_eq!(ask(&upstream).unwrap(), "db");
+}

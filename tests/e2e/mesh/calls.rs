@@ -1,0 +1,109 @@
+//! Two services that call each other through the mesh: on one host, and from host to host.
+
+use serde_json::json;
+use weft_harness::mesh::{Application, Call, ask, counted, intend, proxy, register};
+use weft_harness::{World, said};
+
+/// `web` calls `db`, in one world on one host and in the other from an agent that is no server.
+fn web_calls_db(db_at: usize, web_at: usize) {
+    let w = World::servers(1).clients(usize::from(web_at == 11)).start();
+    let (there, here) = (w.at(db_at), w.at(web_at));
+    let db = Application::start("db", &format!("{}:5432", w.address(db_at)));
+    let web = Application::start("web", &format!("{}:8080", w.address(web_at)));
+    let upstream = format!("{}:9191", w.address(web_at));
+    register(
+        &there,
+        db.address(),
+        &proxy("db", 21_000, db.address(), &[]),
+    );
+    let calls_db = proxy("web", 21_001, web.address(), &[("db", &upstream)]);
+    register(&here, web.address(), &calls_db);
+
+    // With ACLs that deny, a call needs an intention.
+    w.until("the call without an intention to be refused", || {
+        ask(&upstream).err()?;
+        let reason = [r#"reason="intention.default_deny""#];
+        (counted(&there, "weft_proxy_refusals_total", &reason) > 0).then_some(())
+    });
+    intend(&here, "web", "db", "allow");
+    w.until("db to answer web", || {
+        ask(&upstream).ok().filter(|who| who == "db")
+    });
+    let mut open = Call::open(&upstream).unwrap();
+    assert_eq!(open.ask("one").unwrap(), "db");
+
+    // A denial ends what is open, and says why where it was decided and where it is felt.
+    intend(&here, "web", "db", "deny");
+    open.ended().unwrap();
+    let pair = [r#"source="web""#, r#"destination="db""#];
+    let refused = |agent, reason| {
+        let labels = [pair[0], pair[1], reason];
+        counted(agent, "weft_proxy_refusals_total", &labels)
+    };
+    // The threads of a proxy do not learn of the denial at the same moment: a call may still be accepted, and then ended
+    // without being counted as refused. The counters are reported from time to time.
+    w.until("the refusal to be counted on both sides", || {
+        ask(&upstream).err()?;
+        let decided = refused(&there, r#"reason="intention.deny""#);
+        let felt = refused(&here, r#"reason="intention.denied""#);
+        (decided > 0 && felt > 0).then_some(())
+    });
+    let log = w.log(db_at);
+    assert!(log.contains("reason=intention.deny"), "{log}");
+
+    intend(&here, "web", "db", "allow");
+    w.until("db to answer web again", || ask(&upstream).ok());
+    let status = said(&w.cli(web_at, &["proxy", "status"]));
+    assert!(status.contains("db=1"), "{status}");
+    assert!(counted(&there, "weft_proxy_connections_opened_total", &pair) >= 3);
+}
+
+#[test]
+fn services_of_one_host_call_each_other_as_intentions_allow() {
+    web_calls_db(1, 1);
+}
+
+#[test]
+fn services_of_two_hosts_call_each_other_as_intentions_allow() {
+    web_calls_db(1, 11);
+}
+
+#[test]
+fn other_programs_see_the_chain_that_proxies_follow_and_near_instances_come_first() {
+    let agent = "-hcl=locality { region = \"eu\" zone = \"a\" }";
+    let w = World::servers(1).clients(1).with(agent).start();
+    let at = w.at(11);
+    intend(&at, "web", "db", "allow");
+    let db = Application::start("db", &format!("{}:5432", w.address(11)));
+    let web = Application::start("web", &format!("{}:8080", w.address(11)));
+    let upstream = format!("{}:9191", w.address(11));
+    register(&at, db.address(), &proxy("db", 21_000, db.address(), &[]));
+    let calls_db = proxy("web", 21_001, web.address(), &[("db", &upstream)]);
+    register(&at, web.address(), &calls_db);
+    let far = json!({"Node": "far", "Address": w.address(11), "Locality": {"Region": "eu", "Zone": "b"},
+        "Service": {"Service": "db-sidecar-proxy", "ID": "db-far", "Kind": "connect-proxy", "Port": 1,
+            "Proxy": {"DestinationServiceName": "db"}}});
+    let far = at.put("/v1/catalog/register", far.to_string());
+    far.unwrap().ok();
+    let resolver = json!({"Kind": "service-resolver", "Name": "db", "ConnectTimeout": "2s",
+        "PrioritizeByLocality": {"Mode": "failover"}});
+    at.put("/v1/config", resolver.to_string()).unwrap().ok();
+
+    w.until("the far instance to come second", || {
+        let plan = at.get("/v1/agent/connect/proxies/config/web-sidecar-proxy");
+        let plan = plan.ok().filter(|plan| plan.status == 200)?.json();
+        let targets = plan.pointer("/Config/Upstreams/0/Branches/0/Targets")?;
+        let address = |at: usize| targets[at]["Endpoints"][0]["Address"].as_str();
+        (address(0)?.ends_with(":21000") && address(1)?.ends_with(":1")).then_some(())
+    });
+    // The plan is there a moment before the proxy listens.
+    let answer = w.until("an answer through the proxies", || ask(&upstream).ok());
+    assert_eq!(answer, "db");
+    let chain = said(&w.cli(11, &["config", "chain", "-o", "json", "db"]));
+    for expected in [r#""ConnectTimeout": "2s""#, r#""Mode": "failover""#] {
+        assert!(chain.contains(expected), "{chain}");
+    }
+    let topology = at.get("/v1/internal/ui/service-topology/web?kind=");
+    let topology = topology.unwrap().ok().json();
+    assert_eq!(topology["Upstreams"][0]["Name"], "db", "{topology}");
+}

@@ -1,0 +1,207 @@
+//! A new version gets more requests while it answers well, and none once it fails.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_harness::mesh::{intend, proxy, register};
+use weft_harness::{Api, World, said};
+
+/// Few requests and short steps. Latencies mean nothing on a busy machine.
+const SETTINGS: [&str; 4] = [
+    "-every=1s",
+    "-min-requests=20",
+    "-max-errors=20%",
+    "-max-latency=30s",
+];
+
+/// An application that answers each request with its version, or with an error.
+struct Version {
+    address: SocketAddr,
+    fails: Arc<AtomicBool>,
+}
+
+impl Version {
+    fn start(name: &'static str, host: &str) -> Self {
+        let listener = TcpListener::bind(format!("{host}:9000")).unwrap();
+        let address = listener.local_addr().unwrap();
+        let fails = Arc::new(AtomicBool::new(false));
+        let failing = Arc::new((Arc::clone(&fails), AtomicUsize::new(0)));
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let failing = Arc::clone(&failing);
+                thread::spawn(move || answer(name, stream, &failing));
+            }
+        });
+        Self { address, fails }
+    }
+}
+
+/// Answers the requests of a connection, none of which has a body. Every second one fails while `is_failing`: after several
+/// errors in a row, the callers would leave the instance by themselves.
+fn answer(name: &str, mut stream: TcpStream, (is_failing, count): &(Arc<AtomicBool>, AtomicUsize)) {
+    let lines = BufReader::new(stream.try_clone().unwrap()).lines();
+    for line in lines.map_while(Result::ok) {
+        if !line.is_empty() {
+            continue;
+        }
+        let is_second = count.fetch_add(1, Ordering::SeqCst) % 2 == 1;
+        let status = match is_second && is_failing.load(Ordering::SeqCst) {
+            true => "500 Internal Server Error",
+            false => "200 OK",
+        };
+        let length = name.len();
+        let reply = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{name}");
+        if stream.write_all(reply.as_bytes()).is_err() {
+            return;
+        }
+    }
+}
+
+/// `web` calls `shop` all the time, of which there are two versions.
+struct Shop {
+    upstream: Api,
+    second: Version,
+    closed: Arc<AtomicBool>,
+}
+
+impl Shop {
+    fn open(w: &World) -> Self {
+        let (first, second) = (w.at(11), w.at(12));
+        let entry = json!({"Kind": "service-defaults", "Name": "shop", "Protocol": "http"});
+        first.put("/v1/config", entry.to_string()).unwrap().ok();
+        intend(&first, "web", "shop", "allow");
+        let [old, new] =
+            [(11, "v1"), (12, "v2")].map(|(n, name)| Version::start(name, &w.address(n)));
+        for (agent, version, name) in [(&first, &old, "v1"), (&second, &new, "v2")] {
+            let mut sidecar = proxy("shop", 21_000, version.address, &[]);
+            sidecar["Meta"] = json!({ "version": name });
+            register(agent, version.address, &sidecar);
+        }
+        let local = format!("{}:9191", w.address(11));
+        let nobody = format!("{}:8080", w.address(11)).parse().unwrap();
+        let web = proxy("web", 21_001, nobody, &[("shop", &local)]);
+        register(&first, nobody, &web);
+        let shop = Self {
+            upstream: Api::new(&local),
+            second: new,
+            closed: Arc::default(),
+        };
+        w.until("both versions to answer", || {
+            let answers = [(); 10].map(|()| shop.ask().unwrap_or_default());
+            ["v1", "v2"]
+                .iter()
+                .all(|name| answers.iter().any(|answer| answer == name))
+                .then_some(())
+        });
+        let (upstream, closed) = (shop.upstream.clone(), Arc::clone(&shop.closed));
+        thread::spawn(move || {
+            while !closed.load(Ordering::SeqCst) {
+                drop(upstream.get("/"));
+                thread::sleep(Duration::from_millis(10));
+            }
+        });
+        shop
+    }
+
+    /// The version that answers a request; `None`: an error.
+    fn ask(&self) -> Option<String> {
+        let answer = self.upstream.get("/").ok()?;
+        (answer.status == 200).then(|| answer.text())
+    }
+
+    /// Waits until only this version answers.
+    fn wait_for_only(&self, w: &World, name: &str) {
+        w.until(&format!("only {name} to answer"), || {
+            let answers = [(); 20].map(|()| self.ask());
+            answers
+                .iter()
+                .all(|answer| answer.as_deref() == Some(name))
+                .then_some(())
+        });
+    }
+}
+
+impl Drop for Shop {
+    fn drop(&mut self) {
+        self.closed.store(true, Ordering::SeqCst);
+    }
+}
+
+fn start(w: &World, steps: &str) {
+    let steps = format!("-steps={steps}");
+    let arguments = ["canary", "start", "-to=v2", &steps];
+    let arguments = [&arguments[..], &SETTINGS, &["shop"]].concat();
+    // The servers accept canaries once all of them have said that they know them, and the earlier one has ended.
+    w.until("the canary to start", || {
+        let output = w.cli(11, &arguments);
+        let text = said(&output);
+        let early = ["older version", "no instance", "runs already"];
+        let is_early = early.iter().any(|words| text.contains(words));
+        assert!(output.status.success() || is_early, "{text}");
+        output.status.success().then_some(())
+    });
+}
+
+/// Waits until the canary is as described.
+fn wait_for(w: &World, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    w.until(what, || {
+        let answer = w.at(12).get("/v1/canary/status/shop").ok()?;
+        let canary = (answer.status == 200).then(|| answer.json())?;
+        is_so(&canary).then_some(canary)
+    })
+}
+
+#[test]
+fn a_good_version_gets_all_requests_even_if_the_leader_is_lost() {
+    let mut w = World::servers(3).clients(2).start();
+    let shop = Shop::open(&w);
+    start(&w, "50,100");
+    let canary = wait_for(&w, "half of the requests to go to v2", |canary| {
+        canary["Since"] != ""
+    });
+    assert_eq!(canary["Share"], 50, "{canary}");
+    w.kill(w.leader());
+    wait_for(&w, "the next step", |canary| canary["Step"] == 2);
+    let canary = wait_for(&w, "the end", |canary| canary["State"] != "running");
+    assert_eq!(canary["State"], "completed", "{canary}");
+    let checks = canary["Checks"].as_array().unwrap();
+    let requests = checks.iter().map(|check| &check["New"]["Requests"]);
+    let requests: Vec<u64> = requests.map(|count| count.as_u64().unwrap()).collect();
+    assert!(
+        requests.len() == 2 && requests.iter().all(|count| *count >= 20),
+        "{canary}"
+    );
+    shop.wait_for_only(&w, "v2");
+}
+
+#[test]
+fn a_version_that_begins_to_fail_gets_no_requests_until_it_is_repaired() {
+    let w = World::servers(1).clients(2).start();
+    let shop = Shop::open(&w);
+    let unknown = w.cli(11, &["canary", "start", "-to=v9", "shop"]);
+    assert!(!unknown.status.success(), "{}", said(&unknown));
+
+    start(&w, "50,100");
+    wait_for(&w, "v2 to answer requests", |canary| {
+        canary["Current"]["New"]["Requests"].as_u64() > Some(0) || canary["Step"] == 2
+    });
+    shop.second.fails.store(true, Ordering::SeqCst);
+    let canary = wait_for(&w, "the end", |canary| canary["State"] != "running");
+    assert_eq!(canary["Reason"], "canary.errors", "{canary}");
+    shop.wait_for_only(&w, "v1");
+    let status = w.cli(11, &["canary", "status", "-watch", "shop"]);
+    let text = said(&status);
+    assert_eq!(status.status.code(), Some(1), "{text}");
+    assert!(text.contains("requests with errors (limit 20 %)"), "{text}");
+
+    shop.second.fails.store(false, Ordering::SeqCst);
+    start(&w, "100");
+    let canary = wait_for(&w, "the end", |canary| canary["State"] != "running");
+    assert_eq!(canary["State"], "completed", "{canary}");
+    shop.wait_for_only(&w, "v2");
+}

@@ -1,0 +1,105 @@
+//! What an application has done is not lost: its answer arrives, also when its service is deregistered meanwhile.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use serde_json::json;
+use weft_harness::mesh::{intend, proxy, register};
+use weft_harness::{Api, TIME_LIMIT, World};
+
+/// An application that answers at once, but for `/slow`: it says that it was asked, and waits for the test.
+struct Slow {
+    address: SocketAddr,
+    asked: Receiver<()>,
+    answers: Sender<()>,
+}
+
+impl Slow {
+    fn start(address: &str) -> Self {
+        let listener = TcpListener::bind(address).unwrap();
+        let address = listener.local_addr().unwrap();
+        let (tells, asked) = channel();
+        let (answers, may_answer) = channel();
+        let may_answer = Arc::new(Mutex::new(may_answer));
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let (tells, may_answer) = (tells.clone(), may_answer.clone());
+                // Who leaves without a request is none of the test's.
+                thread::spawn(move || drop(answer(&stream, &tells, &may_answer)));
+            }
+        });
+        Self {
+            address,
+            asked,
+            answers,
+        }
+    }
+}
+
+fn answer(
+    mut stream: &TcpStream,
+    tells: &Sender<()>,
+    may_answer: &Mutex<Receiver<()>>,
+) -> std::io::Result<()> {
+    let mut lines = BufReader::new(stream).lines();
+    let Some(first) = lines.next().transpose()? else {
+        return Ok(());
+    };
+    while lines
+        .next()
+        .transpose()?
+        .is_some_and(|line| !line.is_empty())
+    {}
+    if first.contains("/slow") {
+        tells.send(()).unwrap();
+        let waiting = may_answer.lock().unwrap();
+        waiting.recv_timeout(TIME_LIMIT).unwrap();
+    }
+    let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\nConnection: close\r\n\r\ndone";
+    stream.write_all(answer)
+}
+
+#[test]
+fn a_request_under_way_is_answered_when_its_service_is_deregistered() {
+    for caller in [11, 1] {
+        let w = World::servers(1).clients(usize::from(caller == 11)).start();
+        let (there, here) = (w.at(1), w.at(caller));
+        let http = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
+        there.put("/v1/config", http.to_string()).unwrap().ok();
+        intend(&here, "web", "db", "allow");
+        let db = Slow::start(&format!("{}:5432", w.address(1)));
+        register(&there, db.address, &proxy("db", 21_000, db.address, &[]));
+        let upstream = format!("{}:9191", w.address(caller));
+        let nobody = format!("{}:8080", w.address(caller)).parse().unwrap();
+        let web = proxy("web", 21_001, nobody, &[("db", &upstream)]);
+        register(&here, nobody, &web);
+        w.until("db to answer web", || {
+            let answer = Api::new(&upstream).get("/fast").ok()?;
+            (answer.status == 200).then_some(())
+        });
+
+        let mut client = TcpStream::connect(&upstream).unwrap();
+        client.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+        let request = b"POST /slow HTTP/1.1\r\nHost: db\r\nConnection: close\r\n\r\n";
+        client.write_all(request).unwrap();
+        db.asked.recv_timeout(TIME_LIMIT).unwrap();
+        for id in ["db-sidecar-proxy", "db"] {
+            let path = format!("/v1/agent/service/deregister/{id}");
+            there.as_service("db").put(&path, "").unwrap().ok();
+        }
+        w.until("new requests to be turned away", || {
+            let answer = Api::new(&upstream).get("/fast").ok()?;
+            (answer.status == 503).then_some(())
+        });
+        db.answers.send(()).unwrap();
+        let mut heard = String::new();
+        client.read_to_string(&mut heard).unwrap();
+        assert!(
+            heard.starts_with("HTTP/1.1 200 OK\r\n") && heard.ends_with("done"),
+            "caller at {caller}: {heard:?}"
+        );
+    }
+}

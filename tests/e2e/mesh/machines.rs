@@ -1,0 +1,546 @@
+//! The mesh of three servers and four agents, each on a machine of its own: denied unless allowed, changes that reach
+//! open connections, endpoints and machines that come and go, a time without servers.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use rustix::process::Uid;
+use rustix::thread::set_thread_uid;
+use serde_json::{Value, json};
+use weft_harness::machines::{Machine, Network, in_own_network};
+use weft_harness::mesh::{Application, Call, ask, counted, intend, problems, proxy, register};
+use weft_harness::{Api, World, cannot_run, dns, said};
+
+const SERVERS: [usize; 3] = [1, 2, 3];
+/// `web` is on the first, `db` on the next two, `report` on the last.
+const AGENTS: [usize; 4] = [11, 12, 13, 14];
+/// Where `web` and `report` find `db`.
+const DB: &str = "127.0.0.1:9191";
+
+#[test]
+fn services_call_each_other_from_machine_to_machine() {
+    in_own_network(call_through_changes);
+}
+
+fn call_through_changes() {
+    let mut mesh = Mesh::start(World::servers(3));
+    let mut applications = mesh.services_are_registered();
+    mesh.nobody_may_call_who_is_not_allowed();
+    mesh.a_denial_ends_what_is_open_and_nothing_else();
+    let web = Caller::start(mesh.machine(11));
+    mesh.roots_are_replaced(&web);
+    mesh.endpoints_come_and_go(&web, &mut applications);
+    web.finish();
+    mesh.a_service_is_called_by_its_name_alone();
+    mesh.calls_to_the_outside_are_listed_or_denied();
+    mesh.callers_without_a_proxy_are_served_for_a_while();
+    mesh.a_machine_is_lost();
+    mesh.servers_are_away();
+    mesh.servers_are_back();
+}
+
+/// Without ACLs: with them, an agent that restarts without servers has no rights of any token, and its proxies fail.
+#[test]
+fn agents_restart_without_servers_and_their_intentions_hold() {
+    in_own_network(|| {
+        let world = World::without_acls(3).with("-hcl=default_intention_policy = \"deny\"");
+        let mut mesh = Mesh::start(world);
+        let mut applications = mesh.services_are_registered();
+        mesh.nobody_may_call_who_is_not_allowed();
+        applications.push(mesh.serve(13, "db"));
+        mesh.answers(11, &[12, 13]);
+        mesh.servers_are_away();
+        mesh.agents_restart();
+        mesh.a_new_service_waits_for_its_certificate();
+        mesh.servers_are_back();
+    });
+}
+
+struct Mesh(World);
+
+impl Deref for Mesh {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.0
+    }
+}
+
+impl DerefMut for Mesh {
+    fn deref_mut(&mut self) -> &mut World {
+        &mut self.0
+    }
+}
+
+/// Steps of the story.
+impl Mesh {
+    fn start(servers: World) -> Self {
+        let world = servers.clients(AGENTS.len()).on_machines(Network::first());
+        let world = world.start();
+        world.wait_all_alive();
+        Self(world)
+    }
+
+    fn services_are_registered(&self) -> Vec<Application> {
+        let mut applications = vec![self.serve(12, "db")];
+        for (machine, name) in [(11, "web"), (14, "report")] {
+            self.on(machine, || {
+                let application = Application::start(name, "127.0.0.1:8080");
+                let address = application.address();
+                register(
+                    &self.at(machine),
+                    address,
+                    &proxy(name, 21_000, address, &[("db", DB)]),
+                );
+                applications.push(application);
+            });
+        }
+        applications
+    }
+
+    fn nobody_may_call_who_is_not_allowed(&self) {
+        for (machine, source) in [(11, "web"), (14, "report")] {
+            self.until(&format!("{source} to be refused by db"), || {
+                self.on(machine, || ask(DB)).err()?;
+                (self.refused(12, source, "intention.default_deny") > 0).then_some(())
+            });
+        }
+        intend(&self.at(11), "web", "db", "allow");
+        intend(&self.at(11), "report", "db", "allow");
+        for machine in [11, 14] {
+            self.answers(machine, &[12]);
+        }
+        println!("denied by default, allowed by an intention");
+    }
+
+    fn a_denial_ends_what_is_open_and_nothing_else(&self) {
+        let open = |machine| self.on(machine, || Call::open(DB).unwrap());
+        let (mut web, mut report) = (open(11), open(14));
+        for call in [&mut web, &mut report] {
+            assert_eq!(call.ask("one").unwrap(), "db@c12");
+        }
+        let began = self.now();
+        intend(&self.at(11), "report", "db", "deny");
+        report.ended().unwrap();
+        let took = self.now() - began;
+        assert_eq!(web.ask("two").unwrap(), "db@c12");
+        assert!(self.on(14, || ask(DB)).is_err());
+        assert!(self.refused(12, "report", "intention.deny") > 0);
+        println!("an open connection was denied after {took:?}");
+        let began = self.now();
+        intend(&self.at(11), "report", "db", "allow");
+        self.answers(14, &[12]);
+        println!("and allowed again after {:?}", self.now() - began);
+    }
+
+    /// Leaves of the new root come by and by (`tests/e2e/mesh/rotation.rs`); trust in it comes at once.
+    fn roots_are_replaced(&self, web: &Caller) {
+        let rotated = self.cli(1, &["ca", "rotate"]);
+        assert!(rotated.status.success(), "{}", said(&rotated));
+        let began = self.now();
+        let roots = self.at(1).get("/v1/connect/ca/roots").unwrap().ok();
+        for machine in AGENTS {
+            self.until(&format!("{machine} to work by the new roots"), || {
+                let index = proxies(&self.at(machine))[0]["Index"].as_u64();
+                (machine == 13 || index? >= roots.index()).then_some(())
+            });
+        }
+        println!("new roots are trusted after {:?}", self.now() - began);
+        web.goes_on(self, 20);
+    }
+
+    fn endpoints_come_and_go(&self, web: &Caller, applications: &mut Vec<Application>) {
+        let began = self.now();
+        applications.push(self.serve(13, "db"));
+        self.answers(11, &[12, 13]);
+        println!("a new endpoint answers after {:?}", self.now() - began);
+        web.goes_on(self, 20);
+        // Out of service: new connections go to the other, and none is refused.
+        let path = "/v1/agent/service/maintenance/db-sidecar-proxy?enable=true";
+        self.at(13).put(path, "").unwrap().ok();
+        self.until("web to know one endpoint", || {
+            (endpoints(&self.at(11)) == 1).then_some(())
+        });
+        for _ in 0..10 {
+            assert_eq!(self.on(11, || ask(DB)).unwrap(), "db@c12");
+        }
+        web.goes_on(self, 20);
+        let path = "/v1/agent/service/maintenance/db-sidecar-proxy?enable=false";
+        self.at(13).put(path, "").unwrap().ok();
+        self.answers(11, &[12, 13]);
+        web.goes_on(self, 20);
+        println!("an endpoint was out of service for a while");
+    }
+
+    /// The system brings calls to the proxy: the application knows a name, and the port that `db` has.
+    fn a_service_is_called_by_its_name_alone(&self) {
+        let transparent = json!({"Kind": "service-defaults", "Name": "web", "Mode": "transparent"});
+        let written = self.at(11).put("/v1/config", transparent.to_string());
+        written.unwrap().ok();
+        let redirect = ["connect", "redirect-traffic", "-proxy-id", "web"];
+        self.until("web's proxy to be transparent", || {
+            let done = self.cli(11, &redirect);
+            done.status.success().then_some(())
+        });
+        // Machines of this network have no way out, which any other has.
+        self.machine(11).add_route("240.0.0.0/4");
+        let named = self.on(11, || {
+            dns::udp("127.0.0.1", "db.virtual.consul.", dns::A, None).answers
+        });
+        let address = named[0].rsplit(' ').next().unwrap();
+        let place = format!("{address}:5432");
+        let began = self.now();
+        let answer = self.on(11, || ask(&place)).unwrap();
+        assert!(answer.starts_with("db@c1"), "{answer}");
+        println!(
+            "db is called at {place}, first after {:?}",
+            self.now() - began
+        );
+        // The same rules hold, and nobody is there where nobody is.
+        intend(&self.at(11), "web", "db", "deny");
+        self.until("web to be denied", || self.on(11, || ask(&place)).err());
+        intend(&self.at(11), "web", "db", "allow");
+        self.until("web to be allowed", || self.on(11, || ask(&place)).ok());
+        let cleaned = self.cli(11, &[&redirect[..], &["-cleanup"]].concat());
+        assert!(cleaned.status.success(), "{}", said(&cleaned));
+        assert!(
+            self.on(11, || Call::open(&place)).is_err(),
+            "the rules are gone"
+        );
+    }
+
+    /// An application that runs as a user of its own calls a machine without the mesh.
+    fn calls_to_the_outside_are_listed_or_denied(&self) {
+        let place = format!("{}:8443", self.address(14));
+        let outside = self.on(14, || Application::start("outside", &place));
+        let redirect = |arguments: &[&str]| {
+            let usual = ["connect", "redirect-traffic", "-proxy-id", "web"];
+            self.cli(11, &[&usual[..], arguments].concat())
+        };
+        let only = "-only-uid=1001";
+        let seen =
+            |metric: &str, label: &str| counted(&self.at(11), metric, &["source=\"web\"", label]);
+        // Observed: it passes, and is listed.
+        let observed = redirect(&[only, "-egress=observe"]);
+        assert!(observed.status.success(), "{}", said(&observed));
+        assert_eq!(self.ask_as_application(&place).unwrap(), "outside");
+        let opened = "weft_proxy_connections_opened_total";
+        let to_outside = "destination=\"(outside)\"";
+        assert_eq!(seen(opened, to_outside), 1);
+        self.until("the host to be suggested", || {
+            let suggested = said(&self.cli(11, &["intention", "suggest", "-egress"]));
+            let has_it = suggested.contains(&self.address(14));
+            (has_it && suggested.contains("Port = 8443")).then_some(())
+        });
+        // Denied, once the mesh says so.
+        assert!(!redirect(&[only, "-egress=block"]).status.success());
+        let write = |entry: Value| {
+            let written = self.at(11).put("/v1/config", entry.to_string());
+            written.unwrap().ok();
+        };
+        write(json!({"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true}}));
+        let blocked = redirect(&[only, "-egress=block"]);
+        assert!(blocked.status.success(), "{}", said(&blocked));
+        self.until("the call to be denied", || {
+            self.ask_as_application(&place).err()
+        });
+        let denied = "reason=\"egress.denied\"";
+        assert!(seen("weft_proxy_refusals_total", denied) > 0);
+        let explain = ["explain", "call", "web", place.as_str(), "-o", "json"];
+        self.until("the denial to be explained", || {
+            let explained = self.cli(11, &explain);
+            let is_it = said(&explained).contains("egress.denied");
+            (explained.status.code() == Some(1) && is_it).then_some(())
+        });
+        // Excluded calls do not reach the proxy, nor do those of other users.
+        assert_eq!(self.on(11, || ask(&place)).unwrap(), "outside");
+        let excluded = redirect(&[only, "-egress=block", "-exclude-outbound-port=8443"]);
+        assert!(excluded.status.success(), "{}", said(&excluded));
+        assert_eq!(self.ask_as_application(&place).unwrap(), "outside");
+        assert!(redirect(&[only, "-egress=block"]).status.success());
+        // Allowed: db stands for the host, so its instances answer.
+        let address = self.address(14);
+        let hosts = json!({"Addresses": [address, "api.bank.example"], "Port": 8443});
+        write(json!({"Kind": "service-defaults", "Name": "db", "Destination": hosts}));
+        write(json!({"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "db"}]}));
+        self.until("db to answer for the host", || {
+            let answer = self.ask_as_application(&place).ok()?;
+            answer.starts_with("db@").then_some(())
+        });
+        let named = self.until("DNS to know the host", || {
+            let answer = self.on(11, || {
+                dns::udp("127.0.0.1", "api.bank.example.", dns::A, None)
+            });
+            let address = answer.answers.first()?.rsplit(' ').next()?.to_owned();
+            address.starts_with("240.").then_some(address)
+        });
+        let answer = self.ask_as_application(&format!("{named}:8443")).unwrap();
+        assert!(answer.starts_with("db@"), "{answer}");
+        assert!(self.ask_as_application(&format!("{named}:80")).is_err());
+        for entry in [
+            "terminating-gateway/out",
+            "service-defaults/db",
+            "mesh/mesh",
+        ] {
+            let deleted = self.at(11).delete(&format!("/v1/config/{entry}"));
+            deleted.unwrap().ok();
+        }
+        let cleaned = redirect(&["-cleanup"]);
+        assert!(cleaned.status.success(), "{}", said(&cleaned));
+        self.on(14, move || drop(outside));
+        println!("calls to the outside were listed, denied, excluded and allowed");
+    }
+
+    /// While callers get their proxies one by one, a service takes those that have none, and says who is left.
+    fn callers_without_a_proxy_are_served_for_a_while(&self) {
+        let (db, name) = (format!("{}:5432", self.address(12)), "db");
+        let unproven = || {
+            let labels = ["source=\"(unproven)\"", "destination=\"db\""];
+            counted(&self.at(12), "weft_proxy_connections_opened_total", &labels)
+        };
+        let wants = |mode: &str| {
+            for entry in [
+                json!({"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": true}),
+                json!({"Kind": "service-defaults", "Name": name, "Mode": "transparent", "MutualTLSMode": mode}),
+            ] {
+                let written = self.at(12).put("/v1/config", entry.to_string());
+                written.unwrap().ok();
+            }
+        };
+        // The application listens to its own machine only.
+        assert!(self.on(14, || ask(&db)).is_err());
+        wants("strict");
+        self.until("db's proxy to be transparent", || {
+            let done = self.cli(12, &["connect", "redirect-traffic", "-proxy-id", name]);
+            done.status.success().then_some(())
+        });
+        assert!(self.on(14, || ask(&db)).is_err());
+        wants("permissive");
+        self.until("a caller without a proxy to be served", || {
+            let answer = self.on(14, || ask(&db)).ok()?;
+            (answer == "db@c12").then_some(())
+        });
+        assert!(unproven() > 0);
+        wants("strict");
+        self.until("it to be turned away", || self.on(14, || ask(&db)).err());
+        self.until("others to be served all the same", || {
+            self.on(11, || ask(DB)).ok()
+        });
+        println!("a caller without a proxy was served for a while, and counted");
+    }
+
+    fn a_machine_is_lost(&mut self) {
+        let mut open = self.on(11, || Call::open(DB).unwrap());
+        let lost = match open.ask("one").unwrap().as_str() {
+            "db@c12" => (12, 13),
+            _ => (13, 12),
+        };
+        let began = self.now();
+        self.machine(lost.0).set_link(false);
+        self.until("the other endpoint to answer alone", || {
+            let all = (0..10).all(|_| self.on(11, || ask(DB)).is_ok());
+            all.then_some(())
+        });
+        println!("calls go to the other after {:?}", self.now() - began);
+        self.wait_failed(lost.0);
+        self.until("web to know one endpoint", || {
+            (endpoints(&self.at(11)) == 1).then_some(())
+        });
+        self.machine(lost.0).set_link(true);
+        self.wait_all_alive();
+        self.answers(11, &[12, 13]);
+        println!("a machine was lost and is back");
+    }
+
+    fn servers_are_away(&mut self) {
+        intend(&self.at(11), "report", "db", "deny");
+        self.until("report to be denied", || self.on(14, || ask(DB)).err());
+        let mut open = self.on(11, || Call::open(DB).unwrap());
+        open.ask("one").unwrap();
+        // What was learnt last is on disk a little later.
+        std::thread::sleep(Duration::from_secs(3));
+        let web = Caller::start(self.machine(11));
+        for server in SERVERS {
+            self.kill(server);
+        }
+        web.goes_on(self, 50);
+        open.ask("two").unwrap();
+        web.finish();
+        println!("without servers, calls go on");
+    }
+
+    fn agents_restart(&mut self) {
+        // The caller's machine, the called one, and the one that is denied.
+        for (machine, gently) in [(11, true), (12, false), (13, false), (14, false)] {
+            if gently {
+                self.stop(machine);
+            } else {
+                self.kill(machine);
+            }
+            self.launch(machine);
+        }
+        // Their proxies never stopped; the agents take a moment.
+        for machine in AGENTS {
+            self.wait_serving(machine);
+        }
+        self.answers(11, &[12, 13]);
+        let denied = self.refused(12, "report", "intention.deny")
+            + self.refused(13, "report", "intention.deny");
+        self.until("report to be denied by what is on disk", || {
+            self.on(14, || ask(DB)).err()?;
+            let now = self.refused(12, "report", "intention.deny")
+                + self.refused(13, "report", "intention.deny");
+            (now > denied).then_some(())
+        });
+    }
+
+    fn a_new_service_waits_for_its_certificate(&self) {
+        let new = proxy("new", 21_001, "127.0.0.1:8081".parse().unwrap(), &[]);
+        register(&self.at(14), "127.0.0.1:8081".parse().unwrap(), &new);
+        self.until("the new service to be without a certificate", || {
+            let problems = problems(&self.at(14));
+            let said = problems.iter().any(|p| p.starts_with("proxy.leaf_unknown"));
+            said.then_some(())
+        });
+        println!("without servers all goes on, also after a restart; what is new waits");
+    }
+
+    fn servers_are_back(&mut self) {
+        for server in SERVERS {
+            self.launch(server);
+        }
+        // An agent that was restarted without servers finds them at its own next attempt to join.
+        for machine in SERVERS.into_iter().chain(AGENTS) {
+            self.wait_ready(machine);
+        }
+        self.until("the services to have all they need", || {
+            problems(&self.at(14)).is_empty().then_some(())
+        });
+        intend(&self.at(11), "report", "db", "allow");
+        self.answers(14, &[12, 13]);
+        println!("the servers are back");
+    }
+}
+
+/// What the steps are made of.
+impl Mesh {
+    /// An instance of a service that says where it is.
+    fn serve(&self, machine: usize, name: &str) -> Application {
+        self.on(machine, || {
+            let application = Application::start(&format!("{name}@c{machine}"), "127.0.0.1:5432");
+            let address = application.address();
+            register(
+                &self.at(machine),
+                address,
+                &proxy(name, 21_000, address, &[]),
+            );
+            application
+        })
+    }
+
+    /// Waits until `db` answers a machine from each of these, and from no other, when many calls are open at once.
+    fn answers(&self, machine: usize, from: &[usize]) {
+        let expected: BTreeSet<_> = from.iter().map(|at| format!("db@c{at}")).collect();
+        self.until(&format!("{expected:?} to answer {machine}"), || {
+            let calls = (0..20).map(|_| {
+                let mut call = self.on(machine, || Call::open(DB)).ok()?;
+                Some((call.ask("hello").ok()?, call))
+            });
+            let calls = calls.collect::<Option<Vec<_>>>()?;
+            let heard: BTreeSet<_> = calls.into_iter().map(|(who, _)| who).collect();
+            (heard == expected).then_some(())
+        });
+    }
+
+    /// Calls an address from the machine of `web`, as the user of its application.
+    fn ask_as_application(&self, address: &str) -> io::Result<String> {
+        self.on(11, || {
+            // Of this thread only, which ends with the call. Without root, a namespace has a single user.
+            if let Err(cause) = set_thread_uid(Uid::from_raw(1001)) {
+                cannot_run(format!("acting as another user needs root: {cause}"));
+            }
+            ask(address)
+        })
+    }
+
+    /// Calls of `source` that a machine refused for this reason.
+    fn refused(&self, machine: usize, source: &str, reason: &str) -> u64 {
+        let labels = [
+            r#"direction="inbound""#.to_owned(),
+            format!("source={source:?}"),
+            format!("reason={reason:?}"),
+        ];
+        let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+        counted(&self.at(machine), "weft_proxy_refusals_total", &labels)
+    }
+}
+
+fn proxies(agent: &Api) -> Value {
+    agent.get("/v1/agent/connect/proxies").unwrap().ok().json()
+}
+
+/// Of `db`, as an agent's first proxy knows them.
+fn endpoints(agent: &Api) -> usize {
+    let proxies = proxies(agent);
+    let endpoints = proxies[0]["Upstreams"][0]["Endpoints"].as_array();
+    endpoints.unwrap().len()
+}
+
+/// Calls `db` all the time: on one connection that stays open, and on new ones. None may fail.
+struct Caller {
+    stop: Arc<AtomicBool>,
+    answered: Arc<AtomicU64>,
+    thread: JoinHandle<Vec<String>>,
+}
+
+impl Caller {
+    fn start(machine: Machine) -> Self {
+        let (stop, answered) = (
+            Arc::new(AtomicBool::new(false)),
+            Arc::<AtomicU64>::default(),
+        );
+        let (stopped, count) = (stop.clone(), answered.clone());
+        let call = move || {
+            let mut open = Call::open(DB).unwrap();
+            let mut failures = Vec::new();
+            while !stopped.load(Ordering::SeqCst) {
+                for (what, answer) in [("open", open.ask("word")), ("new", ask(DB))] {
+                    match answer {
+                        Ok(_) => drop(count.fetch_add(1, Ordering::SeqCst)),
+                        Err(error) => failures.push(format!("{what}: {error}")),
+                    }
+                }
+                // Traffic, not load.
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            failures
+        };
+        let thread = machine.run(|| std::thread::spawn(call));
+        Self {
+            stop,
+            answered,
+            thread,
+        }
+    }
+
+    /// Waits until `more` calls are answered from now on.
+    fn goes_on(&self, mesh: &Mesh, more: u64) {
+        let now = self.answered.load(Ordering::SeqCst);
+        mesh.until("calls to go on", || {
+            (self.answered.load(Ordering::SeqCst) >= now + more).then_some(())
+        });
+    }
+
+    fn finish(self) {
+        self.stop.store(true, Ordering::SeqCst);
+        let failures = self.thread.join().unwrap();
+        let answered = self.answered.load(Ordering::SeqCst);
+        assert!(failures.is_empty(), "{answered} answered, but {failures:?}");
+        println!("{answered} calls, none failed");
+    }
+}

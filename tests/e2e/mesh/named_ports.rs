@@ -1,0 +1,66 @@
+//! A service with several ports: callers say which one they mean.
+
+use serde_json::{Value, json};
+use weft_harness::World;
+use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
+
+/// `web` calls the ports of `db`, which runs at another agent if `db_at` says so.
+fn web_calls_each_port(db_at: usize) {
+    let w = World::servers(1).clients(usize::from(db_at == 11)).start();
+    let (there, here) = (w.at(db_at), w.at(1));
+    let address = w.address(db_at);
+    let main = Application::start("main", &format!("{address}:5432"));
+    let admin = Application::start("admin", &format!("{address}:5433"));
+    let db = json!({
+        "Name": "db", "Address": address,
+        "Ports": [{"Name": "admin", "Port": 5433}, {"Name": "sql", "Port": 5432, "Default": true}],
+        "Connect": {"SidecarService": {"Port": 21_000, "Proxy": {"LocalServiceAddress": address}}},
+    });
+    there.as_service("db").register(&db);
+    intend(&here, "web", "db", "allow");
+    let web = Application::start("web", &format!("{}:8080", w.address(1)));
+    let at = |port: u16| format!("{}:{port}", w.address(1));
+    let binds = [at(9191), at(9192), at(9193), at(9194)];
+    let upstreams: Vec<(&str, &str)> = binds.iter().map(|bind| ("db", bind.as_str())).collect();
+    let mut calls_db = proxy("web", 21_001, web.address(), &upstreams);
+    for (upstream, port) in ["", "sql", "admin", "debug"].into_iter().enumerate() {
+        calls_db["Proxy"]["Upstreams"][upstream]["DestinationPort"] = port.into();
+    }
+    register(&here, web.address(), &calls_db);
+    for (bind, who) in binds.iter().zip(["main", "main", "admin"]) {
+        w.until(&format!("{who} to answer at {bind}"), || {
+            ask(bind).ok().filter(|name| name == who)
+        });
+    }
+    assert!(ask(&binds[3]).is_err(), "there is no such port");
+    let found = problems(&here);
+    let is_named = |problem: &String| {
+        problem.starts_with("proxy.upstream_port ") && problem.contains("\"debug\"")
+    };
+    assert!(found.iter().any(is_named), "{found:?}");
+
+    // The default port is the service's for whoever knows of one only.
+    let shown = |path: &str| here.get(path).unwrap().ok().json();
+    let row = &shown("/v1/catalog/service/db")[0];
+    assert_eq!(row["ServicePort"], 5432);
+    assert_eq!(
+        row["ServicePorts"],
+        json!([{"Name": "admin", "Port": 5433, "Default": false}, {"Name": "sql", "Port": 5432, "Default": true}])
+    );
+    let row: &Value = &shown("/v1/health/service/db")[0]["Service"];
+    assert_eq!(
+        (&row["Port"], &row["Ports"][0]["Name"]),
+        (&json!(5432), &json!("admin"))
+    );
+    drop((main, admin));
+}
+
+#[test]
+fn each_port_of_a_service_on_this_host_can_be_called() {
+    web_calls_each_port(1);
+}
+
+#[test]
+fn each_port_of_a_service_on_another_host_can_be_called() {
+    web_calls_each_port(11);
+}

@@ -1,0 +1,460 @@
+//! The proxies have a process of their own: connections live through whatever happens to the agent.
+
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use weft_harness::World;
+use weft_harness::mesh::{Application, Call, ask, counted, intend, proxy, register};
+use weft_harness::process::Process;
+
+/// The node of `db` is a server, that of `web` is none.
+const DB: usize = 1;
+const WEB: usize = 11;
+
+/// `web` calls `db` from host to host.
+fn mesh() -> (World, [Application; 2]) {
+    mesh_on(World::servers(1))
+}
+
+fn mesh_on(server: World) -> (World, [Application; 2]) {
+    let w = server
+        .clients(1)
+        // Stopping is not leaving, and a start may take its time on a machine that has much to do.
+        .with("-hcl=leave_on_terminate = false")
+        .with("-hcl=gossip_lan { suspicion_mult = 60 }")
+        .start();
+    let db = Application::start("db", &format!("{}:5432", w.address(DB)));
+    let web = Application::start("web", &format!("{}:8080", w.address(WEB)));
+    intend(&w.at(DB), "web", "db", "allow");
+    let of_db = proxy("db", 21_000, db.address(), &[]);
+    register(&w.at(DB), db.address(), &of_db);
+    let of_web = proxy("web", 21_000, web.address(), &[("db", &way(&w))]);
+    register(&w.at(WEB), web.address(), &of_web);
+    w.until("db to answer web", || ask(&way(&w)).ok());
+    (w, [db, web])
+}
+
+/// Where `web` finds `db`.
+fn way(w: &World) -> String {
+    format!("{}:9191", w.address(WEB))
+}
+
+/// Connections that stay, and others that come and go, all the time.
+struct Load {
+    stop: Arc<AtomicBool>,
+    done: Arc<AtomicU64>,
+    threads: Vec<JoinHandle<Vec<String>>>,
+}
+
+impl Load {
+    fn on(w: &World) -> Self {
+        Self::of(w, false)
+    }
+
+    /// Of lines, or of requests.
+    fn of(w: &World, speaks_http: bool) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let done = Arc::new(AtomicU64::new(0));
+        let threads = (0..6).map(|n| {
+            let (stop, done, way) = (stop.clone(), done.clone(), way(w));
+            std::thread::spawn(move || {
+                let mut failures = Vec::new();
+                let mut staying = (n < 3).then(|| Call::open(&way).unwrap());
+                while !stop.load(Ordering::Relaxed) {
+                    let said = match &mut staying {
+                        Some(call) if speaks_http => call.get().and_then(|(_, stays)| {
+                            if !stays {
+                                *call = Call::open(&way)?;
+                            }
+                            Ok(())
+                        }),
+                        Some(call) => call.ask("again").map(drop),
+                        None if speaks_http => Call::open(&way).and_then(|mut c| c.get()).map(drop),
+                        None => ask(&way).map(drop),
+                    };
+                    match said {
+                        Ok(()) => drop(done.fetch_add(1, Ordering::Relaxed)),
+                        Err(error) => {
+                            failures
+                                .push(format!("{}: {error}", if n < 3 { "open" } else { "new" }));
+                            if n < 3 {
+                                return failures;
+                            }
+                        }
+                    }
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                failures
+            })
+        });
+        Self {
+            threads: threads.collect(),
+            stop,
+            done,
+        }
+    }
+
+    /// Waits until much more was said since.
+    fn goes_on(&self, w: &World) {
+        let before = self.done.load(Ordering::Relaxed);
+        w.until("the load to go on", || {
+            (self.done.load(Ordering::Relaxed) > before + 200
+                || self.threads.iter().any(JoinHandle::is_finished))
+            .then_some(())
+        });
+    }
+
+    /// Ends it; how many exchanges there were, if none failed.
+    fn end(self, after: &str) -> u64 {
+        self.stop.store(true, Ordering::Relaxed);
+        let failures: Vec<String> = self
+            .threads
+            .into_iter()
+            .flat_map(|one| one.join().unwrap())
+            .collect();
+        assert!(failures.is_empty(), "{after}: {failures:?}");
+        self.done.load(Ordering::Relaxed)
+    }
+}
+
+/// The process that carries the proxy of a node.
+fn process(w: &World, n: usize) -> (i32, Value) {
+    w.until("the proxy to have a process", || {
+        let proxies = w.at(n).get("/v1/agent/connect/proxies").ok()?;
+        let proxy = (proxies.status == 200).then(|| proxies.json()[0].clone())?;
+        let pid = proxy["Process"]["PID"].as_i64()?;
+        Some((i32::try_from(pid).unwrap(), proxy))
+    })
+}
+
+fn is_there(pid: i32) -> bool {
+    let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    !state.is_empty() && !state.contains(") Z ")
+}
+
+/// Starts `weft connect proxy` for a service at the server, with the token of that service.
+fn own_process(w: &World, service: &str) -> Process {
+    let id = format!("-proxy-id={service}-sidecar-proxy");
+    let agent = w.at(DB).as_service(service);
+    let mut command = w.cli_command(DB, agent.token(), &["connect", "proxy", &id]);
+    Process::spawn(&mut command, &w.path("proxy.log")).unwrap()
+}
+
+/// The same start with another file, as after an upgrade.
+fn of_program(command: &Command, program: &Path) -> Command {
+    let mut other = Command::new(program);
+    other.args(command.get_args());
+    other
+}
+
+#[test]
+fn an_agent_may_be_killed_restarted_and_upgraded_under_load() {
+    let (mut w, _applications) = mesh();
+    let pids = [DB, WEB].map(|n| process(&w, n).0);
+    assert_ne!(pids[0], pids[1]);
+
+    for n in [DB, WEB] {
+        let load = Load::on(&w);
+        load.goes_on(&w);
+        w.kill(n);
+        load.goes_on(&w);
+        w.restart(n);
+        load.goes_on(&w);
+        w.stop(n);
+        load.goes_on(&w);
+        w.restart(n);
+        process(&w, n);
+        load.goes_on(&w);
+        println!(
+            "killed and restarted {n}: {} exchanges",
+            load.end("killed and restarted")
+        );
+    }
+    assert_eq!(
+        [DB, WEB].map(|n| process(&w, n).0),
+        pids,
+        "the proxies are those of before"
+    );
+
+    let newer = w.path("weft-newer");
+    std::fs::copy(weft_harness::weft(), &newer).unwrap();
+    for (at, n) in [DB, WEB].into_iter().enumerate() {
+        let load = Load::on(&w);
+        load.goes_on(&w);
+        let mut open = Call::open(&way(&w)).unwrap();
+        open.ask("before").unwrap();
+        w.stop(n);
+        let command = of_program(&w.command(n), &newer);
+        w.launch_as(n, command);
+        w.until("the newer program to carry the proxy", || {
+            (process(&w, n).0 != pids[at]).then_some(())
+        });
+        load.goes_on(&w);
+        assert!(is_there(pids[at]), "the older one carries what was open");
+        println!("upgraded {n}: {} exchanges", load.end("upgraded"));
+        // What the older one carries is held to what is said now.
+        assert_eq!(open.ask("after").unwrap(), "db");
+        intend(&w.at(DB), "web", "db", "deny");
+        open.ended().unwrap();
+        intend(&w.at(DB), "web", "db", "allow");
+        w.until("db to answer web again", || ask(&way(&w)).ok());
+        w.until("the older process to end", || {
+            (!is_there(pids[at])).then_some(())
+        });
+        let program = std::fs::read_link(format!("/proc/{}/exe", process(&w, n).0));
+        assert_eq!(program.unwrap(), newer);
+    }
+}
+
+#[test]
+fn a_proxy_in_a_process_of_its_own_is_replaced_soon_after_it_was_killed() {
+    let (w, _applications) = mesh();
+    let carrier = own_process(&w, "db");
+    w.until("the agent to leave the proxy to it", || {
+        let proxies = w.at(DB).get("/v1/agent/connect/proxies").ok()?;
+        let by = proxies.json()[0]["CarriedBy"].as_str()?.to_owned();
+        by.contains("connect proxy").then_some(())
+    });
+    w.until("db to answer web through it", || ask(&way(&w)).ok());
+    drop(carrier);
+    let killed = w.now();
+    w.until("db to answer web again", || ask(&way(&w)).ok());
+    let took = w.now().saturating_sub(killed);
+    // Some two seconds; a machine that has much to do may need more.
+    assert!(took < Duration::from_secs(8), "{took:?}");
+}
+
+#[test]
+fn a_proxy_in_a_process_of_its_own_prefers_near_instances() {
+    let agent = "-hcl=locality { region = \"eu\" zone = \"a\" }";
+    let w = World::servers(1).with(agent).start();
+    let at = w.at(DB);
+    intend(&at, "web", "db", "allow");
+    let names = [("near", 5_432), ("far", 5_433), ("web", 8_080)];
+    let [near, far, web] =
+        names.map(|(name, port)| Application::start(name, &format!("{}:{port}", w.address(DB))));
+    register(
+        &at,
+        near.address(),
+        &proxy("db", 21_000, near.address(), &[]),
+    );
+    let mut of_far = proxy("db", 21_001, far.address(), &[]);
+    of_far["ID"] = json!("far-proxy");
+    of_far["Locality"] = json!({"Region": "eu", "Zone": "b"});
+    at.as_service("db").register(&of_far);
+    let upstream = format!("{}:9191", w.address(DB));
+    let mut of_web = proxy("web", 21_002, web.address(), &[("db", &upstream)]);
+    of_web["Proxy"]["Upstreams"][0]["Config"] = json!({"load_balancer": "random"});
+    register(&at, web.address(), &of_web);
+    let carrier = own_process(&w, "web");
+    w.until("the agent to leave the proxy to it", || {
+        let proxies = at.get("/v1/agent/connect/proxies").ok()?.json();
+        let mut proxies = proxies.as_array()?.iter();
+        let by = proxies.find(|proxy| proxy["ID"] == "web-sidecar-proxy")?;
+        by["CarriedBy"]
+            .as_str()?
+            .contains("connect proxy")
+            .then_some(())
+    });
+    w.until("both instances to be called", || {
+        (ask(&upstream).ok()? == "far").then_some(())
+    });
+    let resolver = json!({"Kind": "service-resolver", "Name": "db",
+        "PrioritizeByLocality": {"Mode": "failover"}});
+    at.put("/v1/config", resolver.to_string()).unwrap().ok();
+    w.until("only the near one to be called", || {
+        let is_near = |_| ask(&upstream).is_ok_and(|who| who == "near");
+        (0..30).all(is_near).then_some(())
+    });
+    let removed = at.put("/v1/agent/service/deregister/db-sidecar-proxy", "");
+    removed.unwrap().ok();
+    w.until("the far one to be called again", || {
+        (ask(&upstream).ok()? == "far").then_some(())
+    });
+    drop(carrier);
+}
+
+#[test]
+fn no_request_fails_while_the_program_is_upgraded() {
+    let (mut w, _applications) = mesh();
+    let http = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
+    w.at(DB).put("/v1/config", http.to_string()).unwrap().ok();
+    w.until("db to answer requests", || {
+        Call::open(&way(&w)).ok()?.get().ok()
+    });
+    let newer = w.path("weft-newer");
+    std::fs::copy(weft_harness::weft(), &newer).unwrap();
+    for n in [DB, WEB] {
+        let pid = process(&w, n).0;
+        let load = Load::of(&w, true);
+        load.goes_on(&w);
+        w.stop(n);
+        let command = of_program(&w.command(n), &newer);
+        w.launch_as(n, command);
+        w.until("the newer program to carry the proxy", || {
+            (process(&w, n).0 != pid).then_some(())
+        });
+        load.goes_on(&w);
+        // Clients that keep their connections are asked to open others: nothing holds the older process.
+        w.until("the older process to end", || {
+            (!is_there(pid)).then_some(())
+        });
+        load.goes_on(&w);
+        println!("upgraded {n}: {} requests", load.end("upgraded"));
+    }
+}
+
+#[test]
+fn an_agent_that_knows_nothing_yet_changes_nothing() {
+    // With ACLs, an agent that restarts without servers answers nothing.
+    let (mut w, _applications) = mesh_on(World::without_acls(1));
+    let pid = process(&w, WEB).0;
+    let load = Load::on(&w);
+    load.goes_on(&w);
+    // No server is there to ask, and nothing is left of what they said.
+    w.kill(DB);
+    w.kill(WEB);
+    std::fs::remove_dir_all(w.data_dir(WEB).join("views")).unwrap();
+    w.launch(WEB);
+    let proxy = process(&w, WEB).1;
+    assert_eq!(
+        proxy["Upstreams"][0]["Endpoints"],
+        json!([format!("{}:21000", w.address(DB))])
+    );
+    load.goes_on(&w);
+    w.restart(DB);
+    load.goes_on(&w);
+    load.end("without servers");
+    assert_eq!(process(&w, WEB).0, pid);
+}
+
+#[test]
+fn a_proxy_that_dies_is_started_again_and_one_without_a_reason_ends() {
+    let (mut w, [_db, web]) = mesh();
+    let (pid, status) = process(&w, WEB);
+    assert_eq!(status["AppliedIndex"], status["Index"]);
+    kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
+    let next = w.until("another process", || {
+        Some(process(&w, WEB).0).filter(|next| *next != pid)
+    });
+    w.until("db to be called again", || ask(&way(&w)).ok());
+    assert!(w.log(WEB).contains("the proxy process has ended"));
+    let restarts = counted(&w.at(WEB), "weft_proxy_process_restarts_total", &[]);
+    assert_eq!(restarts, 1);
+
+    // The last service goes, and the process with it, once nothing is open. One that comes meanwhile has another.
+    let gone = "/v1/agent/service/deregister/web-sidecar-proxy";
+    let mut open = Call::open(&way(&w)).unwrap();
+    open.ask("before").unwrap();
+    w.at(WEB).put(gone, "").unwrap().ok();
+    // One that comes at once finds the same process.
+    w.until("no proxy to be left", || {
+        let proxies = w.at(WEB).get("/v1/agent/connect/proxies").ok()?.json();
+        proxies.as_array()?.is_empty().then_some(())
+    });
+    let of_web = proxy("web", 21_000, web.address(), &[("db", &way(&w))]);
+    register(&w.at(WEB), web.address(), &of_web);
+    w.until("db to be called again", || ask(&way(&w)).ok());
+    open.ask("after").unwrap();
+    drop(open);
+    w.until("the process to end", || (!is_there(next)).then_some(()));
+    let last = process(&w, WEB).0;
+    w.at(WEB).put(gone, "").unwrap().ok();
+    w.until("the process to end", || (!is_there(last)).then_some(()));
+
+    // Whoever removes an agent's data has no use for its proxies.
+    let db = process(&w, DB).0;
+    w.kill(DB);
+    assert!(is_there(db));
+    std::fs::remove_dir_all(w.data_dir(DB)).unwrap();
+    w.until("the process to end", || (!is_there(db)).then_some(()));
+}
+
+#[test]
+fn an_agent_that_leaves_takes_its_proxies_along() {
+    let (mut w, _applications) = mesh();
+    let pid = process(&w, WEB).0;
+    assert!(w.cli(WEB, &["leave"]).status.success());
+    w.wait_exit(WEB);
+    w.until("the process to end", || (!is_there(pid)).then_some(()));
+}
+
+#[test]
+fn an_agent_that_carries_the_proxies_itself_ends_the_process() {
+    let (mut w, _applications) = mesh();
+    let pid = process(&w, WEB).0;
+    w.stop(WEB);
+    assert!(is_there(pid));
+    let mut agent = w.command(WEB);
+    agent.arg("-hcl=proxy { in_process = true }");
+    w.launch_as(WEB, agent);
+    w.until("the process to end", || (!is_there(pid)).then_some(()));
+    w.until("db to be called again", || ask(&way(&w)).ok());
+}
+
+#[test]
+fn a_service_manager_may_start_the_proxies() {
+    let mut w = World::servers(1);
+    let path = w.path("proxies.sock");
+    let socket = UnixListener::bind(&path).unwrap();
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::empty()).unwrap();
+    let words = format!(
+        "exec 3<&{}; LISTEN_PID=$$ LISTEN_FDS=1 exec \"$0\" proxy run",
+        socket.as_raw_fd()
+    );
+    let mut managed = Command::new("bash");
+    let mut managed = managed
+        .args(["-c", &words, weft_harness::weft()])
+        .spawn()
+        .unwrap();
+    drop(socket);
+    let mut agent = w.command(DB);
+    agent.env("WEFT_PROXY_SOCKET", &path);
+    w.launch_as(DB, agent);
+    w.settle();
+    intend(&w.at(DB), "db", "db", "allow");
+    let db = Application::start("db", &format!("{}:5432", w.address(DB)));
+    let of_db = proxy(
+        "db",
+        21_000,
+        db.address(),
+        &[("db", &format!("{}:9191", w.address(DB)))],
+    );
+    register(&w.at(DB), db.address(), &of_db);
+    w.until("db to answer itself", || {
+        ask(&format!("{}:9191", w.address(DB))).ok()
+    });
+    assert_eq!(process(&w, DB).0, i32::try_from(managed.id()).unwrap());
+
+    // Another agent finds it there, and ends it with the last service.
+    w.kill(DB);
+    let mut agent = w.command(DB);
+    agent.env("WEFT_PROXY_SOCKET", &path);
+    w.launch_as(DB, agent);
+    w.settle();
+    assert_eq!(process(&w, DB).0, i32::try_from(managed.id()).unwrap());
+    let gone = "/v1/agent/service/deregister/db-sidecar-proxy";
+
+    // The same process goes on if the service comes back while something is open.
+    let way = format!("{}:9191", w.address(DB));
+    let mut open = Call::open(&way).unwrap();
+    open.ask("before").unwrap();
+    w.at(DB).put(gone, "").unwrap().ok();
+    register(&w.at(DB), db.address(), &of_db);
+    w.until("db to answer itself again", || ask(&way).ok());
+    assert_eq!(process(&w, DB).0, i32::try_from(managed.id()).unwrap());
+    open.ask("after").unwrap();
+    drop(open);
+
+    w.at(DB).put(gone, "").unwrap().ok();
+    let status = w.until("the process to end", || managed.try_wait().unwrap());
+    assert!(status.success(), "{status}");
+}

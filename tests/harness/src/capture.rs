@@ -1,0 +1,60 @@
+//! What crosses the networks of a test with machines of its own.
+//!
+//! Owns: a packet socket in the namespace that has the bridges.
+//! Never: takes packets apart.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, RecvFlags, SocketType, eth, recv, socket};
+
+/// Longest packet between two network namespaces, which are not limited by a cable.
+const PACKET_BYTES_MAX: usize = 128 << 10;
+
+/// Records the packets on all bridges until it is dropped.
+pub struct PacketCapture {
+    bytes: Arc<Mutex<Vec<u8>>>,
+    over: Arc<AtomicBool>,
+}
+
+impl PacketCapture {
+    pub fn start() -> Self {
+        let socket = socket(AddressFamily::PACKET, SocketType::RAW, Some(eth::ALL));
+        let socket = socket.expect("the namespaces are ours, with all rights");
+        let (bytes, over) = (
+            Arc::<Mutex<Vec<u8>>>::default(),
+            Arc::<AtomicBool>::default(),
+        );
+        let (seen, ends) = (bytes.clone(), over.clone());
+        thread::spawn(move || {
+            let mut packet = vec![0; PACKET_BYTES_MAX];
+            while !ends.load(Ordering::SeqCst) {
+                match recv(&socket, &mut packet[..], RecvFlags::DONTWAIT) {
+                    Ok((length, _)) => {
+                        let mut seen = seen.lock().expect("nobody panics with it");
+                        seen.extend_from_slice(&packet[..length]);
+                    }
+                    Err(Errno::AGAIN) => thread::sleep(Duration::from_millis(1)),
+                    Err(error) => panic!("cannot read packets: {error}"),
+                }
+            }
+        });
+        Self { bytes, over }
+    }
+
+    /// Whether a packet so far has this text in clear.
+    pub fn has(&self, text: &str) -> bool {
+        let bytes = self.bytes.lock().expect("nobody panics with it").clone();
+        let mut windows = bytes.windows(text.len());
+        windows.any(|window| window == text.as_bytes())
+    }
+}
+
+impl Drop for PacketCapture {
+    fn drop(&mut self) {
+        self.over.store(true, Ordering::SeqCst);
+    }
+}

@@ -1,0 +1,129 @@
+//! An OpenID provider for logins: it signs any claims, replaces its key, and can stop working.
+//!
+//! Owns: the keys, and how often they were requested.
+//! Never: checks a password or a client.
+//! Source: OpenID Connect Discovery 1.0; RFC 7517 (JWK); RFC 8037 (Ed25519).
+
+use std::sync::{Arc, Mutex};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rcgen::{KeyPair, PKCS_ED25519, SigningKey as _};
+use serde_json::{Value, json};
+
+use crate::fake::FakeAgent;
+
+const DISCOVERY: &str = "GET /.well-known/openid-configuration";
+const KEYS: &str = "GET /keys";
+
+/// Serves until the test's process ends.
+pub struct TokenIssuer {
+    server: FakeAgent,
+    state: Arc<Mutex<IssuerState>>,
+}
+
+struct IssuerState {
+    url: String,
+    key: KeyPair,
+    /// Number of the key, which is its `kid`.
+    key_number: u32,
+    works: bool,
+    /// Response to the next code that is exchanged.
+    id_token: String,
+}
+
+impl TokenIssuer {
+    pub fn start() -> Self {
+        let state = Arc::new(Mutex::new(IssuerState {
+            url: String::new(),
+            key: new_key(),
+            key_number: 1,
+            works: true,
+            id_token: String::new(),
+        }));
+        let answering = Arc::clone(&state);
+        let server =
+            FakeAgent::start(move |request| Some(answering.lock().unwrap().answer(request)));
+        state.lock().unwrap().url = format!("http://{}", server.address());
+        Self { server, state }
+    }
+
+    /// The issuer, as `OIDCDiscoveryURL` names it.
+    pub fn url(&self) -> String {
+        self.state.lock().unwrap().url.clone()
+    }
+
+    /// The current public key in PEM.
+    pub fn public_key(&self) -> String {
+        self.state.lock().unwrap().key.public_key_pem()
+    }
+
+    /// Replaces the key. The old one is gone at once.
+    pub fn rotate(&self) {
+        let mut state = self.state.lock().unwrap();
+        state.key = new_key();
+        state.key_number += 1;
+    }
+
+    /// From now on, every request fails.
+    pub fn stop(&self) {
+        self.state.lock().unwrap().works = false;
+    }
+
+    /// A token of the current key with these claims, and with the issuer's name.
+    pub fn sign(&self, claims: &Value) -> String {
+        self.state.lock().unwrap().sign(claims)
+    }
+
+    /// The next code that a server exchanges gives an ID token with these claims.
+    pub fn expect_code(&self, claims: &Value) {
+        let mut state = self.state.lock().unwrap();
+        state.id_token = state.sign(claims);
+    }
+
+    /// How often the keys were requested.
+    pub fn key_requests(&self) -> usize {
+        self.server.asked(KEYS)
+    }
+}
+
+impl IssuerState {
+    fn answer(&self, request: &str) -> (u16, String) {
+        let url = &self.url;
+        if !self.works {
+            return (503, "out of order".to_owned());
+        }
+        let body = match request {
+            DISCOVERY => json!({
+                "issuer": url, "jwks_uri": format!("{url}/keys"),
+                "authorization_endpoint": format!("{url}/authorize"), "token_endpoint": format!("{url}/token"),
+            }),
+            KEYS => json!({"keys": [{
+                "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": self.key_number.to_string(),
+                "x": URL_SAFE_NO_PAD.encode(self.key.public_key_raw()),
+            }]}),
+            "POST /token" => {
+                json!({"token_type": "Bearer", "access_token": "none", "id_token": self.id_token})
+            }
+            other => return (404, format!("no {other} here")),
+        };
+        (200, body.to_string())
+    }
+
+    fn sign(&self, claims: &Value) -> String {
+        let mut claims = claims.clone();
+        claims["iss"] = json!(self.url);
+        let header = json!({"alg": "EdDSA", "typ": "JWT", "kid": self.key_number.to_string()});
+        let signed = format!("{}.{}", encoded(&header), encoded(&claims));
+        let signature = self.key.sign(signed.as_bytes()).unwrap();
+        format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+    }
+}
+
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ED25519).unwrap()
+}
+
+fn encoded(value: &Value) -> String {
+    URL_SAFE_NO_PAD.encode(value.to_string())
+}

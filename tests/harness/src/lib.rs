@@ -1,0 +1,53 @@
+//! Starts clusters of real `weft` processes for tests, and calls them as their users do.
+//!
+//! A test asks for a [`World`], which has the production [`Profile`] unless the test names another:
+//!
+//! ```no_run
+//! let mut world = weft_harness::World::servers(3).clients(1).start();
+//! let app = world.at(11).with_rules(r#"key "color" { policy = "write" }"#);
+//! app.kv_put("color", "red");
+//! world.kill(world.leader());
+//! ```
+//!
+//! Programs that start other systems too (chaos, benchmarks, the comparison with Consul) use the parts below it, which
+//! return errors instead of panicking: [`process`], [`http`], [`netns`] and [`wait`].
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
+
+pub mod acl;
+pub mod authority;
+pub mod capture;
+pub mod dns;
+pub mod fake;
+pub mod http;
+pub mod issuer;
+pub mod load;
+pub mod machines;
+pub mod mesh;
+pub mod netns;
+pub mod peer;
+pub mod process;
+pub mod profile;
+pub mod wait;
+
+mod api;
+mod cluster;
+mod loopback;
+
+pub use api::Api;
+pub use cluster::World;
+pub use process::{said, weft};
+pub use profile::Profile;
+pub use wait::TIME_LIMIT;
+
+/// `short`, or `long` in the long form of the tests (`WEFT_LONG=1`).
+pub fn times(short: u32, long: u32) -> u32 {
+    let is_long = std::env::var_os("WEFT_LONG").is_some_and(|value| value != "0");
+    if is_long { long } else { short }
+}
+
+/// Fails the test, because this machine lacks what it needs. `tools/run_tests.py` lists such tests by these words.
+#[track_caller]
+pub fn cannot_run(reason: impl std::fmt::Display) -> ! {
+    panic!("cannot run here: {reason}")
+}

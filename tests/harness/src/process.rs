@@ -1,0 +1,119 @@
+//! Child processes that write to a log and end with their handle, and the command line of an agent.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::LazyLock;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+/// The program under test: the `weft` that cargo has built with the running test.
+pub fn weft() -> &'static str {
+    static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+        let program = build_folder().join("weft");
+        program.to_str().expect("a path in UTF-8").to_owned()
+    });
+    &PROGRAM
+}
+
+/// A folder for the data of tests. It is on the disk of the build, because `/tmp` may be in memory and ignore syncs.
+pub fn scratch_folder() -> PathBuf {
+    let folder = build_folder().with_file_name("tmp");
+    std::fs::create_dir_all(&folder).expect("the build's folder is writable");
+    folder
+}
+
+/// `target/debug`, of which cargo's test programs are in `deps`.
+fn build_folder() -> PathBuf {
+    let test = std::env::current_exe().expect("a test has a path");
+    let folder = test.ancestors().nth(2);
+    folder.expect("a test that cargo has built").to_owned()
+}
+
+/// `PROGRAM agent`, of weft or Consul. It gets nothing of this process's environment, which could name other agents.
+pub fn agent_command(
+    program: impl AsRef<Path>,
+    node: &str,
+    bind: impl Display,
+    client: impl Display,
+) -> Command {
+    let mut command = Command::new(program.as_ref());
+    command.env_clear().arg("agent").args([
+        format!("-node={node}"),
+        format!("-bind={bind}"),
+        format!("-client={client}"),
+    ]);
+    command
+}
+
+/// A running program. It is killed when this is dropped.
+#[derive(Debug)]
+pub struct Process(Child);
+
+impl Process {
+    /// Starts a command, and appends its output to the file `log`.
+    pub fn spawn(command: &mut Command, log: &Path) -> io::Result<Self> {
+        let log = File::options().create(true).append(true).open(log)?;
+        let command = command.stdin(Stdio::null()).stdout(log.try_clone()?);
+        let child = command.stderr(log).spawn().map_err(|cause| {
+            let program = command.get_program().display();
+            io::Error::new(cause.kind(), format!("cannot start {program}: {cause}"))
+        })?;
+        Ok(Self(child))
+    }
+
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill_process(Pid::from_child(&self.0), signal)?)
+    }
+
+    /// `None` while it runs.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.0.try_wait().expect("the state of our own child")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Errors mean that the process has already ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The text of a log; empty if there is none.
+pub fn read_log(log: &Path) -> String {
+    String::from_utf8_lossy(&std::fs::read(log).unwrap_or_default()).into_owned()
+}
+
+/// The last lines of a log.
+pub fn log_tail(log: &Path, lines_max: usize) -> String {
+    let text = read_log(log);
+    let lines: Vec<_> = text.lines().collect();
+    lines[lines.len().saturating_sub(lines_max)..].join("\n")
+}
+
+/// What a command printed, both streams.
+pub fn said(output: &Output) -> String {
+    format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    )
+}
+
+/// Runs a command to its end, and returns its standard output. The error of one that fails has all of its output.
+pub fn output_of(command: &mut Command) -> io::Result<String> {
+    let output = command.output();
+    let failed = |cause: &dyn Display| io::Error::other(format!("{command:?}: {cause}"));
+    let output = output.map_err(|cause| failed(&cause))?;
+    if !output.status.success() {
+        return Err(failed(&said(&output).trim_end()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
