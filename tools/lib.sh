@@ -6,23 +6,46 @@ step() { printf '\n== %s  (%ss)\n' "$*" "$SECONDS"; }
 
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
-as_root() {
-  if [ "$(id -u)" = 0 ]; then "$@"
-  elif command -v sudo >/dev/null; then sudo "$@"
-  else die "'$*' needs root: run this script as root, or install sudo"; fi
+# Debian's daemons and administration tools are there, and not every user's PATH has them.
+PATH=$PATH:/usr/sbin:/sbin
+
+# Whether this user is root, or can become it by sudo. On a terminal, sudo may ask for a password.
+has_root() {
+  [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null || { [ -t 0 ] && command -v sudo >/dev/null && sudo -v; }
 }
 
-# need_deb PROGRAM:PACKAGE... installs the packages whose program is missing, quietly. The program counts, not
-# the package: one that came from elsewhere is as good.
+# Runs a command as root, with this user's programs and caches.
+as_root() {
+  if [ "$(id -u)" = 0 ]; then "$@"; else sudo env PATH="$PATH" HOME="$HOME" "$@"; fi
+}
+
+# need_deb PROGRAM:PACKAGE... installs the packages whose program is missing, quietly. The program counts, not the package:
+# one that came from elsewhere is as good. For a package without a program, name a file of it; it may contain `*`.
 need_deb() {
   local missing=() pair
   for pair in "$@"; do
-    command -v "${pair%%:*}" >/dev/null 2>&1 || missing+=("${pair#*:}")
+    command -v "${pair%%:*}" >/dev/null || { [[ $pair = /* ]] && compgen -G "${pair%%:*}" >/dev/null; } ||
+      missing+=("${pair#*:}")
   done
   [ ${#missing[@]} -eq 0 ] && return 0
+  has_root || die "installing these packages needs root or sudo: ${missing[*]}"
   echo "installing: ${missing[*]}"
-  as_root apt-get update -qq
-  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+  as_root bash -c "$(declare -f apt_install); apt_install ${missing[*]}" || die "apt could not install: ${missing[*]}"
+}
+
+# apt_install PACKAGE... as root. No daemon is started: the tests start their own.
+apt_install() {
+  local policy=/usr/sbin/policy-rc.d log
+  # One at a time, because of the policy file.
+  exec 9</etc/apt && flock 9 || return
+  log=$(mktemp)
+  if [ -e $policy ]; then policy=; else printf '#!/bin/sh\nexit 101\n' >$policy && chmod +x $policy; fi
+  # shellcheck disable=SC2064  # the paths are meant now
+  trap "rm -f $log $policy" EXIT
+  # A source that fails may be one that these packages do not need. The installation decides.
+  apt-get update -qq
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300 "$@" >"$log" 2>&1 ||
+    { tail -n 20 "$log" >&2; return 1; }
 }
 
 # With huge pages, the compiler's allocator saves most of its page faults.
@@ -41,17 +64,27 @@ need_cargo() {
     cargo install --quiet --locked --debug --root "$TOOLS_DIR" "$1@$2" "${@:3}"
 }
 
-# need_prebuilt NAME VERSION [OPTION...] is need_cargo for a tool that conda-forge has. With micromamba, it is not built.
-need_prebuilt() {
-  command -v "$1" >/dev/null && return 0
-  local prefix=$TOOLS_DIR/conda/$1
-  if command -v micromamba >/dev/null &&
-    micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$1=$2" >/dev/null; then
-    mkdir -p "$TOOLS_DIR/bin"
-    ln -sf "$prefix/bin/$1" "$TOOLS_DIR/bin/$1"
-  else
-    need_cargo "$@"
+# need_conda NAME VERSION PROGRAM... installs a package of conda-forge once, and puts these programs of it on PATH.
+need_conda() {
+  local prefix=$TOOLS_DIR/conda/$1-$2 program
+  if [ ! -e "$prefix/installed" ]; then
+    echo "installing $1 $2 of conda-forge once into $TOOLS_DIR"
+    rm -rf "$prefix"
+    if command -v micromamba >/dev/null; then
+      micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$1=$2" >/dev/null
+    else
+      need_pip py-rattler==0.30.0
+      "$TOOLS_DIR/python/py-rattler==0.30.0/bin/python" tools/conda_install.py "$prefix" "$1=$2"
+    fi
+    touch "$prefix/installed"
   fi
+  mkdir -p "$TOOLS_DIR/bin"
+  for program in "${@:3}"; do ln -sf "$prefix/bin/$program" "$TOOLS_DIR/bin/$program"; done
+}
+
+# Debian 12 has Node.js 18, which is too old for the web UI's tools.
+need_node() {
+  need_conda nodejs 24 node npm
 }
 
 need_deb_builder() {
@@ -64,15 +97,22 @@ need_rpm_builder() {
   need_cargo cargo-generate-rpm 0.21.1 --config=profile.dev.package.{sha2,sha3,keccak}.opt-level=3
 }
 
-# need_pip NAME==VERSION... installs Python tools into an environment of their own; its programs are then on PATH.
-need_pip() {
-  local python=$TOOLS_DIR/python wanted="$*"
-  PATH=$python/bin:$PATH
-  [ "$(cat "$python/installed" 2>/dev/null)" != "$wanted" ] || return 0
+need_python() {
+  need_deb python3:python3
   python3 -c 'import ensurepip' 2>/dev/null || need_deb no-venv:python3-venv
-  python3 -m venv --clear "$python"
-  "$python/bin/pip" install --quiet --disable-pip-version-check "$@"
-  printf '%s' "$wanted" >"$python/installed"
+}
+
+# need_pip NAME==VERSION installs a Python package once, into an environment of its own. Its program is then on PATH.
+need_pip() {
+  local python=$TOOLS_DIR/python/$1 program=${1%==*}
+  if [ ! -e "$python/installed" ]; then
+    need_python
+    python3 -m venv --clear "$python"
+    "$python/bin/pip" install --quiet --disable-pip-version-check "$1"
+    touch "$python/installed"
+  fi
+  mkdir -p "$TOOLS_DIR/bin"
+  [ ! -x "$python/bin/$program" ] || ln -sf "$python/bin/$program" "$TOOLS_DIR/bin/$program"
 }
 
 # wait_for SECONDS COMMAND... until it succeeds.

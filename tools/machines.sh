@@ -7,14 +7,17 @@
 MACHINES=$(mktemp -d)
 MACHINES_PREFIX=wpk$$   # of network namespaces, and nothing else on the host
 
-# The root is made once, from the mirror that this machine uses itself, and kept as a tar outside the tree.
-machines_root() {
+# The root is made once, from the mirror that this machine uses itself, and kept as a tar outside the tree: $MACHINES_TAR.
+machines_prepare() {
   local packages="systemd-sysv systemd-resolved dbus iproute2 procps curl bind9-dnsutils python3 dnsmasq unbound dns-root-data cloud-init"
   local cache=${XDG_CACHE_HOME:-$HOME/.cache}/weft-machines
   local tar new=$MACHINES/new mirror
   tar=$cache/bookworm-$(sha256sum <<<"$packages" | head -c 12).tar
+  MACHINES_TAR=$tar
+  need_deb ip:iproute2 systemd-nspawn:systemd-container nsenter:util-linux pgrep:procps
   if ! [ -e "$tar" ]; then
     need_deb debootstrap:debootstrap
+    apt-get update -qq
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Label: Debian' | head -1)
     [ -n "$mirror" ] || die "apt on this machine knows no mirror of Debian: add one to its sources"
     echo "making a root of Debian 12 once, from $mirror"
@@ -31,14 +34,15 @@ machines_root() {
     tar -C "$new" -cf "$tar.part" . && mv "$tar.part" "$tar"
     rm -rf "$new"
   fi
-  mkdir "$MACHINES/debian"
-  tar -C "$MACHINES/debian" -xf "$tar"
 }
 
 machine_up() {
   local name=$1 address=$2 netns=$MACHINES_PREFIX-$1
-  need_deb ip:iproute2 systemd-nspawn:systemd-container nsenter:util-linux
-  [ -d "$MACHINES/debian" ] || machines_root
+  if ! [ -d "$MACHINES/debian" ]; then
+    machines_prepare
+    mkdir "$MACHINES/debian"
+    tar -C "$MACHINES/debian" -xf "$MACHINES_TAR"
+  fi
   if ! [ -e "/run/netns/$MACHINES_PREFIX" ]; then
     ip netns add "$MACHINES_PREFIX"
     ip -n "$MACHINES_PREFIX" link add bridge type bridge

@@ -1,236 +1,185 @@
 #!/usr/bin/env bash
-# Sets up and runs every test: formatting, lints (Rust, shell, Python), licences, unit and end-to-end tests, documentation,
-# the comparison with Consul 1.8.7, real clients, others' proxies, and a short round of power cuts.
-# Installs what it needs (Debian packages as root, cargo tools once into a cache outside the tree).
-#   tools/test.sh              everything
+# Installs what the tests need, and runs them. docs/src/testing.md describes each stage, and tools/stages.sh defines them.
+#   tools/test.sh              the gate: all stages that every change must pass
+#   tools/test.sh long         upgrades from earlier releases, and the long forms of tests
 #   tools/test.sh unit docs    only these stages
-set -Eeuo pipefail
+# Debian packages need root or sudo; other tools go into a cache outside the tree. A stage that cannot run here is reported
+# at once and listed at the end, and the others run. The exit code is 0 only if all have passed.
+set -euo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
-export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
-export CARGO_INCREMENTAL=0   # one build, thrown away or cached whole: incremental files only cost time here
-export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}   # panics name their line without it, and the build is shorter
+. tools/stages.sh
 
-TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-WEFT=$TARGET/debug/weft
+# Stages that run side by side. Most of them wait more than they compute.
+STAGES_AT_ONCE=${WEFT_STAGES_AT_ONCE:-3}
+# The exit code of a stage of which a part cannot run on this machine, while the rest has passed.
+INCOMPLETE=3
 
-# These mostly wait, and run side by side: one line after the other, the stages of a line in order.
-LANES=(
-  "differential mesh clients docs demo explain"
-  "packages ui observability powercut"
-)
+# The files in here are the state of a stage: STAGE.result, STAGE.log and STAGE.time.
+RESULTS=$(mktemp -d)
+groups=()
+clean_up() {
+  local group
+  for group in "${groups[@]}"; do kill -- "-$group" 2>/dev/null || true; done
+  rm -rf "$RESULTS"
+}
+trap clean_up EXIT
 
-# All programs, from the very pieces that the tests are made of: with `-p` or `--bin` cargo would choose other features, and
-# build most of it once more.
-programs() {
-  [ -n "${WEFT_IS_BUILT:-}" ] || cargo build --workspace --all-targets --quiet
+# Starts a command in a process group of its own, which ends with this script. Unlike a plain `&`, that leaves SIGINT
+# working for the tests.
+in_background() {
+  set -m
+  "$@" </dev/null &
+  set +m
+  groups+=($!)
 }
 
-# Installs what a stage needs.
-install_for() {
-  case $1 in
-    scripts)
-      need_deb shellcheck:shellcheck python3:python3
-      need_pip ruff==0.17.8 mypy==2.5.0 ;;
-    deny) need_prebuilt cargo-deny 0.19.0 ;;
-    unit)
-      need_deb ip:iproute2 unshare:util-linux nft:nftables python3:python3 pebble:pebble \
-        vde_switch:vde-switch wirefilter:vde-wirefilter ;;   # tests/*_in_namespaces.rs, tests/acme.rs, tests/chaos.rs
-    docs)
-      need_prebuilt mdbook 0.5.2 --no-default-features --features search
-      need_deb python3:python3 curl:curl dig:bind9-dnsutils unshare:util-linux ;;
-    differential | clients | mesh) tools/setup-peers.sh "$1" ;;
-    ui)
-      need_deb chromium:chromium
-      command -v npm >/dev/null || die "the web UI is built with Node.js 20.19 or later: install it" ;;
-    explain) need_deb python3:python3 ;;
-    demo)
-      need_deb dockerd:docker.io docker-compose:docker-compose iptables:iptables curl:curl dig:bind9-dnsutils ip:iproute2 \
-        apparmor_parser:apparmor ;;   # where the kernel has it, containers do not start without
-    observability)
-      tools/setup-peers.sh observability
-      need_deb docker-compose:docker-compose dig:bind9-dnsutils ip:iproute2 unshare:util-linux ;;
-    packages)
-      need_deb_builder
-      need_rpm_builder ;;
-    powercut) need_deb xfs_io:xfsprogs mkfs.ext4:e2fsprogs ;;
-  esac
+# checked COMMAND... runs it with errexit, and sets $status. `COMMAND || status=$?` would turn errexit off inside it.
+checked() {
+  set +e
+  (set -e; "$@")
+  status=$?
+  set -e
 }
 
-stage_format() {
-  cargo fmt --all --check
+# Installs for one stage after the other. A stage whose installation fails gets its result now.
+install_all() {
+  local stage
+  for stage in "$@"; do
+    checked install_for "$stage" >"$RESULTS/$stage.log" 2>&1
+    if [ "$status" != 0 ]; then
+      echo "not run: $(tail -n 1 "$RESULTS/$stage.log")" >"$RESULTS/$stage.result"
+      print_block "$stage cannot run" "$RESULTS/$stage.log"
+    fi
+  done
 }
 
-stage_lints() {
-  cargo clippy --workspace --all-targets --quiet -- -D warnings
+# print_block TITLE FILE prints both at once, because stages end at any time.
+print_block() {
+  { step "$1"; cat "$2"; } | flock "$RESULTS" cat
 }
 
-# Wording, names and structure of the source. Shell and Python: linted, and types checked where it is no test.
-# `tools/lint-exempt.txt` has the files that are older than this.
-stage_scripts() {
-  tools/tidy.py
-  tools/module_cycles.py
-  local shell python typed
-  mapfile -t shell < <(linted '\.sh$|^\.ci/run$|^deploy/deb/p')
-  shellcheck --external-sources --source-path=SCRIPTDIR "${shell[@]}"
-  mapfile -t python < <(linted '\.py$')
-  ruff check --quiet "${python[@]}"
-  mapfile -t typed < <(printf '%s\n' "${python[@]}" | grep -v '^tests/' || true)
-  [ ${#typed[@]} -eq 0 ] || mypy --strict --no-error-summary "${typed[@]}"
-}
-
-# linted PATTERN: the files in the tree whose path matches and that are not exempt.
-linted() {
-  git ls-files | grep -E "$1" | grep -vxFf <(grep -v '^#' tools/lint-exempt.txt)
-}
-
-stage_deny() {
-  cargo deny --log-level error check licenses bans sources
-}
-
-stage_unit() {
-  tools/run_tests.py
-}
-
-stage_rustdoc() {
-  # No crate is checked again after `lints`: the examples give dependencies the same features as there, and the two
-  # variables are those that `cargo clippy` sets.
-  RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib --examples --bin=weft{,-bench,-demo,-differential} --no-deps --quiet
-}
-
-stage_docs() {
-  programs
-  tests/docs/run.sh "$WEFT"
-}
-
-stage_differential() {
-  programs
-  local consul=${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul
-  local compare=("$TARGET/debug/weft-differential" --weft "$WEFT" --consul "$consul")
-  step "differential: servers are asked"
-  "${compare[@]}"
-  step "differential: agents that are no servers are asked"
-  "${compare[@]}" --through-client
-  step "differential: a move from Consul"
-  tests/migrate.sh "$WEFT" "$consul"
-}
-
-stage_clients() {
-  programs
-  tests/clients/run.sh "$WEFT"
-}
-
-# The web UI: its sources, the built files in the tree, and the pages of a real agent in a browser.
-stage_ui() {
-  (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund && npm run --silent check && npm run --silent same && npm run --silent e2e)
-  programs
-  (cd ui && WEFT=$WEFT npm run --silent e2e:agent)
-}
-
-# The first cause that `weft explain` names for faults of real services.
-stage_explain() {
-  programs
-  python3 -B tests/explain/run.py "$WEFT"
-}
-
-stage_mesh() {
-  programs
-  python3 -B tests/clients/mesh.py "$WEFT"
-}
-
-stage_demo() {
-  programs
-  tests/demo.sh "$TARGET/debug"
-}
-
-stage_observability() {
-  programs
-  tests/observability.sh "$WEFT" "$TARGET/debug/weft-demo"
-}
-
-stage_packages() {
-  programs
-  tests/packages.sh "$TARGET/debug"
-  step "packages: six machines"
-  examples/vm-cluster/local.sh "$TARGET/debug"
-}
-
-stage_powercut() {
-  programs
-  POWERCUT_BIN=$TARGET/debug/examples/powercut tests/powercut.sh 3
-}
-
+# Runs a stage unless it has a result already, and prints its output as it comes.
 run_stage() {
-  declare -F "stage_$1" >/dev/null || die "no stage called $1"
-  step "$1"
-  running_stage=$1
-  # Not `stage || die`: that would switch off errexit inside the stage.
-  trap 'printf "error: stage %s failed\n" "$running_stage" >&2' ERR
-  install_for "$1"
-  "stage_$1"
-  trap - ERR
+  local stage=$1 result=$RESULTS/$1.result TIMEFORMAT='%0R %0U %0S'
+  [ ! -e "$result" ] || return 0
+  { time checked "stage_$stage" 2>&1; } 2>"$RESULTS/$stage.time"
+  case $stage:$status in
+    *:0) echo passed ;;
+    unit:"$INCOMPLETE") echo "not run: some of its tests; the others have passed" ;;
+    *) echo "FAILED" ;;
+  esac >"$result"
 }
 
-# run_lane STAGES [WRAPPER...] runs the stages of one lane, each in a process of its own, and prints the output of each
-# when it has ended. The last lines of a stage that fails are kept in $FAILURES.
-run_lane() {
-  local stage output status
-  for stage in $1; do
-    output=$(mktemp)
-    status=0
-    WEFT_IS_BUILT=1 "${@:2}" tools/test.sh "$stage" >"$output" 2>&1 || status=$?
-    # Whole blocks, although lanes end their stages at any time.
-    flock "$LOGS" cat "$output"
-    printf '%s: %s s after the start\n' "$stage" "$SECONDS"
-    [ $status = 0 ] || tail -n 60 "$output" >"$FAILURES/$stage"
-    rm -f "$output"
-    [ $status = 0 ] || return $status
+# Runs stages one after the other.
+in_order() {
+  local stage
+  for stage in "$@"; do
+    [ ! -e "$RESULTS/$stage.result" ] || continue
+    step "$stage"
+    run_stage "$stage" | tee "$RESULTS/$stage.log"
   done
 }
 
-if [ $# -gt 0 ]; then
-  for stage in "$@"; do run_stage "$stage"; done
-  exit
-fi
+# Runs each of these stages that no other worker has begun, and prints its output when it has ended.
+worker() {
+  local stage
+  for stage in "$@"; do
+    [ ! -e "$RESULTS/$stage.result" ] || continue
+    mkdir "$RESULTS/$stage.claim" 2>/dev/null || continue
+    run_stage "$stage" >"$RESULTS/$stage.log"
+    print_block "$stage" "$RESULTS/$stage.log"
+  done
+}
 
-# Meanwhile the build runs.
-LOGS=$(mktemp)
-FAILURES=$(mktemp -d)
-trap 'rm -rf "$LOGS" "$FAILURES"' EXIT
-(
-  for lane in "scripts deny unit" "${LANES[@]}"; do
-    for stage in $lane; do install_for "$stage"; done
+side_by_side() {
+  local workers=()
+  while [ ${#workers[@]} -lt "$STAGES_AT_ONCE" ]; do
+    in_background worker "$@"
+    workers+=($!)
   done
-) >"$LOGS" 2>&1 &
-installing=$!
-run_stage format
-step "build"
-programs
-wait $installing || { cat "$LOGS"; die "not everything that the tests need could be installed"; }
-run_stage scripts
-run_stage deny
-# The tests leave the processors idle for much of their time. clippy and rustdoc get that time and no other. They begin
-# when the tests have been listed, for which they need cargo's lock.
-set -m   # a process group of its own: if `unit` fails, they must not go on and add their errors to the log
-(sleep 10 && run_lane "lints rustdoc" chrt --idle 0) &
-set +m
-lanes=($!)
-trap 'kill -- "-${lanes[0]}" 2>/dev/null || true; rm -rf "$LOGS" "$FAILURES"' EXIT
-run_stage unit   # without the other stages: it needs the processors, and they have time limits
-for lane in "${LANES[@]}"; do
-  run_lane "$lane" &
-  lanes+=($!)
-done
-failed=
-for lane in "${lanes[@]}"; do wait "$lane" || failed=1; done
-trap 'rm -rf "$LOGS" "$FAILURES"' EXIT   # the group has ended, and its number may be used again
-if [ -n "$failed" ]; then
-  # Other lanes have printed much since, and CI services often keep only the end of a log.
-  for output in "$FAILURES"/*; do
-    step "the last lines of the failed stage ${output##*/}"
-    cat "$output"
+  wait "${workers[@]}"
+}
+
+# Runs stages in the time that the tests leave the processors idle, and in no other.
+when_idle() {
+  # The tests are listed first, for which they need cargo's lock.
+  sleep 10
+  chrt --idle --pid 0 "$BASHPID"
+  worker "$@"
+}
+
+# Builds while the installations run. Nothing can be tested without the build.
+prepare() {
+  local build=$1; shift
+  in_background install_all "$@"
+  local installing=$!
+  in_order "$build"
+  wait "$installing"
+  [ "$(cat "$RESULTS/$build.result")" = passed ] || report "$build"
+}
+
+# Prints the result of each stage. Ends the script unless all have passed.
+report() {
+  local stage result seconds user system code=0
+  for stage in "$@"; do
+    grep -q '^FAILED\|some of its tests' "$RESULTS/$stage.result" || continue
+    # Other stages have printed much since, and CI services often keep only the end of a log.
+    step "the last lines of $stage"
+    tail -n 40 "$RESULTS/$stage.log"
   done
-  die "failed stages: $(cd "$FAILURES" && echo *)"
-fi
-step "all stages passed"
+  step "results"
+  printf '%-14s %8s %8s  %s\n' stage seconds CPU result
+  for stage in "$@"; do
+    result=$(cat "$RESULTS/$stage.result")
+    read -r seconds user system < <(cat "$RESULTS/$stage.time" 2>/dev/null || echo 0 0 0)
+    printf '%-14s %8s %8s  %s\n' "$stage" "$seconds" "$((user + system))" "$result"
+    [ "$result" = passed ] || code=1
+  done
+  [ $code = 0 ] || die "not all stages have passed"
+  echo "all stages passed"
+}
+
+gate() {
+  prepare build "${FIRST[@]}" unit "${IDLE[@]}" "${OTHERS[@]}"
+  in_order "${FIRST[@]}"
+  in_background when_idle "${IDLE[@]}"
+  local idle=$!
+  # Without the other stages: it needs the processors, and they have time limits.
+  in_order unit
+  side_by_side "${OTHERS[@]}"
+  wait "$idle"
+  report build "${FIRST[@]}" unit "${IDLE[@]}" "${OTHERS[@]}"
+}
+
+long() {
+  prepare build install "${LONG_ALONE[@]}" "${LONG_OTHERS[@]}"
+  in_order install "${LONG_ALONE[@]}"
+  side_by_side "${LONG_OTHERS[@]}"
+  report build install "${LONG_ALONE[@]}" "${LONG_OTHERS[@]}"
+}
+
+named() {
+  local stage
+  for stage in "$@"; do
+    declare -F "stage_$stage" >/dev/null || die "there is no stage $stage; there are: $(compgen -A function stage_ | cut -c 7- | xargs)"
+  done
+  install_all "$@"
+  # Only these stages use the sources alone.
+  if printf '%s\n' "$@" | grep -qvxE 'build|format|scripts|deny|lints|rustdoc'; then
+    prepare build
+  fi
+  in_order "$@"
+  report "$@"
+}
+
+keep_sudo() { while sleep 60; do sudo -n true; done; }
+
+type -P cargo >/dev/null || die "cargo is not on PATH: install Rust"
+# Asks for the password now, once: installations and tests run without the terminal.
+if [ "$(id -u)" != 0 ] && has_root; then in_background keep_sudo; fi
+case $* in
+  "") gate ;;
+  long) long ;;
+  *) named "$@" ;;
+esac

@@ -1,55 +1,148 @@
 #!/usr/bin/env bash
-# Builds weft, starts a dev server with HTTP API and DNS, registers a service and resolves it.
-# On a terminal the server keeps running until Ctrl-C; elsewhere (or with --once) it is stopped.
+# Builds weft and shows the mesh at work, on free ports of 127.0.0.1: two services find and call each other, and a third
+# is refused. On a terminal it keeps running until Ctrl-C; elsewhere, or with --once, it stops.
+#   tools/try.sh [--once]
+#   WEFT=PROGRAM tools/try.sh     with a weft that is already built
 set -euo pipefail
+[ -z "${WEFT:-}" ] || WEFT=$(realpath "$WEFT")
 cd "$(dirname "$0")/.."
 . tools/lib.sh
 
-once=false
-[ "${1:-}" = --once ] && once=true
-[ -t 1 ] || once=true
+case $* in
+  "") [ -t 1 ] && once=false || once=true ;;
+  --once) once=true ;;
+  *) die "usage: tools/try.sh [--once]" ;;
+esac
 
-need_deb curl:curl dig:bind9-dnsutils
-step "building weft (a quick build, not for production; the first time takes some minutes)"
-cargo build --profile try --bin weft
-weft=${CARGO_TARGET_DIR:-target}/try/weft
+need_deb curl:curl dig:bind9-dnsutils python3:python3
+if [ -z "${WEFT:-}" ]; then
+  step "building weft (a quick build, not for production; the first time takes some minutes)"
+  cargo build --locked --profile try --bin weft
+  WEFT=$(realpath "${CARGO_TARGET_DIR:-target}/try/weft")
+fi
 
-step "starting a dev server: HTTP on 127.0.0.1:8500, DNS on 127.0.0.1:8600"
-log=$(mktemp)
-"$weft" agent -dev -node demo >"$log" 2>&1 &
-server=$!
-trap 'kill $server 2>/dev/null || true; wait $server 2>/dev/null || true' EXIT
-wait_for 10 curl -sf "http://127.0.0.1:8500/v1/health/node/demo?passing" || { cat "$log"; die "the server did not come up; its log is above"; }
+# Prints the first port from each argument on that is free for TCP and UDP.
+free_ports() {
+  python3 - "$@" <<'END'
+import socket, sys
+held = []
+for port in map(int, sys.argv[1:]):
+    while True:
+        pair = [socket.socket(type=kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]
+        pair[0].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            for one in pair:
+                one.bind(("127.0.0.1", port))
+            break
+        except OSError:
+            port += 1
+    held += pair
+    print(port, end=" ")
+print()
+END
+}
 
-step "registering the service web, and telling its check that all is well"
-curl -sf -X PUT http://127.0.0.1:8500/v1/agent/service/register \
-  -d '{"Name":"web","ID":"web-1","Tags":["v1"],"Port":8080,"Check":{"CheckID":"web-alive","TTL":"30s","Status":"passing"}}'
-curl -sf -X PUT http://127.0.0.1:8500/v1/agent/check/pass/web-alive
-"$weft" catalog services -tags
+# Prints a command as a user would type it, and runs it.
+show() {
+  printf '$ %s\n' "$*"
+  "$@"
+}
 
-step "resolving it: an address, and address with port"
-address=$(dig +short @127.0.0.1 -p 8600 web.service.consul A)
-srv=$(dig +short @127.0.0.1 -p 8600 web.service.consul SRV)
-echo "web.service.consul A    $address"
-echo "web.service.consul SRV  $srv"
-[ "$address" = 127.0.0.1 ] || die "expected 127.0.0.1; the server's log is $log"
+weft() { "$WEFT" "$@"; }
 
-step "keeping a key"
-"$weft" kv put greeting 'hello from weft'
-"$weft" kv get greeting
+# Variables for another agent must not reach these commands, nor the user's HTTP proxy these calls.
+unset "${!CONSUL_@}" "${!WEFT_@}"
+export no_proxy=127.0.0.1
+read -r http dns rpc lan wan web api report web_proxy api_proxy report_proxy web_to_api api_to_web report_to_api \
+  < <(free_ports 8500 8600 8300 8301 8302 9001 9002 9003 21000 21001 21002 9101 9102 9103)
+export WEFT_HTTP_ADDR=127.0.0.1:$http
+folder=$(mktemp -d)
+pids=()
+trap 'kill "${pids[@]}" 2>/dev/null || true; wait; rm -rf "$folder"' EXIT
+fail() { tail -n 20 "$folder/weft.log" >&2; die "$1; the end of the agent's log is above"; }
 
+# service NAME PORT PROXY-PORT UPSTREAM UPSTREAM-PORT starts a small web server, and registers it with a proxy.
+service() {
+  mkdir "$folder/$1"
+  echo "hello from $1" >"$folder/$1/index.html"
+  python3 -m http.server --bind 127.0.0.1 --directory "$folder/$1" "$2" >/dev/null 2>&1 &
+  pids+=($!)
+  cat >"$folder/$1.hcl" <<END
+service {
+  name = "$1"
+  port = $2
+  check { http = "http://127.0.0.1:$2/" interval = "1s" }
+  connect {
+    sidecar_service {
+      port = $3
+      proxy { upstreams = [{ destination_name = "$4", local_bind_port = $5 }] }
+    }
+  }
+}
+END
+  weft services register "$folder/$1.hcl"
+}
+
+# answers PORT STATUS: whether a request to this port gets a response with this status.
+answers() { [ "$(curl -s -o /dev/null -w '%{http_code}' "http://127.0.0.1:$1/")" = "$2" ]; }
+resolves() { dig +short @127.0.0.1 -p "$dns" "$1.service.consul" SRV | grep -q " $2 "; }
+# Another program may have taken a port since: nothing is written before the agent is known to be this one.
+is_ours() { curl -sf "http://$WEFT_HTTP_ADDR/v1/health/node/demo" && curl -sf "http://$WEFT_HTTP_ADDR/v1/agent/self" | grep "$id"; }
+
+step "starting an agent: HTTP on 127.0.0.1:$http, DNS on 127.0.0.1:$dns"
+id=$(cat /proc/sys/kernel/random/uuid)
+"$WEFT" agent -dev -node=demo -node-id="$id" -hcl='default_intention_policy = "deny"' \
+  -hcl="ports { http = $http dns = $dns server = $rpc serf_lan = $lan serf_wan = $wan grpc = -1 grpc_tls = -1 }" \
+  >"$folder/weft.log" 2>&1 &
+agent=$!
+pids+=("$agent")
+wait_for 30 is_ours || fail "the agent did not start"
+
+step "registering three services, each with a health check and a proxy"
+weft config write - <<<'{"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}' >/dev/null
+service web "$web" "$web_proxy" api "$web_to_api"
+service api "$api" "$api_proxy" web "$api_to_web"
+service report "$report" "$report_proxy" api "$report_to_api"
+
+step "web and api find each other by DNS"
+for pair in "api $api" "web $web"; do
+  wait_for 30 resolves "${pair% *}" "${pair#* }" || fail "DNS does not have ${pair% *}"
+  show dig +short @127.0.0.1 -p "$dns" "${pair% *}.service.consul" SRV
+done
+
+step "they call each other on local ports, and their proxies carry the calls with mutual TLS"
+show weft intention create web api
+show weft intention create api web
+for port in "$web_to_api" "$api_to_web"; do
+  wait_for 30 answers "$port" 200 || fail "there is no response at port $port"
+  show curl -sf "http://127.0.0.1:$port/"
+done
+echo "The certificate of api's proxy is for $(curl -sf "http://$WEFT_HTTP_ADDR/v1/agent/connect/ca/leaf/api" | grep -o 'spiffe://[^"]*')"
+answers "$api_proxy" 000 || fail "api's proxy has answered a caller without a certificate"
+echo "A caller without a certificate gets no response at its port, $api_proxy."
+
+step "an intention refuses report"
+show weft intention create -deny report api
+wait_for 30 answers "$report_to_api" 403 || fail "report was not refused"
+show curl -si "http://127.0.0.1:$report_to_api/"
+
+step "weft explain says why"
+# The exit code 1 means that the call fails.
+show weft explain call report api >"$folder/explained" || [ $? = 1 ]
+cat "$folder/explained"
+grep -q intention "$folder/explained" || fail "weft explain has not named the intention"
+
+printf '\nIt works. The web UI is at http://%s/ui/\n' "$WEFT_HTTP_ADDR"
 if $once; then
-  echo; echo "It works. Stopping the server."
-else
-  cat <<TEXT
-
-It works, and goes on running. Try from another terminal:
-  curl -s 127.0.0.1:8500/v1/health/service/web?pretty
-  dig @127.0.0.1 -p 8600 v1.web.service.weft SRV
-  $weft members
-  $weft kv put lock/me x && $weft session create
-  curl -X PUT 127.0.0.1:8500/v1/agent/check/fail/web-alive     # and resolve again
+  echo "Stopping. On a terminal, and without --once, it keeps running."
+  exit
+fi
+cat <<TEXT
+Try from another terminal:
+  export WEFT_HTTP_ADDR=$WEFT_HTTP_ADDR
+  $WEFT intention create -replace report api
+  curl http://127.0.0.1:$report_to_api/
+  $WEFT proxy status
 Ctrl-C stops it.
 TEXT
-  wait $server
-fi
+wait "$agent"

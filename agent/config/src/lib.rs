@@ -7,7 +7,7 @@
 //! 3. `runtime.rs`: the validated value; `build/` makes it from the raw one, with the default and the rules.
 //! 4. `settings/` in `weft_agent`: passes the value to the component that uses it. If a reload applies the key,
 //!    `RunningAgent::reload` does that, too.
-//! 5. `docs/src/reference/configuration.md`: describe it; `tests/docs/generate.py` reports a key that is missing there.
+//! 5. `docs/src/reference/configuration.md`: describe it; `python3 -m tests.python.docs.generate` reports a key that is missing there.
 //!
 //! A flag of `weft agent` is a line in `src/cli/agent.rs`. An environment variable needs nothing: its name follows from
 //! the key.

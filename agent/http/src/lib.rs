@@ -11,8 +11,8 @@
 //!    handler checks them (`ApiCall::guard`).
 //! 2. Add it to `table.rs`, with the required permission, its parameters and a summary.
 //! 3. Add cases to `tests/`, which call the API over real HTTP.
-//! 4. If Consul has no such endpoint, add it to `tests/docs/consul-endpoints.txt` as `own`. Run
-//!    `tests/docs/generate.py`, which writes the reference from the table. Describe new reason ids in the reference's
+//! 4. If Consul has no such endpoint, add it to `tests/python/docs/consul-endpoints.txt` as `own`. Run
+//!    `python3 -m tests.python.docs.generate`, which writes the reference from the table. Describe new reason ids in the reference's
 //!    page of errors.
 //!
 //! Owns: the listeners, the table of routes with the permissions that each requires, and the responses: Consul's paths,

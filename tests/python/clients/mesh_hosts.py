@@ -1,0 +1,116 @@
+"""What the parts of `mesh.py` work with: a host with an agent, its services, and the programs beside them."""
+
+import contextlib
+import os
+import pathlib
+import sys
+import tempfile
+
+from ..harness import Agent, Api, Cluster, Program, Report, ask, print_logs, until
+from .backend import Backend
+
+PEERS = pathlib.Path(os.environ.get("PEERS", pathlib.Path.home() / ".cache/weft-peers"))
+CONSUL = str(PEERS / "consul/usr/bin/consul")
+ENVOY = str(PEERS / "envoy/envoy")
+
+
+class Host(Api):
+    """A host with an agent of weft or Consul, as its operator sees it."""
+
+    def __init__(self, agent, token_of):
+        """`token_of`: returns the token of a service."""
+        super().__init__(agent.address, agent.api.token)
+        self.binary, self.process, self.token_of = agent.executable, agent.process, token_of
+
+    def flags(self, *services):
+        """The flags with which a command for these services reaches the agent."""
+        return [f"-http-addr={self.address}:8500", f"-token={self.token_of(*services)}"]
+
+    def service(self, name, port=1, proxy_port=None, upstreams=None, **config):
+        """A service on this host and its proxy, `NAME-proxy`. `upstreams`: name → local port."""
+        own = Api(self.address, self.token_of(name))
+        own.put("/agent/service/register", {"Name": name, "Port": port, "Address": self.address})
+        if proxy_port is None:
+            return
+        bound = [
+            {"DestinationName": other, "LocalBindAddress": self.address, "LocalBindPort": at}
+            for other, at in (upstreams or {}).items()
+        ]
+        proxy = {"DestinationServiceName": name, "DestinationServiceID": name, "LocalServiceAddress": self.address,
+                 "LocalServicePort": port, "Upstreams": bound, "Config": config}
+        own.put("/agent/service/register", {"Kind": "connect-proxy", "ID": f"{name}-proxy", "Name": f"{name}-sidecar-proxy",
+                                            "Port": proxy_port, "Address": self.address, "Proxy": proxy})
+
+    def intend(self, action, source, destination):
+        """The one intention of the pair from now on; no action: none."""
+        for row in self.get("/connect/intentions") or []:
+            if (row["SourceName"], row["DestinationName"]) == (source, destination):
+                self.send("DELETE", f"/connect/intentions/{row['ID']}")
+        if action:
+            body = {"SourceName": source, "DestinationName": destination, "Action": action}
+            self.send("POST", "/connect/intentions", body)
+
+    def carrier(self, proxy):
+        """Who carries it, as `weft proxy status` has it; None: nobody knows it."""
+        rows = {row["ID"]: row["CarriedBy"] for row in self.get("/agent/connect/proxies")}
+        return rows.get(proxy)
+
+    def call(self, port):
+        """What answers at an upstream's port; None: nobody, or a proxy refused the request on the way."""
+        try:
+            return ask(f"http://{self.address}:{port}/")
+        except RuntimeError:
+            return None
+
+
+class Part:
+    """What every part works with."""
+
+    def __init__(self, name, weft):
+        self.weft = weft
+        self.report = Report(name)
+        self.stack = contextlib.ExitStack()
+
+    def __enter__(self):
+        self.folder = pathlib.Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-mesh-")))
+        (self.folder / "weft").symlink_to(self.weft)
+        return self
+
+    def __exit__(self, *_):
+        if self.report.failed or sys.exc_info()[0]:
+            print_logs(self.folder)
+        self.stack.close()
+
+    def agent(self, binary, address):
+        """A client agent of weft in the production profile, or a development agent of Consul. All calls are allowed at first."""
+        if binary == CONSUL:
+            agent = Agent(self.folder, "consul", address, CONSUL)
+            self.stack.callback(agent.kill)
+            agent.start("-dev")
+            agent.wait_ready()
+            return Host(agent, lambda *_: "")
+        addresses = {"s1": address.replace(".91.", ".191."), "apps": address}
+        cluster = self.stack.enter_context(Cluster(self.folder, "dc1", addresses, ports={"grpc": 8502}))
+        cluster.start_all()
+        host = Host(cluster.agents["apps"], cluster.token_of)
+        host.intend("allow", "*", "*")
+        return host
+
+    def backend(self, name, address, port):
+        backend = Backend(name, address, port)
+        self.stack.callback(backend.server.server_close)
+        self.stack.callback(backend.server.shutdown)
+
+    def run(self, name, arguments):
+        return self.stack.enter_context(Program(arguments, self.folder / f"{name}.log"))
+
+    def soon(self, name, what, wanted):
+        self.report.check(name, until(what, wanted), wanted)
+
+    def allowed_and_denied(self, agent, source, destination, call, answer):
+        """An intention decides; what it allows works again when it is back."""
+        self.soon(f"{source} calls {destination}", call, answer)
+        agent.intend("deny", source, destination)
+        self.soon("an intention denies it", call, None)
+        agent.intend("allow", source, destination)
+        self.soon("and another allows it", call, answer)

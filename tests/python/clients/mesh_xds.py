@@ -1,0 +1,82 @@
+"""Envoy as a sidecar that weft's agent configures, at either end of calls to weft's own proxy, and at both."""
+
+import subprocess
+import urllib.error
+import urllib.request
+
+from ..harness import SOON
+from .mesh_hosts import ENVOY
+from .mesh_proxies import both_ways, pair
+
+ADDRESS = "127.0.91.9"
+
+
+def sidecar(part, agent, service, admin_port):
+    """The Envoy of a service, started as Nomad and scripts for Consul do it."""
+    arguments = ["connect", "envoy", f"-sidecar-for={service}", "-bootstrap", f"-admin-bind={agent.address}:{admin_port}",
+                 *agent.flags(service)]
+    written = subprocess.run([part.weft, *arguments], check=True, capture_output=True, text=True)
+    configuration = part.folder / f"{service}-envoy.json"
+    configuration.write_text(written.stdout)
+    envoy = part.run(f"{service}-envoy", [ENVOY, "-c", str(configuration), "--concurrency", "1", "--disable-hot-restart", "-l", "warning"])
+    part.soon(f"Envoy takes the proxy of {service} over", lambda: (agent.carrier(f"{service}-proxy") or "")[:6], "Envoy ")
+    return envoy
+
+
+def status(port, path):
+    """The status of an answer; None: there is none."""
+    try:
+        with urllib.request.urlopen(f"http://{ADDRESS}:{port}{path}", timeout=5) as answer:
+            return answer.status
+    except urllib.error.HTTPError as error:
+        return error.code
+    except OSError:
+        return None
+
+
+def rejected(agent):
+    """What the Envoys have refused."""
+    problems = [problem for row in agent.get("/agent/connect/proxies") for problem in row["Problems"]]
+    return [problem["Detail"] for problem in problems if problem["Reason"] == "envoy.rejected"]
+
+
+def xds(part):
+    agent = part.agent(part.weft, ADDRESS)
+    pair(agent, part, {})
+    far = sidecar(part, agent, "far", 19001)
+    both_ways(part, agent)
+    sidecar(part, agent, "near", 19002)
+    both_ways(part, agent)
+    requests(part, agent)
+    part.report.check("the Envoys have refused nothing", rejected(agent), [])
+    far.process.terminate()
+    far.process.wait(SOON)
+    part.soon("without its Envoy, the agent runs the proxy again", lambda: agent.carrier("far-proxy"), "")
+    part.soon("and it works", lambda: agent.call(9101), "far")
+
+
+def requests(part, agent):
+    """Services with HTTP: intentions for single requests, and a failover between services."""
+    ports = {"shop": 9003, "stock": 9004, "spare": 9005}
+    for name, port in ports.items():
+        agent.put("/config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"})
+        part.backend(name, agent.address, port)
+    agent.service("spare", 9005, 21005)
+    agent.service("stock", 9004, 21004, {"shop": 9104})
+    agent.service("shop", 9003, 21003, {"stock": 9103})
+    sidecar(part, agent, "stock", 19003)
+    part.allowed_and_denied(agent, "shop", "stock", lambda: agent.call(9103), "stock")
+    part.allowed_and_denied(agent, "stock", "shop", lambda: agent.call(9104), "shop")
+    permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}, {"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
+    agent.put("/config", {"Kind": "service-intentions", "Name": "stock", "Sources": [{"Name": "shop", "Permissions": permissions}]})
+    part.soon("Envoy denies some requests", lambda: status(9103, "/admin/x"), 403)
+    part.report.check("also with another spelling", status(9103, "/a/%2e%2e/%61dmin"), 403)
+    part.report.check("and allows others", status(9103, "/orders"), 200)
+
+    sidecar(part, agent, "shop", 19004)
+    part.soon("both ends are Envoys", lambda: agent.call(9103), "stock")
+    agent.put("/config", {"Kind": "service-resolver", "Name": "stock", "Failover": {"*": {"Service": "spare"}}})
+    agent.put("/agent/service/maintenance/stock-proxy?enable=true")
+    part.soon("Envoy uses another service if there is no instance", lambda: agent.call(9103), "spare")
+    agent.put("/agent/service/maintenance/stock-proxy?enable=false")
+    part.soon("and the first one when it is back", lambda: agent.call(9103), "stock")

@@ -1,0 +1,1 @@
+"""Faults in a running mesh, and what `weft explain` finds."""

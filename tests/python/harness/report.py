@@ -1,0 +1,16 @@
+"""Results of checks."""
+
+
+class Report:
+    """One line per check; `failed` counts those that were not as wanted."""
+
+    def __init__(self, program: str) -> None:
+        self.program = program
+        self.failed = 0
+
+    def check(self, name: str, got: object, wanted: object) -> None:
+        if got == wanted:
+            print(f"ok    {self.program}: {name}", flush=True)
+        else:
+            self.failed += 1
+            print(f"FAIL  {self.program}: {name}: got {got!r}, wanted {wanted!r}", flush=True)

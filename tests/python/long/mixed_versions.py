@@ -1,0 +1,221 @@
+"""Replaces a cluster of the last release by this version, one machine after the other, while all of it is used.
+
+    python3 -m tests.python.long.mixed_versions WEFT RELEASED   the programs of this version and of the last release
+
+Everything runs in a network namespace of its own, so that nothing can reach other machines. Prints a line per check. The
+exit code is 1 if one fails; the folder with the logs then stays."""
+
+import asyncio
+import concurrent.futures
+import json
+import pathlib
+import re
+import shutil
+import sys
+import tempfile
+
+from ..harness import SOON, Report, ask, in_own_network, until_async
+from .upgrade_machines import (
+    REMOTE,
+    SERVERS,
+    TOKEN,
+    Machine,
+    cloud_query,
+    start_applications,
+)
+from .upgrade_users import Data, Use
+
+JOIN = [f"-retry-join={address}" for address in SERVERS.values()]
+# Blocking queries and calls wait in threads.
+THREADS = 32
+CANARY = "weft canary start orders -to=v2 -steps=50,100 -every=1s -min-requests=20 -max-errors=20% -max-latency=30s"
+TOKEN_FOR_PEER = "weft peering generate-token -name=remote"
+READ_REMOTE = "weft kv get -datacenter=dc2 color"
+# What the last release lacks, each with a part of the reason for which it is refused: keys of `server_settings`, and
+# commands. Remove what a release has.
+NEW_SETTINGS: dict[str, str] = {}
+NEW_COMMANDS: dict[str, str] = {}
+# Checks that warn while versions differ.
+VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
+
+
+class Upgrade:
+    """The cluster, both programs, and the checks."""
+
+    def __init__(self, folder, weft, released):
+        self.folder, self.weft, self.released = folder, weft, released
+        self.report = Report("upgrade")
+        self.use, self.data = Use(self.report), Data()
+        self.servers = [Machine(folder, node, "-server", "-bootstrap-expect=3", *JOIN) for node in SERVERS]
+        self.clients, self.steps = [], 0
+        self.remote = Machine(folder, "r1", "-server", "-bootstrap-expect=1", "-datacenter=dc2")
+        self.client_settings = {"retry_join": [cloud_query(folder)]}
+        self.server_settings = self.client_settings | {"performance": {"lease_reads": True}, "retry_join_wan": [REMOTE]}
+
+    @property
+    def machines(self):
+        return [*self.servers, *self.clients]
+
+    async def run(self):
+        asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(THREADS))
+        listeners = await start_applications()
+        await self.begin()
+        await self.replace_servers()
+        await self.use_new_features()
+        for client in self.clients:
+            if client.program == self.released:
+                await self.install(client, self.weft)
+        await self.add_client("c4", self.released, "an old client agent joins new servers")
+        await self.install(self.clients[-1], self.weft)
+        for machine in self.machines:
+            self.report.check(f"{machine.node} finds one version", await machine.problems(*VERSION_CHECKS), [])
+        await self.finish_new_features()
+        await self.refuse_downgrade()
+        await self.use.end()
+        for listener in listeners:
+            listener.close()
+
+    async def begin(self):
+        """A cluster of the release, which a client agent of this version joins, and a datacenter of this version."""
+        await asyncio.gather(*[server.install(self.released, {}) for server in self.servers])
+        await self.use.begin(self.servers[0])
+        for server in self.servers:
+            await self.use.follow(server)
+        for node in ("c1", "c2"):
+            await self.add_client(node, self.released, f"{node} joins")
+        code, output = await self.servers[0].run(f"weft snapshot save -verify {self.folder}/before.snap")
+        self.report.check("a snapshot before the upgrade", (code, output if code else ""), (0, ""))
+        await self.refuse_settings()
+        await self.add_client("c3", self.weft, "a new client agent joins old servers")
+        await self.remote.install(self.weft, {})
+        await self.remote.put("/kv/color", "red")
+
+    async def replace_servers(self):
+        """Followers first, the leader last. Before that, a new server leads old ones, and returns to the release."""
+        leader = await self.servers[0].get("/status/leader")
+        order = sorted(self.servers, key=lambda server: leader.startswith(f"{server.address}:"))
+        await self.install(order[0], self.weft)
+        await self.lead(order[0])
+        await self.refuse_new_features(order[0])
+        await self.install(order[0], self.released)
+        await self.lead(order[-1])
+        for server in order:
+            await self.install(server, self.weft)
+            if server is not order[-1]:
+                await self.refuse_new_features(server)
+
+    async def lead(self, server):
+        """Makes a server the leader."""
+        address = f"{server.address}:8300"
+        peers = await server.get("/operator/raft/configuration")
+        peer = next(peer["ID"] for peer in peers["Servers"] if peer["Address"] == address)
+        if await server.get("/status/leader") != address:
+            await self.succeed(server, f"weft operator raft transfer-leader -id={peer}")
+        await until_async(lambda: server.get("/status/leader"), lambda leader: leader == address, SOON)
+        await self.verify(f"{server.node} leads")
+
+    async def add_client(self, node, program, step):
+        client = Machine(self.folder, node, *(JOIN if program == self.released else []))
+        self.clients.append(client)
+        await client.install(program, self.settings(client, program))
+        await self.use.follow(client)
+        await self.verify(step)
+
+    async def install(self, machine, program):
+        await machine.install(program, self.settings(machine, program))
+        await self.verify(f"{machine.node} runs {'this version' if program == self.weft else 'the release'}")
+
+    def settings(self, machine, program):
+        new_settings = self.server_settings if machine in self.servers else self.client_settings
+        return {} if program == self.released else new_settings
+
+    async def verify(self, step):
+        """All that users do works on all machines."""
+        self.steps += 1
+        print(f"== {self.steps}. {step}", flush=True)
+        for machine in self.machines:
+            await self.data.write(machine, f"step-{self.steps}-{machine.node}")
+        for machine in self.machines:
+            missing = await until_async(lambda m=machine: self.data.missing(m), lambda missing: not missing, SOON)
+            self.report.check(f"{machine.node} reads what all have written", missing, [])
+            self.report.check(f"weft check on {machine.node}", await machine.problems(), [])
+        await self.use.verify(step, self.machines)
+
+    async def refuse_settings(self):
+        """The release does not ignore silently what it does not know."""
+        for key, reason in NEW_SETTINGS.items():
+            file = self.folder / f"{key}.json"
+            file.write_text(json.dumps({key: self.server_settings[key]}))
+            await self.refuse(self.servers[0], f"weft validate {file} 2>&1 | grep -v valid!; false", reason)
+
+    async def refuse_new_features(self, server):
+        """Until all servers are new: at a new server, at a new client agent, and at old machines."""
+        for machine in (server, self.clients[-1]):
+            for command, reason in NEW_COMMANDS.items():
+                await self.refuse(machine, command, reason)
+
+    async def refuse(self, machine, command, reason):
+        code, output = await machine.run(command)
+        is_refused = code != 0 and reason in output
+        self.report.check(f"{machine.node} refuses: {command[:60]}", "" if is_refused else output, "")
+
+    async def use_new_features(self):
+        """All servers are new, and some client agents are not."""
+        await self.succeed(self.servers[0], CANARY)
+        token = await self.succeed(self.servers[0], TOKEN_FOR_PEER)
+        await self.succeed(self.remote, f"weft peering establish -name=main -peering-token={token}")
+        await self.succeed(self.servers[0], "weft services export -name=orders -consumer-peers=remote")
+
+    async def finish_new_features(self):
+        for machine in self.machines:
+            if machine.program == self.weft:
+                await self.succeed(machine, READ_REMOTE)
+        imported = await until_async(lambda: self.remote.get("/health/service/orders?peer=main"), seconds=SOON)
+        self.report.check("the peer has all instances", len(imported or []), len(self.clients))
+        await self.succeed(self.servers[0], "weft canary status orders | grep completed")
+        found = await until_async(self.has_lease_reads, seconds=SOON)
+        self.report.check("the leader reads by its lease", found, True)
+
+    async def has_lease_reads(self):
+        await asyncio.gather(*[server.get("/kv/upgrade-step") for server in self.servers])
+        return any([await reads_by_lease(server) for server in self.servers])
+
+    async def succeed(self, machine, command):
+        """Output of a command that succeeds soon."""
+        code, output = await until_async(lambda: machine.run(command), lambda result: result[0] == 0, SOON)
+        self.report.check(f"{machine.node}: {command[:60]}", (code, output if code else ""), (0, ""))
+        return output.strip()
+
+    async def refuse_downgrade(self):
+        """The release does not misread a newer state, and this version continues with the same data."""
+        server, refusal = self.servers[0], ""
+        try:
+            await server.install(self.released, {})
+        except RuntimeError as error:
+            refusal = str(error)
+        is_clear = not refusal or re.search(r"the cluster (to|is at) version \d+, this b", refusal)
+        self.report.check("the release refuses a newer state, if there is one", "" if is_clear else refusal, "")
+        await self.install(server, self.weft)
+
+
+async def reads_by_lease(server):
+    """Whether this server has answered reads by its lease."""
+    url = f"http://{server.address}:8500/v1/agent/metrics?format=prometheus&token={TOKEN}"
+    metrics = await asyncio.to_thread(ask, url)
+    return 'weft_server_lease_reads_total{outcome="answered"}' in (metrics or "")
+
+
+def main():
+    in_own_network()
+    weft, released = (str(pathlib.Path(program).resolve()) for program in sys.argv[1:])
+    folder = pathlib.Path(tempfile.mkdtemp(prefix="weft-upgrade-"))
+    upgrade = Upgrade(folder, weft, released)
+    asyncio.run(upgrade.run())
+    if upgrade.report.failed:
+        sys.exit(f"upgrade: {upgrade.report.failed} failed; logs: {folder}")
+    shutil.rmtree(folder)
+    print("upgrade: all passed")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,284 @@
+# shellcheck shell=bash disable=SC2034  # tools/test.sh uses the lists
+# The stages of tools/test.sh: their order, what each needs, and what it runs. Sourced after lib.sh.
+
+# The gate. OTHERS run side by side, the longest first.
+FIRST=(format scripts deny)
+IDLE=(lints rustdoc)
+OTHERS=(packages differential ui demo docs clients mesh observability explain powercut try)
+# `tools/test.sh long`. The first ones use all processor time that they get.
+LONG_ALONE=(simulation properties soak disks)
+LONG_OTHERS=(long_unit chaos clusters away gateways upgrade oldest)
+
+# Whatever `main` held at these commits counts as released.
+LAST_RELEASE=ed9a91be
+OLDEST_RELEASE=61eeadb
+# Multiplies the faults, seeds and minutes of the long forms. docs/src/explanation/promises.md is about 10.
+SCALE=${WEFT_LONG_SCALE:-1}
+
+export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
+export CARGO_INCREMENTAL=0   # one build, thrown away or cached whole: incremental files only cost time here
+export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}   # panics name their line without it, and the build is shorter
+
+TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+WEFT=$TARGET/debug/weft
+INSTALLED=$TARGET/installed/bin/weft
+
+need_root() { has_root || die "it needs root or sudo"; }
+
+need_namespaces() {
+  need_deb ip:iproute2 unshare:util-linux
+  unshare --net true 2>/dev/null || unshare --user --map-root-user --net true 2>/dev/null ||
+    die "this user cannot make network namespaces here"
+}
+
+need_component() {
+  cargo "$1" --version >/dev/null 2>&1 || rustup component add "$2"
+}
+
+FAKETIME='/usr/lib/*/faketime/libfaketimeMT.so.1:libfaketime'
+NETWORK_FAULTS=(nft:nftables vde_switch:vde-switch wirefilter:vde-wirefilter)
+
+install_for() {
+  case $1 in
+    format) need_component fmt rustfmt ;;
+    lints | rustdoc) need_component clippy clippy ;;
+    scripts)
+      need_deb shellcheck:shellcheck
+      need_pip ruff==0.17.8
+      need_pip mypy==2.5.0 ;;
+    deny) need_conda cargo-deny 0.19.0 cargo-deny ;;
+    unit | long_unit)
+      need_deb python3:python3
+      # Without root, the tests that need one of these fail with its name, and the others still run.
+      if has_root; then
+        need_deb ip:iproute2 unshare:util-linux pebble:pebble mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}"
+      fi ;;
+    try)
+      need_deb python3:python3 curl:curl dig:bind9-dnsutils
+      need_namespaces ;;
+    docs)
+      need_conda mdbook 0.5.2 mdbook
+      need_deb python3:python3 curl:curl dig:bind9-dnsutils openssl:openssl jq:jq pgrep:procps
+      need_namespaces ;;
+    differential)
+      need_deb python3:python3 curl:curl
+      need_namespaces
+      tools/setup-peers.sh "$1" ;;
+    clients)
+      need_namespaces
+      tools/setup-peers.sh "$1" ;;
+    mesh) tools/setup-peers.sh "$1" ;;
+    ui)
+      need_deb chromium:chromium
+      need_node
+      (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund) ;;
+    explain | properties) need_deb python3:python3 ;;
+    demo)
+      need_root
+      need_deb dockerd:docker.io docker-compose:docker-compose iptables:iptables curl:curl dig:bind9-dnsutils \
+        apparmor_parser:apparmor   # where the kernel has it, containers do not start without
+      need_namespaces ;;
+    observability)
+      tools/setup-peers.sh observability
+      need_deb docker-compose:docker-compose dig:bind9-dnsutils
+      need_namespaces ;;
+    packages)
+      need_root
+      need_namespaces
+      need_deb lintian:lintian rpm:rpm
+      need_deb_builder
+      need_rpm_builder
+      as_root bash -ec '. tools/lib.sh; . tools/machines.sh; trap machines_down EXIT; machines_prepare' ;;
+    powercut | disks)
+      need_root
+      need_deb python3:python3 xfs_io:xfsprogs mkfs.ext4:e2fsprogs ;;
+    install) need_deb nm:binutils ;;
+    chaos)
+      need_namespaces
+      need_deb "$FAKETIME" "${NETWORK_FAULTS[@]}" ;;
+    clusters | away | gateways)
+      need_deb python3:python3 openssl:openssl dig:bind9-dnsutils pebble:pebble "$FAKETIME"
+      need_namespaces ;;
+    upgrade)
+      need_deb python3:python3
+      need_namespaces
+      tools/build-release.sh $LAST_RELEASE ;;
+    oldest)
+      need_deb python3:python3
+      need_namespaces
+      tools/build-release.sh $OLDEST_RELEASE ;;
+  esac
+}
+
+python_test() { python3 -B -m "tests.python.$1" "${@:2}"; }
+
+# All programs, from the very pieces that the tests are made of: with `-p` or `--bin` cargo would choose other features, and
+# build most of it once more.
+stage_build() {
+  cargo build --locked --workspace --all-targets --quiet
+}
+
+stage_format() {
+  cargo fmt --all --check
+}
+
+stage_lints() {
+  cargo clippy --workspace --all-targets --quiet -- -D warnings
+}
+
+# Wording, names and structure of the source. Shell and Python: linted, and types checked where it is no test.
+# `tools/lint-exempt.txt` has the files that are older than this.
+stage_scripts() {
+  tools/tidy.py
+  tools/module_cycles.py
+  local shell python typed
+  mapfile -t shell < <(linted '\.sh$|^\.ci/run$|^deploy/deb/p')
+  shellcheck --external-sources --source-path=SCRIPTDIR "${shell[@]}"
+  mapfile -t python < <(linted '\.py$')
+  ruff check --quiet "${python[@]}"
+  mapfile -t typed < <(printf '%s\n' "${python[@]}" | grep -v '^tests/' || true)
+  [ ${#typed[@]} -eq 0 ] || mypy --strict --no-error-summary "${typed[@]}"
+}
+
+# linted PATTERN: the files in the tree whose path matches and that are not exempt.
+linted() {
+  git ls-files | grep -E "$1" | grep -vxFf <(grep -v '^#' tools/lint-exempt.txt)
+}
+
+stage_deny() {
+  cargo deny --log-level error check licenses bans sources
+}
+
+stage_unit() {
+  tools/run_tests.py
+}
+
+stage_rustdoc() {
+  # No crate is checked again after `lints`: the examples give dependencies the same features as there, and the two
+  # variables are those that `cargo clippy` sets.
+  RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib --examples --bin=weft{,-bench,-demo,-differential} --no-deps --quiet
+}
+
+stage_try() {
+  python_test first_command "$WEFT"
+}
+
+stage_docs() {
+  tests/python/docs/run.sh "$WEFT"
+}
+
+stage_differential() {
+  local consul=${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul
+  local compare=("$TARGET/debug/weft-differential" --weft "$WEFT" --consul "$consul")
+  step "differential: requests to servers"
+  "${compare[@]}"
+  step "differential: requests to client agents"
+  "${compare[@]}" --through-client
+  step "differential: a move from Consul"
+  tests/migrate.sh "$WEFT" "$consul"
+}
+
+stage_clients() {
+  tests/python/clients/run.sh "$WEFT"
+}
+
+# The web UI: its sources, the built files in the tree, and the pages of a real agent in a browser.
+stage_ui() {
+  cd ui || return
+  npm run --silent check
+  npm run --silent same
+  npm run --silent e2e
+  WEFT=$WEFT npm run --silent e2e:agent
+}
+
+stage_explain() {
+  python_test explain "$WEFT"
+}
+
+stage_mesh() {
+  python_test clients.mesh "$WEFT"
+}
+
+stage_demo() {
+  as_root tests/demo.sh "$TARGET/debug"
+}
+
+stage_observability() {
+  tests/observability.sh "$WEFT" "$TARGET/debug/weft-demo"
+}
+
+stage_packages() {
+  as_root tests/packages.sh "$TARGET/debug"
+  step "packages: six machines"
+  as_root examples/vm-cluster/local.sh "$TARGET/debug"
+}
+
+stage_powercut() {
+  as_root env POWERCUT_BIN="$TARGET/debug/examples/powercut" tests/powercut.sh 3
+}
+
+# Installs the last commit as the guide does it from git. The stages below that start agents test this program.
+stage_install() {
+  git diff --quiet HEAD || echo "note: changes that are not committed are not in the program"
+  AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo install --git "file://$PWD" --rev "$(git rev-parse HEAD)" weft --locked \
+    --quiet --root "$TARGET/installed" --target-dir "$TARGET"
+  local mib=$(($(stat -c %s "$INSTALLED") >> 20))
+  echo "$("$INSTALLED" version | sed -n 1p): $mib MiB"
+  [ $mib -le 80 ] || die "the program is too large: does it have debug information?"
+  [ "$(nm "$INSTALLED" | grep -c jent_)" = 0 ] || die "the program has aws-lc's jitter entropy, unlike that of cargo build (ADR 41)"
+}
+
+# long_test MODULE ARGUMENT...
+long_test() {
+  [ -x "$INSTALLED" ] || die "run the stage install first"
+  python_test "long.$1" "$INSTALLED" "${@:2}"
+}
+
+stage_upgrade() {
+  long_test mixed_versions "$(tools/build-release.sh $LAST_RELEASE)"
+}
+
+stage_oldest() {
+  long_test oldest_version "$(tools/build-release.sh $OLDEST_RELEASE)"
+}
+
+stage_clusters() {
+  long_test clusters --minutes="$SCALE"
+}
+
+stage_gateways() {
+  long_test edge
+}
+
+stage_away() {
+  long_test away
+}
+
+stage_disks() {
+  as_root env POWERCUT_BIN="$TARGET/debug/examples/powercut" tests/powercut.sh $((4 * SCALE))
+  as_root python3 -B -m tests.python.long.disks "$INSTALLED" --cuts $((100 * SCALE)) --kills $((100 * SCALE)) --full $((10 * SCALE)) --lying
+}
+
+stage_chaos() {
+  "$TARGET/debug/weft-chaos" --weft "$INSTALLED" --minutes $((6 * SCALE))
+}
+
+stage_simulation() {
+  "$TARGET/debug/weft-sim" world --seeds "0..$((100 * SCALE * SCALE))"
+}
+
+stage_properties() {
+  WEFT_LOG_ROUNDS=$((10000 * SCALE)) PROPTEST_CASES=$((1000 * SCALE)) tools/run_tests.py raft/log_faults config/ dns/ http/
+}
+
+stage_soak() {
+  WEFT_RAFT_SOAK_SECONDS=$((180 * SCALE)) tools/run_tests.py raft/purge_soak
+}
+
+# The end-to-end tests that have a long form.
+stage_long_unit() {
+  local modules
+  mapfile -t modules < <(grep -rlE '\btimes\(' tests/e2e | sed 's/^tests\///; s/\.rs$/::/')
+  WEFT_LONG=1 tools/run_tests.py "${modules[@]}"
+}
