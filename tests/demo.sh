@@ -29,6 +29,8 @@ ended() {
   docker-compose --profile peers down -v --timeout 2 >/dev/null 2>&1 || true
   [ -z "$daemon" ] || { kill "$daemon"; wait "$daemon"; } || true
   [ $status = 0 ] || tail -n 20 "$place/log"
+  # dockerd mounts its folder onto itself, and leaves that mount if the file system is itself a bind mount.
+  ! mountpoint -q "$place/data" || umount --recursive "$place/data"
   rm -rf "$place"
   exit $status
 }

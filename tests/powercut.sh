@@ -23,6 +23,8 @@ seconds=${POWERCUT_SECONDS:-2}
 here=$(cd "$(dirname "$0")/.." && pwd)
 
 [ "$(id -u)" = 0 ] || { echo "powercut: needs root (loop mounts)" >&2; exit 2; }
+# A mount namespace that another test creates meanwhile would get a copy of our mount, and keep the dead file system in use.
+[ -n "${POWERCUT_INSIDE:-}" ] || POWERCUT_INSIDE=1 exec unshare --mount "$0" "$@"
 for tool in xfs_io mkfs.ext4 losetup; do
     command -v "$tool" >/dev/null || { echo "powercut: $tool is missing; install xfsprogs e2fsprogs mount" >&2; exit 2; }
 done
