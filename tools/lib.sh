@@ -4,6 +4,9 @@
 # Prints a heading with the seconds since the script began.
 step() { printf '\n== %s  (%ss)\n' "$*" "$SECONDS"; }
 
+# Prints the comment at the top of the running script, which has changed to the root of the tree, and ends it.
+usage() { sed -n '2,/^[^#]/s/^# \?//p' "tools/${0##*/}"; exit; }
+
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
 # Debian's daemons and administration tools are there, and not every user's PATH has them.
@@ -107,6 +110,7 @@ need_pip() {
   local python=$TOOLS_DIR/python/$1 program=${1%==*}
   if [ ! -e "$python/installed" ]; then
     need_python
+    echo "installing $1 once into $TOOLS_DIR"
     python3 -m venv --clear "$python"
     "$python/bin/pip" install --quiet --disable-pip-version-check "$1"
     touch "$python/installed"

@@ -162,8 +162,9 @@ long() {
 named() {
   local stage
   for stage in "$@"; do
-    declare -F "stage_$stage" >/dev/null || die "there is no stage $stage; there are: $(compgen -A function stage_ | cut -c 7- | xargs)"
+    declare -F "stage_$stage" >/dev/null || die "there is no stage $stage; there are: long $(compgen -A function stage_ | cut -c 7- | xargs)"
   done
+  step "installing what is missing"
   install_all "$@"
   # Only these stages use the sources alone.
   if printf '%s\n' "$@" | grep -qvxE 'build|format|scripts|deny|lints|rustdoc'; then
@@ -181,5 +182,6 @@ if [ "$(id -u)" != 0 ] && has_root; then in_background keep_sudo; fi
 case $* in
   "") gate ;;
   long) long ;;
+  -h | --help) usage ;;
   *) named "$@" ;;
 esac

@@ -4,13 +4,14 @@
 #   tools/try.sh [--once]
 #   WEFT=PROGRAM tools/try.sh     with a weft that is already built
 set -euo pipefail
-[ -z "${WEFT:-}" ] || WEFT=$(realpath "$WEFT")
+[ -z "${WEFT:-}" ] || WEFT=$(realpath -e "$WEFT")
 cd "$(dirname "$0")/.."
 . tools/lib.sh
 
 case $* in
   "") [ -t 1 ] && once=false || once=true ;;
   --once) once=true ;;
+  -h | --help) usage ;;
   *) die "usage: tools/try.sh [--once]" ;;
 esac
 
@@ -58,7 +59,8 @@ read -r http dns rpc lan wan web api report web_proxy api_proxy report_proxy web
 export WEFT_HTTP_ADDR=127.0.0.1:$http
 folder=$(mktemp -d)
 pids=()
-trap 'kill "${pids[@]}" 2>/dev/null || true; wait; rm -rf "$folder"' EXIT
+# A terminal that closes sends more than one signal.
+trap 'trap "" HUP INT TERM; kill "${pids[@]}" 2>/dev/null || true; wait; rm -rf "$folder"' EXIT
 fail() { tail -n 20 "$folder/weft.log" >&2; die "$1; the end of the agent's log is above"; }
 
 # service NAME PORT PROXY-PORT UPSTREAM UPSTREAM-PORT starts a small web server, and registers it with a proxy.
@@ -96,7 +98,9 @@ id=$(cat /proc/sys/kernel/random/uuid)
   >"$folder/weft.log" 2>&1 &
 agent=$!
 pids+=("$agent")
-wait_for 30 is_ours || fail "the agent did not start"
+has_ended() { ! kill -0 "$agent" 2>/dev/null; }
+wait_for 30 eval 'has_ended || is_ours' || fail "the agent did not start"
+! has_ended || fail "the agent has ended. If another program has just taken its port, run this again"
 
 step "registering three services, each with a health check and a proxy"
 weft config write - <<<'{"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}' >/dev/null
@@ -139,10 +143,10 @@ if $once; then
 fi
 cat <<TEXT
 Try from another terminal:
-  export WEFT_HTTP_ADDR=$WEFT_HTTP_ADDR
-  $WEFT intention create -replace report api
+  export WEFT_HTTP_ADDR=$WEFT_HTTP_ADDR PATH=${WEFT%/*}:\$PATH no_proxy=127.0.0.1
+  weft intention create -replace -allow report api
   curl http://127.0.0.1:$report_to_api/
-  $WEFT proxy status
+  weft proxy status
 Ctrl-C stops it.
 TEXT
 wait "$agent"
