@@ -4,7 +4,7 @@
 use std::net::TcpStream;
 
 use serde_json::json;
-use weft_harness::mesh::{Application, ask, problems, proxy, register};
+use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
 use weft_harness::{Api, World, said};
 
 const WARNINGS: &str = "x-weft-warnings";
@@ -130,17 +130,17 @@ fn settings_without_effect_are_named_where_they_are_looked_for() {
 
 #[test]
 fn an_upstream_of_a_peer_does_not_lead_to_the_local_service_of_its_name() {
-    let w = World::plain(1).start();
-    let at = w.at(1);
-    let db = Application::start("db", &format!("{}:5432", w.address(1)));
-    let web = Application::start("web", &format!("{}:8080", w.address(1)));
-    let [here, of_peer] = [9191, 9192].map(|port| format!("{}:{port}", w.address(1)));
+    let w = World::servers(1).clients(1).start();
+    let at = w.at(11);
+    intend(&at, "web", "db", "allow");
+    let db = Application::start("db", &format!("{}:5432", w.address(11)));
+    let web = Application::start("web", &format!("{}:8080", w.address(11)));
+    let [here, of_peer] = [9191, 9192].map(|port| format!("{}:{port}", w.address(11)));
     register(&at, db.address(), &proxy("db", 21_000, db.address(), &[]));
     let both = [("db", here.as_str()), ("db", of_peer.as_str())];
     let mut calls_both = proxy("web", 21_001, web.address(), &both);
     calls_both["Proxy"]["Upstreams"][1]["DestinationPeer"] = "east".into();
-    let registered = at.put("/v1/agent/service/register", calls_both.to_string());
-    registered.unwrap().ok();
+    at.as_service("web").register(&calls_both);
     w.until("db to answer web", || ask(&here).ok());
     assert!(ask(&of_peer).is_err());
     let found = problems(&at);
