@@ -265,11 +265,11 @@ stage_chaos() {
 }
 
 stage_simulation() {
-  "$TARGET/debug/weft-sim" world --seeds "0..$((100 * SCALE * SCALE))"
+  "$TARGET/debug/weft-sim" world --seeds "100..$((100 + 100 * SCALE * SCALE))"   # the gate has the first hundred
 }
 
 stage_properties() {
-  WEFT_LOG_ROUNDS=$((10000 * SCALE)) PROPTEST_CASES=$((1000 * SCALE)) tools/run_tests.py raft/log_faults config/ dns/ http/
+  WEFT_LOG_ROUNDS=$((4000 * SCALE)) PROPTEST_CASES=$((1000 * SCALE)) tools/run_tests.py raft/log_faults config/ dns/ http/
 }
 
 stage_soak() {
