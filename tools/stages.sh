@@ -223,9 +223,8 @@ stage_install() {
   git diff --quiet HEAD || echo "note: changes that are not committed are not in the program"
   AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo install --git "file://$PWD" --rev "$(git rev-parse HEAD)" weft --locked \
     --quiet --root "$TARGET/installed" --target-dir "$TARGET"
-  local mib=$(($(stat -c %s "$INSTALLED") >> 20))
-  echo "$("$INSTALLED" version | sed -n 1p): $mib MiB"
-  [ $mib -le 80 ] || die "the program is too large: does it have debug information?"
+  echo "$("$INSTALLED" version | sed -n 1p): $(($(stat -c %s "$INSTALLED") >> 20)) MiB"
+  [ "$(readelf --sections "$INSTALLED" | grep -c debug_info)" = 0 ] || die "the program has debug information, which is most of its size"
   [ "$(nm "$INSTALLED" | grep -c jent_)" = 0 ] || die "the program has aws-lc's jitter entropy, unlike that of cargo build (ADR 41)"
 }
 

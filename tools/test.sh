@@ -48,7 +48,7 @@ install_all() {
   for stage in "$@"; do
     checked install_for "$stage" >"$RESULTS/$stage.log" 2>&1
     if [ "$status" != 0 ]; then
-      echo "not run: $(tail -n 1 "$RESULTS/$stage.log")" >"$RESULTS/$stage.result"
+      echo "not run: $(sed -n '$s/^\(error: \)\?//p' "$RESULTS/$stage.log")" >"$RESULTS/$stage.result"
       print_block "$stage cannot run" "$RESULTS/$stage.log"
     fi
   done

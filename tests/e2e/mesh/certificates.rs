@@ -103,7 +103,8 @@ fn roots_rotate_while_leaves_are_asked_for() {
         json!({"Provider": "consul", "Config": {"LeafCertTTL": "1h", "CSRMaxPerSecond": 0}});
     let put = agent.put("/v1/connect/ca/configuration", config.to_string());
     put.unwrap().ok();
-    let rotations = times(2, 6);
+    // A leaf certificate comes with at most four cross-signed ones, which lead back as many roots.
+    let rotations = times(2, 4);
     let done = AtomicBool::new(false);
     let serials = std::thread::scope(|scope| {
         let asking = scope.spawn(|| {

@@ -316,7 +316,11 @@ class Clients:
         for path in READS:
             # An agent that is killed breaks its connections.
             found = await agent.get(path) or await agent.get(path)
-            self.note("cached reads", found, bool(found) and found == self.known.setdefault((agent.node, path), found))
+            changes = differences(self.known.setdefault((agent.node, path), found), found) if found else ["no answer"]
+            if not self.mesh.server.has_ended():
+                # A leader that returns may write the health of a restarted node again, with the same content.
+                changes = [change for change in changes if "/ModifyIndex was" not in change]
+            self.note("cached reads", f"{path} at {agent.node}: {changes}", not changes)
 
     async def compare_lives(self) -> None:
         """Compares the remaining lives of the certificates with what metrics, API and `weft check` report."""
@@ -346,6 +350,15 @@ class Clients:
         if self.failures:
             raise RuntimeError("\n      ".join([text, *self.failures[:FAILURES_SHOWN]]))
         return text
+
+
+def differences(before: object, now: object, place: str = "") -> list[str]:
+    """The places at which two JSON values differ, with both values."""
+    if isinstance(before, list) and isinstance(now, list):
+        before, now = dict(enumerate(before)), dict(enumerate(now))
+    if isinstance(before, dict) and isinstance(now, dict):
+        return [found for key in before | now for found in differences(before.get(key), now.get(key), f"{place}/{key}")]
+    return [] if before == now else [f"{place} was {before!r}, is {now!r}"]
 
 
 async def resolve(address: str, kind: str) -> list[str]:
