@@ -1,10 +1,26 @@
 //! Compiles the .proto files without protoc.
 
+use std::collections::BTreeMap;
 use std::error::Error;
+use std::fmt::Write as _;
 use std::path::Path;
+
+use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
 
 /// Messages whose maps are of the type `CompactMap` (ADR 44).
 const WITH_COMPACT_MAPS: [&str; 2] = ["Node", "Service"];
+
+/// The records that views contain.
+const IN_VIEWS: [&str; 8] = [
+    "Node",
+    "Service",
+    "Check",
+    "ConfigEntry",
+    "PreparedQuery",
+    "Coordinate",
+    "MeshCa",
+    "Peering",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let files = [
@@ -22,6 +38,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo:rerun-if-changed=proto/{file}");
     }
     let descriptors = protox::compile(files, ["proto"])?;
+    let schema = view_schema(&DescriptorPool::from_file_descriptor_set(
+        descriptors.clone(),
+    )?)?;
+    std::fs::write(
+        Path::new(&std::env::var("OUT_DIR")?).join("schema.rs"),
+        schema,
+    )?;
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
@@ -52,4 +75,36 @@ fn with_compact_maps(code: &str, message: &str) -> Option<String> {
 #[prost(skip_debug)]
 #[prost(prost_path = "crate::compact_map::protobuf")]"#;
     Some(format!("{before}{attributes}{head}{fields}\n}}{after}"))
+}
+
+/// The table of `schema.rs`: the records of views, and all messages in them.
+fn view_schema(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let mut waiting: Vec<MessageDescriptor> = Vec::new();
+    for name in IN_VIEWS {
+        waiting.push(
+            pool.get_message_by_name(&format!("weft.v1.{name}"))
+                .ok_or(name)?,
+        );
+    }
+    let name_of = |message: &MessageDescriptor| message.full_name().replace("weft.v1.", "");
+    let mut rows = BTreeMap::new();
+    while let Some(message) = waiting.pop() {
+        let mut nested = Vec::new();
+        for field in message.fields() {
+            if let Some(inner) = field.kind().as_message() {
+                nested.push((field.number(), name_of(inner)));
+                waiting.push(inner.clone());
+            }
+        }
+        let last_field = message.fields().map(|field| field.number()).max();
+        rows.insert(name_of(&message), (last_field.unwrap_or_default(), nested));
+    }
+    let mut code = "&[".to_owned();
+    for (name, (last_field, nested)) in rows {
+        write!(
+            code,
+            "MessageSchema {{ name: {name:?}, last_field: {last_field}, nested: &{nested:?} }},"
+        )?;
+    }
+    Ok(code + "]")
 }

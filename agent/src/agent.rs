@@ -20,6 +20,7 @@ use weft_config::runtime::BootstrapSetting;
 use weft_dns::{DnsDeps, DnsListen, DnsMetrics, DnsServer, HostnameLookup};
 use weft_gossip::Gossip;
 use weft_http::{HttpDependencies, HttpServer, InProcessApi, ProcessControl};
+use weft_identity::SecretFile;
 use weft_identity::{SealingKey, ServerKey};
 use weft_local::events::UserEvents;
 use weft_local::{LocalState, LocalStateTasks};
@@ -57,6 +58,7 @@ use super::{
     client_role, coordinate_reporter, envoy_ports, gossip_metrics, health_thread, join, leadership,
     logging, proxy_process, server_backend,
 };
+use crate::enrolment::server_certificate::{self, ServerCertificateRenewal};
 
 /// Time for a leaving node's message to spread through the gossip pool.
 const GOSSIP_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,8 +80,9 @@ pub(crate) struct RunningAgent {
     leaving: AtomicBool,
     local: LocalState,
     running: Mutex<Option<LocalStateTasks>>,
-    /// Task that keeps the cached views up to date. It saves them when it ends.
-    views_task: Mutex<Option<tokio::task::JoinHandle<()>>>,
+    /// Tasks that keep cached views and permissions up to date. They save them when they end.
+    cache_tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
+    sealing: SealingKey,
     /// Task that keeps the proxies configured. It ends when their connections have ended, or soon after.
     mesh_task: Mutex<Option<tokio::task::JoinHandle<()>>>,
     mesh: NodeMesh,
@@ -114,6 +117,7 @@ impl RunningAgent {
         let data_dir = node::lock_data_dir(config.data_dir.as_deref())?;
         let sealing = sealing_key(&config)?;
         let id = node::node_id(&config)?;
+        server_certificate::renew_before_start(&config, clock.wall());
         let tls = ConfiguredTls::load(&config, &sealing, clock.clone())?;
         let seed = seed_of(&id, clock.as_ref());
         let registry = Arc::new(Mutex::new(Registry::default()));
@@ -155,10 +159,27 @@ impl RunningAgent {
             .await
             .map_err(|causes| anyhow::anyhow!(join_errors_text(&causes)))?;
         let seams = role.backends(&config.node.name, config.acl.enabled, || {
-            CatalogViews::open(views_config(&config, seed), clock.clone())
+            CatalogViews::open(
+                views_config(&config, gossip.local().cluster(), seed),
+                clock.clone(),
+            )
         });
         let settings = access_settings(&config, &sealing);
         let access = AccessControl::open(settings, seams.tokens, clock.clone());
+        let stop = CancellationToken::new();
+        let stored_tokens = config
+            .data_dir
+            .as_ref()
+            .filter(|_| !config.server)
+            .map(|dir| SecretFile::new(dir.join("acl-cache"), &sealing));
+        let storing = stored_tokens.map(|file| {
+            access.load_cache(&file);
+            tokio::spawn(
+                access
+                    .clone()
+                    .store_cache(file, stop.clone().cancelled_owned()),
+            )
+        });
         role.attach_access(&access);
         local.probe_on(health.clone());
         let running = local.start(seams.backend.clone(), registration_tokens(&access));
@@ -173,13 +194,13 @@ impl RunningAgent {
             events.clone(),
         ));
 
-        let stop = CancellationToken::new();
         let datacenters = DatacenterLinks::start(LinkDependencies {
             config: &config,
             node_id: &id,
             tls: &tls,
             role: &role,
             lan: gossip.clone(),
+            local: local.clone(),
             health,
             sealing: &sealing,
             access: access.clone(),
@@ -205,6 +226,7 @@ impl RunningAgent {
                 views.register_metrics(&mut registry);
             }
             events.register(&mut registry);
+            registry.register_collector(Box::new(tls.clone()));
             gossip_metrics::register(&mut registry, gossip.clone());
             if let Some(pool) = datacenters.pool() {
                 gossip_metrics::register_wan(&mut registry, pool.clone());
@@ -328,10 +350,32 @@ impl RunningAgent {
         }
         if let AgentRole::Client(client) = &role {
             tokio::spawn(client.clone().run(stop.clone()));
+            tokio::spawn(client_role::follow_cluster(
+                gossip.clone(),
+                local.clone(),
+                access.clone(),
+            ));
         }
-        if let Some(renewal) =
-            enrolment::CertificateRenewal::new(&config, &sealing, &tls, &gossip, clock, seed)
+        if let (Some(server), Some(file)) =
+            (role.server(), server_certificate::renewed_file(&config))
         {
+            let renewal = ServerCertificateRenewal {
+                file,
+                tls: tls.clone(),
+                server: server.clone(),
+                gossip: gossip.clone(),
+                clock: clock.clone(),
+            };
+            tokio::spawn(renewal.run(stop.clone()));
+        }
+        if let Some(renewal) = enrolment::CertificateRenewal::new(
+            &config,
+            &sealing,
+            &tls,
+            (&gossip, &access),
+            clock,
+            seed,
+        ) {
             renewal.register_metrics(&mut registry.lock());
             tokio::spawn(renewal.run(stop.clone()));
         }
@@ -339,6 +383,7 @@ impl RunningAgent {
             let streams = client_role::ViewStreams {
                 client: client.clone(),
                 access: access.clone(),
+                local: local.clone(),
             };
             tokio::spawn(views.run(Arc::new(streams), stop.clone()))
         });
@@ -348,7 +393,7 @@ impl RunningAgent {
         if let Some(pool) = datacenters.pool() {
             let (pool, join) = (pool.clone(), config.join_wan.clone());
             tokio::spawn(async move {
-                let joining = join::retry_join(pool, join, "WAN", wan_addresses, true);
+                let joining = join::retry_join(pool, join, "WAN", &wan_addresses, true);
                 // The agent runs on: its own cluster needs no other one.
                 if let Err(cause) = joining.await {
                     tracing::error!(reason = "gossip.wan_join", error = %cause, "this server joins no other datacenter any more; `weft join -wan` tries again");
@@ -359,10 +404,28 @@ impl RunningAgent {
         tokio::spawn({
             let (gossip, join) = (gossip.clone(), config.join.clone());
             let forms_alone = config.bootstrap == BootstrapSetting::SingleServer;
+            let client_of = (!config.server).then(|| config.datacenter.clone());
             async move {
-                match join::retry_join(gossip, join, "LAN", join_addresses, forms_alone).await {
+                match join::retry_join(
+                    gossip.clone(),
+                    join.clone(),
+                    "LAN",
+                    &join_addresses,
+                    forms_alone,
+                )
+                .await
+                {
                     Ok(()) => {
                         set_joined.send_replace(true);
+                        if let Some(datacenter) = client_of {
+                            join::rejoin_without_servers(
+                                &gossip,
+                                &join,
+                                &join_addresses,
+                                &datacenter,
+                            )
+                            .await;
+                        }
                     }
                     Err(cause) => {
                         let _ = give_up.send(cause.to_string()).await;
@@ -380,7 +443,8 @@ impl RunningAgent {
             leaving: AtomicBool::new(false),
             local,
             running: Mutex::new(Some(running)),
-            views_task: Mutex::new(viewing),
+            cache_tasks: Mutex::new(viewing.into_iter().chain(storing).collect()),
+            sealing,
             mesh_task: Mutex::new(Some(meshing)),
             mesh,
             in_process_api: http.in_process(),
@@ -483,7 +547,10 @@ impl RunningAgent {
             changes.needs_restart.retain(|key| key != "ports.https");
             changes.needs_restart.push("ports.https".into());
         }
-        self.tls.reload().map_err(|cause| format!("{cause:#}"))?;
+        let switched = self.tls.reload(&new, &self.sealing);
+        changes
+            .needs_restart
+            .extend(switched.map_err(|cause| format!("{cause:#}"))?);
         // Before the registrations, which are written with these tokens.
         self.access.reload(&new.acl.tokens);
         self.local
@@ -557,10 +624,8 @@ impl RunningAgent {
         if let Some(meshing) = meshing {
             let _ = tokio::time::timeout(Duration::from_secs(6), meshing).await;
         }
-        let viewing = self.views_task.lock().take();
-        if let Some(viewing) = viewing {
-            let _ = tokio::time::timeout(Duration::from_secs(5), viewing).await;
-        }
+        let saving = futures::future::join_all(std::mem::take(&mut *self.cache_tasks.lock()));
+        let _ = tokio::time::timeout(Duration::from_secs(5), saving).await;
         self.role.shutdown().await;
         self.gossip.shutdown().await;
         self.datacenters.shutdown().await;
@@ -617,7 +682,11 @@ async fn start_server(
             Bytes::new(),
         ),
     };
+    let recovery_key = crate::settings::sealing::recovery_key(config)?;
     let server = Server::start(settings, tls.rpc(), public_key, clock).await?;
+    if let Some(key) = recovery_key {
+        server.attach_recovery_key(key);
+    }
     server.attach_ca(Arc::new(key), config.mesh_ca.as_ref())?;
     server.attach_acme(Arc::new(AuthorityTransport::default()));
     Ok(server)

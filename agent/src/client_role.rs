@@ -26,6 +26,7 @@ use weft_cluster::{
 };
 use weft_config::RuntimeConfig;
 use weft_gossip::Gossip;
+use weft_local::LocalState;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proto::v1::subscribe_request::Request;
@@ -47,7 +48,11 @@ pub(crate) fn create_client_role(
     seed: u64,
     clock: Arc<dyn Clock>,
 ) -> ClientRole {
+    let gossip = Arc::<OnceLock<Arc<Gossip>>>::default();
+    let (revoked, _) = tokio::sync::watch::channel(None);
     let dialer = AgentDialer {
+        gossip: gossip.clone(),
+        revoked: revoked.clone(),
         transport: ServerTransport::new(tls.rpc(), config.limits.rpc_handshake_timeout),
         greeting: v1::AgentGreeting {
             datacenter: config.datacenter.clone(),
@@ -58,7 +63,8 @@ pub(crate) fn create_client_role(
     };
     ClientRole {
         client: ServerClient::new(client_config(config, seed), Arc::new(dialer), clock),
-        gossip: Arc::default(),
+        gossip,
+        revoked,
     }
 }
 
@@ -76,6 +82,8 @@ pub(crate) fn client_config(config: &RuntimeConfig, seed: u64) -> ClientConfig {
 pub(crate) struct ClientRole {
     pub(crate) client: ServerClient,
     gossip: Arc<OnceLock<Arc<Gossip>>>,
+    /// The text with which a server has refused this machine as revoked.
+    revoked: tokio::sync::watch::Sender<Option<String>>,
 }
 
 impl ClientRole {
@@ -90,6 +98,13 @@ impl ClientRole {
         self.gossip.get()
     }
 
+    /// Resolves with the reason if a server refuses this machine because it was revoked.
+    pub(crate) async fn revoked(&self) -> String {
+        let mut revoked = self.revoked.subscribe();
+        let why = revoked.wait_for(Option::is_some).await;
+        why.ok().and_then(|why| why.clone()).unwrap_or_default()
+    }
+
     /// See [`ServerClient::run`].
     pub(crate) async fn run(self, stop: CancellationToken) {
         self.client.run(stop).await;
@@ -99,14 +114,29 @@ impl ClientRole {
 struct AgentDialer {
     transport: ServerTransport,
     greeting: v1::AgentGreeting,
+    gossip: Arc<OnceLock<Arc<Gossip>>>,
+    revoked: tokio::sync::watch::Sender<Option<String>>,
 }
 
 impl ServerDialer for AgentDialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, DialResult> {
         let (transport, address) = (self.transport.clone(), address.to_owned());
-        let greeting = self.greeting.clone();
+        let own = self.gossip.get().map(|gossip| gossip.local());
+        let greeting = v1::AgentGreeting {
+            cluster_id: own.map(|own| own.cluster().to_owned()).unwrap_or_default(),
+            ..self.greeting.clone()
+        };
+        let revoked = self.revoked.clone();
         async move {
-            let (stream, _) = transport.dial_agent(&address, &greeting).await?;
+            let (stream, _) = transport
+                .dial_agent(&address, &greeting)
+                .await
+                .inspect_err(|error| {
+                    let text = error.to_string();
+                    if text.contains(weft_server::REVOKED_REASON) {
+                        revoked.send_replace(Some(text));
+                    }
+                })?;
             Ok(Box::new(stream) as Box<dyn ServerStream>)
         }
         .boxed()
@@ -123,6 +153,19 @@ async fn update_servers(gossip: Arc<Gossip>, client: ServerClient, datacenter: S
             // Missed events do not matter, because the whole list is read again.
             _ = events.next() => {}
         }
+    }
+}
+
+/// Registers this node's services again whenever it has followed new servers into another cluster, until gossip ends.
+pub(crate) async fn follow_cluster(gossip: Arc<Gossip>, local: LocalState, access: AccessControl) {
+    let (mut events, mut known) = (gossip.events(), gossip.local());
+    while events.next().await.is_some() {
+        let own = gossip.local();
+        if own.is_foreign_to(known.cluster()) {
+            access.clear_cache();
+            local.compare_after_restore();
+        }
+        known = own;
     }
 }
 
@@ -228,10 +271,11 @@ fn read_failed(error: RowsError) -> ReadError {
     }
 }
 
-/// Opens the view streams to the servers. They show what the agent's token may read.
+/// Opens the view streams to the servers. They show what one of the tokens on this machine may read.
 pub(crate) struct ViewStreams {
     pub(crate) client: ServerClient,
     pub(crate) access: AccessControl,
+    pub(crate) local: LocalState,
 }
 
 #[async_trait]
@@ -261,6 +305,19 @@ impl SubscriptionStreams for ViewStreams {
 
     fn agent_token(&self) -> Arc<str> {
         self.client.agent_token()
+    }
+
+    fn further_tokens(&self) -> Vec<Arc<str>> {
+        // An empty token for DNS is the anonymous one, which may have rights, too.
+        let mut tokens = self.local.service_tokens();
+        tokens.extend([TokenSlot::Dns, TokenSlot::Default].map(|slot| self.access.token(slot)));
+        tokens.remove(&self.agent_token());
+        tokens.into_iter().collect()
+    }
+
+    fn state_replaced(&self) {
+        self.access.clear_cache();
+        self.local.compare_after_restore();
     }
 }
 
@@ -338,7 +395,11 @@ impl ClusterOperator for ClientBackend {
         Err(not_a_server())
     }
 
-    async fn snapshot_restore(&self, _source: SnapshotSource) -> Result<(), OperatorError> {
+    async fn snapshot_restore(
+        &self,
+        _source: SnapshotSource,
+        _without_keys: bool,
+    ) -> Result<Vec<String>, OperatorError> {
         Err(not_a_server())
     }
 

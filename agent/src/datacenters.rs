@@ -25,6 +25,7 @@ use weft_cluster::{PoolMembership, RelayBody, RelayCall, RelayTimeout, RequestRe
 use weft_config::RuntimeConfig;
 use weft_gossip::{Gossip, GossipDriverConfig, GossipMember, GossipMemberStatus};
 use weft_identity::SealingKey;
+use weft_local::LocalState;
 use weft_proto::clock::Clock;
 use weft_proto::coordinate::Coordinate;
 use weft_proto::v1;
@@ -71,6 +72,7 @@ pub(crate) struct LinkDependencies<'a> {
     pub(crate) health: &'a Handle,
     pub(crate) sealing: &'a SealingKey,
     pub(crate) access: AccessControl,
+    pub(crate) local: LocalState,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) seed: u64,
     pub(crate) stop: CancellationToken,
@@ -161,6 +163,7 @@ fn remote_datacenters(deps: &LinkDependencies<'_>) -> RemoteDatacenters {
     let connector = AgentConnector {
         transport: ServerTransport::new(deps.tls.rpc(), config.limits.rpc_handshake_timeout),
         greeting: v1::AgentGreeting {
+            cluster_id: String::new(),
             datacenter: String::new(),
             node_name: config.node.name.clone(),
             node_id: deps.node_id.to_owned(),
@@ -169,11 +172,12 @@ fn remote_datacenters(deps: &LinkDependencies<'_>) -> RemoteDatacenters {
         },
         is_server: config.server,
         access: deps.access.clone(),
+        local: deps.local.clone(),
     };
     let access = deps.access.clone();
     let settings = RemoteDatacentersConfig {
         client: client_role::client_config(config, deps.seed),
-        views: views_config(config, deps.seed),
+        views: views_config(config, "", deps.seed),
         agent_token: Arc::new(move || access.token(TokenSlot::Agent)),
         clock: deps.clock.clone(),
         stop: deps.stop.clone(),
@@ -213,6 +217,7 @@ struct AgentConnector {
     greeting: v1::AgentGreeting,
     is_server: bool,
     access: AccessControl,
+    local: LocalState,
 }
 
 impl DatacenterConnector for AgentConnector {
@@ -237,6 +242,7 @@ impl DatacenterConnector for AgentConnector {
     fn view_streams(&self, client: ServerClient) -> Arc<dyn SubscriptionStreams> {
         Arc::new(ViewStreams {
             client,
+            local: self.local.clone(),
             access: self.access.clone(),
         })
     }

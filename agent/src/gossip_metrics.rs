@@ -64,6 +64,16 @@ const COUNTERS: &[GossipCounter] = &[
         |m| m.bytes_received.get(),
     ),
     (
+        "weft_gossip_foreign_cluster",
+        "State exchanges with members of another cluster that were refused",
+        |m| m.foreign_cluster.get(),
+    ),
+    (
+        "weft_gossip_tcp_only_probes",
+        "Probes that a member answered over TCP, but not over UDP",
+        |m| m.tcp_only_probes.get(),
+    ),
+    (
         "weft_gossip_send_failures",
         "Datagrams the system refused to send",
         |m| m.send_failures.get(),

@@ -1,6 +1,6 @@
 //! `-retry-join` and `-retry-join-wan`: joins a gossip pool.
 //!
-//! Owns: the interval and number of attempts, and their log messages.
+//! Owns: the interval and number of attempts, their log messages, and joining again when all servers are gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,18 @@ use weft_config::runtime::JoinConfig;
 use weft_gossip::{Gossip, GossipError, JoinOutcome};
 
 use crate::cloud_join::JoinAddresses;
+use crate::server_discovery;
 
 /// Number of attempts with a short pause. Servers of one cluster usually start together.
 const QUICK_ATTEMPTS: u32 = 20;
 const QUICK_PAUSE: Duration = Duration::from_millis(500);
 /// Short pause if a cloud is called in each attempt: clouds limit the rate of requests per account.
 const QUICK_CLOUD_PAUSE: Duration = Duration::from_secs(5);
+
+/// Pause between two attempts of a client agent that has lost all servers.
+const REJOIN_PAUSE: Duration = Duration::from_secs(2);
+/// Added to that pause for each member: all of them try at the same time.
+const REJOIN_PAUSE_PER_MEMBER: Duration = Duration::from_millis(5);
 
 /// Tries the configured addresses until one answers. Gives up only after `retry_max` attempts. `pool`: `LAN` or `WAN`.
 ///
@@ -25,7 +31,7 @@ pub(crate) async fn retry_join(
     gossip: Arc<Gossip>,
     config: JoinConfig,
     pool: &str,
-    addresses: JoinAddresses,
+    addresses: &JoinAddresses,
     forms_alone: bool,
 ) -> anyhow::Result<()> {
     if config.retry_join.is_empty() && config.clouds.is_empty() {
@@ -68,6 +74,40 @@ pub(crate) async fn retry_join(
             config.retry_interval
         })
         .await;
+    }
+}
+
+/// Looks for servers whenever this client agent knows no live one: they may have new addresses, or have been rebuilt.
+pub(crate) async fn rejoin_without_servers(
+    gossip: &Gossip,
+    config: &JoinConfig,
+    addresses: &JoinAddresses,
+    datacenter: &str,
+) {
+    let mut rounds: usize = 0;
+    loop {
+        let members = u32::try_from(gossip.members().len()).unwrap_or(u32::MAX);
+        let pause = REJOIN_PAUSE + REJOIN_PAUSE_PER_MEMBER * members;
+        tokio::select! {
+            () = gossip.ended() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+        if !server_discovery::server_addresses(gossip, datacenter).is_empty() {
+            rounds = 0;
+            continue;
+        }
+        let lost = gossip.servers();
+        if let Some(server) = lost.get(rounds % lost.len().max(1)) {
+            // It is expected to fail while the server is down.
+            let _ = gossip.exchange_with(server.socket_address()).await;
+        }
+        // Clouds limit the rate of requests.
+        let cloud_rounds = usize::try_from(config.retry_interval.as_millis() / pause.as_millis())
+            .unwrap_or(usize::MAX);
+        if config.clouds.is_empty() || rounds.is_multiple_of(cloud_rounds.max(1)) {
+            gossip.join(&addresses.look_up().await.0).await;
+        }
+        rounds += 1;
     }
 }
 

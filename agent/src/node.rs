@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -22,6 +23,9 @@ pub(crate) const WAN_PORT_TAG: &str = "wan_join_port";
 /// Gossip tag with the port at which a server accepts peered clusters, unless it is the default.
 const PEERING_PORT_TAG: &str = "grpc_tls_port";
 const DEFAULT_PEERING_PORT: u16 = 8_503;
+
+/// The directories in `data_dir` that have had files for all to read.
+const PRIVATE_DIRECTORIES: [&str; 4] = ["raft", "serf", "views", "proxy"];
 
 /// Keeps the data directory locked while it exists.
 pub struct DataDirLock(
@@ -47,12 +51,18 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
             dir.display()
         )
     })?;
+    // The operator may have created `data_dir` for all to read, and earlier versions left the modes to the umask.
+    for name in PRIVATE_DIRECTORIES {
+        // Each part creates its own later, and says so if it cannot.
+        let _ = std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o700));
+    }
     let path = dir.join("weft.lock");
     let mut file = File::options()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
+        .mode(0o600)
         .open(&path)
         .with_context(|| {
             format!(
@@ -74,9 +84,11 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
             },
         );
     }
-    file.set_len(0)?;
-    file.rewind()?;
-    writeln!(file, "{}", std::process::id())?;
+    // The pid is only for the message above, so a full disk is no reason to fail.
+    let _ = file
+        .set_len(0)
+        .and_then(|()| file.rewind())
+        .and_then(|()| writeln!(file, "{}", std::process::id()));
     Ok(DataDirLock(Some(file)))
 }
 

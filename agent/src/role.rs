@@ -199,8 +199,9 @@ impl AgentRole {
 
     /// Resolves with the reason when the role has failed and the process must end.
     pub(crate) async fn failed(&self) -> String {
-        let Self::Server(server, _) = self else {
-            return std::future::pending().await;
+        let server = match self {
+            Self::Server(server, _) => server,
+            Self::Client(role) => return role.revoked().await,
         };
         let mut status = server.watch_status();
         tokio::select! {

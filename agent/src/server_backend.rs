@@ -64,6 +64,22 @@ impl Backend for ServerBackend {
         written.map_err(write_failed)
     }
 
+    async fn write_checked(
+        &self,
+        command: v1::stamped::Command,
+        accessor: &str,
+        acl_index: u64,
+    ) -> Result<Option<v1::Outcome>, WriteError> {
+        match self
+            .server
+            .write_checked(command, accessor, acl_index)
+            .await
+        {
+            Err(WriteFailure::Denied(why)) if why == weft_server::RIGHTS_OUTDATED => Ok(None),
+            written => written.map(Some).map_err(write_failed),
+        }
+    }
+
     async fn register(
         &self,
         command: v1::stamped::Command,
@@ -226,7 +242,7 @@ fn operator_failed(error: ServerError) -> OperatorError {
 #[async_trait]
 impl ClusterOperator for ServerBackend {
     fn leader(&self) -> Option<String> {
-        self.server.leader_address()
+        self.server.ready_leader_address()
     }
 
     fn peers(&self) -> Vec<String> {
@@ -290,9 +306,13 @@ impl ClusterOperator for ServerBackend {
         self.server.snapshot_save().map_err(operator_failed)
     }
 
-    async fn snapshot_restore(&self, source: SnapshotSource) -> Result<(), OperatorError> {
+    async fn snapshot_restore(
+        &self,
+        source: SnapshotSource,
+        without_keys: bool,
+    ) -> Result<Vec<String>, OperatorError> {
         self.server
-            .snapshot_restore(source)
+            .snapshot_restore(source, without_keys)
             .await
             .map_err(|error| match error {
                 ServerError::Invalid(why) => OperatorError::BadSnapshot(why),

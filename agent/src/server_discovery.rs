@@ -13,15 +13,16 @@ pub(crate) fn server_port(member: &GossipMember, datacenter: &str) -> Option<Soc
         .then(|| SocketAddr::new(member.address, port))
 }
 
-/// Calls `take` with each live server and its RPC address, and returns the results.
+/// Calls `take` with each live server of this cluster and its RPC address, and returns the results.
 pub(crate) fn live_servers<T>(
     gossip: &Gossip,
     datacenter: &str,
     take: impl Fn(&GossipMember, SocketAddr) -> T,
 ) -> Vec<T> {
-    let members = gossip.servers();
+    let (members, own) = (gossip.servers(), gossip.local());
     let servers = members
         .iter()
+        .filter(|member| !member.is_foreign_to(own.cluster()))
         .filter_map(|member| Some(take(member, server_port(member, datacenter)?)));
     servers.collect()
 }

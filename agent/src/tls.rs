@@ -5,11 +5,15 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::BoxFuture;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
 use tokio::net::TcpStream;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::{TlsOptions, TlsVersion};
@@ -19,10 +23,14 @@ use weft_identity::{CertificateFields, SealingKey};
 use weft_local::ClientTlsSource;
 use weft_proto::clock::Clock;
 use weft_raft::RaftStream;
+use weft_server::AgentCertificate;
 use weft_server::{AcceptedTls, MovableSocket, RpcTls};
 use weft_xds::GrpcTlsSource;
 
+use crate::enrolment::server_certificate::{is_renewal_of, renewed_file};
+
 /// The configured TLS contexts.
+#[derive(Clone)]
 pub(crate) struct ConfiguredTls {
     rpc: Option<Arc<ServerPortTls>>,
     https: Option<Arc<TlsContext>>,
@@ -124,22 +132,78 @@ impl ConfiguredTls {
         server_tls(self.grpc.as_ref(), missing)
     }
 
-    /// Reads the files again; the old ones stay in use if that fails.
-    pub(crate) fn reload(&self) -> anyhow::Result<()> {
-        if let Some(rpc) = &self.rpc {
-            rpc.context
-                .reload(self.clock.wall())
-                .context("tls.internal_rpc")?;
+    /// Applies a new configuration, and reads its files; the old ones stay in use if that fails. Returns the sections
+    /// that need a restart, because they turn TLS on or off.
+    pub(crate) fn reload(
+        &self,
+        config: &RuntimeConfig,
+        sealing: &SealingKey,
+    ) -> anyhow::Result<Vec<String>> {
+        let new = Self::load(config, sealing, self.clock.clone())?;
+        let mut needs_restart = Vec::new();
+        for ((name, old), (_, new)) in self.contexts().into_iter().zip(new.contexts()) {
+            match (old, new) {
+                (Some(old), Some(new)) => old
+                    .replace(new.settings(), self.clock.wall())
+                    .with_context(|| format!("tls.{name}"))?,
+                (None, None) => {}
+                _ => needs_restart.push(format!("tls.{name}")),
+            }
         }
-        if let Some(https) = &self.https {
-            https.reload(self.clock.wall()).context("tls.https")?;
+        Ok(needs_restart)
+    }
+
+    /// Uses a renewed certificate wherever its predecessor is in use.
+    pub(crate) fn use_renewed(&self, renewed: &Path) -> anyhow::Result<()> {
+        for context in self
+            .contexts()
+            .into_iter()
+            .filter_map(|(_, context)| context)
+        {
+            let mut settings = context.settings();
+            if settings
+                .cert_file
+                .as_deref()
+                .is_some_and(|file| file == renewed || is_renewal_of(renewed, file))
+            {
+                settings.cert_file = Some(renewed.to_owned());
+                context.replace(settings, self.clock.wall())?;
+            }
         }
-        if let Some(grpc) = &self.grpc {
-            grpc.reload(self.clock.wall()).context("tls.grpc")?;
-        }
-        if let Some(checks) = &self.checks {
-            let key = "enable_agent_tls_for_checks: tls.internal_rpc";
-            checks.reload(self.clock.wall()).context(key)?;
+        Ok(())
+    }
+
+    fn contexts(&self) -> [(&'static str, Option<&Arc<TlsContext>>); 4] {
+        [
+            ("internal_rpc", self.rpc.as_ref().map(|rpc| &rpc.context)),
+            ("https", self.https.as_ref()),
+            ("grpc", self.grpc.as_ref()),
+            ("checks", self.checks.as_ref()),
+        ]
+    }
+}
+
+impl std::fmt::Debug for ConfiguredTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConfiguredTls").finish_non_exhaustive()
+    }
+}
+
+impl Collector for ConfiguredTls {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let help = "When the certificate of this agent expires, in Unix time, by interface";
+        let mut family = encoder.encode_descriptor(
+            "weft_tls_certificate_expires_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for (interface, context) in self.contexts() {
+            if let Some(certificate) = context.and_then(|context| context.own_certificate()) {
+                family
+                    .encode_family(&[("interface", interface)])?
+                    .encode_gauge(&certificate.not_after)?;
+            }
         }
         Ok(())
     }
@@ -177,10 +241,16 @@ fn tls_material(
     options: &TlsOptions,
     alpn: &[&str],
 ) -> TlsSettings {
+    let renewed = renewed_file(config).filter(|renewed| {
+        options
+            .cert_file
+            .as_ref()
+            .is_some_and(|file| is_renewal_of(renewed, file))
+    });
     TlsSettings {
         ca_file: options.ca_file.clone(),
         ca_path: options.ca_path.clone(),
-        cert_file: options.cert_file.clone(),
+        cert_file: renewed.or_else(|| options.cert_file.clone()),
         key_file: options.key_file.clone(),
         sealing: sealing.clone(),
         min_version: match options.min_version {
@@ -239,9 +309,14 @@ impl RpcTls for ServerPortTls {
                 .map_err(io::Error::other)?;
             let must_show = context.settings().verify_incoming;
             let shown = require_server_certificate("caller", facts.as_ref(), &datacenter, &domain);
+            let certificate = facts.as_ref().map(|facts| AgentCertificate {
+                node: facts.agent_node(&datacenter, &domain).map(str::to_owned),
+                key_hash: facts.key_hash.clone(),
+            });
             let server_of = facts.map(|facts| facts.server_datacenters(&domain));
             Ok(AcceptedTls {
                 stream: Box::new(stream),
+                certificate,
                 not_a_server: shown.err().filter(|_| must_show),
                 server_of: must_show.then(|| server_of.unwrap_or_default()),
             })

@@ -131,6 +131,7 @@ digest_encoded!(
     v1::PreparedQuery,
     v1::Coordinate,
     v1::JoinToken,
+    v1::RevokedNode,
     v1::MeshCa,
     v1::AclToken,
     v1::AclPolicy,

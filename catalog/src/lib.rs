@@ -17,6 +17,7 @@ mod apply;
 pub mod canary;
 pub mod config_entry;
 mod digest;
+mod exported_entry;
 pub mod filter;
 pub mod gateway;
 mod hub;
@@ -62,8 +63,8 @@ pub use apply::session::LOCK_DELAY_MILLIS_MAX;
 pub use apply::txn::TXN_OPS_MAX;
 pub use apply::{
     ACL_MIN_VERSION, ApplyError, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX, Catalog, HASHES_KEPT_MAX,
-    NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, SEALED_KEYS_MIN_VERSION,
-    required_cluster_version,
+    NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
+    REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, required_cluster_version,
 };
 pub use hub::{HubStats, TopicWatch, WatchHub, WatchProbe};
 pub use read::destination::DestinationService;

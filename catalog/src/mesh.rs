@@ -126,6 +126,17 @@ pub struct GatewayService<'a> {
     pub modify_index: u64,
 }
 
+/// Whether a registration needs `mesh:write` besides the right on its name: every proxy of this and other clusters uses
+/// any instance of the kind `mesh-gateway`. A token for the usual name is meant for that, and so was that of `stored`,
+/// the instance that it replaces.
+#[must_use]
+pub fn needs_mesh_write(service: &v1::Service, stored: Option<&v1::Service>) -> bool {
+    const MESH_GATEWAY: &str = "mesh-gateway";
+    service.kind == MESH_GATEWAY
+        && service.name != MESH_GATEWAY
+        && stored.is_none_or(|stored| stored.kind != MESH_GATEWAY)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

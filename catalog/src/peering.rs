@@ -76,9 +76,13 @@ pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>>
 }
 
 /// A service as its peers get it. Each instance has one check, with the worst status of its own checks, those of its node
-/// and those of its sidecar proxy. Addresses are those of this cluster.
+/// and those of its sidecar proxy. Addresses are those of this cluster. `exported`: see [`exported_services`].
 #[must_use]
-pub fn exported_service(state: &CatalogState, name: &str) -> v1::PeerService {
+pub fn exported_service(
+    state: &CatalogState,
+    name: &str,
+    exported: &BTreeSet<Arc<str>>,
+) -> v1::PeerService {
     let name = keys::name(name);
     let proxies = sidecars(state, &name);
     let group = state.instances_by_service.get(&name);
@@ -91,7 +95,7 @@ pub fn exported_service(state: &CatalogState, name: &str) -> v1::PeerService {
     });
     v1::PeerService {
         instances: instances.collect(),
-        entries: exported_entries(state, &name),
+        entries: exported_entries(state, &name, exported),
         name: name.to_string(),
     }
 }
@@ -164,7 +168,11 @@ fn worst_status<'a>(checks: impl Iterator<Item = &'a Arc<v1::Check>>) -> &'stati
 
 /// The entries for a caller's discovery chain. Of `service-defaults` callers only need the protocol; an import always has
 /// this entry, so that services without instances are known, too.
-fn exported_entries(state: &CatalogState, name: &FoldedName) -> Vec<v1::ConfigEntry> {
+fn exported_entries(
+    state: &CatalogState,
+    name: &FoldedName,
+    exported: &BTreeSet<Arc<str>>,
+) -> Vec<v1::ConfigEntry> {
     let trace = ReadTrace::off();
     let protocol = state.read(&trace).protocol(name).rows;
     let kind = Kind::ServiceDefaults.as_str();
@@ -177,7 +185,7 @@ fn exported_entries(state: &CatalogState, name: &FoldedName) -> Vec<v1::ConfigEn
     let others = stored_entries(state, name);
     let others = others.filter(|entry| entry.kind != Kind::ServiceDefaults);
     std::iter::once(defaults)
-        .chain(others.map(|entry| row_without_indexes(entry)))
+        .chain(others.filter_map(|entry| crate::exported_entry::for_peer(entry, exported)))
         .collect()
 }
 
@@ -189,7 +197,7 @@ fn stored_entries<'a>(
     kinds.filter_map(move |kind| state.config.get(&NamePairRef(kind.as_str(), name)))
 }
 
-fn row_without_indexes(entry: &ParsedConfigEntry) -> v1::ConfigEntry {
+pub(crate) fn row_without_indexes(entry: &ParsedConfigEntry) -> v1::ConfigEntry {
     v1::ConfigEntry {
         create_index: 0,
         modify_index: 0,

@@ -3,8 +3,10 @@
 //! Owns: applying a command to a copy, with the code that applies it to the state.
 //! Never: changes the state itself, or wakes a watcher.
 
+use weft_proto::ids::LogIndex;
 use weft_proto::v1::{self, stamped::Command};
 
+use crate::Catalog;
 use crate::apply::config_entry;
 use crate::refusal::invalid;
 use crate::rows::StateChange;
@@ -12,6 +14,55 @@ use crate::state::CatalogState;
 use crate::topics::TouchedTopics;
 
 impl CatalogState {
+    /// The outcome of a command that would be refused or change nothing if it was applied next; `None`: it has to be
+    /// applied.
+    #[must_use]
+    pub fn outcome_without_change(&self, stamped: &v1::Stamped) -> Option<v1::Outcome> {
+        if self.is_expected_to_change(stamped.command.as_ref()?) {
+            return None;
+        }
+        let mut copy = Catalog::from_state(self.clone());
+        let next = LogIndex((self.scalars.index + 1).saturating_sub(self.scalars.base));
+        let outcome = copy.apply(next, stamped).ok()?;
+        let mut after = copy.state().clone();
+        (after.scalars.index, after.scalars.cluster_time) =
+            (self.scalars.index, self.scalars.cluster_time);
+        (after.hash() == self.hash()).then_some(v1::Outcome {
+            index: self.scalars.index,
+            ..outcome
+        })
+    }
+
+    /// Whether a command is too frequent or too large to be applied twice, and there is a cheaper sign that it changes the
+    /// state.
+    fn is_expected_to_change(&self, command: &Command) -> bool {
+        match command {
+            Command::Kv(v1::KvCommand {
+                verb,
+                entry: Some(entry),
+            }) => match v1::KvVerb::try_from(*verb) {
+                Ok(v1::KvVerb::Set) => self
+                    .kv
+                    .get(&entry.key[..])
+                    .is_none_or(|known| known.value != entry.value),
+                Ok(v1::KvVerb::DeleteTree) => self
+                    .kv
+                    .range(entry.key.clone()..)
+                    .next()
+                    .is_some_and(|(key, _)| key.starts_with(&entry.key)),
+                _ => false,
+            },
+            Command::Peering(peering) => {
+                matches!(peering.change, Some(v1::peering_command::Change::Import(_)))
+            }
+            Command::RestoreBegin(_)
+            | Command::RestoreChunk(_)
+            | Command::RestoreCommit(_)
+            | Command::Coordinates(_) => true,
+            _ => false,
+        }
+    }
+
     /// The state as it would be if `command` was applied next. Only changes of config entries can be previewed.
     ///
     /// # Errors

@@ -72,6 +72,8 @@ pub enum SnapshotRecord {
     /// A record of what is imported from a peer. These records form a snapshot of their own, with first and last record.
     #[prost(message, tag = "30")]
     Import(ImportedRecord),
+    #[prost(message, tag = "31")]
+    RevokedNode(v1::RevokedNode),
 }
 
 /// A record of what is imported from a peer.
@@ -90,7 +92,7 @@ pub struct RecordMessage {
     /// `None` for a record type of a newer version.
     #[prost(
         oneof = "SnapshotRecord",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31"
     )]
     pub record: Option<SnapshotRecord>,
 }

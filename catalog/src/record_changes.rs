@@ -51,6 +51,11 @@ impl<'a> RecordProbe<'a> {
                 let before = config_entry(state, kind, &name).cloned();
                 ProbedRecords::ConfigEntry { kind, name, before }
             }
+            Command::Intention(command) => {
+                let (kind, name) = (Kind::ServiceIntentions, keys::fold(&command.destination));
+                let before = config_entry(state, kind, &name).cloned();
+                ProbedRecords::ConfigEntry { kind, name, before }
+            }
             Command::MeshCa(_) => ProbedRecords::MeshCa(state.mesh_ca.get(MESH_CA_KEY).cloned()),
             Command::Acl(command) => ProbedRecords::Acl(acl_changes(state, command)),
             _ => return None,

@@ -205,8 +205,12 @@ impl<R: Read> SnapshotFrameReader<'_, R> {
         if self.body.is_empty() && !self.next_frame()? {
             return Ok(None);
         }
-        let frame = RecordMessage::decode_length_delimited(&mut self.body)
+        // From a slice, so that each field is a copy. One that pointed into the frame would keep all of it in memory, such
+        // as a key after its value was replaced.
+        let mut rest = &self.body[..];
+        let frame = RecordMessage::decode_length_delimited(&mut rest)
             .map_err(|cause| self.damaged(cause.to_string()))?;
+        self.body = self.body.slice_ref(rest);
         let record = frame
             .record
             .ok_or_else(|| self.damaged("a record this version does not know".to_owned()))?;

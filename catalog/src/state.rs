@@ -113,6 +113,7 @@ pub struct CatalogState {
     pub(crate) coordinates: HashedTable<FoldedName, Arc<v1::Coordinate>>,
     /// By id. A user's restore does not replace them, because tokens in an archive may have been used since.
     pub(crate) join_tokens: HashedTable<FoldedName, Arc<v1::JoinToken>>,
+    pub(crate) revoked_nodes: HashedTable<FoldedName, Arc<v1::RevokedNode>>,
     /// At most one row, with the key [`MESH_CA_KEY`]. A user's restore only adds it if there is none.
     pub(crate) mesh_ca: HashedTable<FoldedName, Arc<v1::MeshCa>>,
     /// Behind one pointer, so that clusters without access control pay for one when the state is cloned.
@@ -313,6 +314,9 @@ impl CatalogState {
         }
         if !self.virtual_numbers.is_empty() {
             fold.word(self.virtual_numbers.sum());
+        }
+        if !self.revoked_nodes.is_empty() {
+            fold.word(self.revoked_nodes.sum());
         }
         self.acl.digest(&mut fold);
         self.peerings.digest(&mut fold);

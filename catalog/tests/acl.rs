@@ -113,7 +113,10 @@ impl World {
             offset: 0,
             data: archive.to_vec().into(),
         }));
-        self.run(Command::RestoreCommit(v1::RestoreCommit { restore_id }))
+        self.run(Command::RestoreCommit(v1::RestoreCommit {
+            takes_ca: false,
+            restore_id,
+        }))
     }
 
     fn raise_version(&mut self) {

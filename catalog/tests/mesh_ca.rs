@@ -201,3 +201,33 @@ fn snapshots_keep_it_and_views_have_no_keys() {
         Some(ViewTopic::MeshCa)
     );
 }
+
+#[test]
+fn an_agent_of_format_4_gets_its_view_without_the_field_that_it_does_not_know() {
+    use weft_proto::schema::RecordSchema;
+
+    let mut catalog = Catalog::new();
+    let wanted = v1::MeshCa {
+        recovery_key: "fingerprint".into(),
+        ..ca(vec![root("a", true)], "{}")
+    };
+    apply(&mut catalog, 1, set(0, wanted));
+    for (last_fields, expected) in [
+        ([].into(), ""),
+        (RecordSchema::own_last_fields(), "fingerprint"),
+    ] {
+        let (schema, expressions) = (RecordSchema::of_agent(&last_fields), Default::default());
+        let (slice, _) = ViewSlice::for_schema(
+            catalog.state(),
+            &ViewTopic::MeshCa,
+            &schema,
+            None,
+            &expressions,
+        )
+        .unwrap();
+        let frame = prost::Message::decode(slice.encode_parts().remove(0)).unwrap();
+        let (view, _) = CatalogState::default().with_view_frame(frame).unwrap();
+        assert_eq!(row(&view).recovery_key, expected);
+        assert_eq!(view.view_fingerprint(), slice.fingerprint());
+    }
+}

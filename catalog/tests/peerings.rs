@@ -156,7 +156,7 @@ fn west_of(east: &World) -> World {
     let names = exported_services(east.state(), "west");
     let services = names
         .iter()
-        .map(|name| exported_service(east.state(), name));
+        .map(|name| exported_service(east.state(), name, &Default::default()));
     assert_eq!(west.change(import("p1", services.collect(), &[])), "ok");
     west
 }
@@ -168,7 +168,7 @@ fn applications_are_exported_with_one_check_and_no_secret() {
     assert_eq!(names("west"), "db web");
     assert_eq!(names("north"), "old");
     assert_eq!(names("south"), "");
-    let web = exported_service(east.state(), "WEB");
+    let web = exported_service(east.state(), "WEB", &Default::default());
     let [instance] = &web.instances[..] else {
         panic!("{web:?}");
     };
@@ -195,7 +195,7 @@ fn an_import_is_what_the_peer_exports() {
     let west = west_of(&east);
     let names = exported_services(east.state(), "west");
     let exported = names.iter().map(|name| {
-        let service = exported_service(east.state(), name);
+        let service = exported_service(east.state(), name, &Default::default());
         (name.to_string(), service_hash(&service))
     });
     let exported: BTreeMap<String, u64> = exported.collect();
@@ -227,7 +227,7 @@ fn only_changed_rows_get_a_new_index_and_wake_readers() {
     };
     west.touched();
     let (first, topics) = index(&west, "web");
-    let web = |east: &World| exported_service(east.state(), "web");
+    let web = |east: &World| exported_service(east.state(), "web", &Default::default());
     assert_eq!(west.change(import("p1", vec![web(&east)], &[])), "ok");
     assert!(west.touched().is_empty());
     assert_eq!(index(&west, "web").0, first);
@@ -262,11 +262,14 @@ fn what_a_peer_may_not_send_changes_nothing() {
     let east = east();
     let mut west = west_of(&east);
     let before = imported_services(west.state(), "east");
-    let good = exported_service(east.state(), "db");
+    let good = exported_service(east.state(), "db", &Default::default());
     let altered = |alter: fn(&mut v1::Service)| {
         let mut service = good.clone();
         alter(service.instances[0].service.as_mut().unwrap());
-        vec![exported_service(east.state(), "nothing"), service]
+        vec![
+            exported_service(east.state(), "nothing", &Default::default()),
+            service,
+        ]
     };
     let mut entry = good.clone();
     entry.entries[0].json = "no JSON".to_owned();

@@ -553,7 +553,10 @@ fn a_restore_swaps_everything_and_no_index_runs_back() {
     // A replica that joins later continues from a snapshot.
     log.catalog = Catalog::read_snapshot(&mut &log.bytes()[..]).unwrap();
     log.catalog.publish();
-    let outcome = log.run(Command::RestoreCommit(v1::RestoreCommit { restore_id }));
+    let outcome = log.run(Command::RestoreCommit(v1::RestoreCommit {
+        takes_ca: false,
+        restore_id,
+    }));
     assert_eq!(outcome, YES);
     let (state, touched) = log.catalog.publish();
     assert!(touched.is_everything());
@@ -603,7 +606,10 @@ fn a_restore_does_not_take_the_index_to_the_end_of_all_numbers() {
         data: bytes.into(),
     }));
     assert_eq!(log.catalog.state().staged_restore(), Some(("r", received)));
-    let outcome = log.run(Command::RestoreCommit(v1::RestoreCommit { restore_id }));
+    let outcome = log.run(Command::RestoreCommit(v1::RestoreCommit {
+        takes_ca: false,
+        restore_id,
+    }));
     assert_eq!(refused(outcome).0, "restore.index");
     assert_eq!(log.catalog.state().staged_restore(), None);
     assert_eq!(log.holder("mine"), Some(String::new()));
@@ -626,6 +632,7 @@ fn a_damaged_restore_changes_nothing() {
     };
     log.run(Command::RestoreChunk(chunk));
     let commit = Command::RestoreCommit(v1::RestoreCommit {
+        takes_ca: false,
         restore_id: "r".into(),
     });
     assert_eq!(refused(log.run(commit.clone())).0, "restore.checksum");

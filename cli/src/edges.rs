@@ -87,7 +87,7 @@ pub fn top(args: TopArgs) -> CliResult {
         loop {
             let answer = fetch_edges(&client, &args.window, "edge").await?;
             if is_terminal {
-                output::bytes(CLEAR_SCREEN.as_bytes())?;
+                output::unchanged(CLEAR_SCREEN.as_bytes())?;
             } else if looks > 0 && client.format() == OutputFormat::Table {
                 output::line("")?;
             }

@@ -214,11 +214,11 @@ async fn get(client: AgentHttpClient, args: &KvGetArgs) -> CliResult {
             line.push(b':');
             line.extend(value(pair, args.base64)?);
             line.push(b'\n');
-            output::bytes(&line)?;
+            output::data(&line)?;
         } else {
             let mut line = value(pair, args.base64)?;
             line.push(b'\n');
-            output::bytes(&line)?;
+            output::data(&line)?;
         }
     }
     Ok(())

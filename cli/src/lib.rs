@@ -61,6 +61,7 @@ mod proxy_wait;
 pub mod redirect;
 pub mod reload;
 mod request_tap;
+pub mod revoke;
 pub mod rtt;
 pub mod services;
 pub mod session;

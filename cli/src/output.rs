@@ -2,9 +2,11 @@
 //!
 //! Owns: column widths, and ignoring a closed pipe instead of panicking.
 
+use std::io::IsTerminal as _;
 use std::io::Write;
 
 use serde_json::Value;
+use weft_config::stderr::{printable, printable_line};
 
 use super::failure::{CliExit, CliFailure, CliResult};
 
@@ -42,13 +44,26 @@ pub fn print_result(format: OutputFormat, text: impl AsRef<str>, object: Value) 
     }
 }
 
-/// Writes bytes unchanged.
+/// Writes a text, with visible escapes for control characters.
 pub fn bytes(data: &[u8]) -> CliResult {
     bytes_while_read(data).map(drop)
 }
 
-/// Writes bytes unchanged. Returns `false` once the reader has closed the pipe.
+/// Writes stored data: unchanged for programs, and like a text for a terminal.
+pub(crate) fn data(data: &[u8]) -> CliResult {
+    match std::io::stdout().is_terminal() {
+        true => bytes(data),
+        false => unchanged(data).map(drop),
+    }
+}
+
+/// As [`bytes`]. Returns `false` once the reader has closed the pipe.
 pub(crate) fn bytes_while_read(data: &[u8]) -> Result<bool, CliFailure> {
+    unchanged(printable(&String::from_utf8_lossy(data)).as_bytes())
+}
+
+/// Writes bytes unchanged. Returns `false` once the reader has closed the pipe.
+pub(crate) fn unchanged(data: &[u8]) -> Result<bool, CliFailure> {
     let mut out = std::io::stdout().lock();
     let written = out.write_all(data).and_then(|()| out.flush());
     match written {
@@ -83,6 +98,10 @@ pub(crate) fn table_with_gap(rows: &[Vec<String>], gap: usize) -> CliResult {
 }
 
 fn aligned(rows: &[Vec<String>], gap: usize) -> String {
+    let rows: Vec<Vec<_>> = rows
+        .iter()
+        .map(|row| row.iter().map(|cell| printable_line(cell)).collect())
+        .collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or_default();
     let width = |column: usize| {
         rows.iter()
@@ -93,7 +112,7 @@ fn aligned(rows: &[Vec<String>], gap: usize) -> String {
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut out = String::new();
-    for row in rows {
+    for row in &rows {
         let last = row.len().saturating_sub(1);
         for (column, cell) in row.iter().enumerate() {
             let padding = if column == last {

@@ -179,10 +179,6 @@ async fn read_redirect_ports(
         },
     };
     let plan = &answer["Config"];
-    let port = |place: &Value| {
-        let address = place.as_str()?.parse::<SocketAddr>().ok()?;
-        Some(address.port())
-    };
     let Some(outbound) = port(&plan["Captured"]) else {
         let what = format!(
             "{id} is not a transparent proxy: it only accepts calls at the ports of its upstreams"
@@ -194,7 +190,7 @@ async fn read_redirect_ports(
         check_port_is_unique(client, &id, outbound).await?;
     }
     let inbound = &plan["Inbound"];
-    let mut services: BTreeSet<u16> = port(&inbound["Application"]).into_iter().collect();
+    let mut services = application_ports(inbound);
     services.retain(|port| !args.exclude_inbound_port.contains(port));
     let ports = RedirectPorts {
         outbound: args.proxy_outbound_port.unwrap_or(outbound),
@@ -249,10 +245,30 @@ fn delete_table_rule(table: &str) -> String {
     format!("table inet {table}\ndelete table inet {table}\n")
 }
 
+fn port(address: &Value) -> Option<u16> {
+    Some(address.as_str()?.parse::<SocketAddr>().ok()?.port())
+}
+
+/// All ports of the application behind a proxy.
+fn application_ports(inbound: &Value) -> BTreeSet<u16> {
+    let named = inbound["Ports"]
+        .as_object()
+        .into_iter()
+        .flat_map(|ports| ports.values());
+    named
+        .chain([&inbound["Application"]])
+        .filter_map(port)
+        .collect()
+}
+
+/// A machine that did not track connections before these rules sees the next packet of an open one as its first. To
+/// redirect that would reset the connection.
+const OPEN_CONNECTIONS_RULE: &str = "tcp flags & (syn | ack) != syn return";
+
 /// All rules, which atomically replace the previous ones.
 fn rules(id: &str, args: &RedirectArgs, ports: &RedirectPorts, outside: &OutsideTargets) -> String {
     let table = table_name(id);
-    let mut calls = Vec::new();
+    let mut calls = vec![OPEN_CONNECTIONS_RULE.to_owned()];
     if let Some(port) = args.consul_dns_port {
         let uid = args.proxy_uid.unwrap_or_default();
         calls.push(format!(
@@ -281,7 +297,7 @@ fn rules(id: &str, args: &RedirectArgs, ports: &RedirectPorts, outside: &Outside
         ports.outbound
     ));
     calls.extend(outside.connection_rules(args, ports));
-    let mut callers = Vec::new();
+    let mut callers = vec![OPEN_CONNECTIONS_RULE.to_owned()];
     if ports.inbound != 0 && !ports.services.is_empty() {
         callers.push(format!(
             // Only connections to this machine, not those it routes, for example to containers.
@@ -367,6 +383,12 @@ mod tests {
     }
 
     #[test]
+    fn all_ports_of_the_application_are_captured() {
+        let inbound = serde_json::json!({"Application": "127.0.0.1:8080", "Ports": {"admin": "127.0.0.1:9090"}});
+        assert_eq!(application_ports(&inbound), [8_080, 9_090].into());
+    }
+
+    #[test]
     fn only_what_is_the_meshs_is_touched() {
         let ports = RedirectPorts {
             outbound: 15_001,
@@ -383,10 +405,12 @@ mod tests {
              table inet weft_web_sidecar_proxy {\n\
              \x20 chain calls {\n\
              \x20   type nat hook output priority -100; policy accept;\n\
+             \x20   tcp flags & (syn | ack) != syn return\n\
              \x20   ip daddr 240.0.0.0/4 meta l4proto tcp redirect to :15001\n\
              \x20 }\n\
              \x20 chain callers {\n\
              \x20   type nat hook prerouting priority dstnat; policy accept;\n\
+             \x20   tcp flags & (syn | ack) != syn return\n\
              \x20   fib daddr type local tcp dport { 8080 } redirect to :21000\n\
              \x20 }\n\
              }\n"

@@ -100,6 +100,19 @@ pub trait Backend: Send + Sync + 'static {
         self.write(command).await
     }
 
+    /// As [`Backend::write_as`], for a token whose rights were checked on the ACL tables at `acl_index`. `None`: nothing
+    /// was proposed, because the leader has newer tables.
+    async fn write_checked(
+        &self,
+        command: v1::stamped::Command,
+        accessor: &str,
+        acl_index: u64,
+    ) -> Result<Option<v1::Outcome>, WriteError> {
+        // Backends without replicas are never behind.
+        let _ = acl_index;
+        self.write_as(command, accessor).await.map(Some)
+    }
+
     /// Registers or deregisters entries of this node. The server that accepts the command checks the rights of `token`,
     /// a secret (empty: the anonymous token), and refuses with [`WriteError::Denied`].
     async fn register(

@@ -59,8 +59,13 @@ pub trait ClusterOperator: Send + Sync + 'static {
     /// Streams an archive in Consul's format (gzip-compressed tar of meta.json, state.bin, SHA256SUMS), with its index.
     async fn snapshot_save(&self, stale: bool) -> Result<(u64, SnapshotStream), OperatorError>;
     /// Verifies such an archive and restores it through the log: the state changes completely, in one commit, or not at
-    /// all.
-    async fn snapshot_restore(&self, source: SnapshotSource) -> Result<(), OperatorError>;
+    /// all. Returns a sentence for each secret that could not be restored. `without_keys`: accepts that, although a recovery
+    /// key would prevent it.
+    async fn snapshot_restore(
+        &self,
+        source: SnapshotSource,
+        without_keys: bool,
+    ) -> Result<Vec<String>, OperatorError>;
     /// Creates a join token for `node` with a new secret, valid until `expires_millis` (Unix time). The caller has to
     /// store it in the replicated state.
     ///

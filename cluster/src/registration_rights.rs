@@ -16,7 +16,7 @@ const GOSSIP_CHECK: &str = "serfHealth";
 /// Write access to a node, or to the instances of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogRight {
-    /// [`AclResource::Node`] or [`AclResource::Service`].
+    /// [`AclResource::Node`], [`AclResource::Service`], or for a mesh gateway [`AclResource::Mesh`].
     pub resource: AclResource,
     /// Name of the node or service.
     pub name: String,
@@ -87,7 +87,15 @@ fn service_rights(
         replaced.map(|row| row.name.clone()),
     ];
     let names = names.iter().flatten();
-    names.map(|name| CatalogRight::service(name)).collect()
+    let mesh = CatalogRight {
+        resource: AclResource::Mesh,
+        name: String::new(),
+    };
+    let mesh = mesh::needs_mesh_write(service, replaced.map(|row| &**row)).then_some(mesh);
+    names
+        .map(|name| CatalogRight::service(name))
+        .chain(mesh)
+        .collect()
 }
 
 /// The rights on a check that is registered: on its service or node, and on those of the check that it replaces.

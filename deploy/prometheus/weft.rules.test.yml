@@ -207,6 +207,15 @@ tests:
     eval_time: 30m
     exp_samples: [{labels: '{alertname="WeftLeafNotRenewed", datacenter="ill"}', value: 1}]
 
+- interval: 1m
+  input_series:
+  - {series: 'weft_tls_certificate_expires_seconds{datacenter="well", instance="s1", interface="https"}', values: '1300000+0x20'}
+  - {series: 'weft_tls_certificate_expires_seconds{datacenter="ill", instance="s1", interface="https"}', values: '1200000+0x20'}
+  promql_expr_test:
+  - expr: count by (alertname, datacenter) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: [{labels: '{alertname="WeftAgentCertificateExpires", datacenter="ill"}', value: 1}]
+
 # Servers that are not the leader report 0.
 - interval: 1m
   input_series:

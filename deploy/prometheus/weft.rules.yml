@@ -226,6 +226,18 @@ groups:
         agent for the reason, and whether `weft ca status` reports a problem.
       runbook: docs/src/how-to/alerts.md#weftleafnotrenewed
 
+  - alert: WeftAgentCertificateExpires
+    # Certificates from join tokens last 30 days, and are renewed with at least 15 left.
+    expr: min by (datacenter, instance) (weft_tls_certificate_expires_seconds) - time() < 14 * 86400
+    for: 15m
+    labels: {severity: critical}
+    annotations:
+      summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+      description: >-
+        After that, the other agents refuse its connections, and it cannot start. Renew the certificate, and run
+        `weft reload`.
+      runbook: docs/src/how-to/alerts.md#weftagentcertificateexpires
+
   - alert: WeftRootExpires
     # Only the leader reports the time; other servers report 0. weft replaces a root that it created itself a year before.
     expr: weft_ca_root_expires_seconds < 30 * 86400 and on (datacenter, instance) weft_raft_is_leader == 1

@@ -94,6 +94,18 @@ pub enum GossipError {
         /// This node's datacenter.
         ours: String,
     },
+    /// The peer belongs to another cluster with the same datacenter name.
+    #[error(
+        "member {name:?} at {peer} belongs to cluster {theirs}, this is {ours}: clusters cannot be merged; to move a client agent, run `weft leave` there and start it with the other servers in retry_join"
+    )]
+    Cluster {
+        name: String,
+        peer: SocketAddr,
+        /// Id of the peer's cluster.
+        theirs: String,
+        /// Id of this node's cluster.
+        ours: String,
+    },
     /// The address given to join is this node's own.
     #[error("{peer} is this node itself")]
     Ourselves { peer: SocketAddr },
@@ -198,6 +210,7 @@ impl GossipError {
             Self::Exchange { .. } => "gossip.exchange",
             Self::Frame { .. } => "gossip.frame",
             Self::Datacenter { .. } => "gossip.datacenter",
+            Self::Cluster { .. } => "gossip.cluster",
             Self::Ourselves { .. } => "gossip.ourselves",
             Self::UnknownMember { .. } => "gossip.unknown_member",
             Self::MemberAlive { .. } => "gossip.member_alive",

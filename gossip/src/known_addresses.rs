@@ -5,6 +5,7 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use crate::error::GossipError;
@@ -19,6 +20,8 @@ pub struct KnownAddresses {
     pub incarnation: u64,
     /// Address of this node at its last start.
     pub address: Option<SocketAddr>,
+    /// Id of this node's cluster; empty: not known.
+    pub cluster: String,
     /// Names and addresses of other members.
     pub addresses: Vec<(String, SocketAddr)>,
 }
@@ -48,6 +51,8 @@ impl KnownAddresses {
         for line in text.lines() {
             if let Some(n) = line.strip_prefix("incarnation: ") {
                 known.incarnation = n.parse().unwrap_or_default();
+            } else if let Some(cluster) = line.strip_prefix("cluster: ") {
+                cluster.clone_into(&mut known.cluster);
             } else if let Some(address) = line.strip_prefix("address: ") {
                 known.address = address.parse().ok();
             } else if let Some((name, address)) = line
@@ -65,6 +70,9 @@ impl KnownAddresses {
         let mut text = format!("incarnation: {}\n", self.incarnation);
         if let Some(address) = self.address {
             text.push_str(&format!("address: {address}\n"));
+        }
+        if !self.cluster.is_empty() {
+            text.push_str(&format!("cluster: {}\n", self.cluster));
         }
         for (name, address) in &self.addresses {
             let name = name.replace(['\n', '\r'], " ");
@@ -89,7 +97,12 @@ impl KnownAddresses {
         let directory = path.parent().unwrap_or(Path::new("."));
         std::fs::create_dir_all(directory)?;
         let aside = path.with_extension("tmp");
-        let mut file = std::fs::File::create(&aside)?;
+        let mut file = std::fs::File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&aside)?;
         file.write_all(self.text().as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&aside, path)?;
@@ -110,6 +123,7 @@ mod tests {
             KnownAddresses::default()
         );
         let known = KnownAddresses {
+            cluster: "c1".to_owned(),
             incarnation: 7,
             address: Some(([10, 0, 0, 3], 8301).into()),
             addresses: vec![

@@ -11,6 +11,18 @@ use std::sync::Arc;
 /// Metadata that a member publishes: `role`, `dc`, `port`, `build`, … (at most 512 bytes encoded).
 pub type MemberTags = BTreeMap<String, String>;
 
+/// Tag with the id of a member's cluster.
+pub(crate) const CLUSTER_TAG: &str = "cluster";
+
+/// A tag's value; empty if it is not set.
+pub(crate) fn tag<'a>(tags: &'a MemberTags, key: &str) -> &'a str {
+    tags.get(key).map_or("", String::as_str)
+}
+
+pub(crate) fn is_server(tags: &MemberTags) -> bool {
+    tag(tags, "role") == "consul"
+}
+
 /// One node of the pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipMember {
@@ -39,13 +51,25 @@ impl GossipMember {
     /// Whether it has the server role.
     #[must_use]
     pub fn is_server(&self) -> bool {
-        self.tag("role") == "consul"
+        is_server(&self.tags)
+    }
+
+    /// Id of its cluster; empty if it has none yet, or is of an earlier version.
+    #[must_use]
+    pub fn cluster(&self) -> &str {
+        self.tag(CLUSTER_TAG)
+    }
+
+    /// Whether it is known to belong to another cluster than the one with this id; empty: not known either.
+    #[must_use]
+    pub fn is_foreign_to(&self, cluster: &str) -> bool {
+        !cluster.is_empty() && !self.cluster().is_empty() && self.cluster() != cluster
     }
 
     /// A tag's value; empty if it is not set.
     #[must_use]
     pub fn tag(&self, key: &str) -> &str {
-        self.tags.get(key).map_or("", String::as_str)
+        tag(&self.tags, key)
     }
 }
 

@@ -66,6 +66,10 @@ pub struct GossipMetrics {
     pub suspects: AtomicMetric,
     /// Frames of other datacenters dropped.
     pub foreign_datacenter: AtomicMetric,
+    /// State exchanges with members of another cluster that were refused.
+    pub foreign_cluster: AtomicMetric,
+    /// Probes that were answered over TCP only.
+    pub tcp_only_probes: AtomicMetric,
     /// Malformed frames.
     pub malformed: AtomicMetric,
     /// Updates refused because `members_max` was reached.

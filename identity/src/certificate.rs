@@ -19,6 +19,8 @@ pub struct CertificateFields {
     pub uris: Vec<String>,
     /// SHA-256 of the DER form, 64 hex digits.
     pub fingerprint: String,
+    /// SHA-256 of the public key (DER of the `SubjectPublicKeyInfo`).
+    pub key_hash: Vec<u8>,
     /// Start of validity, Unix time in seconds.
     pub not_before: i64,
     /// Last second of validity, Unix time.
@@ -41,6 +43,9 @@ impl CertificateFields {
             addresses: Vec::new(),
             uris: Vec::new(),
             fingerprint: hex::encode(digest(&SHA256, der)),
+            key_hash: digest(&SHA256, certificate.public_key().raw)
+                .as_ref()
+                .to_vec(),
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
         };
@@ -65,6 +70,15 @@ impl CertificateFields {
     pub fn read_pem(pem: &[u8]) -> Option<Self> {
         use rustls_pki_types::pem::PemObject as _;
         Self::read(&CertificateDer::from_pem_slice(pem).ok()?)
+    }
+
+    /// The node for which a join token has issued the certificate.
+    #[must_use]
+    pub fn agent_node(&self, datacenter: &str, domain: &str) -> Option<&str> {
+        let suffix = format!(".{}", crate::enrolment::client_name(datacenter, domain));
+        self.dns_names
+            .iter()
+            .find_map(|name| name.strip_suffix(&suffix))
     }
 
     /// Whether the certificate belongs to a server of that datacenter: it has the DNS name `server.<dc>.<domain>`.

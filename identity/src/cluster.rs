@@ -335,6 +335,13 @@ fn certificate(
     let mut wanted = CertRequest::new(kind, &request.datacenter, &request.domain);
     wanted.days = request.days;
     if let Some(seat) = seat {
+        // A week apart, so that a missed renewal does not end all servers at once.
+        let earlier = request
+            .servers
+            .iter()
+            .take_while(|server| *server != seat)
+            .count();
+        wanted.days += 7 * u32::try_from(earlier).unwrap_or_default();
         wanted.node = Some(seat.name.clone());
         wanted.dns_names = vec![seat.name.clone()];
         wanted.addresses = seat.address.into_iter().collect();
@@ -446,6 +453,10 @@ fn configuration(request: &InitRequest, plan: &ServerFiles, gossip_key: &Secret<
     line(
         0,
         "# Certificates of agents that join with a token (`weft join-token create`) are signed with these.",
+    );
+    line(
+        0,
+        "# Keep a copy of the key with your backups: new servers need it to restore the mesh's CA.",
     );
     line(0, "join_tokens {");
     line(2, &format!("cert_file = {}", installed(&plan.signer.0)));

@@ -72,6 +72,12 @@ impl SealedText {
         self.copies.len() == recipients.len() && self.copies.iter().all(is_recipient)
     }
 
+    /// Whether the holder of this public key can open it.
+    #[must_use]
+    pub fn has_copy_for(&self, public_key: &[u8]) -> bool {
+        self.copies.iter().any(|(holder, _)| holder == public_key)
+    }
+
     /// Decrypts the secret with a server's own key.
     ///
     /// Errors: [`SealError::Unopenable`] if it is sealed for other servers, or for another purpose.

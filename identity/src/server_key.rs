@@ -82,6 +82,26 @@ impl ServerKey {
         })
     }
 
+    /// The key in a PEM text; `None` if that is no P-256 key with which secrets can be opened.
+    #[must_use]
+    pub fn from_pem(pem: &[u8]) -> Option<Self> {
+        let der = PrivateKeyDer::from_pem_slice(pem).ok()?;
+        let pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).ok()?;
+        let key = Self {
+            pair,
+            path: PathBuf::new(),
+            fresh: false,
+        };
+        let sealed = crate::ca::seal(key.public_key(), b"", b"test").ok()?;
+        key.open(b"", &sealed).is_ok().then_some(key)
+    }
+
+    /// Names the key in messages: the first 16 hex digits of the SHA-256 of [`Self::public_key`].
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        hex::encode(&crate::enrolment::secret_hash(self.public_key())[..8])
+    }
+
     /// A key that is only kept in memory, for a server without a data directory.
     ///
     /// Errors: [`ServerKeyError::Crypto`].

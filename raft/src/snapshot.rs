@@ -10,6 +10,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -223,7 +224,12 @@ impl SnapshotStore {
             Some(dir) => {
                 let path = dir.join(format!("{TEMPORARY}{}", self.next_serial()));
                 fs::create_dir_all(&path)?;
-                let file = File::create(path.join(STATE_FILE))?;
+                let file = File::options()
+                    .write(true)
+                    .create(true)
+                    .truncate(true)
+                    .mode(0o600)
+                    .open(path.join(STATE_FILE))?;
                 SnapshotSink::File {
                     dir: path,
                     file: BufWriter::with_capacity(BUFFER_BYTES, file),
@@ -322,7 +328,12 @@ impl IncomingSnapshot {
                 file.get_ref().sync_all()?;
                 let manifest =
                     serde_json::to_vec_pretty(&SnapshotManifest::new(meta, size_bytes, &sha256))?;
-                let mut out = File::create(dir.join(MANIFEST_FILE))?;
+                let mut out = File::options()
+                    .write(true)
+                    .create(true)
+                    .truncate(true)
+                    .mode(0o600)
+                    .open(dir.join(MANIFEST_FILE))?;
                 out.write_all(&manifest)?;
                 out.sync_all()?;
                 sync_directory(dir)?;

@@ -38,6 +38,7 @@ pub(crate) fn frees_space(command: &Command) -> bool {
         Command::Deregister(_)
         | Command::SessionDestroy(_)
         | Command::SessionExpire(_)
+        | Command::RevokeNode(_)
         | Command::SessionRenew(_)
         | Command::RestoreAbort(_)
         | Command::TombstoneReap(_)
@@ -49,6 +50,10 @@ pub(crate) fn frees_space(command: &Command) -> bool {
         Command::ConfigEntry(entry) => matches!(
             entry.verb(),
             v1::ConfigEntryVerb::Delete | v1::ConfigEntryVerb::DeleteCas
+        ),
+        Command::Intention(intention) => matches!(
+            intention.change,
+            Some(v1::intention_command::Change::Remove(_))
         ),
         Command::PreparedQuery(query) => query.verb() == v1::PreparedQueryVerb::Delete,
         Command::Acl(acl) => matches!(

@@ -4,6 +4,7 @@
 //! Never: reads log entries or snapshots; `weft-raft` does.
 
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -150,7 +151,12 @@ pub(crate) fn new_raft_id() -> RaftId {
 pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     use std::io::Write;
     let aside = path.with_extension("tmp");
-    let mut file = std::fs::File::create(&aside)?;
+    let mut file = std::fs::File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&aside)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     std::fs::rename(&aside, path)?;

@@ -76,6 +76,7 @@ mod tests {
             at_millis: 1_700_000_000_000,
             term: 7,
             scope: Some(v1::Scope::default()),
+            rights_before_index: 0,
             accessor: "00000000-0000-0000-0000-000000000002".into(),
             command: Some(command),
         };

@@ -135,7 +135,7 @@ impl StateMachine for CatalogStateMachine {
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> Result<(), FatalError> {
-        let catalog = catalog_from_snapshot(from).map_err(FatalError)?;
+        let catalog = catalog_from_snapshot(from, self.catalog.state()).map_err(FatalError)?;
         let old = std::mem::replace(&mut self.catalog, catalog);
         self.hashes.clear();
         self.changes.clear(self.catalog.state());
@@ -153,11 +153,14 @@ impl StateMachine for CatalogStateMachine {
     }
 }
 
-/// Builds the catalog from a snapshot.
+/// Builds the catalog that replaces `old` from a snapshot.
 ///
 /// Errors: why no server of this version can use it.
-pub(crate) fn catalog_from_snapshot(from: &mut dyn io::Read) -> Result<Catalog, String> {
-    let catalog = parallel_restore::read_snapshot(&mut io::BufReader::new(from))
+pub(crate) fn catalog_from_snapshot(
+    from: &mut dyn io::Read,
+    old: &CatalogState,
+) -> Result<Catalog, String> {
+    let catalog = parallel_restore::read_snapshot(&mut io::BufReader::new(from), old)
         .map_err(|cause| format!("snapshot cannot be restored: {cause}"))?;
     let version = catalog.state().cluster_version();
     if version > CLUSTER_VERSION_MAX {

@@ -84,3 +84,5 @@ pub use snapshot::{
 };
 pub use token_permissions::DefaultPermission;
 pub use transport::{AcceptedTls, MovableSocket, RpcTls, ServerPortConnection, ServerTransport};
+pub use transport::{AgentCertificate, REVOKED_REASON};
+pub use writes::RIGHTS_OUTDATED;

@@ -9,20 +9,31 @@ use std::thread;
 
 use weft_catalog::snapshot::{self, SnapshotError};
 use weft_catalog::{Catalog, SnapshotRecord};
+use weft_catalog::{CatalogState, ReadTrace};
 
 /// Number of records that are handed over at once. A snapshot with fewer needs no second thread.
 const BATCH_RECORDS: usize = 512;
 /// Maximum number of batches that wait to be inserted.
 const QUEUED_BATCHES_MAX: usize = 16;
 
-/// Reads a snapshot into a new catalog.
+/// Reads a snapshot into a new catalog. Values that are unchanged share their memory with `old`, which serves reads
+/// until the new one is complete.
 ///
 /// Errors: those of [`Catalog::read_snapshot`].
-pub(crate) fn read_snapshot(from: &mut impl Read) -> Result<Catalog, SnapshotError> {
+pub(crate) fn read_snapshot(
+    from: &mut impl Read,
+    old: &CatalogState,
+) -> Result<Catalog, SnapshotError> {
     let mut records = snapshot::records(from)?;
     let mut is_complete = false;
     let mut records = std::iter::from_fn(move || {
-        let record = if is_complete { None } else { records.next() };
+        let mut record = if is_complete { None } else { records.next() };
+        if let Some(Ok(SnapshotRecord::Kv(entry))) = &mut record
+            && let Some(known) = old.read(&ReadTrace::off()).kv_get(&entry.key).rows
+            && known.value == entry.value
+        {
+            entry.value = known.value.clone();
+        }
         is_complete = matches!(record, None | Some(Ok(SnapshotRecord::End(_))));
         record
     });
@@ -75,7 +86,7 @@ mod tests {
     /// The state hash or the error, which must be the same with one thread and with two.
     fn restore(bytes: &[u8]) -> Result<u64, String> {
         let [parallel, plain] = [
-            read_snapshot(&mut &bytes[..]),
+            read_snapshot(&mut &bytes[..], &CatalogState::default()),
             Catalog::read_snapshot(&mut &bytes[..]),
         ]
         .map(|read| match read {
@@ -97,6 +108,24 @@ mod tests {
     }
 
     #[test]
+    fn a_row_keeps_no_frame_in_memory_and_shares_an_unchanged_value() {
+        let (bytes, trace) = (snapshot_with_keys(2), ReadTrace::off());
+        let row = |catalog: &Catalog| {
+            catalog
+                .state()
+                .read(&trace)
+                .kv_get(b"key/1")
+                .rows
+                .unwrap()
+                .clone()
+        };
+        let old = read_snapshot(&mut &bytes[..], &CatalogState::default()).unwrap();
+        assert!(row(&old).value.is_unique());
+        let new = read_snapshot(&mut &bytes[..], old.state()).unwrap();
+        assert_eq!(row(&new).value.as_ptr(), row(&old).value.as_ptr());
+    }
+
+    #[test]
     fn damage_after_the_first_batch_is_reported() {
         let mut bytes = snapshot_with_keys(BATCH_RECORDS * 6);
         let late = bytes.len() - 1_000;
@@ -113,6 +142,8 @@ mod tests {
         let bytes = [&bytes[..12], &bytes[12 + first_frame..]].concat();
         assert!(restore(&bytes).unwrap_err().contains("does not begin"));
         let mut unread = &bytes[..];
-        assert!(read_snapshot(&mut unread).is_err() && !unread.is_empty());
+        assert!(
+            read_snapshot(&mut unread, &CatalogState::default()).is_err() && !unread.is_empty()
+        );
     }
 }

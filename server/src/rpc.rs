@@ -48,15 +48,15 @@ impl v1::server_server::Server for ServerRpcService {
         request: Request<v1::WriteRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let request = request.into_inner();
-        let stamped = v1::Stamped::decode(request.command)
+        let mut stamped = v1::Stamped::decode(request.command)
             .map_err(|cause| Status::invalid_argument(cause.to_string()))?;
-        let command = stamped.command.ok_or_else(|| {
+        let command = stamped.command.as_ref().ok_or_else(|| {
             Status::invalid_argument(
                 "the command is of a kind this server does not know; upgrade it",
             )
         })?;
         // Only the leader itself proposes these commands. A server that sends one is faulty or malicious.
-        if is_leader_only(&command) {
+        if is_leader_only(command) {
             return Err(Status::permission_denied(
                 "this command is proposed by the leader itself only",
             ));
@@ -64,7 +64,7 @@ impl v1::server_server::Server for ServerRpcService {
         // The forwarding server replies to its client only after it has applied the write: send it the commit index
         // without delay.
         self.core.raft.expedite_commits();
-        let result = match self.core.propose_as(command, &stamped.accessor).await {
+        let result = match self.core.propose_stamped(&mut stamped).await {
             Ok(outcome) => v1::write_reply::Result::Outcome(outcome.encode_to_vec().into()),
             Err(failure) => v1::write_reply::Result::Failure(write_failure_reply(&failure)),
         };

@@ -4,6 +4,7 @@
 //! Owns: which servers a secret is sealed for, and when the one of a config entry is sealed.
 //! Never: decides who may read a secret; the CA does, for gateways.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::{CatalogState, ReadTrace, SEALED_KEYS_MIN_VERSION};
 use weft_identity::ca::SealError;
 use weft_identity::sealed_text::certificate_purpose;
+use weft_identity::server_key::ServerKey;
 use weft_identity::{SealedText, Secret};
 use weft_proto::v1;
 use weft_proto::v1::ConfigEntryVerb;
@@ -36,11 +38,38 @@ pub(crate) fn secret_purpose(kind: Kind, name: &str) -> String {
 }
 
 impl ServerCore {
-    /// Public keys of all servers, this one's first.
+    /// The keys with which this server opens secrets.
+    pub(crate) fn opening_keys(&self) -> impl Iterator<Item = &Arc<ServerKey>> {
+        self.own_key
+            .get()
+            .into_iter()
+            .chain(self.recovery_key.get())
+    }
+
+    /// Waits a moment for a new cluster to reach a version. Returns whether it has.
+    pub(crate) async fn reaches_version(&self, version: u32) -> bool {
+        let deadline = self.clock.monotonic() + VERSION_WAIT;
+        loop {
+            if self.state().cluster_version() >= version {
+                return true;
+            }
+            let now = self.clock.monotonic();
+            let leading_since = *self.leading_since.lock();
+            let is_new_leader =
+                leading_since.is_none_or(|since| now.saturating_sub(since) < VERSION_WAIT);
+            if !is_new_leader || now >= deadline {
+                return false;
+            }
+            tokio::time::sleep(VERSION_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Public keys of all servers, this one's first, and the recovery key.
     pub(crate) fn seal_recipients(&self) -> Vec<Bytes> {
-        let own = self.own_key.get();
-        let own = own.map(|key| Bytes::copy_from_slice(key.public_key()));
-        let mut recipients: Vec<Bytes> = own.into_iter().collect();
+        let own = self
+            .opening_keys()
+            .map(|key| Bytes::copy_from_slice(key.public_key()));
+        let mut recipients: Vec<Bytes> = own.collect();
         for member in &self.raft.status().members {
             let key = &member.peer.public_key;
             if !key.is_empty() && !recipients.contains(key) {
@@ -66,8 +95,9 @@ impl ServerCore {
         if !SealedText::is_sealed(stored) {
             return Some(Secret::new(stored.to_owned()));
         }
-        let key = self.own_key.get()?;
-        SealedText::parse(stored)?.open(key, purpose).ok()
+        let sealed = SealedText::parse(stored)?;
+        self.opening_keys()
+            .find_map(|key| sealed.open(key, purpose).ok())
     }
 
     /// Whether a text is sealed for exactly the servers of this cluster.
@@ -90,28 +120,11 @@ impl ServerCore {
             && KINDS_WITH_SECRET
                 .iter()
                 .any(|kind| row.kind == kind.as_str())
-            && self.supports_sealed_keys().await
+            && self.reaches_version(SEALED_KEYS_MIN_VERSION).await
         {
             self.seal_row(row)?;
         }
         Ok(Command::ConfigEntry(command))
-    }
-
-    async fn supports_sealed_keys(&self) -> bool {
-        let deadline = self.clock.monotonic() + VERSION_WAIT;
-        loop {
-            if self.state().cluster_version() >= SEALED_KEYS_MIN_VERSION {
-                return true;
-            }
-            let now = self.clock.monotonic();
-            let leading_since = *self.leading_since.lock();
-            let is_new_leader =
-                leading_since.is_none_or(|since| now.saturating_sub(since) < VERSION_WAIT);
-            if !is_new_leader || now >= deadline {
-                return false;
-            }
-            tokio::time::sleep(VERSION_CHECK_INTERVAL).await;
-        }
     }
 
     fn seal_row(&self, row: &mut v1::ConfigEntry) -> Result<(), WriteFailure> {

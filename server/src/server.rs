@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
+use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{CatalogState, WatchHub};
 use weft_cluster::{
     AuditSink, ChangePage, ChangeQuery, ClusterObservations, ObservationDemands, PeeringOperator,
@@ -149,6 +150,61 @@ impl Server {
         self.parts.core.write_as(command, accessor).await
     }
 
+    /// As [`Self::write_as`]. `acl_index`: that of the tables by which the token's rights were checked.
+    ///
+    /// Errors: also [`WriteFailure::Denied`] with [`crate::RIGHTS_OUTDATED`].
+    pub async fn write_checked(
+        &self,
+        command: Command,
+        accessor: &str,
+        acl_index: u64,
+    ) -> Result<v1::Outcome, WriteFailure> {
+        self.parts
+            .core
+            .write_checked(command, accessor, Some(acl_index))
+            .await
+    }
+
+    /// Whether the token with this secret may write a node; empty: the anonymous token.
+    #[must_use]
+    pub fn may_write_node(&self, secret: &str, node: &str) -> bool {
+        self.parts
+            .core
+            .tokens
+            .permissions(secret)
+            .allows(AclResource::Node, node, AclAccess::Write)
+    }
+
+    /// Address of the leader, once a new cluster has its first tokens: scripts wait for a leader, and then use their token.
+    #[must_use]
+    pub fn ready_leader_address(&self) -> Option<String> {
+        let core = &self.parts.core;
+        core.leader_address()
+            .filter(|_| crate::leader::has_first_tokens(core))
+    }
+
+    /// Sets the key for which secrets are sealed besides those of the servers, so that other servers can open an archive. Call
+    /// it once, before [`Self::attach_ca`].
+    pub fn attach_recovery_key(&self, key: ServerKey) {
+        // Called once, right after the start.
+        let _ = self.parts.core.recovery_key.set(Arc::new(key));
+    }
+
+    /// Signs a message with the key of this server's Raft id; `None` if it has none.
+    #[must_use]
+    pub fn sign_as_member(&self, message: &[u8]) -> Option<Vec<u8>> {
+        self.parts.core.own_key.get()?.sign(message).ok()
+    }
+
+    /// Whether a current member of the cluster has made a signature with [`Self::sign_as_member`].
+    #[must_use]
+    pub fn is_signed_by_member(&self, message: &[u8], signature: &[u8]) -> bool {
+        let status = self.parts.core.raft.status();
+        status.members.iter().any(|member| {
+            weft_identity::server_key::verify(&member.peer.public_key, message, signature)
+        })
+    }
+
     /// Registers or deregisters entries of this node, if the token with the secret `token` has the rights for it;
     /// empty: the anonymous token.
     ///
@@ -254,8 +310,12 @@ impl Server {
     /// Verifies an archive as it arrives, stages it through the log and commits it.
     ///
     /// Continues if the caller disconnects: a complete archive is restored, an incomplete one is refused.
-    pub async fn snapshot_restore(&self, source: ArchiveStream) -> Result<(), ServerError> {
-        snapshot::restore(self.parts.core.clone(), source).await
+    pub async fn snapshot_restore(
+        &self,
+        source: ArchiveStream,
+        without_keys: bool,
+    ) -> Result<Vec<String>, ServerError> {
+        snapshot::restore(self.parts.core.clone(), source, without_keys).await
     }
 
     /// Runs an operator's request on this server or the leader.

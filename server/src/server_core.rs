@@ -63,6 +63,10 @@ pub(crate) struct ServerCore {
     pub(crate) public_key: Bytes,
     /// The private key of `public_key`, once it is attached. It opens what is sealed for the servers.
     pub(crate) own_key: OnceLock<Arc<ServerKey>>,
+    /// Opens them, too, and is the same on all servers (`recovery_key_file`).
+    pub(crate) recovery_key: OnceLock<Arc<ServerKey>>,
+    /// When this server first knew a leader and lacked the first tokens, on the monotonic clock.
+    pub(crate) first_leader_seen: OnceLock<Duration>,
     /// How this server follows the primary datacenter, while it leads.
     pub(crate) replication: Mutex<v1::ReplicationReport>,
     /// Why an essential task of the role ended.

@@ -51,6 +51,7 @@ use crate::server_core::ServerCore;
 use crate::state_hashes::StateHashes;
 use crate::subscribe::{self, SubscriptionDependencies, Subscriptions};
 use crate::token_permissions::TokenPermissionReader;
+use crate::transport::AgentAdmission;
 use crate::transport::{MaxConns, RpcTls, ServerTransport, is_at};
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -133,6 +134,8 @@ impl Server {
             leading_since: None.into(),
             public_key,
             own_key: OnceLock::new(),
+            recovery_key: OnceLock::new(),
+            first_leader_seen: OnceLock::new(),
             replication: Mutex::default(),
             failed: watch::channel(None).0,
             stop: watch::channel(false).0,
@@ -193,15 +196,18 @@ impl Server {
                         .iter()
                         .any(|one| is_at(&one.peer.address, ip))
             }),
+            AgentAdmission::new(core.published.clone()),
         );
         let (rpc_tx, rpc_rx) = mpsc::channel(RPC_BACKLOG);
         let raft = core.raft.clone();
         // Calls of client agents are API load, so they run on the API's runtime.
         let (general, agents) = (tokio::runtime::Handle::current(), parts.agents.clone());
         let views = self.subscriptions();
-        let agents = move |stream, greeting| {
+        let agents = move |stream, greeting, refused: futures::future::BoxFuture<'static, ()>| {
             let served = agents::serve(agents.clone(), views.clone(), stream, greeting);
-            general.spawn(served);
+            general.spawn(async move {
+                tokio::select! { () = served => {}, () = refused => {} }
+            });
         };
         let (general, parts) = (tokio::runtime::Handle::current(), parts.clone());
         let enrol = move |stream| {
@@ -226,6 +232,10 @@ impl Server {
                 .await;
         };
         core.raft.spawn(self.supervised("server port", accepting));
+        tokio::spawn(self.supervised(
+            "pool identity",
+            crate::membership::pool_identity::run(core.clone()),
+        ));
         let parts = &self.parts;
         let service = ServerRpcService {
             core: core.clone(),

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use weft_catalog::CatalogState;
+use weft_catalog::acl::PolicyPool;
 use weft_catalog::acl::{
     ANONYMOUS_ACCESSOR, AclAccess, AclDefaults, AclResource, Authorizer, TokenAuthorizer,
     secret_hash,
@@ -126,6 +127,7 @@ pub(crate) struct TokenPermissionReader {
     published: Arc<PublishedState>,
     clock: Arc<dyn Clock>,
     compiled: Mutex<CompiledAuthorizers>,
+    policies: PolicyPool,
     default_report: OnceLock<DefaultPermissionReport>,
 }
 
@@ -143,6 +145,7 @@ impl TokenPermissionReader {
             published,
             clock,
             compiled: Mutex::default(),
+            policies: PolicyPool::default(),
             default_report: OnceLock::new(),
         }
     }
@@ -236,7 +239,7 @@ impl TokenPermissionReader {
         let Some(token) = self.resolve_in(&state, &key.0) else {
             return TokenPermissions::UnknownToken;
         };
-        let authorizer = Arc::new(TokenAuthorizer::new(Arc::new(token), defaults));
+        let authorizer = Arc::new(TokenAuthorizer::sharing(token, defaults, &self.policies));
         self.keep(version, key, authorizer.clone());
         TokenPermissions::Token(authorizer)
     }

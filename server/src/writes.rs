@@ -5,7 +5,7 @@
 //! and commit it, or not. The client has to read before it writes again.
 //!
 //! Owns: finding the leader within the hold time, and reporting what is known about a write's outcome.
-//! Never: retries a write that may have been proposed.
+//! Never: retries a write that may have been proposed, or proposes one that would be refused or change nothing.
 
 use std::time::Duration;
 
@@ -29,6 +29,10 @@ const DEPOSED_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Missing heartbeats after which a write is forwarded only once the leader has answered a read.
 const MISSED_HEARTBEATS_MAX: u32 = 4;
 
+/// Text of [`WriteFailure::Denied`] if the rights for a write were checked on ACL tables that the leader has changed since.
+/// The caller catches up, checks them again and repeats the write.
+pub const RIGHTS_OUTDATED: &str = "the rights of the token may have changed";
+
 impl ServerCore {
     /// Stamps and proposes a command (here or at the leader), and waits until this server has applied it.
     ///
@@ -44,8 +48,20 @@ impl ServerCore {
         command: Command,
         accessor: &str,
     ) -> Result<v1::Outcome, WriteFailure> {
+        self.write_checked(command, accessor, None).await
+    }
+
+    /// As [`Self::write_as`]. `acl_index`: that of the tables by which the token's rights were checked, if they may be behind
+    /// the leader's; see [`RIGHTS_OUTDATED`].
+    pub(crate) async fn write_checked(
+        &self,
+        command: Command,
+        accessor: &str,
+        acl_index: Option<u64>,
+    ) -> Result<v1::Outcome, WriteFailure> {
         let deadline = self.clock.monotonic() + self.hold_timeout();
         let mut stamped = v1::Stamped {
+            rights_before_index: acl_index.map_or(0, |index| index + 1),
             accessor: accessor.to_owned(),
             command: Some(command),
             ..v1::Stamped::default()
@@ -67,17 +83,7 @@ impl ServerCore {
 
     /// Proposes a command of the leader itself on this server, which must be the leader.
     pub(crate) async fn propose(&self, command: Command) -> Result<v1::Outcome, WriteFailure> {
-        self.propose_as(command, "").await
-    }
-
-    /// Proposes a command on this server, which must be the leader. `accessor`: see [`Self::write_as`].
-    pub(crate) async fn propose_as(
-        &self,
-        command: Command,
-        accessor: &str,
-    ) -> Result<v1::Outcome, WriteFailure> {
         let mut stamped = v1::Stamped {
-            accessor: accessor.to_owned(),
             command: Some(command),
             ..v1::Stamped::default()
         };
@@ -86,10 +92,11 @@ impl ServerCore {
 
     /// Sets time and term of the command, and proposes it on this server. It is not cloned, because that costs as much as
     /// encoding it.
-    async fn propose_stamped(
+    pub(crate) async fn propose_stamped(
         &self,
         stamped: &mut v1::Stamped,
     ) -> Result<v1::Outcome, WriteFailure> {
+        self.check_rights_are_current(stamped.rights_before_index)?;
         if let Some(Command::ConfigEntry(entry)) = &stamped.command {
             let command = Command::ConfigEntry(entry.clone());
             stamped.command = Some(Box::pin(self.seal_keys(command)).await?);
@@ -113,10 +120,20 @@ impl ServerCore {
         let begun = self.clock.monotonic();
         stamped.at_millis = self.time.now(begun, self.clock.wall()).get();
         stamped.term = self.raft.status().term;
-        let proposed = self
-            .raft
-            .propose_with(Bytes::from(stamped.encode_to_vec()), priority)
-            .await;
+        // The future is boxed, because it is large, and most writes change something.
+        if !stamped
+            .command
+            .as_ref()
+            .is_some_and(command_kinds::is_leader_only)
+            && self.state().outcome_without_change(stamped).is_some()
+            && let Some(outcome) = Box::pin(self.confirm_without_change(stamped)).await
+        {
+            return Ok(outcome);
+        }
+        let rights_before_index = std::mem::take(&mut stamped.rights_before_index);
+        let entry = Bytes::from(stamped.encode_to_vec());
+        stamped.rights_before_index = rights_before_index;
+        let proposed = self.raft.propose_with(entry, priority).await;
         if proposed.is_ok() {
             let took = self.clock.monotonic().saturating_sub(begun);
             self.metrics.written(metrics::command_name(stamped), took);
@@ -135,6 +152,32 @@ impl ServerCore {
             }
             Err(cause) => Err(WriteFailure::Stopped(cause.to_string())),
         }
+    }
+
+    fn check_rights_are_current(&self, rights_before_index: u64) -> Result<(), WriteFailure> {
+        if rights_before_index == 0 {
+            return Ok(());
+        }
+        let state = self.state();
+        // A new leader may not have applied all changes of its predecessor yet.
+        if state.acl_index() >= rights_before_index
+            || state.leader_term().0 != self.raft.status().term
+        {
+            return Err(WriteFailure::Denied(RIGHTS_OUTDATED.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Answers a command that changes nothing as a linearizable read. `None`: it has to be proposed after all.
+    async fn confirm_without_change(&self, stamped: &v1::Stamped) -> Option<v1::Outcome> {
+        // An earlier write whose caller has given up may still be on its way, and this one may be meant to undo it.
+        let proposed = self.raft.status().last_log;
+        let confirmed = self.raft.read_index().await.ok()?;
+        self.raft
+            .wait_applied(confirmed.max(proposed), self.hold_timeout())
+            .await
+            .ok()?;
+        self.state().outcome_without_change(stamped)
     }
 
     async fn forward(
@@ -224,10 +267,16 @@ mod tests {
     use crate::config::BootstrapMode;
     use crate::test_servers::start_member;
 
+    /// Each has a key of its own: a write that changes nothing needs no permit.
     fn put() -> Command {
+        use std::sync::atomic::{AtomicU64, Ordering};
+        static NEXT: AtomicU64 = AtomicU64::new(0);
         Command::Kv(v1::KvCommand {
             verb: v1::KvVerb::Set.into(),
-            entry: Some(v1::KvEntry::default()),
+            entry: Some(v1::KvEntry {
+                key: NEXT.fetch_add(1, Ordering::Relaxed).to_string().into(),
+                ..v1::KvEntry::default()
+            }),
         })
     }
 

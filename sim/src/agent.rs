@@ -133,6 +133,8 @@ impl SimulatedAgent {
                 GossipAction::Event(event) => self.note(now, &event),
                 GossipAction::UserEvent(_) => {}
                 GossipAction::LeaveDone | GossipAction::NameTaken { .. } => self.left = true,
+                // Faults of this network affect both protocols.
+                GossipAction::ProbeOverTcp(_) => {}
                 GossipAction::NameConflict { .. } | GossipAction::IdConflict { .. } => {
                     self.conflicts += 1
                 }

@@ -28,8 +28,8 @@ use weft_cli::output::{self, OutputFormat};
 use weft_cli::{
     acl, acme, argv, audit, ca, canary, catalog, changes, config, debug, edges, event, explain,
     force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave, lock, login,
-    maint, members, migrate, monitor, operator, peering, reload, rtt, services, session, tap, tls,
-    validate, views, watch,
+    maint, members, migrate, monitor, operator, peering, reload, revoke, rtt, services, session,
+    tap, tls, validate, views, watch,
 };
 
 use version::ProgramName;
@@ -99,6 +99,7 @@ enum TopLevelCommand {
     Proxy(proxy::ProxyCommandArgs),
     Recover(recover::RecoverArgs),
     Reload(reload::ReloadArgs),
+    Revoke(revoke::RevokeArgs),
     Rtt(rtt::RttArgs),
     Services(services::ServicesCommandArgs),
     Session(session::SessionArgs),
@@ -269,6 +270,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Proxy(args) => proxy::run(args),
         TopLevelCommand::Recover(args) => recover::run(args),
         TopLevelCommand::Reload(args) => reload::run(args),
+        TopLevelCommand::Revoke(args) => revoke::run(args),
         TopLevelCommand::Rtt(args) => rtt::run(args),
         TopLevelCommand::Services(args) => services::run(args),
         TopLevelCommand::Session(args) => session::run(args),

@@ -45,7 +45,7 @@ enum SnapshotSubcommand {
     #[command(
         after_help = "Examples:\n  weft snapshot restore backup.snap\n  weft snapshot restore -http-addr=10.0.0.1:8500 backup.snap"
     )]
-    Restore(SnapshotFileArgs),
+    Restore(SnapshotRestoreArgs),
     /// Save the state of the servers to a file
     #[command(
         after_help = "Examples:\n  weft snapshot save backup.snap\n  weft snapshot save -verify -keep=14 /var/backups/weft"
@@ -81,7 +81,10 @@ struct SnapshotVerifyArgs {
 }
 
 #[derive(clap::Args)]
-struct SnapshotFileArgs {
+struct SnapshotRestoreArgs {
+    /// Restore although the servers lack the recovery key; the mesh then gets a new root
+    #[arg(long)]
+    without_keys: bool,
     /// Path of the archive
     file: PathBuf,
     #[command(flatten)]
@@ -108,9 +111,9 @@ struct SnapshotInspectArgs {
 pub(crate) fn run(args: SnapshotArgs) -> CliResult {
     match args.what {
         SnapshotSubcommand::Inspect(args) => inspect(&args),
-        SnapshotSubcommand::Restore(args) => {
-            weft_cli::with_client(&args.client, |client| restore(client, &args.file))
-        }
+        SnapshotSubcommand::Restore(args) => weft_cli::with_client(&args.client, |client| {
+            restore(client, &args.file, args.without_keys)
+        }),
         SnapshotSubcommand::Save(args) => {
             weft_cli::with_client(&args.client, |client| save(client, &args))
         }
@@ -271,7 +274,7 @@ async fn receive(aside: &Path, body: &mut hyper::body::Incoming) -> CliResult {
         .map_err(|error| failed("writing", aside, &error))
 }
 
-async fn restore(client: AgentHttpClient, file: &Path) -> CliResult {
+async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> CliResult {
     // Finds a damaged archive before anything is sent.
     verify_archive(file)?;
     let size = std::fs::metadata(file)
@@ -298,12 +301,33 @@ async fn restore(client: AgentHttpClient, file: &Path) -> CliResult {
             }
         });
     let body: RequestBody = StreamBody::new(chunks).boxed_unsync();
-    // The response has no body.
-    drop(client.open(Method::PUT, "/v1/snapshot", &[], body).await?);
+    let query: Vec<_> = without_keys
+        .then_some(("without-keys", ""))
+        .into_iter()
+        .collect();
+    let answer = client
+        .open(Method::PUT, "/v1/snapshot", &query, body)
+        .await?;
+    // The response has no body unless something could not be restored.
+    let answer = answer
+        .collect()
+        .await
+        .map(|all| all.to_bytes())
+        .unwrap_or_default();
+    let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap_or_default();
+    let warnings: Vec<_> = answer["Warnings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|text| text.as_str())
+        .collect();
+    for warning in &warnings {
+        weft_config::stderr::note!("Warning: {warning}");
+    }
     output::print_result(
         client.format(),
         "Restored snapshot",
-        json!({"file": file, "done": "restored"}),
+        json!({"file": file, "done": "restored", "warnings": warnings}),
     )
 }
 

@@ -25,6 +25,10 @@ use super::metrics::AclMetrics;
 use super::report::{DefaultAllowed, DefaultAllowedRequest, DefaultPolicyReport};
 use super::resolver::{ResolverSettings, TokenResolver};
 use super::token_error::TokenError;
+use crate::stored_tokens;
+
+/// Pause between two checks whether the stored tokens are up to date.
+const STORE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Settings of [`AccessControl`], from the section `acl` of the configuration.
 pub struct AccessSettings {
@@ -244,6 +248,93 @@ impl AccessControl {
         if let Some(checks) = &self.state.checks {
             checks.metrics.register(registry);
         }
+    }
+
+    /// Loads the permissions that [`Self::store_cache`] has written. They count as cached ones whose TTL has passed.
+    pub fn load_cache(&self, file: &SecretFile) {
+        let Some(checks) = &self.state.checks else {
+            return;
+        };
+        match file.read() {
+            Ok(content) => {
+                for (key, token) in content
+                    .iter()
+                    .flat_map(|content| stored_tokens::decode(content.reveal()))
+                {
+                    checks.resolver.restore(key, token);
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the stored permissions of tokens; they are fetched from the servers again")
+            }
+        }
+    }
+
+    /// Writes the cached permissions whenever they have changed, until `stop` resolves, and once more then.
+    pub async fn store_cache(self, file: SecretFile, stop: impl Future<Output = ()>) {
+        let Some(checks) = &self.state.checks else {
+            return;
+        };
+        let summary = |known: &[(TokenKey, Arc<TokenAuthorizer>)]| {
+            let tokens = known.iter();
+            tokens
+                .map(|(key, token)| (*key, token.fingerprint()))
+                .collect::<Vec<_>>()
+        };
+        let (mut stop, mut has_warned) = (std::pin::pin!(stop), false);
+        let mut written = summary(&checks.resolver.cache.known());
+        loop {
+            let is_stopped = tokio::time::timeout(STORE_INTERVAL, &mut stop)
+                .await
+                .is_ok();
+            let known = checks.resolver.cache.known();
+            let (current, file) = (summary(&known), file.clone());
+            if current != written {
+                match tokio::task::spawn_blocking(move || {
+                    file.write(&stored_tokens::encode(&known))
+                })
+                .await
+                {
+                    Ok(Err(error)) if !std::mem::replace(&mut has_warned, true) => {
+                        tracing::warn!(%error, "cannot store the permissions of tokens; after a restart without servers they will be missing")
+                    }
+                    Ok(Ok(())) => (written, has_warned) = (current, false),
+                    _ => {}
+                }
+            }
+            if is_stopped {
+                return;
+            }
+        }
+    }
+
+    /// Whether this is the secret of one of the agent's own tokens, or of one in its cache.
+    #[must_use]
+    pub fn is_known_secret(&self, secret: &str) -> bool {
+        let is_cached = |checks: &TokenChecks| {
+            checks
+                .resolver
+                .cache
+                .get(&Some(secret_hash(secret)), checks.clock.monotonic())
+                .is_some_and(|token| token.authorizer.is_some())
+        };
+        TokenSlot::ALL
+            .iter()
+            .any(|slot| *self.token(*slot) == *secret)
+            || self.state.checks.as_ref().is_some_and(is_cached)
+    }
+
+    /// Forgets all cached permissions: the servers have another state.
+    pub fn clear_cache(&self) {
+        if let Some(checks) = &self.state.checks {
+            checks.resolver.cache.clear();
+        }
+    }
+
+    /// Index of the last change of the ACL tables on a server; `None` on client agents, and if ACLs are disabled.
+    #[must_use]
+    pub fn acl_index(&self) -> Option<u64> {
+        self.state.checks.as_ref()?.resolver.directory.acl_index()
     }
 
     /// Applies changed `acl.tokens`. Tokens that the API has set stay in effect.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use weft_catalog::acl::Authorizer;
+use weft_catalog::acl::TokenAuthorizer;
 
 /// Maximum number of tokens in the cache, including unknown ones.
 const CACHED_TOKENS_MAX: usize = 4_096;
@@ -24,11 +24,11 @@ pub(crate) type TokenKey = Option<[u8; 32]>;
 /// Result of resolving a token.
 pub(crate) struct CachedToken {
     /// `None`: no token has this secret.
-    pub(crate) authorizer: Option<Arc<dyn Authorizer>>,
+    pub(crate) authorizer: Option<Arc<TokenAuthorizer>>,
     /// Last change of the ACL tables before the token was resolved; `None` on client agents.
     pub(crate) acl_index: Option<u64>,
-    /// Monotonic time at which resolving began.
-    pub(crate) resolved_at: Duration,
+    /// Monotonic time at which resolving began; `None`: before this agent started.
+    pub(crate) resolved_at: Option<Duration>,
     /// Stays 0 for unknown tokens: a client that tries many secrets evicts them and not the tokens in use.
     last_used_millis: AtomicU64,
     next_refresh_millis: AtomicU64,
@@ -36,7 +36,7 @@ pub(crate) struct CachedToken {
 
 impl CachedToken {
     pub(crate) fn new(
-        authorizer: Option<Arc<dyn Authorizer>>,
+        authorizer: Option<Arc<TokenAuthorizer>>,
         acl_index: Option<u64>,
         resolved_at: Duration,
     ) -> Self {
@@ -44,9 +44,17 @@ impl CachedToken {
         Self {
             authorizer,
             acl_index,
-            resolved_at,
+            resolved_at: Some(resolved_at),
             last_used_millis: AtomicU64::new(last_used_millis),
             next_refresh_millis: AtomicU64::new(0),
+        }
+    }
+
+    /// A token from the disk.
+    pub(crate) fn stored(authorizer: Arc<TokenAuthorizer>) -> Self {
+        Self {
+            resolved_at: None,
+            ..Self::new(Some(authorizer), None, Duration::from_millis(1))
         }
     }
 
@@ -81,6 +89,21 @@ impl AuthorizerCache {
         Some(token)
     }
 
+    /// The tokens that exist, ordered by key.
+    pub(crate) fn known(&self) -> Vec<(TokenKey, Arc<TokenAuthorizer>)> {
+        let tokens = self.tokens.read();
+        let mut known: Vec<_> = tokens
+            .iter()
+            .filter_map(|(key, token)| Some((*key, token.authorizer.clone()?)))
+            .collect();
+        known.sort_by_key(|(key, _)| *key);
+        known
+    }
+
+    pub(crate) fn clear(&self) {
+        self.tokens.write().clear();
+    }
+
     pub(crate) fn insert(&self, key: TokenKey, token: Arc<CachedToken>) {
         let mut tokens = self.tokens.write();
         if tokens.len() >= CACHED_TOKENS_MAX && !tokens.contains_key(&key) {
@@ -103,7 +126,7 @@ pub(crate) fn millis(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use weft_catalog::acl::AllowAll;
+    use weft_catalog::acl::AclDefaults;
 
     use super::*;
 
@@ -114,7 +137,15 @@ mod tests {
     }
 
     fn add(cache: &AuthorizerCache, number: usize, is_known: bool) {
-        let authorizer = is_known.then(|| Arc::new(AllowAll) as Arc<dyn Authorizer>);
+        let authorizer = is_known.then(|| {
+            Arc::new(TokenAuthorizer::new(
+                Arc::default(),
+                AclDefaults {
+                    allow: true,
+                    key_list_policy: false,
+                },
+            ))
+        });
         let at = Duration::from_millis(number as u64);
         cache.insert(
             key(number),

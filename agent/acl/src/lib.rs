@@ -12,6 +12,7 @@ mod metrics;
 mod report;
 mod resolver;
 mod saved_tokens;
+mod stored_tokens;
 #[cfg(test)]
 mod tests;
 mod token_error;

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use futures::future::Shared;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use weft_catalog::acl::PolicyPool;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclDefaults, Authorizer, TokenAuthorizer};
 use weft_cluster::{ReadError, TokenDirectory};
 use weft_config::runtime::AclDownPolicy;
@@ -27,6 +29,9 @@ use super::token_error::TokenError;
 /// Longest time for which an unknown token is refused without another query. A token that is created after a client
 /// has tried it works after this time.
 const UNKNOWN_TOKEN_TTL: Duration = Duration::from_secs(1);
+/// Longest wait for a server if `acl.down_policy` would extend a cached token. DNS clients give up after two seconds.
+const EXTEND_AFTER: Duration = Duration::from_secs(1);
+
 /// Maximum number of tokens that are resolved at the same time. Requests with further ones are refused.
 const FETCHES_MAX: usize = 1_024;
 
@@ -47,12 +52,15 @@ pub(crate) struct ResolverSettings {
 /// Resolves tokens and caches the results.
 pub(crate) struct TokenResolver {
     settings: ResolverSettings,
-    directory: Arc<dyn TokenDirectory>,
+    pub(crate) directory: Arc<dyn TokenDirectory>,
     clock: Arc<dyn Clock>,
-    cache: AuthorizerCache,
+    pub(crate) cache: AuthorizerCache,
+    policies: PolicyPool,
     fetches: Mutex<HashMap<FetchKey, TokenFetch>>,
     /// Monotonic time of the last fetch if it failed; 0 if it succeeded.
     failed_at_millis: AtomicU64,
+    /// What the log has said last.
+    is_reachable: AtomicBool,
     /// Permissions of a token that no server can resolve, where the settings allow it everything.
     unresolved: Arc<dyn Authorizer>,
     metrics: AclMetrics,
@@ -74,8 +82,10 @@ impl TokenResolver {
             directory,
             clock,
             cache: AuthorizerCache::default(),
+            policies: PolicyPool::default(),
             fetches: Mutex::default(),
             failed_at_millis: AtomicU64::new(0),
+            is_reachable: AtomicBool::new(true),
             unresolved: Arc::new(TokenAuthorizer::new(Arc::default(), allow)),
             metrics,
         }
@@ -120,13 +130,39 @@ impl TokenResolver {
         let fetch = self
             .fetch(key)
             .ok_or_else(|| unavailable("too many tokens are being resolved; retry later"))?;
-        let result = fetch
-            .await
-            .map_err(|_| unavailable("the agent is stopping"))?;
+        let result = match cached.as_deref().filter(|token| self.may_extend(token)) {
+            None => fetch.await,
+            Some(token) => match tokio::time::timeout(EXTEND_AFTER, fetch).await {
+                Ok(result) => result,
+                Err(_) => {
+                    // The fetch goes on, and corrects this if it succeeds.
+                    self.failed_at_millis
+                        .store(millis(self.clock.monotonic()).max(1), Ordering::Relaxed);
+                    return self.permissions(token);
+                }
+            },
+        };
+        let result = result.map_err(|_| unavailable("the agent is stopping"))?;
         match result {
             Ok(token) => self.permissions(&token),
             Err(cause) => self.permissions_without_servers(cached.as_deref(), &cause),
         }
+    }
+
+    /// Whether `acl.down_policy` keeps a cached token valid while no server responds.
+    fn may_extend(&self, token: &CachedToken) -> bool {
+        let extends = matches!(
+            self.settings.down_policy,
+            AclDownPolicy::ExtendCache | AclDownPolicy::AsyncCache
+        );
+        // A server's entry is never extended: it is outdated only if the ACL tables have changed since.
+        extends && token.authorizer.is_some() && token.acl_index.is_none()
+    }
+
+    /// Adds a token that an earlier process has stored.
+    pub(crate) fn restore(&self, key: TokenKey, token: v1::AclResolvedToken) {
+        self.cache
+            .insert(key, Arc::new(CachedToken::stored(self.compile(token))));
     }
 
     /// Whether a cached token can be used without waiting. Starts a refresh in the background if one is due.
@@ -136,7 +172,9 @@ impl TokenResolver {
             return false;
         }
         let ttl = self.settings.ttl;
-        let age = now.saturating_sub(token.resolved_at);
+        let age = token
+            .resolved_at
+            .map_or(Duration::MAX, |at| now.saturating_sub(at));
         if token.authorizer.is_none() {
             return age < ttl.min(UNKNOWN_TOKEN_TTL);
         }
@@ -163,7 +201,7 @@ impl TokenResolver {
         if expires_millis != 0 && self.clock.wall().get() >= expires_millis {
             return Err(TokenError::Unknown);
         }
-        Ok(Arc::clone(authorizer))
+        Ok(Arc::clone(authorizer) as Arc<dyn Authorizer>)
     }
 
     /// Applies `acl.down_policy`.
@@ -172,9 +210,7 @@ impl TokenResolver {
         cached: Option<&CachedToken>,
         cause: &str,
     ) -> Result<Arc<dyn Authorizer>, TokenError> {
-        // A server's entry is never extended: it is here because the ACL tables have changed since.
-        let extended =
-            cached.filter(|token| token.authorizer.is_some() && token.acl_index.is_none());
+        let extended = cached.filter(|token| self.may_extend(token));
         let allows = match self.settings.down_policy {
             AclDownPolicy::Allow => true,
             AclDownPolicy::Deny => false,
@@ -236,10 +272,11 @@ impl TokenResolver {
         Ok(token)
     }
 
-    fn compile(&self, token: v1::AclResolvedToken) -> Arc<dyn Authorizer> {
-        Arc::new(TokenAuthorizer::new(
-            Arc::new(token),
+    fn compile(&self, token: v1::AclResolvedToken) -> Arc<TokenAuthorizer> {
+        Arc::new(TokenAuthorizer::sharing(
+            token,
             self.settings.defaults,
+            &self.policies,
         ))
     }
 
@@ -250,7 +287,8 @@ impl TokenResolver {
 
     fn record_reachability(&self, failure: Option<&ReadError>, now: Duration) {
         let failed_at = failure.map_or(0, |_| millis(now).max(1));
-        let was_reachable = self.failed_at_millis.swap(failed_at, Ordering::Relaxed) == 0;
+        self.failed_at_millis.store(failed_at, Ordering::Relaxed);
+        let was_reachable = self.is_reachable.swap(failure.is_none(), Ordering::Relaxed);
         match failure {
             Some(error) => {
                 self.metrics.resolve_failures.inc();

@@ -105,6 +105,7 @@ raw! {
         retry_max: i64,
         retry_max_wan: i64,
         sealing_key_file: String,
+        recovery_key_file: String,
         serf_lan: String,
         serf_wan: String,
         server: bool,

@@ -57,6 +57,8 @@ pub struct RuntimeConfig {
     pub audit: Option<AuditConfig>,
     /// File with the key that seals secrets on disk. Default: the systemd credential `weft-sealing-key`, if there is one.
     pub sealing_key_file: Option<PathBuf>,
+    /// On servers: the key with which other servers can open the secrets in an archive. `None`: that of `join_tokens`.
+    pub recovery_key_file: Option<PathBuf>,
     pub raft: RuntimeRaftConfig,
     /// Whether this server replicates the data without ever getting a vote (`read_replica`).
     pub read_replica: bool,

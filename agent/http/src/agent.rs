@@ -240,7 +240,7 @@ pub(super) async fn members(call: ApiCall) -> Result<ApiReply, ApiError> {
     });
     if !call.query.has("why") {
         let reply = ApiReply::json_from(|json| json.list(shown, write_member));
-        return Ok(call.guard.mark_filtered(reply));
+        return Ok(call.mark_filtered(reply));
     }
     let insights = match pool {
         Some(pool) => pool.diagnose().await,
@@ -261,7 +261,7 @@ pub(super) async fn members(call: ApiCall) -> Result<ApiReply, ApiError> {
             });
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 /// A member as a row that `filter` can select.

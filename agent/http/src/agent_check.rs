@@ -17,7 +17,7 @@ use super::rows::RowSelection;
 
 /// Requires write access to the check's service, or to this node for a node check. An unknown service needs no
 /// permission, because the registration fails.
-fn require(call: &ApiCall, service_id: &str) -> Result<(), ApiError> {
+fn require(call: &ApiCall, service_id: &str, given_id: &str) -> Result<(), ApiError> {
     let (guard, deps) = (&call.guard, &call.api.deps);
     if service_id.is_empty() {
         let node = deps.info.node_name.as_bytes();
@@ -25,25 +25,26 @@ fn require(call: &ApiCall, service_id: &str) -> Result<(), ApiError> {
     }
     match deps.local.service(service_id) {
         None => Ok(()),
-        Some((local, _)) => {
-            let name = local.service.name.as_bytes();
-            guard.require(AclResource::Service, name, AclAccess::Write)
-        }
+        Some((local, _)) => guard.require_for_id(
+            AclResource::Service,
+            (&local.service.name, given_id),
+            AclAccess::Write,
+        ),
     }
 }
 
 /// Requires write access to an existing check. An unknown one needs no permission, because it cannot be changed.
-fn require_on(call: &ApiCall, id: &str) -> Result<(), ApiError> {
+pub(super) fn require_on(call: &ApiCall, id: &str) -> Result<(), ApiError> {
     match call.api.deps.local.check(id) {
         None => Ok(()),
-        Some(check) => require(call, &check.record.service_id),
+        Some(check) => require(call, &check.record.service_id, id),
     }
 }
 
 pub(super) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json().await?;
     let mut check = CheckDefinition::parse(&body, UnknownKeys::Ignore)?;
-    require(&call, &check.service_id)?;
+    require(&call, &check.service_id, &check.service_id)?;
     // The id may belong to an existing check of another service: replacing it needs access to both.
     require_on(&call, &check.id)?;
     if check.token.is_empty() {
@@ -86,7 +87,7 @@ pub(super) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             }
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 pub(super) async fn pass(call: ApiCall) -> Result<ApiReply, ApiError> {

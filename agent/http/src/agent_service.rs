@@ -22,6 +22,7 @@ use super::error::ApiError;
 use super::options;
 use super::reply::ApiReply;
 use super::rows::RowSelection;
+use super::{agent_check, host_access};
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
@@ -35,9 +36,12 @@ pub(super) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if let Some(notice) = notices.iter().find(|notice| notice.is_refused) {
         return Err(ApiError::bad_request("service.setting", notice.to_string()));
     }
-    authorize(&call, &definition)?;
-    if let Some(sidecar) = &definition.sidecar {
-        authorize(&call, sidecar)?;
+    for one in [&definition]
+        .into_iter()
+        .chain(definition.sidecar.as_deref())
+    {
+        authorize(&call, one)?;
+        host_access::authorize(&call, &one.service, &definition.service)?;
     }
     keep_token(&mut definition, call.sent_token());
     let subject = format!("service {}", definition.service.id);
@@ -67,6 +71,14 @@ fn authorize(call: &ApiCall, definition: &ServiceDefinition) -> Result<(), ApiEr
     write(&service.name)?;
     // The id may belong to an existing service with another name: replacing it needs access to both.
     require_write(call, &service.id)?;
+    for check in &definition.checks {
+        agent_check::require_on(call, &check.id)?;
+    }
+    let stored = call.api.deps.local.registration(&service.id);
+    if mesh::needs_mesh_write(service, stored.as_ref().map(|local| &local.service)) {
+        call.guard
+            .require(AclResource::Mesh, b"", AclAccess::Write)?;
+    }
     // Callers of the destination are sent to its proxies.
     mesh::destination(service).map_or(Ok(()), |name| write(&name))
 }
@@ -88,9 +100,17 @@ fn require_write(call: &ApiCall, id: &str) -> Result<(), ApiError> {
     let Some(local) = call.api.deps.local.registration(id) else {
         return Ok(());
     };
-    let name = local.service.name.as_bytes();
+    call.guard.require_for_id(
+        AclResource::Service,
+        (&local.service.name, id),
+        AclAccess::Write,
+    )
+}
+
+/// A service that the caller may not read is answered like one that does not exist.
+fn may_read(call: &ApiCall, service: &v1::Service) -> bool {
     call.guard
-        .require(AclResource::Service, name, AclAccess::Write)
+        .may_read(AclResource::Service, service.name.as_bytes())
 }
 
 pub(super) async fn deregister(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -132,7 +152,7 @@ pub(super) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             }
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 pub(super) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -143,11 +163,8 @@ pub(super) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     if !known.is_empty() {
         let _slot = call.api.blocking_queries.enter(&call.api.limits(), None)?;
         let same = || {
-            call.api
-                .deps
-                .local
-                .service(&id)
-                .is_some_and(|(_, hash)| hash == known)
+            let service = call.api.deps.local.service(&id);
+            service.is_some_and(|(local, hash)| hash == known && may_read(&call, &local.service))
         };
         let changed = wait_while(changes, same);
         tokio::select! {
@@ -157,17 +174,14 @@ pub(super) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
         }
         call.renew_permissions().await?;
     }
-    let Some((local, hash)) = call.api.deps.local.service(&id) else {
+    let service = call.api.deps.local.service(&id);
+    let Some((local, hash)) = service.filter(|(local, _)| may_read(&call, &local.service)) else {
         return Err(ApiError::not_found(
             "local.service.unknown",
             format!("unknown service ID: {id}"),
         ));
     };
-    call.guard.require(
-        AclResource::Service,
-        local.service.name.as_bytes(),
-        AclAccess::Read,
-    )?;
+
     let datacenter = &call.api.deps.info.datacenter;
     let reply = ApiReply::json_from(|json| {
         records::agent_service(json, &local.service, datacenter, |json| {
@@ -192,15 +206,12 @@ fn header(text: &str) -> HeaderValue {
 
 pub(super) async fn health_by_id(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name_or(StatusCode::INTERNAL_SERVER_ERROR, "Missing service ID")?;
-    let Some(health) = call.api.deps.local.health_by_id(&id) else {
+    let health = call.api.deps.local.health_by_id(&id);
+    let Some(health) = health.filter(|health| may_read(&call, &health.service.service)) else {
         let empty = r#"{"AggregatedStatus":"critical","Service":null,"Checks":null}"#;
         return Ok(absent(&call, format!("ServiceId {id} not found"), empty));
     };
-    call.guard.require(
-        AclResource::Service,
-        health.service.service.name.as_bytes(),
-        AclAccess::Read,
-    )?;
+
     let mut json = JsonWriter::with_capacity(1_024);
     write_health(&mut json, &call, &health);
     Ok(present(&call, health.status, json))

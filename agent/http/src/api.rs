@@ -28,6 +28,7 @@ use super::observation_period::ObservationPeriod;
 use super::quantiles::RecentHistograms;
 use super::rates::{HttpRateLimits, RateLimiter};
 use super::read_backlog::ReadBacklogs;
+use super::response_memory::ResponseMemory;
 use super::route::ApiRoute;
 use super::waiting::BlockingQueryLimiter;
 use super::write_queue::WriteQueues;
@@ -37,6 +38,7 @@ pub(super) struct HttpApi {
     pub(super) deps: HttpDependencies,
     pub(super) config: HttpApiConfig,
     pub(super) cache: BodyCache,
+    pub(super) response_memory: ResponseMemory,
     /// The permissions of every request while ACLs are disabled.
     pub(super) all_allowed: Arc<dyn Authorizer>,
     /// The permissions of requests whose token does not matter: none.
@@ -77,6 +79,7 @@ impl HttpApi {
         rates.set(config.rates);
         let metrics = HttpMetrics::register(&mut deps.registry.lock(), Arc::clone(&routes));
         Arc::new(Self {
+            response_memory: ResponseMemory::default(),
             cache: BodyCache::new(config.limits.body_cache_bytes),
             all_allowed: Arc::new(AllowAll),
             nothing_allowed: without_permissions(),
@@ -155,12 +158,12 @@ impl HttpApi {
     pub(super) fn log_failure(&self, failure: &ApiError, route: Option<&str>) {
         let (status, route) = (failure.status.as_u16(), route.unwrap_or("-"));
         if !failure.status.is_server_error() {
-            tracing::debug!(http.status = status, http.route = route, reason = %failure.reason, error = %failure.text, "request refused");
+            tracing::debug!(http.status = status, http.route = route, reason = %failure.reason, error = %self.without_secrets(&failure.text), "request refused");
             return;
         }
         let now = self.deps.clock.monotonic();
         if let Some(repeated) = self.log_throttle.admit(&failure.reason, now) {
-            tracing::warn!(http.status = status, http.route = route, reason = %failure.reason, error = %failure.text, repeated, "request failed");
+            tracing::warn!(http.status = status, http.route = route, reason = %failure.reason, error = %self.without_secrets(&failure.text), repeated, "request failed");
         }
     }
 }

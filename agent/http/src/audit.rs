@@ -114,7 +114,7 @@ impl AuditTrail {
             node: self.node.clone().unwrap_or_default(),
             verb: self.method.as_str().to_owned(),
             route: route.path,
-            resource: self.resource(route, &checks),
+            resource: api.without_secrets(&self.resource(route, &checks)),
             allowed,
             status: reply.status.as_u16(),
             reason: reason.unwrap_or_default().to_owned(),

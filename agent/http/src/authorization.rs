@@ -8,25 +8,15 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use http::header::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::{Mutex, RwLock};
-use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclAccess, AclDecision, AclResource, Authorizer};
+use weft_catalog::acl::{AclAccess, AclDecision, AclResource, Authorizer};
 
 use super::api::HttpApi;
 use super::audit::AuditTrail;
 use super::denial;
 use super::error::ApiError;
 use super::permission_check::{PermissionCheck, RowFiltering};
-use super::reply::ApiReply;
 use super::route::{ApiRoute, RequiredPermission};
-
-/// Response header of lists from which rows were hidden, as in Consul.
-const ROWS_HIDDEN: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
-/// Response header with the number of hidden rows.
-const ROWS_HIDDEN_COUNT: HeaderName = HeaderName::from_static("x-weft-filtered");
-
-/// Paths of the answers that people see in the web UI.
-const DASHBOARDS: &str = "/v1/internal/ui/";
 
 /// Checks permissions for a handler. Panics if the handler checks one that its route does not declare.
 pub(super) struct RouteAuthorization {
@@ -45,8 +35,7 @@ pub(super) struct TokenEnforcement {
     client: Option<IpAddr>,
     /// The client sent no token, and that of an agent is used.
     uses_default: bool,
-    /// The request may wait for a change. What it required is then checked again.
-    may_wait: bool,
+    /// What is checked again if the permissions change during the request.
     required: Mutex<Vec<PermissionCheck>>,
     /// The caller's permissions after a wait, if they have changed.
     renewed: OnceLock<RwLock<Arc<dyn Authorizer>>>,
@@ -57,17 +46,11 @@ pub(super) struct TokenEnforcement {
 }
 
 impl TokenEnforcement {
-    pub(super) fn new(
-        api: Arc<HttpApi>,
-        client: Option<IpAddr>,
-        uses_default: bool,
-        may_wait: bool,
-    ) -> Self {
+    pub(super) fn new(api: Arc<HttpApi>, client: Option<IpAddr>, uses_default: bool) -> Self {
         Self {
             api,
             client,
             uses_default,
-            may_wait,
             required: Mutex::default(),
             renewed: OnceLock::new(),
             hidden_rows: AtomicU64::new(0),
@@ -137,6 +120,33 @@ impl RouteAuthorization {
         self.check(resource, name, access)
     }
 
+    /// As [`Self::require`], for the name of a stored record that the caller has addressed by `id`. The refusal has that id
+    /// instead of a name that the caller may not read.
+    pub(super) fn require_for_id(
+        &self,
+        resource: AclResource,
+        (name, id): (&str, &str),
+        access: AclAccess,
+    ) -> Result<(), ApiError> {
+        self.require(resource, name.as_bytes(), access)
+            .map_err(|mut refusal| {
+                if !self
+                    .authorizer()
+                    .allows(resource, name.as_bytes(), AclAccess::Read)
+                    .allowed
+                {
+                    let accessor = self.accessor();
+                    let text = weft_cluster::permission_denied_text(accessor, resource, "", access);
+                    refusal = ApiError::new(
+                        refusal.status,
+                        "acl.denied",
+                        format!("{text} for the id {id:?}"),
+                    );
+                }
+                refusal
+            })
+    }
+
     /// Whether a row may be shown. Counts the row as hidden if not, so call it once for each row.
     pub(super) fn may_read(&self, resource: AclResource, name: &[u8]) -> bool {
         let allowed = self.allows(resource, name, AclAccess::Read);
@@ -152,7 +162,14 @@ impl RouteAuthorization {
         let Some(enforcement) = &self.enforcement else {
             return true;
         };
-        self.decide(enforcement, resource, name, access).allowed
+        let allowed = self.decide(enforcement, resource, name, access).allowed;
+        if allowed && access == AclAccess::Write {
+            enforcement
+                .required
+                .lock()
+                .push(PermissionCheck::new(resource, name, access));
+        }
+        allowed
     }
 
     /// Counts a row that is hidden for a reason that [`Self::may_read`] cannot know.
@@ -247,38 +264,6 @@ impl RouteAuthorization {
         }
     }
 
-    /// Adds the number of hidden rows to a response. Callers without a token do not learn it, as in Consul: with
-    /// filters, they could find out what exists. People who use the web UI without a token learn only whether it may
-    /// omit rows.
-    pub(super) fn mark_filtered(&self, mut reply: ApiReply) -> ApiReply {
-        let Some(enforcement) = &self.enforcement else {
-            return reply;
-        };
-        if self.accessor() == ANONYMOUS_ACCESSOR {
-            if self.route.path.starts_with(DASHBOARDS) && !self.may_read_all_rows() {
-                mark_filtered(&mut reply.headers);
-            }
-            return reply;
-        }
-        let hidden_rows = enforcement.hidden_rows.load(Ordering::Relaxed);
-        if hidden_rows > 0 {
-            mark_filtered(&mut reply.headers);
-            let count = HeaderValue::from(hidden_rows);
-            reply.headers.insert(ROWS_HIDDEN_COUNT, count);
-        }
-        reply
-    }
-
-    /// Whether the caller may read all rows that this route can have, whatever exists.
-    fn may_read_all_rows(&self) -> bool {
-        let RequiredPermission::Rows(declared) = self.route.permission else {
-            return true;
-        };
-        let authorizer = self.authorizer();
-        let mut declared = declared.iter();
-        declared.all(|(resource, access)| authorizer.allows_all(*resource, *access))
-    }
-
     fn renewed(&self) -> Option<&RwLock<Arc<dyn Authorizer>>> {
         self.enforcement.as_ref()?.renewed.get()
     }
@@ -309,9 +294,7 @@ impl RouteAuthorization {
         self.trace(resource, name, access, decision.allowed);
         let check = || PermissionCheck::new(resource, name, access);
         if decision.allowed {
-            if enforcement.may_wait {
-                enforcement.required.lock().push(check());
-            }
+            enforcement.required.lock().push(check());
             return Ok(());
         }
         Err(denial::denied(
@@ -344,8 +327,4 @@ impl RouteAuthorization {
             "a handler checked {resource:?} {access:?}, which its route does not declare"
         );
     }
-}
-
-fn mark_filtered(headers: &mut HeaderMap) {
-    headers.insert(ROWS_HIDDEN, HeaderValue::from_static("true"));
 }

@@ -134,16 +134,27 @@ pub(super) async fn read(
     let api = &call.api;
     let look = |pass: &ReadPass<'_>| {
         call.guard.restart_count();
-        look(pass)
+        if !call.names_only_hidden_rows() {
+            return look(pass);
+        }
+        let state = &CatalogState::default();
+        look(&ReadPass {
+            reader: state.read(pass.trace),
+            state,
+            ..*pass
+        })
     };
     if let Some(found) = read_by_lease(call, &options, form, &look) {
-        let reply = ReadFreshness::BY_LEASE.to_reply(found, form);
-        return Ok(call.guard.mark_filtered(reply));
+        let mut reply = ReadFreshness::BY_LEASE.to_reply(found, form);
+        if api.response_memory.try_reserve(&mut reply) {
+            return Ok(call.mark_filtered(reply));
+        }
     }
     let freshness = match &call.view {
         Some(view) => ReadFreshness::of_view(view),
         None => ReadFreshness::establish(api, &options, form).await?,
     };
+    call.renew_if_outdated().await?;
     let eyes = call
         .view
         .as_deref()
@@ -165,7 +176,21 @@ pub(super) async fn read(
         (true, Some(view)) => ReadFreshness::of_view(view),
         (true, None) => freshness.refresh(api).await,
     };
-    Ok(call.guard.mark_filtered(freshness.to_reply(found, form)))
+    let mut reply = freshness.to_reply(found, form);
+    if !api.response_memory.try_reserve(&mut reply) {
+        // The body is built again once there is room for it. Boxed, because that is rare.
+        let reserved = Box::pin(api.response_memory.wait_for_room(reply)).await?;
+        call.renew_permissions().await?;
+        let found = evaluate_read(
+            (&eyes.state(), eyes.peer(call)),
+            None,
+            &ReadTrace::off(),
+            &look,
+        );
+        reply = freshness.to_reply(found, form);
+        reply.memory = Some(reserved);
+    }
+    Ok(call.mark_filtered(reply))
 }
 
 /// A default read that relies on the leader's lease, if `performance.lease_reads` is set. `None`: other servers must

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
@@ -13,8 +14,10 @@ use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap};
 use http::request::Parts;
 use hyper::body::Incoming;
 use serde_json::Value;
+use tokio::sync::mpsc;
 use weft_catalog::CatalogState;
 use weft_cluster::ReadConsistency;
+use weft_cluster::StateFreshness;
 use weft_proto::json::decode;
 use weft_proto::v1;
 
@@ -26,11 +29,12 @@ use super::cached_reads::PinnedView;
 use super::error::ApiError;
 use super::options::ReadOptions;
 use super::query::{QueryString, percent_decode};
+use super::reply::ApiReply;
 use super::request_token::{RequestCaller, sent_token};
 use super::route::{ApiRoute, RequiredPermission};
 
-/// Parameters of requests that may wait for a change.
-const WAITING: [&str; 3] = ["index", "hash", "topic"];
+/// Pause between two checks of the token of a response that lasts.
+const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A parsed and routed request, with everything its handler needs.
 pub(super) struct ApiCall {
@@ -49,6 +53,8 @@ pub(super) struct ApiCall {
     trail: Option<Arc<AuditTrail>>,
     /// Catalog index of the last write; 0: nothing was written.
     written: AtomicU64,
+    /// On servers with ACLs: index of the tables by which the permissions were last resolved.
+    acl_index: Option<AtomicU64>,
     body: Option<CallBody>,
 }
 
@@ -69,10 +75,11 @@ impl ApiCall {
         (client, node): (Option<IpAddr>, Option<String>),
         (caller, trail): (RequestCaller, Option<Arc<AuditTrail>>),
     ) -> Self {
-        let enforcement = api.deps.access.is_enabled().then(|| {
-            let may_wait = WAITING.iter().any(|parameter| query.has(parameter));
-            TokenEnforcement::new(Arc::clone(&api), client, caller.uses_default, may_wait)
-        });
+        let enforcement = api
+            .deps
+            .access
+            .is_enabled()
+            .then(|| TokenEnforcement::new(Arc::clone(&api), client, caller.uses_default));
         let guard = RouteAuthorization::new(route, caller.authorizer, enforcement, trail.clone());
         Self {
             api,
@@ -86,6 +93,7 @@ impl ApiCall {
             default_token: caller.default_token,
             trail,
             written: AtomicU64::new(0),
+            acl_index: caller.acl_index.map(AtomicU64::new),
             body: Some(request.1),
         }
     }
@@ -127,14 +135,84 @@ impl ApiCall {
         self.guard.renew(fresh)
     }
 
+    /// As [`Self::renew_permissions`], if the ACL tables of this server have changed since the request began.
+    pub(super) async fn renew_if_outdated(&self) -> Result<(), ApiError> {
+        let Some((known, current)) = self
+            .acl_index
+            .as_ref()
+            .zip(self.api.deps.access.acl_index())
+        else {
+            return Ok(());
+        };
+        if known.swap(current, Ordering::Relaxed) == current {
+            return Ok(());
+        }
+        // Boxed, because it is large, and rarely needed.
+        Box::pin(self.renew_permissions()).await
+    }
+
+    /// Waits until the state is as fresh as `consistency` requires. The permissions are then those of that state: a server
+    /// that was behind may have learned that the token is deleted.
+    pub(super) async fn barrier(
+        &self,
+        consistency: ReadConsistency,
+    ) -> Result<StateFreshness, ApiError> {
+        let freshness = self.api.deps.backend.barrier(consistency).await?;
+        self.renew_if_outdated().await?;
+        Ok(freshness)
+    }
+
+    /// 200 with a body that is still being produced. It ends when the token is deleted, expires or gets other rights.
+    pub(super) fn stream(
+        &self,
+        content_type: &'static str,
+        mut source: mpsc::Receiver<std::io::Result<Bytes>>,
+    ) -> ApiReply {
+        if !self.guard.is_enforced() {
+            return ApiReply::stream(content_type, source);
+        }
+        let (access, secret) = (
+            self.api.deps.access.clone(),
+            weft_identity::Secret::new(self.token().to_owned()),
+        );
+        let rights = self.guard.authorizer().fingerprint();
+        let changed = async move {
+            loop {
+                tokio::time::sleep(STREAM_CHECK_INTERVAL).await;
+                if !access
+                    .authorizer(secret.reveal())
+                    .await
+                    .is_ok_and(|now| now.fingerprint() == rights)
+                {
+                    return;
+                }
+            }
+        };
+        let (sender, stream) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let forward = async {
+                while let Some(piece) = source.recv().await {
+                    if sender.send(piece).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                () = forward => {}
+                () = sender.closed() => {}
+                () = changed => drop(sender.send(Err(std::io::Error::other("the rights of the token have changed"))).await),
+            }
+        });
+        ApiReply::stream(content_type, stream)
+    }
+
     /// The state by whose rows permissions for a change are checked. With ACLs, it contains everything that was committed
     /// before the request: the rows of a server that is behind could have had other names.
     pub(super) async fn state_for_permissions(&self) -> Result<Arc<CatalogState>, ApiError> {
-        let backend = &self.api.deps.backend;
         if self.guard.is_enforced() {
-            backend.barrier(ReadConsistency::Default).await?;
+            self.barrier(ReadConsistency::Default).await?;
         }
-        Ok(backend.state())
+        Ok(self.api.deps.backend.state())
     }
 
     /// Node of the agent that forwarded the request, if any.
@@ -266,8 +344,24 @@ impl ApiCall {
         &self,
         command: v1::stamped::Command,
     ) -> Result<v1::Outcome, ApiError> {
-        let backend = &self.api.deps.backend;
-        let outcome = backend.write_as(command, self.guard.accessor()).await?;
+        let (backend, accessor) = (&self.api.deps.backend, self.guard.accessor());
+        let checked = match &self.acl_index {
+            Some(index) => {
+                backend
+                    .write_checked(command.clone(), accessor, index.load(Ordering::Relaxed))
+                    .await?
+            }
+            None => None,
+        };
+        let outcome = match checked {
+            Some(outcome) => outcome,
+            None => {
+                if self.acl_index.is_some() {
+                    self.barrier(ReadConsistency::Default).await?;
+                }
+                backend.write_as(command, accessor).await?
+            }
+        };
         self.written.store(outcome.index, Ordering::Relaxed);
         if let Some(trail) = &self.trail {
             trail.set_index(outcome.index);

@@ -186,7 +186,7 @@ pub(super) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
 /// The state with everything that was committed before the request.
 async fn fresh_state(call: &ApiCall) -> Result<Arc<CatalogState>, ApiError> {
     let backend = &call.api.deps.backend;
-    backend.barrier(ReadConsistency::Default).await?;
+    call.barrier(ReadConsistency::Default).await?;
     Ok(backend.state())
 }
 

@@ -69,6 +69,9 @@ fn authorize_service(
     write(call, AclResource::Service, &service.name)?;
     // The id may belong to an existing service with another name.
     write_service(call, reader, node, &service.id)?;
+    if mesh::needs_mesh_write(service, reader.txn_service(node, service).map(|row| &**row)) {
+        write(call, AclResource::Mesh, "")?;
+    }
     // Callers of the destination are sent to its proxies.
     match mesh::destination(service) {
         Some(destination) => write(call, AclResource::Service, &destination),
@@ -139,7 +142,10 @@ fn write_service(
         ..v1::Service::default()
     };
     match reader.txn_service(node, &wanted) {
-        Some(stored) => write(call, AclResource::Service, &stored.name),
+        Some(stored) => {
+            call.guard
+                .require_for_id(AclResource::Service, (&stored.name, id), AclAccess::Write)
+        }
         None => Ok(()),
     }
 }
@@ -149,7 +155,11 @@ fn write_owner(call: &ApiCall, check: &v1::Check) -> Result<(), ApiError> {
     if check.service_id.is_empty() {
         write(call, AclResource::Node, &check.node)
     } else {
-        write(call, AclResource::Service, &check.service_name)
+        call.guard.require_for_id(
+            AclResource::Service,
+            (&check.service_name, &check.id),
+            AclAccess::Write,
+        )
     }
 }
 

@@ -245,6 +245,8 @@ pub struct AgentInfo {
     pub grpc_tls_port: i32,
     /// `DebugConfig` of `/v1/agent/self`: the effective configuration with secrets masked.
     pub debug_config: serde_json::Value,
+    /// What a registration may only use with the right to write this agent.
+    pub places: super::AgentPlaces,
 }
 
 impl AgentInfo {

@@ -111,7 +111,7 @@ pub(super) fn is_requested(call: &ApiCall) -> Result<bool, ApiError> {
 /// Errors: the refusal that the change would get.
 pub(super) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiReply, ApiError> {
     let backend = &call.api.deps.backend;
-    backend.barrier(ReadConsistency::Default).await?;
+    call.barrier(ReadConsistency::Default).await?;
     let before = backend.state();
     let after = before.preview(Command::ConfigEntry(change.command()))?;
     let expected = change.expected.filter(|index| *index != PLAN_ONLY_INDEX);
@@ -159,7 +159,7 @@ pub(super) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
             plan.write(json, call);
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 impl PlannedChange {

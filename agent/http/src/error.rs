@@ -79,6 +79,12 @@ impl ApiError {
         self
     }
 
+    /// Adds a sentence to the text.
+    pub(super) fn with_hint(mut self, hint: &str) -> Self {
+        self.text = format!("{}: {hint}", self.text).into();
+        self
+    }
+
     /// Replaces 400 by 500, for endpoints where Consul reports invalid requests as its own failures.
     pub(super) fn into_internal(mut self) -> Self {
         if self.status == StatusCode::BAD_REQUEST {

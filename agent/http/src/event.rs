@@ -89,7 +89,7 @@ fn list_events(call: &ApiCall, name: &str) -> (u64, ApiReply) {
     });
     let index = events.last().map_or(1, AgentUserEvent::index);
     let reply = ApiReply::json_from(|json| json.list(&events, write));
-    let reply = call.guard.mark_filtered(reply);
+    let reply = call.mark_filtered(reply);
     (index, reply.with(INDEX, HeaderValue::from(index)))
 }
 

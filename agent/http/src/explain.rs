@@ -214,7 +214,9 @@ fn require_service(call: &ApiCall, service: &str) -> Result<(), ApiError> {
 /// an old state explains more than an error does.
 async fn catch_up(call: &ApiCall) -> Result<bool, ApiError> {
     let backend = &call.api.deps.backend;
-    match backend.barrier(call.options()?.consistency).await {
+    let fresh = backend.barrier(call.options()?.consistency).await;
+    call.renew_if_outdated().await?;
+    match fresh {
         Ok(freshness) => Ok(freshness.known_leader),
         Err(ReadError::NoLeader | ReadError::Timeout(_)) => {
             backend.barrier(ReadConsistency::Stale).await?;

@@ -4,6 +4,7 @@
 //! Never: limits or serves a connection; [`super::serve`] does.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +111,11 @@ async fn bind_unix(path: &Path, mode: Option<u32>) -> std::io::Result<UnixListen
     let listener = match UnixListener::bind(path) {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             let answered = tokio::net::UnixStream::connect(path).await;
-            if !answered.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused) {
+            let is_socket = std::fs::symlink_metadata(path)?.file_type().is_socket();
+            if !is_socket
+                || !answered
+                    .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+            {
                 return Err(error);
             }
             std::fs::remove_file(path)?;

@@ -32,7 +32,7 @@ pub(super) async fn stream(call: ApiCall) -> Result<ApiReply, ApiError> {
         .monitor(level, json)
         .map_err(|text| ApiError::too_many("agent.monitor.too_many", text))?;
     let stopping = call.api.stopping.clone();
-    Ok(ApiReply::stream(
+    Ok(call.stream(
         "text/plain; charset=utf-8",
         forward_until(lines, stopping.cancelled_owned()),
     ))

@@ -86,7 +86,7 @@ pub(super) async fn transfer_leader(call: ApiCall) -> Result<ApiReply, ApiError>
 async fn current(call: &ApiCall) -> Result<v1::AutopilotConfig, ApiError> {
     let options = call.options()?;
     let backend = &call.api.deps.backend;
-    backend.barrier(options.consistency).await?;
+    call.barrier(options.consistency).await?;
     Ok(backend.state().read(&ReadTrace::off()).autopilot().rows)
 }
 

@@ -88,11 +88,7 @@ fn may_write(call: &ApiCall, query: &PreparedQuery) -> Result<(), ApiError> {
 async fn change(call: &ApiCall, verb: Verb, query: PreparedQuery) -> Result<ApiReply, ApiError> {
     let mut tries = RENAMES_MAX;
     loop {
-        call.api
-            .deps
-            .backend
-            .barrier(ReadConsistency::Default)
-            .await?;
+        call.barrier(ReadConsistency::Default).await?;
         let judged = current(call, &query.id);
         if let Some(judged) = &judged {
             may_write(call, judged)?;

@@ -19,6 +19,7 @@ use weft_proto::json::write::pretty;
 use weft_cluster::RelayedBody;
 
 use super::permission_check::RowFiltering;
+use super::response_memory::holding;
 
 /// Response header with the index from which a blocking query goes on.
 pub(super) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
@@ -90,6 +91,8 @@ pub(super) struct ApiReply {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) content: ReplyContent,
+    /// Its share of the memory for large responses.
+    pub(super) memory: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl ApiReply {
@@ -98,6 +101,7 @@ impl ApiReply {
             status: StatusCode::OK,
             headers: HeaderMap::new(),
             content,
+            memory: None,
         }
     }
 
@@ -145,7 +149,7 @@ impl ApiReply {
             .with(CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
-    /// 200 with a body that is still being produced.
+    /// 200 with a body that is still being produced. Handlers use [`super::call::ApiCall::stream`].
     pub(super) fn stream(
         content_type: &'static str,
         stream: mpsc::Receiver<Result<Bytes, std::io::Error>>,
@@ -161,6 +165,7 @@ impl ApiReply {
             status: head.status,
             headers: head.headers,
             content: ReplyContent::Relayed(body),
+            memory: None,
         }
     }
 
@@ -189,6 +194,7 @@ impl ApiReply {
             status,
             mut headers,
             content,
+            memory,
         } = self;
         headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
         let body = match content {
@@ -215,7 +221,7 @@ impl ApiReply {
                 let packed = accepts_gzip && bytes.len() >= GZIP_MIN_BYTES;
                 let bytes = if packed { gzip(&bytes) } else { bytes };
                 mark_gzip(&mut headers, packed);
-                Body::from(bytes)
+                Body::from(holding(bytes, memory))
             }
             ReplyContent::Shared(shared) => {
                 describe(&mut headers, BodyKind::Json);
@@ -227,7 +233,7 @@ impl ApiReply {
                     (true, false) => pretty(&shared.plain).into(),
                     (true, true) => gzip(&pretty(&shared.plain)),
                 };
-                Body::from(bytes)
+                Body::from(holding(bytes, memory))
             }
         };
         let mut response = Response::new(body);

@@ -32,6 +32,8 @@ pub(super) struct RequestCaller {
     pub(super) default_token: Option<Arc<str>>,
     /// The request had no token: this agent's default token is used, or that of the agent that forwarded the request.
     pub(super) uses_default: bool,
+    /// Index of the ACL tables before the token was resolved; `None` on client agents, and if ACLs are disabled.
+    pub(super) acl_index: Option<u64>,
 }
 
 /// The token that the client sent; empty if it sent none. The query parameter takes precedence over the headers.
@@ -69,8 +71,10 @@ impl HttpApi {
                 authorizer: Arc::clone(&self.all_allowed),
                 default_token: None,
                 uses_default: false,
+                acl_index: None,
             });
         }
+        let acl_index = self.deps.access.acl_index();
         let sent = sent_token(query, headers);
         let default_token = if sent.is_empty() && !is_forwarded {
             self.default_token()
@@ -94,6 +98,7 @@ impl HttpApi {
             authorizer,
             default_token,
             uses_default,
+            acl_index,
         })
     }
 

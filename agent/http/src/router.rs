@@ -19,6 +19,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tower::{Service, service_fn};
+use weft_cluster::ReadConsistency;
 
 use super::api::HttpApi;
 use super::audit::AuditTrail;
@@ -27,8 +28,10 @@ use super::call::{ApiCall, CallBody};
 use super::clean_path;
 use super::error::ApiError;
 use super::primary_datacenter::PrimaryChange;
+use super::query::QueryString;
 use super::relay::take_origin;
 use super::reply::ApiReply;
+use super::route::ApiRoute;
 use super::route::is_local;
 use super::routed_handler::RoutedHandler;
 use super::table::TABLE;
@@ -394,6 +397,9 @@ async fn dispatch(
         (_, None) => CallBody::Whole(Bytes::new()),
     };
     api.check_audit_log(route)?;
+    if api.deps.access.acl_index().is_some() && needs_current_tokens(route, &query) {
+        api.deps.backend.barrier(ReadConsistency::Default).await?;
+    }
     let caller = api
         .resolve_caller(route, &query, &head.headers, is_forwarded)
         .await?;
@@ -417,6 +423,23 @@ async fn dispatch(
         Some(redirect) => Ok(redirect),
         None => result,
     }
+}
+
+/// Whether a server must catch up before it resolves the token, because the request acts without a write to the log or a
+/// read that would notice newer tables ([`ApiCall::write`], [`ApiCall::barrier`]).
+fn needs_current_tokens(route: &ApiRoute, query: &QueryString) -> bool {
+    let paths = [
+        "/v1/snapshot",
+        "/v1/operator/",
+        "/v1/connect/ca/",
+        "/v1/peering",
+        "/v1/acme/",
+        "/v1/internal/connect/ca/",
+    ];
+    let acts = route.method != Method::GET || (route.path == "/v1/snapshot" && !query.has("stale"));
+    // Gossip keys can be changed without a leader.
+    acts && route.path != "/v1/operator/keyring"
+        && paths.iter().any(|path| route.path.starts_with(path))
 }
 
 fn unknown_path(path: &str, query: Option<&str>) -> Result<ApiReply, ApiError> {

@@ -19,7 +19,7 @@ use super::error::ApiError;
 use super::reply::SharedBody;
 
 /// Parameters that do not affect the content of a response.
-const NOT_CONTENT: [&str; 8] = [
+pub(super) const NOT_CONTENT: [&str; 8] = [
     "index",
     "wait",
     "stale",

@@ -35,7 +35,7 @@ pub(super) async fn save(call: ApiCall) -> Result<ApiReply, ApiError> {
         Duration::ZERO
     };
     let stall = call.api.limits().stall_timeout;
-    let reply = ApiReply::stream("application/x-gzip", relay(stream, stall));
+    let reply = call.stream("application/x-gzip", relay(stream, stall));
     let known = HeaderValue::from_static(if meta.known_leader { "true" } else { "false" });
     Ok(reply
         .with(
@@ -83,12 +83,24 @@ pub(super) async fn restore(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let (sender, source): (_, SnapshotSource) = mpsc::channel(PIECES_WAITING_MAX);
     let stalled = Arc::new(OnceLock::new());
     let feeding = tokio::spawn(feed(body, sender, Arc::clone(&stalled)));
-    let restored = call.api.deps.operator.snapshot_restore(source).await;
+    let without_keys = call.query.has("without-keys");
+    let restored = call
+        .api
+        .deps
+        .operator
+        .snapshot_restore(source, without_keys)
+        .await;
     feeding.abort();
     match (restored, stalled.get()) {
-        (Ok(()), _) => {
+        (Ok(warnings), _) => {
             announce_restore(&call).await;
-            Ok(ApiReply::empty())
+            // Consul's response has no body.
+            Ok(match warnings.is_empty() {
+                true => ApiReply::empty(),
+                false => ApiReply::json_from(|json| {
+                    json.object(|json| json.key("Warnings").strings(&warnings))
+                }),
+            })
         }
         // Return the stalled upload as the cause, not the server role's error about an incomplete archive.
         (Err(_), Some(failure)) => Err(failure.clone()),

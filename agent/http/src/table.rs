@@ -18,8 +18,8 @@ use super::{
     acl, acme, agent, agent_check, agent_service, autopilot, canary, catalog, config_entry,
     connect_ca, coordinate, discovery_chain, edges, event, explain, health, host, intention,
     internal_ui, join_token, keyring, kv, monitor, observation, openapi, operator, peered_services,
-    peering, prepared_query, proxies, replicated_rows, service_topology, session, snapshot, status,
-    telemetry, txn, views_endpoint,
+    peering, prepared_query, proxies, replicated_rows, revoke, service_topology, session, snapshot,
+    status, telemetry, txn, views_endpoint,
 };
 
 /// Converts an async function to a [`RouteHandler`].
@@ -85,8 +85,16 @@ const QUERIES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
 const SESSION_WRITE: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Session, AclAccess::Write)]);
 const CATALOG_WRITE: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Mesh, AclAccess::Write),
     (AclResource::Node, AclAccess::Write),
     (AclResource::Service, AclAccess::Write),
+]);
+/// The others only for checks of other owners, mesh gateways, and paths and ports of the agent.
+const SERVICE_REGISTER: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Service, AclAccess::Write),
+    (AclResource::Node, AclAccess::Write),
+    (AclResource::Mesh, AclAccess::Write),
+    (AclResource::Agent, AclAccess::Write),
 ]);
 const SERVICE_WRITE: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write)]);
@@ -124,6 +132,11 @@ const JOIN_TOKEN_CREATE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Operator, AclAccess::Write),
     (AclResource::Node, AclAccess::Write),
 ]);
+/// It deletes tokens and cuts services off, which needs both.
+const NODE_REVOKE: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Operator, AclAccess::Write),
+    (AclResource::Acl, AclAccess::Write),
+]);
 const KEYS_SEEN: RequiredPermission = RequiredPermission::Rows(&[
     (AclResource::Key, AclAccess::Read),
     (AclResource::Key, AclAccess::List),
@@ -154,6 +167,7 @@ const CANARY_START: RequiredPermission = RequiredPermission::Named(&[
 const CANARY_CHANGE: RequiredPermission =
     RequiredPermission::PathName(AclResource::Service, AclAccess::Write);
 const TXN: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Mesh, AclAccess::Write),
     (AclResource::Key, AclAccess::Read),
     (AclResource::Key, AclAccess::Write),
     (AclResource::KeyPrefix, AclAccess::Write),
@@ -236,7 +250,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the services registered at this agent.", "api-docs/agent/service#list-services"),
     route(GET, "/v1/agent/service/", SERVICE_READ, &["hash", "wait"], to!(agent_service::get),
         "Shows one service registered at this agent, optionally after waiting for a change.", "api-docs/agent/service#get-service-configuration"),
-    route(PUT, "/v1/agent/service/register", SERVICE_WRITE, &["replace-existing-checks"], to!(agent_service::register),
+    route(PUT, "/v1/agent/service/register", SERVICE_REGISTER, &["replace-existing-checks"], to!(agent_service::register),
         "Registers a service at this agent.", "api-docs/agent/service#register-service"),
     route(PUT, "/v1/agent/service/deregister/", SERVICE_WRITE, NONE, to!(agent_service::deregister),
         "Removes a service from this agent.", "api-docs/agent/service#deregister-service"),
@@ -437,6 +451,12 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the open join tokens, and those of the last day.", "weft"),
     route(DELETE, "/v1/operator/join-token/", OPERATOR_WRITE, NONE, to!(join_token::revoke),
         "Revokes a join token.", "weft"),
+    route(PUT, "/v1/operator/revoked/", NODE_REVOKE, NONE, to!(revoke::revoke),
+        "Locks a machine out: ends its membership, certificate, tokens and leaf certificates.", "weft"),
+    route(DELETE, "/v1/operator/revoked/", NODE_REVOKE, NONE, to!(revoke::undo),
+        "Admits the certificates of a revoked machine again.", "weft"),
+    route(GET, "/v1/operator/revoked", OPERATOR_READ, READ, to!(revoke::list),
+        "Lists the revoked machines.", "weft"),
     route(GET, "/v1/operator/keyring", KEYRING_READ, &["relay-factor", "local-only"], to!(keyring::list),
         "Lists the gossip keys of all members.", "api-docs/operator/keyring#list-gossip-encryption-keys"),
     route(POST, "/v1/operator/keyring", KEYRING_WRITE, &["relay-factor", "local-only"], to!(keyring::install),
@@ -497,7 +517,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
     // Snapshots
     route(GET, "/v1/snapshot", RequiredPermission::Fixed(AclResource::Acl, AclAccess::Write), &["stale"], to!(snapshot::save),
         "Streams an archive of the whole state.", "api-docs/snapshot#generate-snapshot"),
-    route(PUT, "/v1/snapshot", RequiredPermission::Fixed(AclResource::Acl, AclAccess::Write), NONE, to!(snapshot::restore),
+    route(PUT, "/v1/snapshot", RequiredPermission::Fixed(AclResource::Acl, AclAccess::Write), &["without-keys"], to!(snapshot::restore),
         "Replaces the whole state with that of an archive.", "api-docs/snapshot#restore-snapshot"),
     // Access control
     route(PUT, "/v1/acl/bootstrap", RequiredPermission::Public("it creates the first token, and works only once"), NONE, to!(acl::bootstrap::create),

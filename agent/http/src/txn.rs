@@ -183,11 +183,14 @@ async fn authorize(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<Option<ApiReply>
 async fn read_only(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<ApiReply, ApiError> {
     let options = call.options()?;
     let backend = &call.api.deps.backend;
-    let meta = backend.barrier(options.consistency).await?;
+    let meta = call.barrier(options.consistency).await?;
     let outcome = backend.state().read(&ReadTrace::off()).txn_read(ops);
     let nanos = u64::try_from(meta.last_contact.as_nanos()).unwrap_or(u64::MAX);
     let known = if meta.known_leader { "true" } else { "false" };
-    let reply = reply(call, outcome, Some((nanos, meta.known_leader)));
+    let mut reply = reply(call, outcome, Some((nanos, meta.known_leader)));
+    if !call.api.response_memory.try_reserve(&mut reply) {
+        return Err(super::response_memory::no_room());
+    }
     Ok(reply
         .with(KNOWN_LEADER, HeaderValue::from_static(known))
         .with(LAST_CONTACT, HeaderValue::from(millis(meta.last_contact))))
@@ -204,7 +207,7 @@ fn reply(call: &ApiCall, mut outcome: v1::TxnOutcome, read: Option<(u64, bool)>)
         StatusCode::CONFLICT
     };
     let reply = ApiReply::json(json.into_bytes()).status(status);
-    call.guard.mark_filtered(reply)
+    call.mark_filtered(reply)
 }
 
 fn may_read(call: &ApiCall, row: &v1::TxnResult) -> bool {
@@ -255,11 +258,15 @@ fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)
         Some(Op::Service(op)) => {
             let wanted = op.service.clone().unwrap_or_default();
             let there = reader.txn_service(&op.node, &wanted);
+            let needs_mesh =
+                makes(op.verb) && mesh::needs_mesh_write(&wanted, there.map(|row| &**row));
             let there = there.map(|row| row.name.clone());
             let mut names = changed(op.verb, there, wanted.name.clone());
             // Callers of the destination are sent to its proxies.
             names.extend(mesh::destination(&wanted).filter(|_| makes(op.verb)));
-            write(AclResource::Service, names)
+            let mut rights: Vec<_> = write(AclResource::Service, names);
+            rights.extend(needs_mesh.then(|| (AclResource::Mesh, String::new())));
+            rights
         }
         Some(Op::Check(op)) => {
             let wanted = op.check.clone().unwrap_or_default();

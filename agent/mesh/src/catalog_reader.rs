@@ -166,6 +166,11 @@ impl CatalogReader {
         known.then_some(found)
     }
 
+    /// Why the servers refuse the view of a topic, if they do.
+    pub(super) fn refusal(&self, topic: &ViewTopic) -> Option<String> {
+        Some(self.views.as_ref()?.refusal(topic)?.to_string())
+    }
+
     /// Runs reads of data without which proxies can work: whether it is known and confirmed does not matter for their
     /// progress.
     pub(super) fn optionally<T>(&self, read: impl FnOnce(&Self) -> T) -> T {

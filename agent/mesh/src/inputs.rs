@@ -344,6 +344,29 @@ impl CatalogInputReader {
         }
     }
 
+    /// The data of a proxy that the servers refuse to send, so that it is unknown.
+    pub(super) fn refused_views(&self, proxy: &ProxyRegistration) -> Vec<ProxyProblem> {
+        let intentions = ViewTopic::config_entry(Kind::ServiceIntentions, &proxy.destination_name);
+        let upstreams = proxy.upstreams.iter().map(|upstream| {
+            (
+                format!("the instances of {}", upstream.name),
+                ViewTopic::connect(&upstream.name),
+            )
+        });
+        let topics = upstreams.chain([(
+            "the intentions, so all callers are refused".to_owned(),
+            intentions,
+        )]);
+        let refused = topics.filter_map(|(what, topic)| {
+            let why = self.catalog.refusal(&topic)?;
+            Some(ProxyProblem::new(
+                "proxy.view_refused",
+                format!("no token on this machine may read {what}: {why}"),
+            ))
+        });
+        refused.collect()
+    }
+
     /// Whether the `mesh` entry turns on audit mode. While the entry is not known, intentions are enforced.
     fn audits_all(&self) -> bool {
         let mesh = self.entry(Kind::Mesh, MESH_ENTRY);

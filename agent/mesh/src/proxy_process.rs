@@ -7,6 +7,7 @@
 
 use std::fs::{File, Permissions};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream as StdStream};
 use std::path::{Path, PathBuf};
@@ -258,7 +259,12 @@ impl ProxyProcessManager {
         link.process.index = index;
         if !self.path(CRASH_LOG).exists() {
             self.make_dir()?;
-            File::create(self.path(CRASH_LOG))?;
+            File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(self.path(CRASH_LOG))?;
         }
         self.metrics.applied(index);
         if faults.is_empty() && std::mem::take(&mut self.replace_after_snapshot) {
@@ -330,7 +336,12 @@ impl ProxyProcessManager {
         }
         let control = with_short_path(&path, |path| UnixListener::bind(path))?;
         std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
-        let last_words = File::create(self.path(CRASH_LOG))?;
+        let last_words = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(self.path(CRASH_LOG))?;
         let child = process::start(ProxyProcessOptions {
             program: &self.config.program,
             control: &control,

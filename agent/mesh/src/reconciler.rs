@@ -636,6 +636,7 @@ impl MeshReconciler {
         };
         let of_intentions = [&known.intentions.exact, &known.intentions.any].map(Clone::clone);
         let (mut plan, mut problems) = compile::plan(known, &seen.node);
+        problems.extend(self.inputs.refused_views(registration));
         self.add_other_clusters(&mut plan, seen);
         if let Some(inbound) = &mut plan.inbound {
             inbound.ports = compile::named_ports(registration, ports);

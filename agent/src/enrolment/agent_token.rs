@@ -52,6 +52,35 @@ pub(super) async fn create(
     Ok(secret)
 }
 
+/// Whether a token is meant for this node: it has the node's identity, or a rule for exactly its name. Agents of earlier
+/// versions renew their certificate without sending their token.
+pub(super) fn exists_for(state: &CatalogState, node: &str, datacenter: &str) -> bool {
+    let is_for_node = |rule: &v1::AclRule| {
+        rule.resource() == v1::AclRuleResource::Node
+            && rule.access() == v1::AclRuleAccess::Write
+            && !rule.prefix
+            && rule.label.eq_ignore_ascii_case(node)
+    };
+    let trace = ReadTrace::off();
+    let reader = state.read(&trace);
+    let names_node = |identities: &[v1::AclNodeIdentity], policy_ids: &[String]| {
+        let mut policies = policy_ids
+            .iter()
+            .filter_map(|id| reader.acl_policy(id).rows);
+        identities.iter().any(|identity| {
+            identity.node_name.eq_ignore_ascii_case(node) && identity.datacenter == datacenter
+        }) || policies.any(|policy| policy.parsed.iter().any(is_for_node))
+    };
+    reader.acl_tokens().rows.iter().any(|token| {
+        let mut roles = token
+            .role_ids
+            .iter()
+            .filter_map(|id| reader.acl_role(id).rows);
+        names_node(&token.node_identities, &token.policy_ids)
+            || roles.any(|role| names_node(&role.node_identities, &role.policy_ids))
+    })
+}
+
 /// The id of the join token with this secret.
 fn join_token_id(state: &CatalogState, secret: &[u8]) -> Option<String> {
     let (hash, trace) = (enrolment::secret_hash(secret), ReadTrace::off());

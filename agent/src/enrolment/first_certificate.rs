@@ -5,13 +5,13 @@
 //! Never: sends the token's secret to a host that has not authenticated as a server of the token's cluster.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use serde_json::{Map, Value, json};
 use weft_config::{ConfigSources, MachineFacts, RuntimeConfig};
 use weft_identity::enrolment::JoinToken;
+use weft_identity::enrolment::secret_hash;
 use weft_identity::tls::TlsSettings;
 use weft_identity::{CertificateFields, SealingKey, Secret, TlsContext, files, pki};
 use weft_proto::clock::{Clock, SystemClock};
@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 const PRIVATE: u32 = 0o600;
 
 /// Returns the settings that came with the agent's certificate, in JSON, as an additional source of its configuration. An
-/// agent with a join token but without a certificate requests one first.
+/// agent with a join token that it has not used yet requests a certificate first.
 ///
 /// Errors: the token is invalid, no server could be reached, or the servers refused; with the remedy. The token may be
 /// used up then, but it is safe to repeat the request with the same token and data directory.
@@ -40,6 +40,8 @@ pub fn enrolled(
 ) -> anyhow::Result<Option<Secret<String>>> {
     let token = match (&config.enrolment.token, &config.enrolment.token_file) {
         (Some(text), _) => Some(text.clone()),
+        // The file may be deleted once the token is used.
+        (None, Some(path)) if !path.exists() && has_settings(config) => None,
         (None, Some(path)) => Some(read_token(path)?),
         (None, None) => None,
     };
@@ -54,10 +56,7 @@ pub fn enrolled(
     let Some(data_dir) = &config.data_dir else {
         return Ok(None);
     };
-    let is_enrolled = IdentityFiles::below(data_dir, &SealingKey::none())
-        .settings
-        .path()
-        .exists();
+    let is_enrolled = has_settings(config);
     if !is_enrolled && token.is_none() {
         return Ok(None);
     }
@@ -66,28 +65,55 @@ pub fn enrolled(
         IdentityFiles::below(data_dir, &sealing_key(config)?),
         SystemClock::new(),
     );
-    let token = match token {
-        Some(token) if !is_enrolled || !is_current(&files, &clock) => token,
-        _ => return saved_settings(&files).map(Some),
+    let has_identity = is_enrolled && is_current(&files, &clock);
+    let Some(token) = token else {
+        return saved_settings(&files).map(Some);
     };
-    let token = JoinToken::parse(&token, clock.wall())?;
-    check_name(request, machine, &token)?;
+    let token = match JoinToken::parse(&token, clock.wall()) {
+        // The token of the first start is usually still in the configuration.
+        Err(_) if has_identity => return saved_settings(&files).map(Some),
+        token => token?,
+    };
+    if has_identity
+        && std::fs::read(&files.used_token)
+            .is_ok_and(|used| used == secret_hash(&token.ticket().secret))
+    {
+        return saved_settings(&files).map(Some);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start a thread for the join request")?;
-    runtime.block_on(request_from_servers(&files, &token, &clock))?;
+    let rounds = if has_identity { 1 } else { ROUNDS };
+    let requested = check_name(request, machine, &token)
+        .and_then(|()| runtime.block_on(request_from_servers(&files, &token, rounds, &clock)));
+    match requested {
+        Err(cause) if has_identity => weft_config::stderr::note!(
+            "the join token was not accepted ({cause:#}); this agent keeps the identity that it has"
+        ),
+        requested => requested?,
+    }
     saved_settings(&files).map(Some)
+}
+
+fn has_settings(config: &RuntimeConfig) -> bool {
+    let files = config
+        .data_dir
+        .as_ref()
+        .map(|dir| IdentityFiles::below(dir, &SealingKey::none()));
+    files.is_some_and(|files| files.settings.path().exists())
 }
 
 /// Reads the settings. The files of an earlier version are encrypted, if there is a key.
 fn saved_settings(files: &IdentityFiles) -> anyhow::Result<Secret<String>> {
     let settings = files.settings.read()?.context("enrolled.json is gone")?;
-    let settings = String::from_utf8(settings.reveal().clone());
-    let settings = settings.with_context(|| files.settings.path().display().to_string())?;
+    let settings = serde_json::from_slice::<Map<String, Value>>(settings.reveal());
+    let mut settings = settings.with_context(|| files.settings.path().display().to_string())?;
+    // The data directory may have moved.
+    settings.insert("tls".to_owned(), tls_settings(files));
     files.key.update()?;
     files.settings.update()?;
-    Ok(Secret::new(settings))
+    Ok(Secret::new(Value::Object(settings).to_string()))
 }
 
 fn read_token(path: &Path) -> anyhow::Result<String> {
@@ -132,18 +158,21 @@ fn check_name(
 async fn request_from_servers(
     files: &IdentityFiles,
     token: &JoinToken,
+    rounds: u32,
     clock: &SystemClock,
 ) -> anyhow::Result<()> {
     let ticket = token.ticket();
     files::create_directory(&files.directory, 0o700)?;
+    // Not yet in place of the CA of an identity that this agent has.
+    let ca_file = files.directory.join("ca.next.pem");
     files::write(
-        &files.ca,
+        &ca_file,
         pki::certificates_pem(&ticket.ca_der).as_bytes(),
         PRIVATE,
     )?;
     let public_key = load_or_create_key(files)?;
     let material = TlsSettings {
-        ca_file: Some(files.ca.clone()),
+        ca_file: Some(ca_file.clone()),
         verify_outgoing: true,
         verify_server_hostname: true,
         datacenter: ticket.datacenter.clone(),
@@ -152,16 +181,18 @@ async fn request_from_servers(
     };
     let context = TlsContext::load(material, clock.wall())
         .context("the join token's certificates cannot be used; make a new one with `weft join-token create`")?;
-    let context = Arc::new(context);
+    // It was read, and the next attempt writes it again.
+    let _ = std::fs::remove_file(ca_file);
     let request = v1::EnrolRequest {
         node: ticket.node.clone(),
         datacenter: ticket.datacenter.clone(),
         secret: ticket.secret.clone(),
         public_key: public_key.into(),
         build: env!("CARGO_PKG_VERSION").to_owned(),
+        ..v1::EnrolRequest::default()
     };
     let mut last = String::new();
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         if round > 0 {
             weft_config::stderr::note!("no certificate yet ({last}); retrying");
             tokio::time::sleep(PAUSE).await;
@@ -185,16 +216,17 @@ async fn request_from_servers(
     )
 }
 
-/// Reuses the key of an earlier attempt: a token that was used with this key may be used again.
+/// Reuses the key of an earlier attempt: a token that was used with this key may be used again. It is never the
+/// key of an earlier identity, which may have been revoked.
 fn load_or_create_key(files: &IdentityFiles) -> anyhow::Result<Vec<u8>> {
-    if let Some(pem) = files.key.read()?
+    if let Some(pem) = files.next_key.read()?
         && let Ok(pem) = std::str::from_utf8(pem.reveal())
         && let Some(public) = pki::public_key(pem)
     {
         return Ok(public);
     }
     let (key, public) = pki::create_key()?;
-    files.key.write(key.reveal().as_bytes())?;
+    files.next_key.write(key.reveal().as_bytes())?;
     Ok(public)
 }
 
@@ -225,6 +257,8 @@ fn write_identity(
     ticket: &v1::JoinTicket,
     enrolled: &v1::Enrolled,
 ) -> anyhow::Result<()> {
+    let key = files.next_key.read()?.context("the new key is gone")?;
+    files.key.write(key.reveal())?;
     files::write(&files.ca, enrolled.ca.as_bytes(), PRIVATE)?;
     files::write(
         &files.certificate,
@@ -233,6 +267,12 @@ fn write_identity(
     )?;
     let text = serde_json::to_vec_pretty(&settings(files, ticket, enrolled))?;
     files.settings.write(&text)?;
+    files::write(&files.used_token, &secret_hash(&ticket.secret), PRIVATE)?;
+    std::fs::remove_file(files.next_key.path()).context("cannot remove the copy of the new key")?;
+    // The keys in that file would take precedence over the one that came with the token.
+    if let Some(data_dir) = files.directory.parent() {
+        let _ = std::fs::remove_file(data_dir.join("serf").join("local.keyring"));
+    }
     weft_config::stderr::note!(
         "node {} has its certificate; the join token is used up and can be deleted",
         ticket.node
@@ -251,14 +291,7 @@ fn settings(files: &IdentityFiles, ticket: &v1::JoinTicket, enrolled: &v1::Enrol
     if !enrolled.gossip_key.is_empty() {
         set("encrypt", json!(enrolled.gossip_key));
     }
-    let tls = json!({
-        "defaults": {
-            "ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key.path(),
-            "verify_incoming": true, "verify_outgoing": true,
-        },
-        "internal_rpc": {"verify_server_hostname": true},
-    });
-    set("tls", tls);
+    set("tls", tls_settings(files));
     if !enrolled.agent_token.is_empty() {
         let token = &enrolled.agent_token;
         // The servers do not say which policy they apply by default. `deny` exposes nothing on this machine.
@@ -268,6 +301,16 @@ fn settings(files: &IdentityFiles, ticket: &v1::JoinTicket, enrolled: &v1::Enrol
         set("acl", acl);
     }
     Value::Object(settings)
+}
+
+fn tls_settings(files: &IdentityFiles) -> Value {
+    json!({
+        "defaults": {
+            "ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key.path(),
+            "verify_incoming": true, "verify_outgoing": true,
+        },
+        "internal_rpc": {"verify_server_hostname": true},
+    })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 mod agent_token;
 mod first_certificate;
 mod renewal;
+pub(crate) mod server_certificate;
 mod service;
 mod wire;
 
@@ -28,6 +29,10 @@ struct IdentityFiles {
     /// Settings that came with the certificate, including the agent's ACL token; every other source of the configuration
     /// overrides them.
     settings: SecretFile,
+    /// The key for which a certificate is being requested; it replaces `key` together with the certificate.
+    next_key: SecretFile,
+    /// SHA-256 of the secret of the join token that gave this identity.
+    used_token: PathBuf,
 }
 
 impl IdentityFiles {
@@ -38,6 +43,8 @@ impl IdentityFiles {
             certificate: directory.join("agent.pem"),
             key: SecretFile::new(directory.join("agent-key.pem"), sealing),
             settings: SecretFile::new(directory.join("enrolled.json"), sealing),
+            next_key: SecretFile::new(directory.join("agent-key.next.pem"), sealing),
+            used_token: directory.join("join-token.sha256"),
             directory,
         }
     }

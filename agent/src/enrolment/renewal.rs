@@ -11,6 +11,7 @@ use anyhow::{Context as _, bail};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
+use weft_acl::{AccessControl, TokenSlot};
 use weft_config::RuntimeConfig;
 use weft_gossip::Gossip;
 use weft_identity::{SealingKey, TlsContext, files, pki};
@@ -31,6 +32,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_mins(15);
 pub(crate) struct CertificateRenewal {
     files: IdentityFiles,
     context: Arc<TlsContext>,
+    access: AccessControl,
     gossip: Arc<Gossip>,
     clock: Arc<dyn Clock>,
     node: String,
@@ -46,7 +48,7 @@ impl CertificateRenewal {
         config: &RuntimeConfig,
         sealing: &SealingKey,
         tls: &ConfiguredTls,
-        gossip: &Arc<Gossip>,
+        (gossip, access): (&Arc<Gossip>, &AccessControl),
         clock: Arc<dyn Clock>,
         seed: u64,
     ) -> Option<Self> {
@@ -58,6 +60,7 @@ impl CertificateRenewal {
             files,
             context: tls.rpc_context()?,
             gossip: gossip.clone(),
+            access: access.clone(),
             clock,
             node: config.node.name.clone(),
             datacenter: config.datacenter.clone(),
@@ -159,6 +162,7 @@ impl CertificateRenewal {
             node: self.node.clone(),
             datacenter: self.datacenter.clone(),
             public_key: public_key.into(),
+            agent_token: self.access.token(TokenSlot::Agent).to_string(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             ..v1::EnrolRequest::default()
         };

@@ -30,12 +30,16 @@ use weft_server::{EnrolmentHandler, Server, WriteFailure};
 
 use super::super::server_discovery;
 use super::super::tls::ConfiguredTls;
+use super::server_certificate;
 use super::{agent_token, wire};
 
 /// Maximum number of concurrent requests; an agent with a token can retry later.
 const REQUESTS_MAX: usize = 64;
 /// Maximum number of servers in a token, and of gossip addresses sent to a new agent.
 const ADDRESSES_MAX: usize = 32;
+
+/// Reason id if a server asks for its renewal here, and the CA's key is elsewhere.
+const NO_CA_KEY: &str = "join.no_ca_key";
 
 /// The enrolment service of a server.
 #[derive(Clone)]
@@ -218,7 +222,9 @@ impl EnrolmentService {
             }
             Err(refused) => {
                 self.count(&refused.reason);
-                tracing::warn!(node.name = %node, peer.addr = %from, reason = %refused.reason, error = %refused.message, "refused a certificate to an agent");
+                if refused.reason != NO_CA_KEY {
+                    tracing::warn!(node.name = %node, peer.addr = %from, reason = %refused.reason, error = %refused.message, "refused a certificate to an agent");
+                }
                 Answer::Refused(v1::EnrolRefused {
                     reason: refused.reason,
                     message: refused.message,
@@ -244,19 +250,25 @@ impl EnrolmentService {
             );
             return Err(EnrolmentRefusal::new("join.datacenter", text));
         }
+        if !request.server_proof.is_empty() {
+            return self.renew_server(&request, facts);
+        }
         let name = enrolment::agent_certificate_name(&request.node, self.datacenter_and_domain())
             .map_err(|cause| EnrolmentRefusal::new("join.node_name", cause.to_string()))?;
         // Checked before the token is used up: a server that cannot sign must not waste it.
         self.sign(&request)?;
         let mut acl_token = String::new();
         if request.secret.is_empty() {
-            let own = facts.is_some_and(|facts| facts.dns_names.contains(&name));
+            let key_hash = enrolment::secret_hash(&request.public_key);
+            let own = facts
+                .is_some_and(|facts| facts.dns_names.contains(&name) && facts.key_hash == key_hash);
             if !own {
                 return Err(EnrolmentRefusal::new(
                     "join.no_certificate",
                     format!("renewal requires the current certificate of {name}"),
                 ));
             }
+            self.check_membership(&request, &key_hash).await?;
         } else {
             self.redeem(&request).await?;
             if self.acl_enabled {
@@ -265,6 +277,65 @@ impl EnrolmentService {
             }
         }
         self.enrolled(&request, acl_token)
+    }
+
+    /// Refuses the renewal of a machine that was revoked, or whose ACL token was deleted.
+    async fn check_membership(
+        &self,
+        request: &v1::EnrolRequest,
+        key_hash: &[u8],
+    ) -> Result<(), EnrolmentRefusal> {
+        // Without a leader, this server's state decides: certificates must not expire because of an outage.
+        let _ = tokio::time::timeout(self.limit / 2, self.server.barrier()).await;
+        let (state, node) = (self.server.state(), &request.node);
+        if state.is_revoked(node, Some(key_hash)) {
+            return Err(EnrolmentRefusal::new(
+                "join.revoked",
+                format!("the machine {node:?} was revoked"),
+            ));
+        }
+        let has_token = self.server.may_write_node(&request.agent_token, node)
+            || (request.agent_token.is_empty()
+                && agent_token::exists_for(&state, node, &self.datacenter));
+        if has_token {
+            return Ok(());
+        }
+        let text = format!(
+            "renewal requires an agent token that may write the node {node:?}; restart the agent with a new join token, or set one with `weft acl set-agent-token agent`"
+        );
+        Err(EnrolmentRefusal::new("join.agent_token", text))
+    }
+
+    fn renew_server(
+        &self,
+        request: &v1::EnrolRequest,
+        facts: Option<&CertificateFields>,
+    ) -> Result<v1::Enrolled, EnrolmentRefusal> {
+        let key = &request.public_key;
+        let is_own = |facts: &&CertificateFields| {
+            facts.is_server(&self.datacenter, &self.domain)
+                && facts.key_hash == enrolment::secret_hash(key)
+        };
+        let Some(old) = facts
+            .filter(is_own)
+            .filter(|_| self.server.is_signed_by_member(key, &request.server_proof))
+        else {
+            return Err(EnrolmentRefusal::new(
+                "join.no_certificate",
+                "renewal requires the current certificate of a server that is a member of this cluster",
+            ));
+        };
+        let ca_file = self
+            .context
+            .as_ref()
+            .and_then(|context| context.settings().ca_file);
+        let signed = server_certificate::sign(ca_file.as_deref(), old, key, self.clock.wall());
+        let certificate_chain =
+            signed.map_err(|cause| EnrolmentRefusal::new(NO_CA_KEY, format!("{cause:#}")))?;
+        Ok(v1::Enrolled {
+            certificate_chain,
+            ..v1::Enrolled::default()
+        })
     }
 
     fn sign(&self, request: &v1::EnrolRequest) -> Result<IssuedAgentCertificate, EnrolmentRefusal> {
@@ -307,7 +378,8 @@ impl EnrolmentService {
         acl_token: String,
     ) -> Result<v1::Enrolled, EnrolmentRefusal> {
         let issued = self.sign(request)?;
-        let gossip = self.gossip.get();
+        // An agent that renews has the key, or was left out when it was replaced.
+        let gossip = self.gossip.get().filter(|_| !request.secret.is_empty());
         let key = gossip
             .and_then(|gossip| gossip.keyring())
             .map(|ring| ring.primary().reveal().to_owned());

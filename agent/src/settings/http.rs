@@ -173,5 +173,31 @@ pub(crate) fn agent_info(config: &RuntimeConfig, id: &str) -> AgentInfo {
         grpc_port: debug_config::port(&config.network.grpc),
         grpc_tls_port: debug_config::port(&config.network.grpc_tls),
         debug_config: debug_config::debug_config(config, id),
+        places: places(config),
     }
+}
+
+fn places(config: &RuntimeConfig) -> weft_http::AgentPlaces {
+    let network = &config.network;
+    let mut places = weft_http::AgentPlaces {
+        paths: config.data_dir.iter().cloned().collect(),
+        ..Default::default()
+    };
+    for address in [
+        &network.http,
+        &network.https,
+        &network.grpc,
+        &network.grpc_tls,
+    ]
+    .into_iter()
+    .flatten()
+    {
+        match address {
+            weft_config::runtime::ListenAddr::Ip(address) => {
+                places.ports.insert(address.port());
+            }
+            weft_config::runtime::ListenAddr::Unix(path) => places.paths.push(path.clone()),
+        }
+    }
+    places
 }

@@ -12,6 +12,7 @@ use prometheus_client::registry::Registry;
 use weft_config::RuntimeConfig;
 use weft_gossip::KeyringCipher;
 use weft_identity::secret_file::SecretFileError;
+use weft_identity::server_key::ServerKey;
 use weft_identity::{SealingKey, SecretFile};
 
 /// Files with secrets, below the data directory.
@@ -103,6 +104,29 @@ impl KeyringCipher for KeyringSealing {
 
     fn is_outdated(&self, stored: &[u8]) -> bool {
         self.key.is_outdated(stored)
+    }
+}
+
+/// The key with which other servers can open the secrets in this cluster's archives.
+///
+/// Errors: `recovery_key_file` cannot be used.
+pub(crate) fn recovery_key(config: &RuntimeConfig) -> anyhow::Result<Option<ServerKey>> {
+    let read = |path: &std::path::Path| {
+        weft_identity::files::read(path)
+            .map(|pem| ServerKey::from_pem(weft_identity::Secret::new(pem).reveal()))
+    };
+    let Some(path) = &config.recovery_key_file else {
+        // A problem with this file is reported when a certificate is to be signed.
+        let signer = config.enrolment.signer.as_ref();
+        return Ok(signer.and_then(|(_, key_file)| read(key_file).ok()?));
+    };
+    match read(path) {
+        Ok(Some(key)) => Ok(Some(key)),
+        Ok(None) => anyhow::bail!(
+            "recovery_key_file: {} is no P-256 key in PKCS #8; create one with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256`",
+            path.display()
+        ),
+        Err(cause) => Err(anyhow::Error::new(cause).context("recovery_key_file")),
     }
 }
 

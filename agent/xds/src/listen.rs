@@ -6,6 +6,7 @@
 use std::fs::Permissions;
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -184,7 +185,10 @@ async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     match UnixListener::bind(path) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             let connected = tokio::net::UnixStream::connect(path).await;
-            if !connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            let is_socket = std::fs::symlink_metadata(path)?.file_type().is_socket();
+            if !is_socket
+                || !connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+            {
                 return Err(error);
             }
             std::fs::remove_file(path)?;

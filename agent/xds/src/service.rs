@@ -21,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming};
 use weft_acl::{AccessControl, TokenError, TokenSlot};
+use weft_catalog::acl::Authorizer;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_local::LocalState;
 use weft_mesh::{
@@ -30,6 +31,7 @@ use weft_mesh::{
 use super::convert::envoy_resources;
 use super::delta::{DeltaSession, ResourceKind};
 use super::metrics::XdsMetrics;
+use crate::visible_plan::visible_plan;
 
 /// Metadata of the stream with the ACL token, as in Consul.
 const TOKEN: &str = "x-consul-token";
@@ -116,10 +118,10 @@ impl EnvoyControlPlane {
         let Some(first) = first else { return Ok(()) };
         let node = first.node.clone().unwrap_or_default();
         let id = node.id.as_str();
-        if let Err(refused) = self.authorize(id, &token).await {
-            tracing::warn!(proxy.id = %id, reason = "envoy.refused", detail = refused.message(), "an Envoy was refused");
-            return Err(refused);
-        }
+        let rights = self.authorize(id, &token).await.inspect_err(|refused| {
+            let detail = refused.message();
+            tracing::warn!(proxy.id = %id, reason = "envoy.refused", detail, "an Envoy was refused");
+        })?;
         let name = description(&node);
         let connection = self.deps.mesh.connect_envoy(id, &name).await;
         let connection = connection.map_err(|other| {
@@ -134,6 +136,7 @@ impl EnvoyControlPlane {
             connection,
             delta: DeltaSession::default(),
             metrics: &self.metrics,
+            rights,
             plan: None,
             had_configuration: !first.initial_resource_versions.is_empty(),
             unsupported: BTreeSet::new(),
@@ -165,7 +168,7 @@ impl EnvoyControlPlane {
             }
             session.report();
             tokio::select! {
-                request = stream.requests.message() => match request? {
+                                            request = stream.requests.message() => match request? {
                     Some(request) => session.receive(&request),
                     None => return Ok(()),
                 },
@@ -181,6 +184,10 @@ impl EnvoyControlPlane {
                     match self.authorize(session.id, token).await {
                         // Without a server, the last decision stays in force.
                         Err(refused) if refused.code() != Code::Unavailable => return Err(refused),
+                        Ok(rights) if rights.fingerprint() != session.rights.fingerprint() => {
+                            session.rights = rights;
+                            (session.plan, session.had_configuration) = (None, false);
+                        }
                         _ => {}
                     }
                 }
@@ -190,7 +197,7 @@ impl EnvoyControlPlane {
     }
 
     /// Requires write access to the service of the proxy, as obtaining the service's private key does.
-    async fn authorize(&self, id: &str, token: &str) -> Result<(), Status> {
+    async fn authorize(&self, id: &str, token: &str) -> Result<Arc<dyn Authorizer>, Status> {
         let registered = self.deps.local.services();
         let proxy = registered.get(id);
         let service = proxy.and_then(|proxy| weft_catalog::mesh::destination(&proxy.service));
@@ -208,7 +215,7 @@ impl EnvoyControlPlane {
         let name = service.as_bytes();
         let decision = authorizer.allows(AclResource::Service, name, AclAccess::Write);
         if decision.allowed {
-            return Ok(());
+            return Ok(authorizer);
         }
         access.note_denied(AclResource::Service, AclAccess::Write);
         let text =
@@ -225,6 +232,8 @@ struct EnvoySession<'a> {
     plans: watch::Receiver<Arc<EnvoyPlans>>,
     delta: DeltaSession,
     metrics: &'a XdsMetrics,
+    /// What the stream's token may do.
+    rights: Arc<dyn Authorizer>,
     /// The plan that Envoy has, or is receiving.
     plan: Option<EnvoyPlan>,
     /// Whether Envoy has a configuration from an earlier connection.
@@ -263,10 +272,12 @@ impl EnvoySession<'_> {
             return Ok(());
         }
         let trust = plan.trust.as_ref();
-        let resources = trust.and_then(|trust| envoy_resources(&plan.plan, trust));
+        let (visible, hidden) = visible_plan(&plan.plan, &*self.rights);
+        let resources = trust.and_then(|trust| envoy_resources(&visible, trust));
         if let Some(resources) = resources {
             self.delta.set_resources(&resources);
             self.unsupported = resources.problems;
+            self.unsupported.extend(hidden);
             self.plan = Some(plan);
         }
         Ok(())

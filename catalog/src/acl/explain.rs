@@ -68,9 +68,9 @@ impl TokenAuthorizer {
         name: &[u8],
         access: AclAccess,
     ) -> Vec<MatchedRule> {
-        let sources = self.token().into_iter().flat_map(|token| &token.sources);
-        let mut rules: Vec<MatchedRule> = sources
-            .flat_map(|source| source.rules.iter().map(move |rule| (source, rule)))
+        let mut rules: Vec<MatchedRule> = self
+            .sources()
+            .flat_map(|(source, rules)| rules.iter().map(move |rule| (source, rule)))
             .filter(|(_, rule)| applies(rule, resource, name, access))
             .map(|(source, rule)| MatchedRule {
                 source: source.name.clone(),
@@ -121,7 +121,7 @@ fn precedence(
 }
 
 /// Whether the merged rule `deciding` has its label and access from `rule`.
-fn is_part_of(rule: &v1::AclRule, deciding: &LabelRule, resource: AclResource) -> bool {
+fn is_part_of(rule: &v1::AclRule, deciding: LabelRule<'_>, resource: AclResource) -> bool {
     let access = match resource {
         AclResource::Intention => intention_access(given_access(rule), rule.intentions()),
         _ => given_access(rule),

@@ -6,7 +6,9 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use sha2::{Digest as _, Sha256};
 use weft_proto::v1::{self, AclRuleAccess};
 
 use super::{AclAccess, AclResource};
@@ -17,34 +19,56 @@ const RESOURCES: usize = AclResource::Identity as usize + 1;
 /// Name that stands for all services in intentions.
 const ALL_SERVICES: &[u8] = b"*";
 
-/// The rules of a token by resource.
-pub(super) struct MergedRules([LabelRules; RESOURCES]);
+/// The rules of a token. Large policies have tables of their own, which all tokens with them share.
+pub(super) struct MergedRules(pub(super) Vec<Arc<RuleTables>>);
+
+/// Some rules by resource, merged among themselves.
+pub(super) struct RuleTables {
+    tables: [LabelRules; RESOURCES],
+    /// SHA-256 of the tables.
+    pub(super) digest: [u8; 32],
+}
 
 /// The rules about one kind of resource.
-#[derive(Clone, Default)]
-pub(super) struct LabelRules {
+#[derive(Default)]
+struct LabelRules {
     /// Sorted by label.
-    exact: Vec<LabelRule>,
+    exact: Vec<StoredRule>,
     /// Sorted by label.
-    prefixes: Vec<LabelRule>,
+    prefixes: Vec<StoredRule>,
     /// The distinct lengths of `prefixes` in bytes, longest first.
     prefix_lengths: Vec<usize>,
 }
 
+struct StoredRule {
+    label: Box<[u8]>,
+    prefix: bool,
+    access: AclRuleAccess,
+    intentions: AclRuleAccess,
+}
+
 /// The access that all sources of a token together give to one label.
-#[derive(Clone)]
-pub(super) struct LabelRule {
-    pub(super) label: Box<[u8]>,
+#[derive(Clone, Copy)]
+pub(super) struct LabelRule<'a> {
+    pub(super) label: &'a [u8],
     /// The label is a prefix.
     pub(super) prefix: bool,
     pub(super) access: AclRuleAccess,
 }
 
-impl MergedRules {
-    pub(super) fn new(token: &v1::AclResolvedToken) -> Self {
+/// The rules of a token about one kind of resource.
+#[derive(Clone, Copy)]
+pub(super) struct ResourceRules<'a> {
+    layers: &'a [Arc<RuleTables>],
+    table: usize,
+    is_about_intentions: bool,
+}
+
+impl RuleTables {
+    pub(super) fn new<'a>(rules: impl Iterator<Item = &'a v1::AclRule>) -> Self {
         // By resource, kind of label, and label: so the rules of each table are added in order.
         let mut merged: BTreeMap<_, (AclRuleAccess, AclRuleAccess)> = BTreeMap::new();
-        for rule in token.sources.iter().flat_map(|source| &source.rules) {
+        for rule in rules {
             let Some(subject) = subject(rule) else {
                 continue;
             };
@@ -54,28 +78,39 @@ impl MergedRules {
             *intentions = rule.intentions().max(*intentions);
         }
         let mut tables: [LabelRules; RESOURCES] = std::array::from_fn(|_| LabelRules::default());
+        let mut hasher = Sha256::new();
         for ((resource, prefix, label), (access, intentions)) in merged {
-            tables[resource as usize].push(prefix, &label, access);
-            if resource == AclResource::Service {
-                let access = intention_access(access, intentions);
-                tables[AclResource::Intention as usize].push(prefix, &label, access);
-            }
+            hasher.update([
+                resource as u8,
+                u8::from(prefix),
+                access as u8,
+                intentions as u8,
+            ]);
+            hasher.update((label.len() as u64).to_le_bytes());
+            hasher.update(label.as_bytes());
+            let label = label.as_bytes().into();
+            tables[resource as usize].push(StoredRule {
+                label,
+                prefix,
+                access,
+                intentions,
+            });
         }
-        for resource in [AclResource::Mesh, AclResource::Peering] {
-            if tables[resource as usize].prefixes.is_empty() {
-                tables[resource as usize] = tables[AclResource::Operator as usize].clone();
-            }
+        Self {
+            tables,
+            digest: hasher.finalize().into(),
         }
-        Self(tables)
     }
+}
 
+impl MergedRules {
     /// The rule that decides about `access` to `name`. `None`: the default policy does.
     pub(super) fn deciding(
         &self,
         resource: AclResource,
         name: &[u8],
         access: AclAccess,
-    ) -> Option<&LabelRule> {
+    ) -> Option<LabelRule<'_>> {
         let rules = self.about(resource);
         let name = &*resource.fold_name(name);
         match (resource, access) {
@@ -87,33 +122,35 @@ impl MergedRules {
     }
 
     /// The rules about a kind of resource.
-    pub(super) fn about(&self, resource: AclResource) -> &LabelRules {
-        match resource {
-            AclResource::KeyPrefix => &self.0[AclResource::Key as usize],
-            _ => &self.0[resource as usize],
+    pub(super) fn about(&self, resource: AclResource) -> ResourceRules<'_> {
+        let has_rule = || {
+            self.0
+                .iter()
+                .any(|layer| !layer.tables[resource as usize].prefixes.is_empty())
+        };
+        let table = match resource {
+            AclResource::KeyPrefix => AclResource::Key,
+            AclResource::Intention => AclResource::Service,
+            AclResource::Mesh | AclResource::Peering if !has_rule() => AclResource::Operator,
+            _ => resource,
+        };
+        ResourceRules {
+            layers: &self.0,
+            table: table as usize,
+            is_about_intentions: resource == AclResource::Intention,
         }
-    }
-
-    /// The tables in the order of [`AclResource`].
-    pub(super) fn tables(&self) -> impl Iterator<Item = &LabelRules> {
-        self.0.iter()
     }
 }
 
 impl LabelRules {
     /// Adds a rule. Rules of one kind must be added in the order of their labels.
-    fn push(&mut self, prefix: bool, label: &str, access: AclRuleAccess) {
-        let rule = LabelRule {
-            label: label.as_bytes().into(),
-            prefix,
-            access,
-        };
-        if !prefix {
+    fn push(&mut self, rule: StoredRule) {
+        if !rule.prefix {
             self.exact.push(rule);
             return;
         }
+        let length = rule.label.len();
         self.prefixes.push(rule);
-        let length = label.len();
         if let Err(at) = self
             .prefix_lengths
             .binary_search_by(|known| length.cmp(known))
@@ -122,56 +159,97 @@ impl LabelRules {
         }
     }
 
-    /// The rule for one name: the exact one, or that of the longest prefix.
-    fn find(&self, name: &[u8]) -> Option<&LabelRule> {
-        find_label(&self.exact, name).or_else(|| self.longest_prefix(name))
+    fn get(&self, label: &[u8], prefix: bool) -> Option<&StoredRule> {
+        let rules = if prefix { &self.prefixes } else { &self.exact };
+        rules.get(
+            rules
+                .binary_search_by(|rule| rule.label[..].cmp(label))
+                .ok()?,
+        )
     }
 
-    fn longest_prefix(&self, name: &[u8]) -> Option<&LabelRule> {
-        self.prefix_lengths
+    fn longest_prefix(&self, name: &[u8]) -> Option<&StoredRule> {
+        let mut prefixes = self
+            .prefix_lengths
             .iter()
-            .filter_map(|length| name.get(..*length))
-            .find_map(|prefix| find_label(&self.prefixes, prefix))
+            .filter_map(|length| name.get(..*length));
+        prefixes.find_map(|prefix| self.get(prefix, true))
+    }
+}
+
+impl<'a> ResourceRules<'a> {
+    fn tables(self) -> impl Iterator<Item = &'a LabelRules> {
+        self.layers
+            .iter()
+            .map(move |layer| &layer.tables[self.table])
+    }
+
+    /// The rules of all layers with this label, merged.
+    fn get(self, label: &[u8], prefix: bool) -> Option<LabelRule<'a>> {
+        let mut rules = self.tables().filter_map(|table| table.get(label, prefix));
+        let first = rules.next()?;
+        let (access, intentions) = rules.fold((first.access, first.intentions), |most, rule| {
+            (most.0.max(rule.access), most.1.max(rule.intentions))
+        });
+        let access = match self.is_about_intentions {
+            true => intention_access(access, intentions),
+            false => access,
+        };
+        Some(LabelRule {
+            label: &first.label,
+            prefix,
+            access,
+        })
+    }
+
+    /// The rule for one name: the exact one, or that of the longest prefix.
+    fn find(self, name: &[u8]) -> Option<LabelRule<'a>> {
+        self.get(name, false).or_else(|| self.longest_prefix(name))
+    }
+
+    pub(super) fn longest_prefix(self, name: &[u8]) -> Option<LabelRule<'a>> {
+        let found = self.tables().filter_map(|table| table.longest_prefix(name));
+        self.get(&found.max_by_key(|rule| rule.label.len())?.label, true)
     }
 
     /// The rule that decides about deleting every key with a prefix. This needs write access to the prefix, and no rule
     /// below it may forbid writing.
-    fn find_for_tree(&self, prefix: &[u8]) -> Option<&LabelRule> {
+    fn find_for_tree(self, prefix: &[u8]) -> Option<LabelRule<'a>> {
         let covering = self.longest_prefix(prefix);
         if covering.is_some_and(|rule| !rule.gives(AclAccess::Write)) {
             return covering;
         }
-        let mut below = self.iter().filter(|rule| rule.label.starts_with(prefix));
-        below
+        self.below(prefix)
             .find(|rule| !rule.gives(AclAccess::Write))
             .or(covering)
     }
 
     /// The rule that decides whether there is any name with this access.
-    pub(super) fn any(&self, access: AclAccess) -> Option<&LabelRule> {
-        let gives = self.iter().find(|rule| rule.gives(access));
-        gives.or_else(|| self.catch_all())
+    pub(super) fn any(self, access: AclAccess) -> Option<LabelRule<'a>> {
+        let gives = self.below(b"").find(|rule| rule.gives(access));
+        gives.or_else(|| self.get(b"", true))
     }
 
     /// The rule that decides whether all names have this access.
-    pub(super) fn all(&self, access: AclAccess) -> Option<&LabelRule> {
-        let refuses = self.iter().find(|rule| !rule.gives(access));
-        refuses.or_else(|| self.catch_all())
+    pub(super) fn all(self, access: AclAccess) -> Option<LabelRule<'a>> {
+        let refuses = self.below(b"").find(|rule| !rule.gives(access));
+        refuses.or_else(|| self.get(b"", true))
     }
 
-    /// The rule for the empty prefix.
-    fn catch_all(&self) -> Option<&LabelRule> {
-        self.prefixes.first().filter(|rule| rule.label.is_empty())
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &LabelRule> {
-        self.exact.iter().chain(&self.prefixes)
+    /// The rules whose label begins with `prefix`.
+    pub(super) fn below(self, prefix: &[u8]) -> impl Iterator<Item = LabelRule<'a>> {
+        let stored = self
+            .tables()
+            .flat_map(|table| table.exact.iter().chain(&table.prefixes));
+        stored
+            .filter(move |rule| rule.label.starts_with(prefix))
+            .filter_map(move |rule| self.get(&rule.label, rule.prefix))
     }
 }
 
-impl LabelRule {
+impl LabelRule<'_> {
     /// Whether the rule allows this access.
-    pub(super) const fn gives(&self, access: AclAccess) -> bool {
+    pub(super) const fn gives(self, access: AclAccess) -> bool {
         match self.access {
             AclRuleAccess::Write => true,
             AclRuleAccess::List => !matches!(access, AclAccess::Write),
@@ -179,11 +257,6 @@ impl LabelRule {
             AclRuleAccess::Deny | AclRuleAccess::Unspecified => false,
         }
     }
-}
-
-fn find_label<'a>(rules: &'a [LabelRule], label: &[u8]) -> Option<&'a LabelRule> {
-    let at = rules.binary_search_by(|rule| rule.label[..].cmp(label));
-    rules.get(at.ok()?)
 }
 
 /// What a rule is about: the resource, whether the label is a prefix, and the label, folded like the names that it is

@@ -11,6 +11,7 @@ pub(crate) mod built_in;
 mod explain;
 pub mod identity;
 mod merged_rules;
+mod policy_pool;
 mod rule_text;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use weft_proto::v1::{self, AclRuleResource};
 
 pub use authorizer::TokenAuthorizer;
 pub use explain::{DecisionPath, MatchedRule};
+pub use policy_pool::PolicyPool;
 
 /// Accessor id of the anonymous token, which requests without a token use.
 pub const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
@@ -171,6 +173,12 @@ pub trait Authorizer: Send + Sync {
 
     /// Whether `access` to every resource of this kind is allowed.
     fn allows_all(&self, resource: AclResource, access: AclAccess) -> bool;
+
+    /// Whether some, and whether all, of the keys with this prefix may be read, whichever exist.
+    fn reads_keys_below(&self, _prefix: &[u8]) -> (bool, bool) {
+        let (key, read) = (AclResource::Key, AclAccess::Read);
+        (self.allows_any(key, read), self.allows_all(key, read))
+    }
 
     /// Equal for authorizers with identical permissions; part of the cache key of response bodies.
     fn fingerprint(&self) -> u64;

@@ -439,3 +439,45 @@ fn the_default_policy_never_opens_the_tokens() {
         }
     }
 }
+
+/// A token whose policies are large enough to be shared.
+fn with_large_policies(rules: &[&str]) -> v1::AclResolvedToken {
+    let mut token = Arc::unwrap_or_clone(token(rules));
+    for source in &mut token.sources {
+        let filler =
+            (0..policy_pool::SHARED_RULES_MIN).map(|n| rule(&format!("agent other-{n} read")));
+        source.rules.extend(filler);
+    }
+    token
+}
+
+#[test]
+fn tokens_with_the_same_large_policy_share_its_memory() {
+    let pool = PolicyPool::default();
+    let [first, second] = [(); 2]
+        .map(|()| TokenAuthorizer::sharing(with_large_policies(&["key a read"]), DENY, &pool));
+    let place = |token: &TokenAuthorizer| token.sources().next().unwrap().1.as_ptr();
+    assert_eq!(place(&first), place(&second));
+}
+
+proptest::proptest! {
+    #[test]
+    fn shared_policies_decide_as_merged_ones(
+        rules in proptest::collection::vec(
+            "(key|service)(_prefix)? (-|a|ab|b) (read|write|deny)|service(_prefix)? (-|a) read intentions=(write|deny)|(operator|mesh) (read|write|deny)",
+            0..7,
+        ),
+    ) {
+        let token = with_large_policies(&rules.iter().map(String::as_str).collect::<Vec<_>>());
+        let shared = TokenAuthorizer::sharing(token.clone(), DENY, &PolicyPool::default());
+        let merged = TokenAuthorizer::new(Arc::new(token), DENY);
+        for resource in ["key", "tree", "service", "intention", "mesh"] {
+            for rest in ["read", "write", "read a", "write a", "read ab", "write abc", "read *", "write *"] {
+                let text = format!("{resource}:{rest}");
+                let (resource, name, access) = request(&text);
+                let [shared, merged] = [&shared, &merged].map(|token| (token.allows(resource, name, access).allowed, token.allows_all(resource, access)));
+                assert_eq!(shared, merged, "{text}");
+            }
+        }
+    }
+}

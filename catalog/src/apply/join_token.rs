@@ -135,6 +135,7 @@ fn redeem_token(
         ..v1::JoinToken::clone(&token)
     };
     change.state.join_tokens.insert(key, Arc::new(used));
+    super::revoke::admit_successor(change, redeem);
     change.bump_table(TableTopic::Operator);
     Ok(unit())
 }

@@ -10,6 +10,7 @@ pub(crate) mod cluster;
 pub(crate) mod config_entry;
 pub(crate) mod coordinate;
 pub(crate) mod deregister;
+pub(crate) mod intention;
 pub(crate) mod join_token;
 pub(crate) mod kv;
 pub(crate) mod mesh_ca;
@@ -18,6 +19,7 @@ pub(crate) mod prepared_query;
 pub(crate) mod recover;
 pub(crate) mod register;
 pub(crate) mod restore;
+pub(crate) mod revoke;
 pub(crate) mod session;
 pub(crate) mod txn;
 mod version;
@@ -40,7 +42,8 @@ use crate::topics::TouchedTopics;
 
 pub use version::{
     ACL_MIN_VERSION, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX, NODE_REPLACEMENT_MIN_VERSION,
-    PEERING_MIN_VERSION, SEALED_KEYS_MIN_VERSION, required_cluster_version,
+    PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION, REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION,
+    required_cluster_version,
 };
 
 /// Number of recent state hashes that a replica keeps for comparison with the leader's.
@@ -119,6 +122,14 @@ impl Catalog {
             touched: TouchedTopics::default(),
             rows: ChangedRows::default(),
             hashes: VecDeque::new(),
+        }
+    }
+
+    /// A catalog that continues from `state`.
+    pub(crate) fn from_state(state: CatalogState) -> Self {
+        Self {
+            state,
+            ..Self::new()
         }
     }
 
@@ -275,6 +286,8 @@ impl Catalog {
             Command::SessionDestroy(command) => session::destroy(&mut change, now, command),
             Command::SessionRenew(command) => session::renew(&mut change, now, command),
             Command::SessionExpire(command) => session::expire(&mut change, now, command),
+            Command::Intention(command) => intention::command(&mut change, command),
+            Command::RevokeNode(command) => revoke::command(&mut change, now, command),
             Command::Txn(command) => txn::transact(&mut change, now, command),
             Command::TombstoneReap(command) => cluster::reap(&mut change, now, command),
             Command::ClusterVersion(command) => cluster::version(&mut change, command),

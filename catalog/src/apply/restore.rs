@@ -148,7 +148,19 @@ pub(crate) fn commit(
             "the snapshot contains peered clusters, which not all servers support yet, state unchanged: upgrade all servers, then restore it again",
         ));
     }
-    install(change, log_index, restored);
+    let has_recovery_key = restored
+        .mesh_ca
+        .values()
+        .any(|ca| !ca.recovery_key.is_empty());
+    if (has_recovery_key || !restored.revoked_nodes.is_empty())
+        && change.state.cluster_version() < super::RECOVERY_KEY_MIN_VERSION
+    {
+        return Err(invalid(
+            "restore.version",
+            "the snapshot is of a later version than some servers, state unchanged: upgrade all servers, then restore it again",
+        ));
+    }
+    install(change, log_index, restored, command.takes_ca);
     Ok(applied(true))
 }
 
@@ -180,9 +192,15 @@ fn verify(staging: &StagedRestore) -> Result<(), v1::Refusal> {
 }
 
 /// Adapts a restored state to this cluster. Indexes continue above those of both states, and sessions get their full
-/// TTL. What belongs to this log stays: server keys, join tokens, peerings, the mesh's CA and versions. Tokens and
+/// TTL. What belongs to this log stays: server keys, join tokens, peerings, versions, and unless `takes_ca`, the
+/// mesh's CA. Tokens and
 /// policies come from the snapshot if it has any.
-fn install(change: &mut StateChange<'_>, log_index: LogIndex, mut restored: CatalogState) {
+fn install(
+    change: &mut StateChange<'_>,
+    log_index: LogIndex,
+    mut restored: CatalogState,
+    takes_ca: bool,
+) {
     let ours = &*change.state;
     let index = ours
         .scalars
@@ -201,8 +219,12 @@ fn install(change: &mut StateChange<'_>, log_index: LogIndex, mut restored: Cata
     // Join tokens in the archive may have been used since.
     restored.join_tokens = ours.join_tokens.clone();
     // The CA belongs to the cluster: an older archive must not undo a rotation.
-    if !ours.mesh_ca.is_empty() {
+    if !ours.mesh_ca.is_empty() && !takes_ca {
         restored.mesh_ca = ours.mesh_ca.clone();
+    }
+    // A machine that was locked out since stays so.
+    for (name, row) in ours.revoked_nodes.iter() {
+        restored.revoked_nodes.insert(name.clone(), row.clone());
     }
     // A snapshot from before access control was enabled must not remove the protection of this cluster.
     if restored.acl_index() == 0 {

@@ -14,12 +14,13 @@ use crate::config_entry::Kind;
 /// Version 1 is the first release, with all commands that existed then. Version 2 adds leader starts that advance
 /// cluster time, and registrations that replace a node. Version 3 adds access control. Version 4 adds canaries,
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
-/// terminating gateways, and peered clusters. To add a command: raise this number, set the command's version in [`required_cluster_version`],
+/// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key and changes of single
+/// intentions. To add a command: raise this number, set the command's version in [`required_cluster_version`],
 /// and make its callers refuse while `CatalogState::cluster_version` is lower.
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
 /// decodes the entry, and its state would differ from the others'.
-pub const CLUSTER_VERSION_MAX: u32 = 4;
+pub const CLUSTER_VERSION_MAX: u32 = 5;
 
 /// Whether this entry only advances cluster time, instead of announcing a new leader. It then has no Raft id, and
 /// advances cluster time by a period that no server has counted; running deadlines move with it. In version 1 every
@@ -68,6 +69,19 @@ pub const SEALED_KEYS_MIN_VERSION: u32 = 4;
 /// Lowest cluster version with peered clusters. Servers of a lower version cannot read their rows in a snapshot either.
 pub const PEERING_MIN_VERSION: u32 = 4;
 
+/// Lowest cluster version with revoked machines.
+pub const REVOCATION_MIN_VERSION: u32 = 5;
+
+/// Lowest cluster version in which the CA's row names the recovery key, and a restore can replace the CA.
+pub const RECOVERY_KEY_MIN_VERSION: u32 = 5;
+
+fn names_recovery_key(command: &v1::MeshCaCommand) -> bool {
+    command
+        .wanted
+        .as_ref()
+        .is_some_and(|wanted| !wanted.recovery_key.is_empty())
+}
+
 /// Lowest cluster version in which `command` may be proposed. The match has no catch-all arm, so that a new command
 /// does not compile until its version is set.
 #[must_use]
@@ -76,6 +90,10 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::LeaderStart(start) if only_advances_time(start) => 2,
         Command::ConfigEntry(command) if is_canary(command) => CANARY_MIN_VERSION,
         Command::ConfigEntry(command) if is_about_acme(command) => ACME_MIN_VERSION,
+        Command::RestoreCommit(commit) if commit.takes_ca => RECOVERY_KEY_MIN_VERSION,
+        Command::MeshCa(command) if names_recovery_key(command) => RECOVERY_KEY_MIN_VERSION,
+        Command::RevokeNode(_) => REVOCATION_MIN_VERSION,
+        Command::Intention(_) => 5,
         Command::MeshCa(command) if has_intermediate(command) => INTERMEDIATE_MIN_VERSION,
         Command::Register(_)
         | Command::Deregister(_)

@@ -1,13 +1,37 @@
-//! Queries of join tokens.
+//! Queries of join tokens and revoked machines.
 
 use std::sync::Arc;
 
 use weft_proto::v1::JoinToken;
+use weft_proto::v1::RevokedNode;
 
 use crate::read::{IndexedResult, StateReader};
 use crate::topics::TableTopic;
+use crate::{CatalogState, keys};
+
+impl CatalogState {
+    /// Whether the machine with this name is locked out. `key_hash`: SHA-256 of the public key in its certificate; `None`
+    /// asks about the name, which is free again once another machine has joined with it.
+    #[must_use]
+    pub fn is_revoked(&self, node: &str, key_hash: Option<&[u8]>) -> bool {
+        let row = self.revoked_nodes.get(keys::fold(node).as_ref());
+        row.is_some_and(|row| {
+            row.successor_key.is_empty() || key_hash.is_some_and(|hash| *hash != *row.successor_key)
+        })
+    }
+}
 
 impl<'a> StateReader<'a> {
+    /// All revoked machines, sorted by name. Scope: the operator table.
+    #[must_use]
+    pub fn revoked_nodes(&self) -> IndexedResult<Vec<&'a Arc<RevokedNode>>> {
+        self.trace.note_table(TableTopic::Operator);
+        self.answer(
+            self.state.scalars.tables.operator,
+            self.state.revoked_nodes.values().collect(),
+        )
+    }
+
     /// All join tokens, sorted by id, including those that expired less than a day ago. Scope: the operator table.
     #[must_use]
     pub fn join_tokens(&self) -> IndexedResult<Vec<&'a Arc<JoinToken>>> {

@@ -100,6 +100,11 @@ impl StateRebuilder {
                     .join_tokens
                     .insert(keys::name(&row.id), Arc::new(row));
             }
+            SnapshotRecord::RevokedNode(row) => {
+                self.state
+                    .revoked_nodes
+                    .insert(keys::name(&row.node), Arc::new(row));
+            }
             SnapshotRecord::MeshCa(row) => change.put_mesh_ca(row),
             SnapshotRecord::AclToken(row) => change.put_acl_token(row),
             SnapshotRecord::AclPolicy(row) => change.put_acl_policy(row),

@@ -79,6 +79,11 @@ impl CatalogState {
                     .map(|row| SnapshotRecord::JoinToken(v1::JoinToken::clone(row))),
             )
             .chain(
+                self.revoked_nodes
+                    .values()
+                    .map(|row| SnapshotRecord::RevokedNode(v1::RevokedNode::clone(row))),
+            )
+            .chain(
                 self.mesh_ca
                     .values()
                     .map(|row| SnapshotRecord::MeshCa(v1::MeshCa::clone(row))),

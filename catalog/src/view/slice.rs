@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use weft_proto::schema::RecordSchema;
 use weft_proto::v1;
 
 use super::frame::{RemovedViewRow, VIEW_PART_BYTES, ViewFrame};
@@ -58,6 +59,37 @@ impl ViewRow {
         }
     }
 
+    /// The row as an agent with this schema decodes it.
+    fn known_to(&self, schema: &RecordSchema) -> Self {
+        fn known<M: prost::Message + Default>(
+            schema: &RecordSchema,
+            name: &str,
+            row: &Arc<M>,
+        ) -> Arc<M> {
+            schema
+                .reduce(name, &**row)
+                .map_or_else(|| row.clone(), Arc::new)
+        }
+        match self {
+            Self::Node(row) => Self::Node(known(schema, "Node", row)),
+            Self::Check(row) => Self::Check(known(schema, "Check", row)),
+            Self::Service(row) => Self::Service(known(schema, "Service", row)),
+            Self::PreparedQuery(row) => Self::PreparedQuery(known(schema, "PreparedQuery", row)),
+            Self::Coordinate(row) => Self::Coordinate(known(schema, "Coordinate", row)),
+            Self::MeshCa(row) => Self::MeshCa(known(schema, "MeshCa", row)),
+            Self::Peering(row) => Self::Peering(known(schema, "Peering", row)),
+            Self::ConfigEntry(entry) => {
+                // Its JSON is passed on as it is, and agents ignore keys that they do not know.
+                let row = entry
+                    .acme
+                    .as_ref()
+                    .and_then(|_| schema.reduce("ConfigEntry", &entry.row()));
+                let reduced = row.and_then(|row| ParsedConfigEntry::from_row(&row).ok());
+                Self::ConfigEntry(reduced.map_or_else(|| entry.clone(), Arc::new))
+            }
+        }
+    }
+
     fn digest(&self, key: &ViewRowKey) -> u64 {
         let pair = || NamePair(key.1.clone(), key.2.clone());
         match self {
@@ -97,6 +129,8 @@ impl ViewRow {
 /// The content of a view at one moment, as references into the state.
 #[derive(Clone, Debug, Default)]
 pub struct ViewSlice {
+    /// The fields that the receivers know.
+    schema: RecordSchema,
     rows: BTreeMap<ViewRowKey, (ViewRow, u64)>,
     sums: ViewDigestSums,
     numbers: ViewTableIndexes,
@@ -130,9 +164,21 @@ impl ViewSlice {
         before: Option<&Self>,
         expressions: &TemplateRegexCache,
     ) -> Option<(Self, TopicSet)> {
+        Self::for_schema(state, topic, &RecordSchema::default(), before, expressions)
+    }
+
+    /// As [`Self::of`], for agents that may know fewer fields. `before` must have the same schema.
+    pub fn for_schema(
+        state: &CatalogState,
+        topic: &ViewTopic,
+        schema: &RecordSchema,
+        before: Option<&Self>,
+        expressions: &TemplateRegexCache,
+    ) -> Option<(Self, TopicSet)> {
         if let ViewTopic::Peer(peer, inner) = topic {
             let import = state.imported(peer);
-            let (mut slice, topics) = Self::of(&import, inner, before, expressions)?;
+            let (mut slice, topics) =
+                Self::for_schema(&import, inner, schema, before, expressions)?;
             // The position of the view is that of the state, and not of the last import.
             slice.index = state.scalars.index;
             slice.restore_epoch = state.scalars.restore_epoch;
@@ -145,7 +191,10 @@ impl ViewSlice {
         let mut collect = ViewRowCollector {
             state,
             before: before.map(|before| &before.rows),
-            slice: Self::default(),
+            slice: Self {
+                schema: schema.clone(),
+                ..Self::default()
+            },
             none: FoldedName::from(""),
         };
         match topic {
@@ -189,7 +238,7 @@ impl ViewSlice {
         frame.base = before.fingerprint;
         for (key, (row, digest)) in &self.rows {
             if before.rows.get(key).is_none_or(|(_, was)| was != digest) {
-                frame.rows.push(row.record(key));
+                frame.rows.push(row.known_to(&self.schema).record(key));
             }
         }
         let gone = before
@@ -217,7 +266,7 @@ impl ViewSlice {
         let mut frame = self.frame(true);
         let mut size = 0;
         for (key, (row, _)) in &self.rows {
-            let record = row.record(key);
+            let record = row.known_to(&self.schema).record(key);
             let bytes = record.encoded_len();
             if size + bytes > VIEW_PART_BYTES && size > 0 {
                 frame.more = true;
@@ -518,7 +567,7 @@ impl ViewRowCollector<'_> {
         let known = self.before.and_then(|before| before.get(&key));
         let digest = match known.filter(|(known, _)| known.is_same_row(&row)) {
             Some((_, digest)) => *digest,
-            None => row.digest(&key),
+            None => row.known_to(&self.slice.schema).digest(&key),
         };
         let sum = &mut self.slice.sums[kind as usize];
         *sum = sum.wrapping_add(digest);

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
+use weft_config::stderr::printable_line;
 
 use crate::client::{AgentHttpClient, QueryParameters};
 use crate::failure::{CliExit, CliFailure, CliResult};
@@ -77,7 +78,11 @@ pub(super) fn text(explanation: &Value) -> String {
     let steps = || steps.into_iter().flatten();
     let titles = steps().map(|step| field_text(step, "Title").chars().count());
     let width = titles.max().unwrap_or_default();
-    let mut text = format!("{}\n{}\n\n", field("Question"), field("Summary"));
+    let mut text = format!(
+        "{}\n{}\n\n",
+        printable_line(&field("Question")),
+        printable_line(&field("Summary"))
+    );
     for step in steps() {
         let line = format!(
             "  {:<4}  {:<width$}  {}{}",
@@ -87,7 +92,7 @@ pub(super) fn text(explanation: &Value) -> String {
             references(step)
         );
         // Writing into a String cannot fail.
-        let _ = writeln!(text, "{}", line.trim_end());
+        let _ = writeln!(text, "{}", printable_line(line.trim_end()));
     }
     let remedy = field("Remedy");
     if !remedy.is_empty() {

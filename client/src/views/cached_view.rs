@@ -96,6 +96,8 @@ impl CachedView {
     pub(super) fn refuse(&self, refused: ViewUnavailable, contact: i64) {
         self.mark_stale(contact);
         *self.refused.lock() = Some(refused);
+        // The servers are reachable, so they have the answer, and it may be another one by now.
+        self.state.store(None);
         self.notify.notify_waiters();
     }
 

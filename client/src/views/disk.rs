@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,6 +24,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
 use super::CatalogViewsInner;
+use super::ViewsConfig;
 use super::cached_view::{CachedView, ServerContact};
 
 const MAGIC: &[u8; 8] = b"weftvw1\n";
@@ -92,10 +95,20 @@ impl ViewStore {
     }
 
     /// Loads all views that can be read, and removes the files of the others.
-    pub(super) fn load(&self, max: usize, wall: UnixMillis, now: i64) -> LoadedViews {
+    pub(super) fn load(&self, config: &ViewsConfig, wall: UnixMillis, now: i64) -> LoadedViews {
         let contact =
             read(&self.dir.join(CONTACT)).and_then(|body| StoredContact::decode(&body[..]).ok());
         let contact = contact.unwrap_or_default();
+        if ![&contact.cluster_id, &config.cluster_id]
+            .iter()
+            .any(|id| id.is_empty())
+            && contact.cluster_id != config.cluster_id
+        {
+            tracing::warn!(dir = %self.dir.display(), "the stored views are of another cluster; removing them");
+            // What cannot be removed is found and refused again at the next start.
+            let _ = fs::remove_dir_all(&self.dir);
+            return LoadedViews::default();
+        }
         let Ok(entries) = fs::read_dir(&self.dir) else {
             return LoadedViews::default();
         };
@@ -111,7 +124,7 @@ impl ViewStore {
                 continue;
             }
             match restored(&path) {
-                Some((topic, state, as_of, bytes)) if found.views.len() < max => {
+                Some((topic, state, as_of, bytes)) if found.views.len() < config.max => {
                     let was_current = !contact.behind.contains(&file);
                     let at = if was_current {
                         as_of.max(contact.at_millis)
@@ -262,6 +275,12 @@ fn write(path: &Path, body: &[u8]) -> io::Result<()> {
     bytes.extend_from_slice(&Sha256::digest(body));
     bytes.extend_from_slice(body);
     let aside = path.with_extension("new");
-    fs::write(&aside, bytes)?;
+    let mut file = fs::File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&aside)?;
+    file.write_all(&bytes)?;
     fs::rename(aside, path)
 }

@@ -51,6 +51,8 @@ pub use self::view_status::{ViewFreshness, ViewStatus};
 pub struct ViewsConfig {
     pub node_name: String,
     pub datacenter: String,
+    /// Id of this agent's cluster at its start; empty: not known. Stored views of another one are removed.
+    pub cluster_id: String,
     /// Directory that keeps views over a restart; `None` to keep them in memory only.
     pub dir: Option<PathBuf>,
     /// Maximum number of views (`views.max`).
@@ -72,6 +74,7 @@ impl Default for ViewsConfig {
         Self {
             node_name: String::new(),
             datacenter: String::new(),
+            cluster_id: String::new(),
             dir: None,
             max: 4_096,
             max_bytes: 64 << 20,
@@ -103,6 +106,15 @@ pub trait SubscriptionStreams: Send + Sync + 'static {
 
     /// Secret of the agent's token, which decides on the views that the agent may have; empty: none.
     fn agent_token(&self) -> Arc<str>;
+
+    /// Secrets of the other tokens in whose name this agent reads, in a stable order. It gets the views that any of them
+    /// allows, and decides for each reader what that one sees.
+    fn further_tokens(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
+    /// Called when the servers have another state than before: a restored one, or that of a new cluster.
+    fn state_replaced(&self) {}
 }
 
 /// Content of a view at one moment.
@@ -204,6 +216,12 @@ impl CatalogViews {
         self.inner.seen(&view, now)
     }
 
+    /// Why the servers refuse a view, if they do. It has no content then: what it had is no longer kept up to date.
+    #[must_use]
+    pub fn refusal(&self, topic: &ViewTopic) -> Option<ViewUnavailable> {
+        self.inner.table.read().get(topic)?.refusal()
+    }
+
     /// Like [`CatalogViews::look`], but waits up to `limit` for the first content.
     pub async fn wait(
         &self,
@@ -294,7 +312,7 @@ impl CatalogViews {
     fn load(&self) {
         let Some(disk) = &self.inner.disk else { return };
         let now = self.inner.now();
-        let kept = disk.load(self.inner.config.max, self.inner.clock.wall(), now);
+        let kept = disk.load(&self.inner.config, self.inner.clock.wall(), now);
         self.inner.contact.set_cluster(kept.cluster_id);
         let mut table = self.inner.table.write();
         for (topic, state, as_of, bytes) in kept.views {

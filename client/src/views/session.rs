@@ -17,6 +17,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use weft_catalog::view::ViewFrame;
 use weft_catalog::{CatalogState, TouchedTopics};
+use weft_proto::schema::RecordSchema;
 use weft_proto::v1;
 use weft_proto::v1::subscribe_reply::Reply;
 use weft_proto::v1::subscribe_request::Request;
@@ -44,6 +45,8 @@ const STAY_MAX: Duration = Duration::from_secs(60);
 /// Interval for removing idle views, for retrying refused ones, and for noticing a new token of the agent.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
+/// Pause before a view whose complete content could not be read is requested again.
+const UNREADABLE_PAUSE_MILLIS: u64 = 5_000;
 /// Reason id of a view that the agent's token does not allow.
 const DENIED: &str = "subscribe.denied";
 
@@ -173,6 +176,8 @@ struct ViewSession<'a> {
     opened: bool,
     /// Secret of the token with which the stream was opened.
     token: Arc<str>,
+    /// The other tokens, as they were last sent.
+    further_tokens: Vec<Arc<str>>,
     /// Whether it was logged that the token does not allow a view.
     is_denial_logged: bool,
     views: HashMap<u64, SubscribedView>,
@@ -207,6 +212,7 @@ impl<'a> ViewSession<'a> {
             rng,
             opened: false,
             token: streams.agent_token(),
+            further_tokens: Vec::new(),
             is_denial_logged: false,
             views: HashMap::new(),
             outgoing: VecDeque::new(),
@@ -227,6 +233,7 @@ impl<'a> ViewSession<'a> {
             cluster_id,
             restore_epoch,
             index,
+            last_fields: RecordSchema::own_last_fields(),
         };
         // The channel is new, so there is room.
         let _ = requests.try_send(request(Request::Open(open)));
@@ -286,7 +293,8 @@ impl<'a> ViewSession<'a> {
                 () = self.inner.changed.notified() => {}
                 _ = tick.tick() => {
                     self.inner.remove_unused(self.inner.now());
-                    self.retry_refused();
+                    self.send_tokens();
+                    self.retry_refused(self.inner.clock.monotonic());
                     if self.streams.agent_token() != self.token {
                         return ViewSessionEnd::NewToken;
                     }
@@ -316,6 +324,7 @@ impl<'a> ViewSession<'a> {
             && !before.is_empty()
         {
             tracing::warn!(cluster.id = %opened.cluster_id, restore.epoch = opened.restore_epoch, "the servers' state was replaced (another cluster or a restored snapshot); fetching all views again");
+            self.streams.state_replaced();
         }
         if let Some(since) = since {
             let away = Duration::from_millis(u64::try_from(now - since).unwrap_or(0));
@@ -326,8 +335,20 @@ impl<'a> ViewSession<'a> {
         self.opened = true;
         self.search.without = None;
         self.inner.work.lock().join.clear();
+        self.send_tokens();
         for view in self.inner.all() {
             self.join(view);
+        }
+    }
+
+    /// Sends the further tokens if they have changed.
+    fn send_tokens(&mut self) {
+        let tokens = self.streams.further_tokens();
+        if tokens != self.further_tokens {
+            let secrets = tokens.iter().map(ToString::to_string).collect();
+            self.outgoing
+                .push_back(Request::Tokens(v1::SubscribeTokens { secrets }));
+            self.further_tokens = tokens;
         }
     }
 
@@ -361,6 +382,10 @@ impl<'a> ViewSession<'a> {
                 std::mem::take(&mut work.leave),
             )
         };
+        // A new service brings its token and its views together.
+        if !join.is_empty() {
+            self.send_tokens();
+        }
         for view in join {
             if !self.views.contains_key(&view.id) {
                 self.join(view);
@@ -420,6 +445,13 @@ impl<'a> ViewSession<'a> {
         match known.unwrap_or_default().with_view_frame(frame) {
             Ok((taken, _)) if more => seat.parts = Some((taken, size)),
             Ok((taken, touched)) => self.swap(id, taken, touched, whole.then_some(size)),
+            // Requesting it again at once would bring the same content.
+            Err(error) if whole => self.refuse(v1::SubscribeRefused {
+                id,
+                reason: "views.mismatch".to_owned(),
+                message: format!("this agent cannot read the view ({error}); upgrade it"),
+                retry_after_millis: UNREADABLE_PAUSE_MILLIS,
+            }),
             Err(error) => self.request_from_scratch(id, &error.to_string()),
         }
     }
@@ -470,6 +502,9 @@ impl<'a> ViewSession<'a> {
     fn bookmark(&mut self, bookmark: &v1::Bookmark) -> Option<ViewSessionEnd> {
         let now = self.inner.now();
         self.inner.demand.receive(bookmark.demand.as_ref(), now);
+        if bookmark.retry_denied {
+            self.retry_refused(Duration::MAX);
+        }
         let last_contact = i64::try_from(bookmark.last_contact_millis).unwrap_or(i64::MAX);
         let mut heard = now.saturating_sub(last_contact);
         if bookmark.sync != 0 && bookmark.sync == self.sync.0 {
@@ -505,6 +540,16 @@ impl<'a> ViewSession<'a> {
             return;
         };
         self.inner.metrics.refused.inc();
+        self.outgoing.push_back(Request::Leave(refused.id));
+        if refused.reason == DENIED
+            && refused.message == "ACL not found"
+            && !std::mem::replace(&mut self.is_denial_logged, true)
+        {
+            tracing::error!(
+                reason = "acl.agent_token_unknown",
+                "the servers do not know this agent's token: it was deleted, has expired, or is newer than a restored snapshot; restart the agent with a new join token, or set one with `weft acl set-agent-token agent`"
+            );
+        }
         if refused.reason == DENIED && !std::mem::replace(&mut self.is_denial_logged, true) {
             tracing::warn!(reason = DENIED, topic = ?seat.view.topic, error = %refused.message, "the agent token does not allow all views that DNS, the mesh or cached reads need; set acl.tokens.agent to a token with this node's identity");
         }
@@ -517,15 +562,21 @@ impl<'a> ViewSession<'a> {
             reason: refused.reason,
             message: refused.message,
         };
+        let had_content = seat.view.state().is_some();
         seat.view.refuse(unknown, self.inner.contact.last_contact());
+        if had_content {
+            self.inner.hub.publish(&TouchedTopics::all_topics());
+            if let Some(disk) = &self.inner.disk {
+                disk.forget(&seat.view.topic);
+            }
+        }
         let later = Duration::from_millis(refused.retry_after_millis);
         let at = self.inner.clock.monotonic() + later;
         self.refused.push((at, seat.view));
     }
 
-    /// Requests refused views again when their time has come.
-    fn retry_refused(&mut self) {
-        let now = self.inner.clock.monotonic();
+    /// Requests the refused views again whose time has come at `now`.
+    fn retry_refused(&mut self, now: Duration) {
         let due: Vec<_> = self
             .refused
             .extract_if(.., |(at, _)| *at <= now)

@@ -105,10 +105,11 @@ impl GossipCore {
 
     fn on_full(&mut self, now: Duration, from: SocketAddr, theirs: SyncState) -> ExchangeReply {
         // Taken before the merge, so that the sender does not get its own rows back.
-        let ours = if theirs.datacenter == self.config.datacenter {
-            self.sync_state(now)
-        } else {
-            self.own_state_only()
+        let is_ours = theirs.datacenter == self.config.datacenter
+            && self.check_cluster(now, from, &theirs).is_ok();
+        let ours = match is_ours {
+            true => self.sync_state(now),
+            false => self.state_for_strangers(now, &theirs.datacenter),
         };
         ExchangeReply {
             frame: Some(framed(REST, &ours.encode())),
@@ -117,8 +118,11 @@ impl GossipCore {
     }
 
     fn on_digest(&mut self, now: Duration, from: SocketAddr, theirs: StateDigest) -> ExchangeReply {
-        if theirs.datacenter != self.config.datacenter || theirs.buckets.len() != BUCKETS {
-            let introduction = self.own_state_only();
+        if theirs.datacenter != self.config.datacenter
+            || theirs.buckets.len() != BUCKETS
+            || self.is_foreign(&theirs.own.tags)
+        {
+            let introduction = self.state_for_strangers(now, &theirs.datacenter);
             let stranger = SyncState {
                 datacenter: theirs.datacenter,
                 rows: vec![theirs.own],

@@ -11,6 +11,7 @@
 //! to all messages of such a member. In case none arrives, as in a divided network, each member also tries regularly to
 //! exchange states with one that has failed.
 
+mod cluster;
 mod coordinates;
 mod diagnostics;
 mod exchange;
@@ -18,6 +19,7 @@ mod notices;
 mod periodic_tasks;
 mod state_merge;
 mod suspicion;
+mod tcp_probe;
 mod user_events;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -48,6 +50,7 @@ pub use coordinates::CoordinateCounts;
 pub use diagnostics::GossipMemberReport;
 pub use exchange::ExchangeReply;
 pub use suspicion::{GossipCoreLoad, SwimCounts};
+pub use tcp_probe::TcpProbe;
 
 /// First byte of a datagram's body: the kind of the rest.
 const KIND_SWIM: u8 = 0;
@@ -80,6 +83,8 @@ pub enum GossipAction {
     },
     /// Exchange states with this address over TCP; the driver passes received frames to [`GossipCore::exchange`].
     Sync { peer: SocketAddr },
+    /// Ask the member over TCP whether it is alive, and call [`GossipCore::handle_tcp_ack`] if it is.
+    ProbeOverTcp(TcpProbe),
     /// A membership change to publish.
     Event(MemberEvent),
     /// A user event that this node received for the first time or fired itself.
@@ -127,6 +132,7 @@ pub struct GossipCore {
     coordinate_counts: CoordinateCounts,
     /// Coordinates of other members, as they were at their last probe.
     peer_coordinates: BTreeMap<NodeId, Coordinate>,
+    clusters: cluster::ClusterMemory,
     failure_detector: suspicion::FailureDetector,
     counts: SwimCounts,
     probe_durations: Arc<DurationHistogram>,
@@ -287,6 +293,7 @@ impl GossipCore {
             coordinate_counts: CoordinateCounts::default(),
             peer_coordinates: BTreeMap::new(),
             failure_detector: suspicion::FailureDetector::default(),
+            clusters: cluster::ClusterMemory::default(),
             counts: SwimCounts::default(),
             probe_durations: Arc::default(),
             untagged: BTreeSet::new(),
@@ -407,6 +414,9 @@ impl GossipCore {
             }
             match entry.remove() {
                 CoreTimer::Swim(timer) => {
+                    if matches!(timer, Timer::SendIndirectProbe { .. }) {
+                        self.probe_over_tcp();
+                    }
                     if let Err(error) = self.swim.handle_timer(timer, &mut self.effects) {
                         tracing::debug!(%error, "gossip timer");
                     }
@@ -440,6 +450,7 @@ impl GossipCore {
             .table
             .records()
             .filter(|r| r.peer.id != own && r.member.status != GossipMemberStatus::Left)
+            .filter(|r| !self.is_foreign(&r.member.tags))
             .map(|r| &r.member)
             .collect();
         known.sort_by_cached_key(|&m| (!m.is_server(), !m.status.is_active(), &m.name));

@@ -73,6 +73,7 @@ impl GossipCore {
             .sample(&mut self.rng, TAG_REQUESTS_MAX);
         self.ask_for_tags(untagged);
         self.prune_suspicions();
+        self.review_cluster();
         self.table.report_conflicts(self.effects.now);
         self.notify_name_rivals();
         self.prune_shared();

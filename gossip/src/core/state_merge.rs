@@ -12,6 +12,7 @@ use foca::{Identity as _, State};
 use super::{GossipCore, MembershipPhase};
 use crate::error::GossipError;
 use crate::member::GossipMemberStatus;
+use crate::member::is_server;
 use crate::swim_identity::{NodeId, SwimIdentity};
 use crate::wire::{GossipNotice, StateRow, SyncState, WireStatus, lock};
 
@@ -73,18 +74,23 @@ impl GossipCore {
         }
     }
 
-    /// A state with our own row only: all that a node of another datacenter receives.
-    pub(super) fn own_state_only(&self) -> SyncState {
-        SyncState {
-            datacenter: self.config.datacenter.clone(),
-            rows: vec![self.own_row()],
-            events: Default::default(),
-        }
+    /// All that a node of another datacenter or cluster receives: our own row, and within the datacenter those of the live
+    /// servers, by which a client agent recognizes the successors of its own.
+    pub(super) fn state_for_strangers(&self, now: Duration, datacenter: &str) -> SyncState {
+        let mut state = self.sync_state(now);
+        let (own, is_neighbor) = (state.rows[0].peer.id, datacenter == self.config.datacenter);
+        let is_live_server =
+            |row: &StateRow| row.status == WireStatus::Alive && is_server(&row.tags);
+        state
+            .rows
+            .retain(|row| row.peer.id == own || (is_neighbor && is_live_server(row)));
+        state.events = Default::default();
+        state
     }
 
     /// Merges a peer's state. An active member that the peer reports as failed only becomes a suspect here.
     ///
-    /// Errors: [`GossipError::Datacenter`], [`GossipError::Ourselves`], or a malformed state.
+    /// Errors: [`GossipError::Datacenter`], [`GossipError::Cluster`], [`GossipError::Ourselves`], or a malformed state.
     pub fn merge(
         &mut self,
         now: Duration,
@@ -112,6 +118,7 @@ impl GossipCore {
         if self.phase == MembershipPhase::Left {
             return Ok(());
         }
+        self.check_cluster(now, from, &state)?;
         // A node without members joins a pool that already knows all of this: relay nothing.
         let pass_on = self.swim.num_members() > 0;
         // foca's lookup is linear, so of a large state only rows with something new are passed to it.
@@ -126,11 +133,15 @@ impl GossipCore {
         let mut merged = BTreeSet::new();
         let rows = state.rows.into_iter().take(self.config.members_max + 1);
         for row in rows.filter(|row| merged.insert(row.peer.id)) {
+            if self.is_foreign(&row.tags) {
+                continue;
+            }
             let known = held.get(&row.peer.id);
             self.merge_row(row, known, pass_on);
             self.settle();
         }
         self.merge_events(state.events, pass_on);
+        self.review_cluster();
         Ok(())
     }
 

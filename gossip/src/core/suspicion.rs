@@ -77,6 +77,14 @@ pub(super) struct FailureDetector {
     late_wakeups: u64,
 }
 
+impl FailureDetector {
+    /// The member and the number of the probe in progress, unless it has an ack.
+    pub(super) fn unanswered_probe(&self) -> Option<(&SwimIdentity, u8)> {
+        let round = self.round.as_ref().filter(|round| round.acked.is_none())?;
+        Some((&round.peer, round.number))
+    }
+}
+
 /// Reply of an intermediary that cannot reach the probed member either. Sent directly, never relayed.
 #[derive(Debug, Serialize, Deserialize)]
 struct ProbeNack {

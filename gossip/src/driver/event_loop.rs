@@ -12,6 +12,7 @@ use weft_proto::clock::Clock;
 use super::clock_skew::{self, ClockSkewTable};
 use super::{DriverCommand, PublishedPool, duplicate_id, exchange, resolve};
 use crate::config::{DATAGRAM_MAX_BYTES, GossipDriverConfig};
+use crate::core::TcpProbe;
 use crate::core::{GossipAction, GossipCore};
 use crate::error::GossipError;
 use crate::events::UserEvent;
@@ -160,6 +161,10 @@ impl GossipEventLoop {
                 break reply;
             }
         };
+        // Members that have joined in the last seconds may be the only ones that keep their addresses.
+        if self.core.local().status == GossipMemberStatus::Alive {
+            self.take_known();
+        }
         self.save_known().await;
         self.published
             .events
@@ -208,6 +213,11 @@ impl GossipEventLoop {
             DriverCommand::SetTags { tags, reply } => {
                 drop(reply.send(self.core.set_tags(now, tags)))
             }
+            DriverCommand::SetCluster { cluster, replaces } => {
+                self.core.set_cluster(now, &cluster, &replaces)
+            }
+            DriverCommand::AcceptClusterOf(peer) => self.core.accept_cluster_of(peer),
+            DriverCommand::TcpAck(probe) => self.tcp_ack(now, &probe),
             DriverCommand::ForceLeave { name, prune, reply } => {
                 drop(reply.send(self.core.force_leave(now, &name, prune)));
             }
@@ -307,8 +317,8 @@ impl GossipEventLoop {
     }
 
     async fn housekeeping(&mut self) -> LoopControl {
-        if std::mem::take(&mut self.is_known_outdated) {
-            self.update_known().await;
+        if std::mem::take(&mut self.is_known_outdated) && self.take_known() {
+            self.save_known().await;
         }
         self.measure_clock_skew();
         let now = self.clock.monotonic();
@@ -322,23 +332,48 @@ impl GossipEventLoop {
         LoopControl::Go
     }
 
-    async fn update_known(&mut self) {
-        let known = KnownAddresses {
-            incarnation: self.core.local().incarnation,
+    /// Updates `known` from the core. Returns whether it has changed.
+    fn take_known(&mut self) -> bool {
+        let local = self.core.local();
+        let mut known = KnownAddresses {
+            incarnation: local.incarnation,
             address: self.known.address,
+            cluster: local.cluster().to_owned(),
             addresses: self.core.known_addresses(),
         };
         // An empty pool does not overwrite addresses that may still lead back to it.
-        if known != self.known
-            && !(known.addresses.is_empty() && known.incarnation == self.known.incarnation)
-        {
-            let addresses = if known.addresses.is_empty() {
-                self.known.addresses.clone()
-            } else {
-                known.addresses
-            };
-            self.known = KnownAddresses { addresses, ..known };
-            self.save_known().await;
+        if known.addresses.is_empty() {
+            known.addresses.clone_from(&self.known.addresses);
+        }
+        let is_changed = known != self.known;
+        self.known = known;
+        is_changed
+    }
+
+    fn probe_over_tcp(&self, probe: TcpProbe) {
+        let Some(commands) = self.commands.upgrade() else {
+            return;
+        };
+        let framer = self.published.framer.load_full();
+        tokio::spawn(async move {
+            // Members of earlier versions answer this query, too.
+            let process =
+                duplicate_id::process_at(probe.address(), &framer, &probe.node_id()).await;
+            if process.is_some_and(|process| probe.is_process(process.started)) {
+                // If the loop has ended, the result is not needed.
+                let _ = commands.send(DriverCommand::TcpAck(probe)).await;
+            }
+        });
+    }
+
+    fn tcp_ack(&mut self, now: Duration, probe: &TcpProbe) {
+        if !self.core.handle_tcp_ack(now, probe) {
+            return;
+        }
+        self.published.metrics.tcp_only_probes.add(1);
+        let peer = probe.address();
+        if self.datagram_warnings.should_log(now, (peer.ip(), "udp")) {
+            tracing::warn!(reason = "gossip.udp_blocked", node.name = probe.node_name(), peer.addr = %peer, "a member answers over TCP, but not over UDP; it stays alive, but news reach it late: allow UDP to the gossip port in both directions");
         }
     }
 
@@ -481,6 +516,7 @@ impl GossipEventLoop {
                     self.send(to, &body).await;
                 }
                 GossipAction::Sync { peer } => self.sync(peer),
+                GossipAction::ProbeOverTcp(probe) => self.probe_over_tcp(probe),
                 GossipAction::Event(event) => {
                     self.published.metrics.changed(&event);
                     for member in event.members() {
@@ -492,6 +528,7 @@ impl GossipEventLoop {
                 GossipAction::LeaveDone => {
                     if !self.rejoin_after_leave {
                         self.known.addresses.clear();
+                        self.known.cluster.clear();
                     }
                     turn = LoopControl::Stop(self.leaving.take());
                 }
@@ -653,7 +690,11 @@ impl GossipEventLoop {
 fn report(error: &GossipError, peer: SocketAddr, may_warn: bool) {
     let reason = error.reason();
     match error {
-        GossipError::Frame { .. } | GossipError::Datacenter { .. } if may_warn => {
+        GossipError::Frame { .. }
+        | GossipError::Datacenter { .. }
+        | GossipError::Cluster { .. }
+            if may_warn =>
+        {
             tracing::warn!(peer.addr = %peer, reason, %error, "gossip state exchange refused");
         }
         _ => tracing::debug!(peer.addr = %peer, reason, %error, "gossip state exchange failed"),

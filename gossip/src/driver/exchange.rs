@@ -98,8 +98,10 @@ async fn exchange_frames(
     let mut frame = first;
     for _ in 0..FRAMES_MAX {
         let answered = take(peer, frame, commands).await?;
-        if let Err(GossipError::Datacenter { .. }) = &answered.outcome {
-            published.metrics.foreign_datacenter.add(1);
+        match &answered.outcome {
+            Err(GossipError::Datacenter { .. }) => published.metrics.foreign_datacenter.add(1),
+            Err(GossipError::Cluster { .. }) => published.metrics.foreign_cluster.add(1),
+            _ => {}
         }
         let Some(answer) = answered.frame else {
             return answered.outcome;

@@ -99,9 +99,14 @@ impl Gossip {
     /// `needed`: a member without this key counts as an error.
     async fn ask_all(&self, action: KeyAction, key: &str, needed: Option<&str>) -> KeyReport {
         let members = self.members();
+        let (excluded, local) = (self.published.without_keys.load_full(), self.local());
         let active: Vec<Arc<GossipMember>> = members
             .iter()
             .filter(|m| m.status.is_active())
+            .filter(|m| {
+                !excluded.contains(&m.name.to_ascii_lowercase())
+                    && !m.is_foreign_to(local.cluster())
+            })
             .cloned()
             .collect();
         let mut report = KeyReport {

@@ -13,6 +13,7 @@ mod keyring_operations;
 pub use duplicate_id::refuse_duplicate_id;
 pub use keyring_operations::{KeyAction, KeyReport};
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,12 +25,14 @@ use weft_proto::clock::Clock;
 use weft_proto::coordinate::Coordinate;
 
 use crate::config::GossipDriverConfig;
+use crate::core::TcpProbe;
 use crate::core::{ExchangeReply, GossipCore, GossipMemberReport};
 use crate::error::GossipError;
 use crate::events::{EventId, UserEvent};
 use crate::keyring::{FrameCipher, GossipKeyring};
 use crate::keyring_file::KeyringFile;
 use crate::known_addresses::KnownAddresses;
+use crate::member::CLUSTER_TAG;
 use crate::member::{GossipMember, MemberEvent, MemberTags, servers_among};
 use crate::metrics::GossipMetrics;
 
@@ -60,6 +63,13 @@ enum DriverCommand {
         tags: MemberTags,
         reply: oneshot::Sender<Result<(), GossipError>>,
     },
+    SetCluster {
+        cluster: String,
+        replaces: String,
+    },
+    AcceptClusterOf(Option<SocketAddr>),
+    /// A member has answered a probe over TCP.
+    TcpAck(TcpProbe),
     ForceLeave {
         name: String,
         prune: bool,
@@ -99,6 +109,8 @@ struct PublishedPool {
     fatal_error: Mutex<Option<GossipError>>,
     /// Held while the ring changes.
     ring_lock: Mutex<()>,
+    /// Names in lower case of the members that get no keys.
+    without_keys: ArcSwap<BTreeSet<String>>,
     ring_file: Option<KeyringFile>,
     metrics: GossipMetrics,
 }
@@ -158,11 +170,21 @@ impl Gossip {
         };
         if let Some(path) = &config.known_path {
             let incarnation = config.core.incarnation;
-            KnownAddresses {
+            // A full disk must not stop the agent: the clock raises the incarnation, too.
+            if let Err(error) = (KnownAddresses {
                 incarnation,
                 ..known.clone()
+            })
+            .save(path)
+            {
+                tracing::warn!(reason = error.reason(), %error, "known gossip addresses not saved; the old file stays");
             }
-            .save(path)?;
+        }
+        if !known.cluster.is_empty() {
+            config
+                .core
+                .tags
+                .insert(CLUSTER_TAG.to_owned(), known.cluster.clone());
         }
         let ring = first_ring(&mut config)?;
         let mut core = GossipCore::new(config.core.clone(), clock.monotonic(), seed()?)?;
@@ -179,6 +201,7 @@ impl Gossip {
             clock: Arc::clone(&clock),
             fatal_error: Mutex::new(None),
             ring_lock: Mutex::new(()),
+            without_keys: ArcSwap::default(),
             ring_file: config.keyring_file(),
             framer: ArcSwap::from_pointee(FrameCipher::new(
                 &config.core.datacenter,
@@ -228,6 +251,15 @@ impl Gossip {
                 Err(error) => outcome.errors.push((text.clone(), error)),
             }
         }
+        if outcome.contacted == 0 {
+            self.join_other_cluster(&mut outcome).await;
+        }
+        let foreign = outcome
+            .errors
+            .iter()
+            .filter_map(|(_, error)| foreign_peer(error));
+        let foreign: Vec<_> = foreign.collect();
+        seeds.retain(|seed| !foreign.contains(seed));
         let seeds = DriverCommand::AddSeeds {
             names: addresses.to_vec(),
             addresses: seeds,
@@ -235,6 +267,47 @@ impl Gossip {
         // If the task has ended, no seeds are needed.
         let _ = self.commands.send(seeds).await;
         outcome
+    }
+
+    /// No address leads to this node's cluster: a client agent without servers joins the one that they do lead to.
+    async fn join_other_cluster(&self, outcome: &mut JoinOutcome) {
+        let mut errors = outcome.errors.iter().enumerate();
+        let Some((at, peer)) = errors.find_map(|(at, (_, error))| Some((at, foreign_peer(error)?)))
+        else {
+            return;
+        };
+        // If the task has ended, the exchange fails.
+        let _ = self
+            .commands
+            .send(DriverCommand::AcceptClusterOf(Some(peer)))
+            .await;
+        // The first exchange changes the cluster of this node; only the second one is accepted by the peer.
+        if self.exchange_with(peer).await.is_ok() && self.exchange_with(peer).await.is_ok() {
+            outcome.contacted = 1;
+            outcome.errors.remove(at);
+        }
+        let _ = self
+            .commands
+            .send(DriverCommand::AcceptClusterOf(None))
+            .await;
+    }
+
+    /// Exchanges the full states with `peer` once. Unlike [`Self::join`], this does not remember the address.
+    ///
+    /// Errors: why the peer could not be reached, or was refused.
+    pub async fn exchange_with(&self, peer: SocketAddr) -> Result<(), GossipError> {
+        exchange::exchange_with(peer, true, &self.commands, &self.published).await
+    }
+
+    /// Sets the id of this server's cluster. `replaces`: a cluster whose client agents follow this one if their servers are
+    /// gone; empty: none.
+    pub async fn set_cluster(&self, cluster: &str, replaces: &str) {
+        let (cluster, replaces) = (cluster.to_owned(), replaces.to_owned());
+        // If the task has ended, this node is in no pool.
+        let _ = self
+            .commands
+            .send(DriverCommand::SetCluster { cluster, replaces })
+            .await;
     }
 
     async fn join_one(&self, text: &str, seeds: &mut Vec<SocketAddr>) -> Result<(), GossipError> {
@@ -250,7 +323,7 @@ impl Gossip {
                 continue;
             }
             seeds.push(peer);
-            match exchange::exchange_with(peer, true, &self.commands, &self.published).await {
+            match self.exchange_with(peer).await {
                 Ok(()) => return Ok(()),
                 Err(error) => last = error,
             }
@@ -391,6 +464,11 @@ impl Gossip {
         self.ask(DriverCommand::Diagnose).await
     }
 
+    /// Leaves the members with these names, in lower case, out of all operations on keys.
+    pub fn withhold_keys_from(&self, names: BTreeSet<String>) {
+        self.published.without_keys.store(Arc::new(names));
+    }
+
     /// The keys, or `None` when gossip is in clear text.
     #[must_use]
     pub fn keyring(&self) -> Option<GossipKeyring> {
@@ -417,6 +495,13 @@ impl Gossip {
             .await
             .map_err(|_| GossipError::Stopped)?;
         answer.await.map_err(|_| GossipError::Stopped)
+    }
+}
+
+const fn foreign_peer(error: &GossipError) -> Option<SocketAddr> {
+    match error {
+        GossipError::Cluster { peer, .. } => Some(*peer),
+        _ => None,
     }
 }
 

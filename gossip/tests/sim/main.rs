@@ -4,6 +4,7 @@
     reason = "a test stops where its assumption breaks"
 )]
 
+mod clusters;
 mod coordinates;
 mod membership;
 mod user_events;

@@ -125,10 +125,10 @@ impl World {
             &self.nodes[&to].core,
         )?;
         let state = |bytes: &[u8]| weft_gossip::core::SyncState::decode(bytes).unwrap();
-        let merged = self.act(to, |core, now| core.merge(now, back, state(&push)));
-        merged.map_err(|e| e.to_string())?;
-        let merged = self.act(from, |core, now| core.merge(now, there, state(&pull)));
-        merged.map_err(|e| e.to_string())
+        // A member that refuses a state still introduces itself.
+        let pushed = self.act(to, |core, now| core.merge(now, back, state(&push)));
+        let pulled = self.act(from, |core, now| core.merge(now, there, state(&pull)));
+        pushed.and(pulled).map_err(|e| e.to_string())
     }
 
     /// Calls the core of node `n`, and performs what it then wants.
@@ -162,6 +162,8 @@ impl World {
                     self.taken.push((n, name, holder));
                 }
                 GossipAction::LeaveDone => self.nodes.get_mut(&n).unwrap().left = true,
+                // Faults of this network affect both protocols.
+                GossipAction::ProbeOverTcp(_) => {}
                 GossipAction::NameConflict { .. } | GossipAction::IdConflict { .. } => {
                     self.conflicts += 1
                 }

@@ -9,6 +9,6 @@ mod token;
 
 pub use signer::{
     AgentCertificateSigner, IssuedAgentCertificate, SignerError, agent_certificate_name,
-    client_name, create_signer, signer_files,
+    client_name, create_signer, renew_server_certificate, signer_files,
 };
 pub use token::{JoinToken, JoinTokenError, SECRET_BYTES, new_secret, secret_hash};

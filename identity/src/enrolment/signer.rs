@@ -143,6 +143,44 @@ impl AgentCertificateSigner {
     }
 }
 
+/// Signs a server's certificate again with the CA in `files`: the same names and lifetime, from `now` on. `public_key`:
+/// DER of its `SubjectPublicKeyInfo`. Returns PEM.
+///
+/// Errors: [`SignerError::Pair`], [`SignerError::PublicKey`].
+pub fn renew_server_certificate(
+    old: &CertificateFields,
+    public_key: &[u8],
+    files: (&Path, &Path),
+    now: UnixMillis,
+) -> Result<String, SignerError> {
+    let issuer = pki::issuer(&pki::read_pair(files)?, files)?;
+    let key = SubjectPublicKeyInfo::from_der(public_key).map_err(|_| SignerError::PublicKey)?;
+    let life =
+        Duration::from_secs(old.not_after.abs_diff(old.not_before)).saturating_sub(pki::BACKDATED);
+    let mut params = pki::params_for(&old.common_name, pki::serial()?, life, now);
+    let names = old
+        .dns_names
+        .iter()
+        .filter_map(|name| name.as_str().try_into().ok());
+    params.subject_alt_names = names.map(SanType::DnsName).collect();
+    params
+        .subject_alt_names
+        .extend(old.addresses.iter().copied().map(SanType::IpAddress));
+    params.key_usages = vec![
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyEncipherment,
+    ];
+    params.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    params.use_authority_key_identifier_extension = true;
+    let certificate = params
+        .signed_by(&AgentPublicKey(key), &issuer)
+        .map_err(PkiError::Crypto)?;
+    Ok(certificate.pem())
+}
+
 /// The public key of an agent.
 struct AgentPublicKey(SubjectPublicKeyInfo);
 

@@ -417,6 +417,7 @@ mod tests {
     fn a_certificate_that_is_renewed_in_time_is_not_said_to_expire_soon() {
         let soon = |life_days: i64, left_days: i64| {
             let facts = CertificateFields {
+                key_hash: Vec::new(),
                 common_name: String::new(),
                 dns_names: Vec::new(),
                 addresses: Vec::new(),

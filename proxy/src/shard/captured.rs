@@ -50,12 +50,17 @@ pub(super) fn destination(stream: &TcpStream) -> Option<SocketAddr> {
     wanted.ok().filter(|wanted| *wanted != here)
 }
 
-/// Whether the original destination was the application's own port. Other redirected connections are treated like
+/// The port of the application that was the original destination, if any. Other redirected connections are treated like
 /// direct ones.
-pub(super) fn wants_application(stream: &TcpStream, inbound: &InboundListener) -> bool {
-    destination(stream).is_some_and(|wanted| match &inbound.application {
+pub(super) fn wanted_application<'a>(
+    stream: &TcpStream,
+    inbound: &'a InboundListener,
+) -> Option<&'a TcpOrUnixAddress> {
+    let wanted = destination(stream)?;
+    let mut ports = inbound.ports.values().chain([&inbound.application]);
+    ports.find(|port| match port {
         TcpOrUnixAddress::Tcp(application) => application.port() == wanted.port(),
-        TcpOrUnixAddress::Unix(..) => true,
+        TcpOrUnixAddress::Unix(..) => std::ptr::eq(*port, &inbound.application),
     })
 }
 
@@ -208,11 +213,11 @@ impl ProxyShard {
             });
     }
 
-    /// Serves a connection to the application's own port, which has no client certificate, or refuses it.
+    /// Serves a connection to one of the application's own ports, which has no client certificate, or refuses it.
     pub(super) async fn serve_plaintext(
         &self,
         service: &MeshService,
-        inbound: &InboundListener,
+        (inbound, application): (&InboundListener, &TcpOrUnixAddress),
         stream: TcpStream,
     ) {
         let address = stream.peer_addr().ok();
@@ -234,7 +239,7 @@ impl ProxyShard {
         let ends = ConnectionAddresses {
             remote: address.as_ref().map(|address| address as _),
             local: Some(&inbound.bind),
-            upstream: Some(&inbound.application),
+            upstream: Some(application),
         };
         let began = self.clock.monotonic();
         let admitted = async {
@@ -242,7 +247,7 @@ impl ProxyShard {
                 .gate
                 .try_acquire()
                 .ok_or(RefusalCause::new("proxy.limit"))?;
-            let application = dial(&inbound.application, inbound.connect_timeout).await?;
+            let application = dial(application, inbound.connect_timeout).await?;
             Ok((permit, application))
         };
         let (_permit, application) = match admitted.await {

@@ -63,9 +63,11 @@ impl ProxyShard {
         };
         let _ = stream.set_nodelay(true);
         if inbound.plaintext != PlaintextPolicy::NotCaptured
-            && captured::wants_application(&stream, &inbound)
+            && let Some(application) = captured::wanted_application(&stream, &inbound)
         {
-            return self.serve_plaintext(&service, &inbound, stream).await;
+            return self
+                .serve_plaintext(&service, (&inbound, application), stream)
+                .await;
         }
         let address = stream.peer_addr().ok();
         let proving = self.authenticate(&service, stream);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::fs::FileTypeExt;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::rc::Rc;
@@ -358,8 +359,8 @@ impl ProxyShard {
 fn close(address: &TcpOrUnixAddress, task: &AbortHandle) {
     task.abort();
     if let TcpOrUnixAddress::Unix(path, _) = address {
-        // Fails only if the path was removed already.
-        let _ = std::fs::remove_file(path);
+        // Fails only if the path was removed or replaced.
+        let _ = remove_socket(path);
     }
 }
 
@@ -431,13 +432,24 @@ fn bound_path(path: &Path, mode: Option<u32>) -> io::Result<UnixListener> {
     if std::os::unix::net::UnixStream::connect(path)
         .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     {
-        std::fs::remove_file(path)?;
+        remove_socket(path)?;
     }
     let listener = UnixListener::bind(path)?;
     if let Some(mode) = mode {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
     }
     Ok(listener)
+}
+
+/// Removes a socket, and nothing else: connecting to any other file is refused, too.
+fn remove_socket(path: &Path) -> io::Result<()> {
+    if !std::fs::symlink_metadata(path)?.file_type().is_socket() {
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the path exists, and is not a socket",
+        ));
+    }
+    std::fs::remove_file(path)
 }
 
 /// Whether the machine lacks the address, such as one of IPv6.

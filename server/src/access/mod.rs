@@ -25,6 +25,7 @@ use self::registration::{
 use crate::error::{ReadFailure, WriteFailure};
 use crate::server_core::ServerCore;
 use crate::token_permissions::TokenPermissions;
+use crate::writes::RIGHTS_OUTDATED;
 
 /// Maximum wait for the first tokens of a new cluster. Its leader creates them a moment after the election.
 const FIRST_TOKENS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -111,9 +112,22 @@ impl AgentAccess {
         }
         let begun = self.server.clock.monotonic();
         let audited = audit.map(|audit| (audit, AuditedRegistration::of(&command, agent)));
-        let check = self.check(&command, secret).await?;
+        let acl_index = self
+            .server
+            .tokens
+            .is_enabled()
+            .then(|| self.server.state().acl_index());
+        let mut check = self.check(&command, secret).await?;
         self.note_default(&command, secret, agent);
-        let written = self.write_checked(command, &check).await;
+        let mut written = self.write_checked(command.clone(), &check, acl_index).await;
+        if matches!(&written, Err(WriteFailure::Denied(why)) if why == RIGHTS_OUTDATED) {
+            self.server
+                .barrier()
+                .await
+                .map_err(WriteFailure::not_proposed)?;
+            check = self.check(&command, secret).await?;
+            written = self.write_checked(command, &check, None).await;
+        }
         if let Some((audit, registration)) = audited {
             let took = self.server.clock.monotonic().saturating_sub(begun);
             if let Some(event) = registration.event(&check, &written, took) {
@@ -154,12 +168,15 @@ impl AgentAccess {
         &self,
         command: Command,
         check: &RegistrationCheck,
+        acl_index: Option<u64>,
     ) -> Result<v1::Outcome, WriteFailure> {
         match &check.verdict {
             RegistrationVerdict::Allowed => {
                 let accessor = check.permissions.token().map(|token| &token.accessor_id);
                 let accessor = accessor.map_or("", String::as_str);
-                self.server.write_as(command, accessor).await
+                self.server
+                    .write_checked(command, accessor, acl_index)
+                    .await
             }
             RegistrationVerdict::NothingToRemove => Ok(v1::Outcome {
                 index: self.server.state().index().get(),

@@ -253,6 +253,17 @@ async fn check_ca(ca: &CertificateAuthority) -> Result<(), CaError> {
         }
         return create_first_root(ca).await;
     };
+    if !ca.is_secondary()
+        && active_root(&row).is_some_and(|root| !ca.is_sealed_for_any_server(&root.keys))
+    {
+        tracing::warn!(
+            reason = "ca.key.lost",
+            "no server can open the key of the mesh's root, which a restore has brought; making a new root, and keeping the old one trusted"
+        );
+        let config = CaConfig::from_stored(&row.config_json).with_own_root();
+        let (wanted, _) = row_with_new_root(ca, &row, &config, true)?;
+        return install_rotated_row(ca, &row, wanted).await;
+    }
     let signing = open_active_root(ca, &row)?;
     if let Some(wanted) = corrected_row(ca, &row, &signing)? {
         return replace_row(ca, row.modify_index, wanted).await;
@@ -323,6 +334,14 @@ fn corrected_row(
         if root.active && !fits {
             root.keys = seal_for_all(&recipients, &root.id, authority_key(ca, root)?.reveal())?;
         }
+    }
+    if ca.server.state().cluster_version() >= weft_catalog::RECOVERY_KEY_MIN_VERSION {
+        wanted.recovery_key = ca
+            .server
+            .recovery_key
+            .get()
+            .map(|key| key.fingerprint())
+            .unwrap_or_default();
     }
     debug_assert_eq!(
         signing.root_id,
@@ -527,14 +546,13 @@ fn authority_key(
     ca: &CertificateAuthority,
     root: &v1::MeshRoot,
 ) -> Result<weft_identity::Secret<Vec<u8>>, CaError> {
-    let key = ca.server.own_key.get();
-    let key =
-        key.ok_or_else(|| temporary_error("ca.no_key", "this server has no key of its own"))?;
-    let own = root
-        .keys
-        .iter()
-        .find(|sealed| *sealed.public_key == *key.public_key());
-    let opened = own.and_then(|own| key.open(root.id.as_bytes(), &own.sealed).ok());
+    if ca.server.own_key.get().is_none() {
+        return Err(temporary_error(
+            "ca.no_key",
+            "this server has no key of its own",
+        ));
+    }
+    let opened = ca.open_secret(&root.id, &root.keys);
     opened.ok_or_else(|| {
         temporary_error(
             "ca.key.sealed",

@@ -23,10 +23,12 @@ impl CertificateAuthority {
         purpose: &str,
         sealed: &[v1::SealedKey],
     ) -> Option<Secret<Vec<u8>>> {
-        let key = self.server.own_key.get()?;
-        let mut copies = sealed.iter();
-        let own = copies.find(|copy| *copy.public_key == *key.public_key())?;
-        key.open(purpose.as_bytes(), &own.sealed).ok()
+        self.server.opening_keys().find_map(|key| {
+            let own = sealed
+                .iter()
+                .find(|copy| *copy.public_key == *key.public_key())?;
+            key.open(purpose.as_bytes(), &own.sealed).ok()
+        })
     }
 
     /// Whether one of the current servers can open a secret.

@@ -27,6 +27,23 @@ pub(super) async fn run(server: &ServerCore) {
     tokio::join!(create_first_tokens(server), delete_expired(server));
 }
 
+/// Longest time for which a server that knows a leader waits for the first tokens. They do not come while servers of an
+/// older version, or with disabled ACLs, lead.
+const FIRST_TOKENS_WAIT: Duration = Duration::from_secs(5);
+
+/// Whether the tokens of this server's configuration exist, or there is no point in waiting for them.
+pub(crate) fn has_first_tokens(server: &ServerCore) -> bool {
+    let state = server.state();
+    if !server.config.acl.enabled
+        || (state.acl_initialized() && missing_tokens(server, &state).is_empty())
+    {
+        return true;
+    }
+    let now = server.clock.monotonic();
+    let waits_since = *server.first_leader_seen.get_or_init(|| now);
+    now >= waits_since + FIRST_TOKENS_WAIT
+}
+
 /// Initializes the ACL tables, once for this leader and once after each restore.
 async fn create_first_tokens(server: &ServerCore) {
     if !server.config.acl.enabled {

@@ -2,7 +2,7 @@
 //! completes a change of voters that an earlier leader did not finish.
 //!
 //! Owns: the rules, as a pure function of the leader's view.
-//! Never: removes a server if that would cost the quorum.
+//! Never: removes a server if that would cost the quorum, or for a short pause if the cluster would then survive fewer failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,9 @@ use crate::membership::{PoolServer, pool_servers};
 use crate::server_core::ServerCore;
 
 const AUTOPILOT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Silence after which a voter is removed although the cluster then survives fewer failures than with it.
+const LOST_AFTER: Duration = Duration::from_mins(10);
 
 /// A membership change to make now.
 #[derive(Debug, PartialEq, Eq)]
@@ -127,9 +130,12 @@ fn next_membership_change(
         .other_members()
         .filter(|m| in_pool(m).is_some_and(|s| !s.alive && !s.left));
     let (voters, learners): (Vec<_>, Vec<_>) = dead.partition(|m| m.voter);
+    // An even number of voters survives no more failures than one fewer. Otherwise the server may only be paused or restarting.
+    let is_spare = members.iter().filter(|m| m.voter).count().is_multiple_of(2);
     let may_go = voters
-        .first()
-        .filter(|_| can_remove_dead_voter(status, voters.len(), config));
+        .iter()
+        .find(|m| is_spare || m.last_contact.is_some_and(|silence| silence >= LOST_AFTER));
+    let may_go = may_go.filter(|_| can_remove_dead_voter(status, voters.len(), config));
     learners
         .first()
         .or(may_go)
@@ -254,8 +260,27 @@ mod tests {
             (5, &[5], &[5], 5, None, "min_quorum"),
             (5, &[5], &[3, 4, 5], 0, None, "others are silent already"),
         ] {
-            let status = voters(count, silent);
+            let status = silent_for(voters(count, silent), LOST_AFTER);
             assert_eq!(decided(&status, dead, min_quorum), expected, "{why}");
         }
+    }
+
+    #[test]
+    fn a_pause_does_not_lower_the_number_of_failures_that_the_cluster_survives() {
+        let paused = |count| silent_for(voters(count, &[count]), Duration::from_mins(9));
+        assert_eq!(decided(&paused(5), &[5], 0), None);
+        assert_eq!(decided(&paused(7), &[7], 0), None);
+        assert_eq!(
+            decided(&paused(4), &[4], 0),
+            Some(MembershipChange::Remove(id(4))),
+            "three survive one failure, as four do"
+        );
+    }
+
+    fn silent_for(mut status: RaftNodeStatus, silence: Duration) -> RaftNodeStatus {
+        for member in &mut status.members {
+            member.last_contact.get_or_insert(silence);
+        }
+        status
     }
 }

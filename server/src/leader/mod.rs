@@ -29,6 +29,7 @@ use crate::ca::CertificateAuthority;
 use crate::observation_rounds::ObservationRounds;
 use crate::peering::{self, ServerPeerings};
 use crate::server_core::ServerCore;
+pub(crate) use acl_tokens::has_first_tokens;
 pub(crate) use acme::AcmeClient;
 pub use acme::AcmeTransport;
 pub(crate) use health::ServerHealth;

@@ -110,6 +110,10 @@ pub(crate) fn reconcile_commands(
     now: ClockReading,
     unseen_is_dead: bool,
 ) -> Vec<Command> {
+    let is_ours = |member: &&Arc<GossipMember>| {
+        !member.is_foreign_to(state.cluster_id()) && !state.is_revoked(&member.name, None)
+    };
+    let members: &[_] = &members.iter().filter(is_ours).cloned().collect::<Vec<_>>();
     let mut commands = Vec::new();
     for member in members.iter().filter(|m| {
         m.tags

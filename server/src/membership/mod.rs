@@ -15,6 +15,7 @@ mod foreign;
 mod hello;
 mod join;
 mod pool;
+pub(crate) mod pool_identity;
 mod reservation;
 
 use std::collections::BTreeMap;

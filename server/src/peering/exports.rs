@@ -26,6 +26,8 @@ pub(super) struct PeerExports {
     /// Names of services to compare again.
     changed: Vec<String>,
     removed: Vec<String>,
+    /// The services that the peer gets, as of the last comparison.
+    exported: BTreeSet<std::sync::Arc<str>>,
 }
 
 impl PeerExports {
@@ -40,8 +42,8 @@ impl PeerExports {
 
     /// Finds what differs from `state`; [`Self::next_message`] returns it.
     pub(super) fn compare(&mut self, state: &CatalogState, peer: &str) {
-        let exported = exported_services(state, peer);
-        let exported: BTreeSet<&str> = exported.iter().map(|name| &**name).collect();
+        self.exported = exported_services(state, peer);
+        let exported: BTreeSet<&str> = self.exported.iter().map(|name| &**name).collect();
         let has = self.peer_has.keys();
         let removed = has.filter(|name| !exported.contains(name.as_str()));
         self.removed = removed.cloned().collect();
@@ -63,7 +65,7 @@ impl PeerExports {
         }
         let mut bytes = 0;
         while let Some(name) = self.changed.pop() {
-            let service = exported_service(state, &name);
+            let service = exported_service(state, &name, &self.exported);
             let hash = service_hash(&service);
             if self.peer_has.get(&name) == Some(&hash) {
                 continue;

@@ -268,7 +268,7 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
     let round = imports.begin_round(&server.state()).round;
     let service = async |name: &str, port| {
         register(&server, name, port).await;
-        exported_service(&server.state(), name)
+        exported_service(&server.state(), name, &Default::default())
     };
     let send = async |imports: &mut PeerImports, round, services, removed: &[&str]| {
         let export = v1::PeerExport {

@@ -6,6 +6,7 @@
 
 mod archive;
 mod restore;
+mod restored_secrets;
 mod save;
 mod stats;
 mod verify;

@@ -5,12 +5,15 @@
 //! Never: changes state outside the log.
 
 use std::io::{self, Read, Seek};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weft_catalog::{CatalogState, RECOVERY_KEY_MIN_VERSION, ReadTrace};
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
+use super::restored_secrets::RestoredSecrets;
 use super::{ArchiveStream, archive, scratch_dir};
 use crate::error::{ServerError, WriteFailure};
 use crate::server_core::ServerCore;
@@ -20,22 +23,32 @@ const CHUNK_BYTES: usize = 512 << 10;
 /// Attempts to write a step of a restore while its outcome is unknown. Each attempt waits for a leader.
 const STEP_TRIES: usize = 3;
 
+/// Number of restored nodes that are told of this cluster if the archive is of another one. They tell the others.
+const INVITED_NODES_MAX: usize = 16;
+
 /// Verifies an archive as it arrives, stages it through the log and commits it.
 ///
-/// Continues if the caller disconnects: a complete archive is restored, an incomplete one is refused.
+/// Continues if the caller disconnects: a complete archive is restored, an incomplete one is refused. Returns a sentence
+/// for each secret that could not be restored. `without_keys`: accepts that although a recovery key would prevent it.
 pub(crate) async fn restore(
     server: Arc<ServerCore>,
     source: ArchiveStream,
-) -> Result<(), ServerError> {
-    let restoring = tokio::spawn(async move { restore_archive(&server, source).await });
+    without_keys: bool,
+) -> Result<Vec<String>, ServerError> {
+    let restoring =
+        tokio::spawn(async move { restore_archive(&server, source, without_keys).await });
     restoring
         .await
         .unwrap_or_else(|cause| Err(ServerError::Failed(format!("the restore failed: {cause}"))))
 }
 
-async fn restore_archive(server: &ServerCore, source: ArchiveStream) -> Result<(), ServerError> {
+async fn restore_archive(
+    server: &ServerCore,
+    source: ArchiveStream,
+    without_keys: bool,
+) -> Result<Vec<String>, ServerError> {
     let scratch = scratch_dir(server);
-    let verified = tokio::task::spawn_blocking(move || {
+    let (verified, archived) = tokio::task::spawn_blocking(move || {
         let (_, mut verified) = archive::read(
             ArchiveReader {
                 source,
@@ -56,26 +69,95 @@ async fn restore_archive(server: &ServerCore, source: ArchiveStream) -> Result<(
             what: "cannot reread the staged snapshot".into(),
             cause,
         })?;
-        Ok::<_, ServerError>(verified)
+        Ok::<_, ServerError>((verified, catalog))
     })
     .await
     .map_err(|cause| ServerError::Failed(format!("verifying the archive failed: {cause}")))??;
 
+    server
+        .barrier()
+        .await
+        .map_err(|cause| ServerError::Failed(cause.to_string()))?;
+    let secrets = RestoredSecrets::of(archived.state(), &server.state(), &server.seal_recipients());
+    let own_key = server.recovery_key.get().map(|key| key.fingerprint());
+    if let Some(why) = secrets
+        .missing_key(own_key.as_deref())
+        .filter(|_| !without_keys)
+    {
+        return Err(ServerError::Invalid(why));
+    }
+    if secrets.takes_ca && !server.reaches_version(RECOVERY_KEY_MIN_VERSION).await {
+        let text = "restore.version: the snapshot has the CA of another mesh, and some servers are too old to take it over; nothing was restored: upgrade all servers, then restore it again";
+        return Err(ServerError::Invalid(text.to_owned()));
+    }
+    let (cluster, agents) = (
+        archived.state().cluster_id().to_owned(),
+        agent_addresses(archived.state()),
+    );
+    drop(archived);
     let restore_id = weft_proto::ids::new_uuid();
-    let staged = stage_restore(server, &restore_id, verified).await;
+    let staged = stage_restore(server, &restore_id, verified, secrets.takes_ca).await;
     if let Err(cause) = &staged {
         tracing::warn!(restore.id = %restore_id, error = %cause, "restore abandoned");
         let _ = server
             .write(Command::RestoreAbort(v1::RestoreAbort { restore_id }))
             .await;
     }
-    staged
+    staged?;
+    invite_agents(server, &cluster, agents).await;
+    for warning in &secrets.lost {
+        tracing::warn!(reason = "restore.key_lost", "{warning}");
+    }
+    Ok(secrets.lost)
+}
+
+/// Addresses of some nodes whose agents were alive when the state was saved.
+fn agent_addresses(state: &CatalogState) -> Vec<std::net::IpAddr> {
+    let trace = ReadTrace::off();
+    let reader = state.read(&trace);
+    let is_alive = |node: &&Arc<v1::Node>| {
+        reader
+            .checks_of_node(&node.name)
+            .rows
+            .iter()
+            .any(|check| check.id == "serfHealth" && check.status == "passing")
+    };
+    let nodes = reader.nodes().rows.into_iter().filter(is_alive);
+    nodes
+        .filter_map(|node| node.address.parse().ok())
+        .take(INVITED_NODES_MAX)
+        .collect()
+}
+
+/// Tells the client agents of the archive's cluster that this one replaces it. They follow if their servers are gone.
+async fn invite_agents(server: &ServerCore, cluster: &str, agents: Vec<std::net::IpAddr>) {
+    let state = server.state();
+    let Some(gossip) = server
+        .gossip
+        .load_full()
+        .filter(|_| cluster != state.cluster_id())
+    else {
+        return;
+    };
+    gossip.set_cluster(state.cluster_id(), cluster).await;
+    for address in agents {
+        let (gossip, peer) = (
+            gossip.clone(),
+            SocketAddr::new(address, gossip.local().port),
+        );
+        tokio::spawn(async move {
+            if let Err(error) = gossip.exchange_with(peer).await {
+                tracing::debug!(peer.addr = %peer, %error, "a node of the snapshot did not join");
+            }
+        });
+    }
 }
 
 async fn stage_restore(
     server: &ServerCore,
     restore_id: &str,
     mut verified: archive::VerifiedArchive,
+    takes_ca: bool,
 ) -> Result<(), ServerError> {
     let id = || restore_id.to_owned();
     write_restore_step(
@@ -115,7 +197,7 @@ async fn stage_restore(
         .await?;
         offset += sent;
     }
-    commit_restore(server, restore_id, epoch).await?;
+    commit_restore(server, restore_id, epoch, takes_ca).await?;
     tracing::info!(restore.id = %restore_id, restore.bytes = offset, "snapshot restored");
     Ok(())
 }
@@ -153,9 +235,11 @@ async fn commit_restore(
     server: &ServerCore,
     restore_id: &str,
     epoch: u64,
+    takes_ca: bool,
 ) -> Result<(), ServerError> {
     let commit = Command::RestoreCommit(v1::RestoreCommit {
         restore_id: restore_id.to_owned(),
+        takes_ca,
     });
     let mut open = None;
     for _ in 0..STEP_TRIES {
@@ -243,7 +327,7 @@ mod tests {
             to.send(piece).await.unwrap();
         }
         drop(to);
-        let caller = tokio::time::timeout(Duration::ZERO, server.snapshot_restore(source));
+        let caller = tokio::time::timeout(Duration::ZERO, server.snapshot_restore(source, false));
         assert!(caller.await.is_err(), "it went away");
         for _ in 0..1_000 {
             if server.state().restore_epoch() == 1 {

@@ -125,6 +125,7 @@ const fn kind(record: &SnapshotRecord) -> &'static str {
         SnapshotRecord::PreparedQuery(_) => "PreparedQuery",
         SnapshotRecord::Coordinate(_) => "CoordinateBatchUpdate",
         SnapshotRecord::JoinToken(_) => "JoinToken",
+        SnapshotRecord::RevokedNode(_) => "RevokedNode",
         SnapshotRecord::MeshCa(_) => "ConnectCA",
         SnapshotRecord::AclToken(_) => "ACLToken",
         SnapshotRecord::AclPolicy(_) => "ACLPolicy",

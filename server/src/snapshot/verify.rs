@@ -18,7 +18,9 @@ use crate::fsm;
 pub fn verify_restorable(path: &Path) -> Result<(ArchiveMeta, RowCounts), ArchiveError> {
     let (mut meta, mut verified) = archive::read(File::open(path)?, &std::env::temp_dir())?;
     meta.size = verified.state_bytes;
-    let catalog = fsm::catalog_from_snapshot(&mut verified.state).map_err(ArchiveError::Refused)?;
+    let catalog =
+        fsm::catalog_from_snapshot(&mut verified.state, &weft_catalog::CatalogState::default())
+            .map_err(ArchiveError::Refused)?;
     weft_catalog::snapshot::check_consistent(catalog.state())
         .map_err(|cause| ArchiveError::Refused(format!("snapshot cannot be restored: {cause}")))?;
     Ok((meta, catalog.state().counts()))

@@ -28,6 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 use weft_catalog::prepared_query::TemplateRegexCache;
 use weft_catalog::view::ViewTopic;
 use weft_proto::clock::Clock;
+use weft_proto::schema::RecordSchema;
 use weft_proto::v1;
 
 pub use self::metrics::SubscribeMetrics;
@@ -121,7 +122,7 @@ struct SubscriptionsInner {
     limits: SubscribeLimits,
     metrics: SubscribeMetrics,
     expressions: TemplateRegexCache,
-    topics: Mutex<HashMap<ViewTopic, Arc<TopicFeed>>>,
+    topics: Mutex<HashMap<(ViewTopic, RecordSchema), Arc<TopicFeed>>>,
     streams: AtomicUsize,
     bucket: Mutex<StreamTokenBucket>,
     stop: watch::Receiver<bool>,
@@ -260,18 +261,23 @@ impl SubscriptionsInner {
     }
 
     /// Returns the feed of a topic, creating it for the first subscriber.
-    fn topic_feed(self: &Arc<Self>, topic: &ViewTopic) -> Result<Arc<TopicFeed>, &'static str> {
+    fn topic_feed(
+        self: &Arc<Self>,
+        topic: &ViewTopic,
+        schema: &RecordSchema,
+    ) -> Result<Arc<TopicFeed>, &'static str> {
+        let key = (topic.clone(), schema.clone());
         let mut topics = self.topics.lock();
-        if let Some(material) = topics.get(topic) {
+        if let Some(material) = topics.get(&key) {
             material.announce_subscriber();
             return Ok(material.clone());
         }
         if topics.len() >= self.limits.topics {
             return Err("subscribe.too_many_topics_here");
         }
-        let material = Arc::new(TopicFeed::new(topic.clone()));
+        let material = Arc::new(TopicFeed::new(topic.clone(), schema.clone()));
         material.announce_subscriber();
-        topics.insert(topic.clone(), material.clone());
+        topics.insert(key, material.clone());
         self.metrics.topics.inc();
         tokio::spawn(topic_feed::run(material.clone(), self.clone()));
         Ok(material)
@@ -283,7 +289,7 @@ impl SubscriptionsInner {
         if material.has_subscribers() {
             return false;
         }
-        topics.remove(&material.topic);
+        topics.remove(&(material.topic.clone(), material.schema.clone()));
         self.metrics.topics.dec();
         true
     }

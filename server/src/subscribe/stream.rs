@@ -3,6 +3,7 @@
 //! Owns: the agent's version of each topic, and what is sent next.
 //! Never: queues changes. A topic that is behind is brought up to date when there is room to send.
 
+use std::collections::BTreeSet;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use weft_catalog::acl::AclAccess;
 use weft_catalog::view::ViewTopic;
 use weft_cluster::ObservationDemands;
 use weft_identity::Secret;
+use weft_proto::schema::RecordSchema;
 use weft_proto::v1::subscribe_reply::Reply;
 use weft_proto::v1::subscribe_request::Request;
 use weft_proto::v1::{self, SubscribeReply};
@@ -36,6 +38,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent sync requests on a stream.
 const SYNCS_MAX: usize = 256;
+/// Maximum number of tokens of an agent besides its own.
+const FURTHER_TOKENS_MAX: usize = 1_024;
 /// Pause before an agent requests a refused topic again.
 const REFUSED_TOPIC_PAUSE: Duration = Duration::from_secs(30);
 /// Shortest time between two checks of an agent's topics against its token. Logins change the ACL tables often.
@@ -53,6 +57,15 @@ pub(super) struct SubscriberStream {
     topics: BTreeMap<u64, SubscribedTopic>,
     /// Secret of the agent's token.
     token: Secret<String>,
+    /// Secrets of the other tokens in whose name the agent reads.
+    further_tokens: Vec<Secret<String>>,
+    /// Topics that no token of the agent allowed.
+    denied: BTreeSet<ViewTopic>,
+    /// One of them is allowed now, and the next bookmark says so.
+    is_retry_due: bool,
+    schema: RecordSchema,
+    /// Restore epoch when the stream was opened.
+    restore_epoch: u64,
     /// When the topics were last checked against the token, on the monotonic clock, and for which ACL tables.
     permissions_checked: (Duration, AclVersion),
     /// A topic that only the default policy allows was reported. One for each stream is enough.
@@ -97,6 +110,11 @@ impl SubscriberStream {
             notifier: Arc::default(),
             topics: BTreeMap::new(),
             token: Secret::new(String::new()),
+            further_tokens: Vec::new(),
+            denied: BTreeSet::new(),
+            is_retry_due: false,
+            schema: RecordSchema::default(),
+            restore_epoch: 0,
             permissions_checked: (Duration::ZERO, AclVersion::default()),
             is_default_noted: false,
             pending: VecDeque::new(),
@@ -140,6 +158,10 @@ impl SubscriberStream {
                 () = self.notifier.ready.notified(), if self.pending.is_empty() => {}
                 Ok(()) = self.demands.changed() => self.bookmark_due = true,
                 _ = tick.tick() => {
+                    // With a new stream, the agent learns of the restore and requests all views again.
+                    if self.permit.shared.published.load().restore_epoch() != self.restore_epoch {
+                        return;
+                    }
                     self.bookmark_due = true;
                     self.check_permissions();
                 }
@@ -193,6 +215,16 @@ impl SubscriberStream {
             );
             return Err(Some(refused("subscribe.behind", message, CATCH_UP_TIMEOUT)));
         }
+        // A server that has just started may not have applied its log yet.
+        if open.cluster_id != shared.published.load().cluster_id()
+            && !open.cluster_id.is_empty()
+            && let Err(why) = shared.freshness.barrier().await
+        {
+            let message = format!(
+                "cannot confirm that this server has another cluster than the agent's views: {why}"
+            );
+            return Err(Some(refused("subscribe.behind", message, CATCH_UP_TIMEOUT)));
+        }
         // A token may be newer than this server's state. If it is really unknown, each topic is refused.
         if shared.tokens.permissions(&open.token).is_unknown()
             && let Err(why) = shared.freshness.token_barrier().await
@@ -215,11 +247,13 @@ impl SubscriberStream {
         // Not complete up to any index yet, but it reports whether there is a leader.
         let bookmark = self.bookmark(0);
         self.pending.push_back(reply(Reply::Bookmark(bookmark)));
+        self.schema = RecordSchema::of_agent(&open.last_fields);
+        self.restore_epoch = state.restore_epoch();
         self.token = Secret::new(open.token);
         Ok(())
     }
 
-    /// Ends the topics that the agent's token no longer allows, if the ACL tables have changed.
+    /// Checks the topics again if the ACL tables have changed.
     fn check_permissions(&mut self) {
         let shared = &self.permit.shared;
         let (now, version) = (shared.clock.monotonic(), shared.tokens.version());
@@ -228,12 +262,41 @@ impl SubscriberStream {
             return;
         }
         self.permissions_checked = (now, version);
-        let permissions = shared.tokens.permissions(self.token.reveal());
+        self.apply_permissions();
+    }
+
+    /// Whether one of the agent's tokens allows a topic. Errors: the refusal for its own token.
+    fn check_topic(&self, topic: &ViewTopic) -> Result<(), String> {
+        let check = |token: &Secret<String>| {
+            check_topic(
+                &self.permit.shared.tokens.permissions(token.reveal()),
+                topic,
+            )
+        };
+        check(&self.token).or_else(|why| {
+            match self.further_tokens.iter().any(|token| check(token).is_ok()) {
+                true => Ok(()),
+                false => Err(why),
+            }
+        })
+    }
+
+    /// Ends the topics that the agent's tokens no longer allow, and tells it if they allow others now.
+    fn apply_permissions(&mut self) {
+        if self
+            .denied
+            .iter()
+            .any(|topic| self.check_topic(topic).is_ok())
+        {
+            self.denied.clear();
+            (self.is_retry_due, self.bookmark_due) = (true, true);
+        }
         let denied = self.topics.iter().filter_map(|(id, seat)| {
-            let denied = check_topic(&permissions, &seat.feed.topic).err()?;
-            Some((*id, denied))
+            let denied = self.check_topic(&seat.feed.topic).err()?;
+            Some((*id, seat.feed.topic.clone(), denied))
         });
-        for (id, message) in denied.collect::<Vec<_>>() {
+        for (id, topic, message) in denied.collect::<Vec<_>>() {
+            self.denied.insert(topic);
             self.end_topic(id);
             self.refuse(SubscribeRefusal {
                 id,
@@ -275,6 +338,11 @@ impl SubscriberStream {
                 }
             }
             Some(Request::Leave(id)) => self.end_topic(id),
+            Some(Request::Tokens(tokens)) => {
+                let secrets = tokens.secrets.into_iter().take(FURTHER_TOKENS_MAX);
+                self.further_tokens = secrets.map(Secret::new).collect();
+                self.apply_permissions();
+            }
             Some(Request::Sync(sync)) if self.barriers.len() < SYNCS_MAX => {
                 let barrier = self.permit.shared.freshness.barrier();
                 self.barriers
@@ -303,9 +371,13 @@ impl SubscriberStream {
                 format!("an agent may have {max} views from a server (views.server_per_agent)");
             return Err(("subscribe.too_many_topics", message));
         }
-        let permissions = shared.tokens.permissions(self.token.reveal());
-        check_topic(&permissions, &topic).map_err(|why| ("subscribe.denied", why))?;
-        let material = shared.topic_feed(&topic).map_err(|reason| {
+        if let Err(why) = self.check_topic(&topic) {
+            if self.denied.len() < max {
+                self.denied.insert(topic);
+            }
+            return Err(("subscribe.denied", why));
+        }
+        let material = shared.topic_feed(&topic, &self.schema).map_err(|reason| {
             let max = shared.limits.topics;
             (
                 reason,
@@ -446,6 +518,10 @@ impl SubscriberStream {
         });
         self.syncs = syncs;
         if std::mem::take(&mut self.bookmark_due) && self.pending.is_empty() {
+            let bookmark = v1::Bookmark {
+                retry_denied: std::mem::take(&mut self.is_retry_due),
+                ..bookmark
+            };
             self.pending.push_back(reply(Reply::Bookmark(bookmark)));
         }
         !self.syncs.is_empty()

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use weft_catalog::view::{ViewChange, ViewSlice, ViewTopic};
 use weft_catalog::{TopicSet, TopicWatch, WatchProbe};
+use weft_proto::schema::RecordSchema;
 
 use super::SubscriptionsInner;
 
@@ -76,6 +77,8 @@ pub(super) enum NextUpdate {
 /// A topic with subscribers.
 pub(super) struct TopicFeed {
     pub(super) topic: ViewTopic,
+    /// The fields that its subscribers know.
+    pub(super) schema: RecordSchema,
     state: Mutex<TopicState>,
 }
 
@@ -96,9 +99,10 @@ struct TopicState {
 }
 
 impl TopicFeed {
-    pub(super) fn new(topic: ViewTopic) -> Self {
+    pub(super) fn new(topic: ViewTopic, schema: RecordSchema) -> Self {
         Self {
             topic,
+            schema,
             state: Mutex::default(),
         }
     }
@@ -289,9 +293,10 @@ fn read_topic(
         let watch = published.hub().watch(topics);
         let state = published.load();
         let before = material.state.lock().slice.clone();
-        let (slice, depends) = ViewSlice::of(
+        let (slice, depends) = ViewSlice::for_schema(
             &state,
             &material.topic,
+            &material.schema,
             before.as_deref(),
             &shared.expressions,
         )?;

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -24,6 +25,7 @@ use super::{
     AGENT, DETOUR, ENROL, RAFT, RPC, RPC_DETOUR, RpcTls, ServerPortConnection, ServerTransport,
     TLS_HANDSHAKE, datacenters, detour, greeting, prepare,
 };
+use super::{AgentAdmission, AgentCertificate};
 
 /// Accepts connections on the server port and dispatches them by protocol.
 pub(crate) struct ServerPortAcceptor {
@@ -39,6 +41,7 @@ pub(crate) struct ServerPortAcceptor {
     pub(crate) general: Handle,
     /// Whether a server is known at an address. Unknown ones are served as well, but API load may delay them.
     pub(crate) is_server: IsServer,
+    admission: AgentAdmission,
 }
 
 /// Returns whether a server is known at an address.
@@ -53,6 +56,7 @@ impl ServerTransport {
         max_conns_per_client: Arc<MaxConns>,
         us: v1::AgentWelcome,
         is_server: IsServer,
+        admission: AgentAdmission,
     ) -> ServerPortAcceptor {
         ServerPortAcceptor {
             listener,
@@ -63,18 +67,22 @@ impl ServerTransport {
             max_conns_per_client,
             general: Handle::current(),
             is_server,
+            admission,
         }
     }
 }
 
 impl ServerPortAcceptor {
     /// Runs until `stop` resolves: Raft connections go to `raft`, RPC connections to `rpc`, those of client agents to
-    /// `agents`, and requests for a certificate to `enrol`.
+    /// `agents`, and requests for a certificate to `enrol`. `agents` closes a connection when the future that it gets resolves.
     pub(crate) async fn run(
         self,
         raft: impl Fn(ServerPortConnection) + Clone + Send + 'static,
         rpc: mpsc::Sender<io::Result<PermittedConnection>>,
-        agents: impl Fn(PermittedConnection, v1::AgentGreeting) + Clone + Send + 'static,
+        agents: impl Fn(PermittedConnection, v1::AgentGreeting, BoxFuture<'static, ()>)
+        + Clone
+        + Send
+        + 'static,
         enrol: impl Fn(PermittedConnection) + Clone + Send + 'static,
         stop: impl Future<Output = ()>,
     ) {
@@ -115,6 +123,7 @@ impl ServerPortAcceptor {
                 false => self.general.clone(),
             };
             let unfit = Arc::clone(&unfit);
+            let admission = self.admission.clone();
             let transport = Arc::clone(&self.transport);
             // Deregister the socket here; the target runtime registers it again.
             let tcp = tcp.into_std();
@@ -122,7 +131,7 @@ impl ServerPortAcceptor {
                 let moves = SocketMove::default();
                 let opening = async {
                     let tcp = TcpStream::from_std(tcp?)?;
-                    identify_protocol(tls, tcp, moves.clone(), &us).await
+                    identify_protocol(tls, tcp, moves.clone(), &us, &admission).await
                 };
                 match tokio::time::timeout(limit, opening).await {
                     Ok(Ok((kind, stream))) => {
@@ -137,11 +146,18 @@ impl ServerPortAcceptor {
                             ConnectionKind::Raft => raft(Box::new(seated)),
                             // If the RPC service has ended, the connection closes, too.
                             ConnectionKind::Rpc => drop(rpc.send(Ok(seated)).await),
-                            ConnectionKind::Agent(greeting) => agents(seated, greeting),
-                            ConnectionKind::Datacenter(greeting) => {
-                                datacenters::forward(&transport, seated, greeting).await;
+                            ConnectionKind::Agent(greeting, certificate) => {
+                                let refused = admission.until_refused(greeting.clone(), certificate);
+                                agents(seated, greeting, Box::pin(refused));
                             }
-                            ConnectionKind::Enrol => enrol(seated),
+                            ConnectionKind::RemoteServer(greeting) => {
+                                agents(seated, greeting, Box::pin(std::future::pending()));
+                            }
+                            ConnectionKind::Datacenter(greeting, certificate) => tokio::select! {
+                                () = admission.until_refused(greeting.clone(), certificate) => {}
+                                () = datacenters::forward(&transport, seated, greeting) => {}
+                            },
+ConnectionKind::Enrol => enrol(seated),
                             ConnectionKind::Detour { to, is_rpc } => {
                                 detour::forward(&transport, Box::new(seated), &to, is_rpc).await;
                             }
@@ -167,9 +183,11 @@ impl ServerPortAcceptor {
 enum ConnectionKind {
     Raft,
     Rpc,
-    Agent(v1::AgentGreeting),
+    Agent(v1::AgentGreeting, Option<AgentCertificate>),
+    /// A server of another datacenter, for itself or for one of its agents.
+    RemoteServer(v1::AgentGreeting),
     /// An agent that is connected to a server of another datacenter.
-    Datacenter(v1::AgentGreeting),
+    Datacenter(v1::AgentGreeting, Option<AgentCertificate>),
     Enrol,
     /// Forwarded to the server at this address.
     Detour {
@@ -183,6 +201,7 @@ async fn identify_protocol(
     tcp: TcpStream,
     moves: SocketMove,
     us: &v1::AgentWelcome,
+    admission: &AgentAdmission,
 ) -> io::Result<(ConnectionKind, ServerPortConnection)> {
     prepare(&tcp)?;
     let mut first = [0; 1];
@@ -194,12 +213,13 @@ async fn identify_protocol(
         tcp.read_exact(&mut first).await?;
         return Ok((ConnectionKind::Enrol, Box::new(tcp)));
     }
-    let mut server_of = None;
+    let (mut server_of, mut certificate) = (None, None);
     let (mut stream, no_server): (ServerPortConnection, _) = match (tls, first[0] == TLS_HANDSHAKE)
     {
         (Some(tls), true) => {
             let accepted = tls.accept(tcp).await?;
             server_of = accepted.server_of;
+            certificate = accepted.certificate;
             (accepted.stream, accepted.not_a_server)
         }
         (Some(tls), false) if tls.required() => {
@@ -227,11 +247,16 @@ async fn identify_protocol(
             ConnectionKind::Detour { to, is_rpc }
         }
         AGENT => {
-            let greeting = greeting::accept_greeting(&mut stream, us, server_of.as_deref()).await?;
-            let kind = if greeting.datacenter == us.datacenter {
-                ConnectionKind::Agent(greeting)
+            let refusal =
+                |greeting: &v1::AgentGreeting| admission.refusal(greeting, certificate.as_ref());
+            let greeting =
+                greeting::accept_greeting(&mut stream, us, server_of.as_deref(), refusal).await?;
+            let kind = if greeting.datacenter != us.datacenter {
+                ConnectionKind::Datacenter(greeting, certificate)
+            } else if greeting.origin.is_empty() || greeting.origin == us.datacenter {
+                ConnectionKind::Agent(greeting, certificate)
             } else {
-                ConnectionKind::Datacenter(greeting)
+                ConnectionKind::RemoteServer(greeting)
             };
             return Ok((kind, stream));
         }
@@ -361,10 +386,17 @@ mod tests {
         let acceptor = {
             let _here = general.enter();
             let servers: IsServer = Box::new(|ip| is_at("127.0.0.9:8300", ip));
-            transport.acceptor(listener, limit, conns, v1::AgentWelcome::default(), servers)
+            transport.acceptor(
+                listener,
+                limit,
+                conns,
+                v1::AgentWelcome::default(),
+                servers,
+                admission(),
+            )
         };
         let (rpc, _rpc) = mpsc::channel(1);
-        raft.spawn(acceptor.run(|_| {}, rpc, |_, _| {}, |_| {}, std::future::pending()));
+        raft.spawn(acceptor.run(|_| {}, rpc, |_, _, _| {}, |_| {}, std::future::pending()));
         let thread_of = |runtime: &tokio::runtime::Runtime| {
             let asking = runtime.spawn(async { std::thread::current().id() });
             runtime.block_on(asking).unwrap()
@@ -395,6 +427,7 @@ mod tests {
             accepted,
             SocketMove::default(),
             &v1::AgentWelcome::default(),
+            &admission(),
         )
         .await
         .unwrap();
@@ -402,5 +435,9 @@ mod tests {
             assert!(sockopt::socket_keepalive(socket).unwrap());
             assert_eq!(sockopt::tcp_keepidle(socket).unwrap(), KEEPALIVE_IDLE);
         }
+    }
+
+    fn admission() -> AgentAdmission {
+        AgentAdmission::new(Arc::new(crate::PublishedState::new(Arc::default())))
     }
 }

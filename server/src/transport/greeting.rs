@@ -55,14 +55,23 @@ fn connection_closed(cause: io::Error) -> io::Error {
 /// the welcome of a server there ([`send_welcome`]).
 ///
 /// `server_of`: the datacenters to whose servers the client's certificate belongs; `None`: it needs no certificate.
-/// Errors: the client is in another datacenter, and no server of it; the refusal has been sent.
+/// `refusal`: reason id and text if an agent of this datacenter is not served.
+/// Errors: that, or the client is in another datacenter and no server of it; the refusal has been sent.
 pub(crate) async fn accept_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     us: &v1::AgentWelcome,
     server_of: Option<&[String]>,
+    refusal: impl Fn(&v1::AgentGreeting) -> Option<(&'static str, String)>,
 ) -> io::Result<v1::AgentGreeting> {
     let greeting: v1::AgentGreeting = read(stream).await?;
     let is_ours = greeting.origin.is_empty() || greeting.origin == us.datacenter;
+    // An agent that has reached the wrong datacenter learns that below.
+    let is_from_here =
+        greeting.origin == us.datacenter || (is_ours && greeting.datacenter == us.datacenter);
+    if is_from_here && let Some((reason, text)) = refusal(&greeting) {
+        refuse_greeting(stream, reason, &text).await;
+        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+    }
     if greeting.datacenter == us.datacenter {
         let is_server = || server_of.is_none_or(|all| all.contains(&greeting.origin));
         if is_ours || is_server() {
@@ -160,7 +169,7 @@ mod tests {
         let (greeting, us) = (caller("dc1"), server());
         let (welcomed, greeted) = tokio::join!(
             send_greeting(&mut near, &greeting),
-            accept_greeting(&mut far, &us, None)
+            accept_greeting(&mut far, &us, None, |_| None)
         );
         assert_eq!(welcomed.unwrap().node_name, "s1");
         assert_eq!(greeted.unwrap().node_name, "c1");
@@ -170,7 +179,7 @@ mod tests {
     async fn another_datacenter_is_told_so() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let ours = tokio::spawn(async move {
-            let refused = accept_greeting(&mut far, &server(), None).await;
+            let refused = accept_greeting(&mut far, &server(), None, |_| None).await;
             refused.unwrap_err().to_string()
         });
         let refused = send_greeting(&mut near, &caller("dc2")).await.unwrap_err();
@@ -210,7 +219,8 @@ mod tests {
             };
             write(&mut near, &greeting).await.unwrap();
             drop(near);
-            let answered = accept_greeting(&mut far, &server(), certified.as_deref()).await;
+            let answered =
+                accept_greeting(&mut far, &server(), certified.as_deref(), |_| None).await;
             let refused = answered
                 .as_ref()
                 .is_err_and(|cause| cause.kind() == io::ErrorKind::InvalidData);

@@ -5,6 +5,7 @@
 //! Never: interprets the payload; addresses come from gossip, identities from certificates.
 
 mod accept;
+mod admission;
 mod connection_limit;
 mod datacenters;
 mod detour;
@@ -25,6 +26,8 @@ use tokio::net::TcpStream;
 use weft_proto::v1;
 use weft_raft::{Peer, RaftDialer, RaftId, RaftStream};
 
+pub(crate) use admission::AgentAdmission;
+pub use admission::{AgentCertificate, REVOKED_REASON};
 pub(crate) use connection_limit::{
     AddressPermit, ConnectionsByAddress, MaxConns, PermittedConnection,
 };
@@ -84,6 +87,8 @@ pub struct AcceptedTls {
     /// The datacenters to whose servers the client's certificate belongs. `None`: clients need no certificate, so their
     /// greeting counts.
     pub server_of: Option<Vec<String>>,
+    /// `None`: the client has shown none.
+    pub certificate: Option<AgentCertificate>,
 }
 
 /// Connects to other servers at their current addresses.

@@ -86,6 +86,7 @@ fn problem_lines(mark: &str, outcome: &CheckOutcome) -> Vec<String> {
         _ => format!("      {problem}"),
     });
     let remedy = format!("      {}: {}", outcome.id, outcome.hint);
+    let lines = lines.map(|line| weft_config::stderr::printable_line(&line));
     lines.chain([remedy]).collect()
 }
 

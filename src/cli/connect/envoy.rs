@@ -60,11 +60,14 @@ pub(super) struct EnvoySidecarArgs {
     /// PEM file of the CAs that verify the agent's gRPC certificate [env: CONSUL_GRPC_CACERT]
     #[arg(long, value_name = "FILE")]
     grpc_ca_file: Option<PathBuf>,
+    /// Directory with such files [env: CONSUL_GRPC_CAPATH]
+    #[arg(long, value_name = "DIRECTORY")]
+    grpc_ca_path: Option<PathBuf>,
 }
 
 impl EnvoySidecarArgs {
     /// Names of the flags that concern only Envoy, with whether they were given.
-    pub(super) fn given(&self) -> [(&'static str, bool); 5] {
+    pub(super) fn given(&self) -> [(&'static str, bool); 6] {
         [
             ("-envoy-binary", self.envoy_binary.is_some()),
             ("-admin-bind", self.admin_bind.is_some()),
@@ -74,6 +77,7 @@ impl EnvoySidecarArgs {
             ),
             ("-grpc-addr", self.grpc_addr.is_some()),
             ("-grpc-ca-file", self.grpc_ca_file.is_some()),
+            ("-grpc-ca-path", self.grpc_ca_path.is_some()),
         ]
     }
 }
@@ -151,7 +155,26 @@ async fn agent_address(
         std::fs::read_to_string(&path)
             .map_err(|error| CliFailure::usage(format!("cannot read {}: {error}", path.display())))
     };
-    let roots = file.map(read).transpose()?;
+    let mut files: Vec<PathBuf> = file.into_iter().collect();
+    if let Some(directory) = args
+        .grpc_ca_path
+        .clone()
+        .or_else(|| variable("GRPC_CAPATH").map(PathBuf::from))
+    {
+        let entries = std::fs::read_dir(&directory).map_err(|error| {
+            CliFailure::usage(format!("cannot read {}: {error}", directory.display()))
+        })?;
+        let paths: std::collections::BTreeSet<_> =
+            entries.flatten().map(|entry| entry.path()).collect();
+        files.extend(paths.into_iter().filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "pem" || extension == "crt")
+        }));
+    }
+    let mut texts = files.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    // A directory of CAs often has their keys, too.
+    texts.retain(|text| text.contains("BEGIN CERTIFICATE"));
+    let roots = (!texts.is_empty()).then(|| texts.join("\n"));
     if let Some(address) = args.grpc_addr.clone().or_else(|| variable("GRPC_ADDR")) {
         return GrpcTarget::parse(&address, roots);
     }

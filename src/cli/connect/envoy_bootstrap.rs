@@ -44,8 +44,8 @@ pub(super) enum GrpcTargetAddress {
 /// What verifies the agent's certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GrpcTrust {
-    /// PEM. `None`: the CAs of the system.
-    pub(super) roots: Option<String>,
+    /// PEM of the CAs.
+    pub(super) roots: String,
 }
 
 impl GrpcTarget {
@@ -83,9 +83,17 @@ impl GrpcTarget {
                 Err(_) => GrpcTargetAddress::Name(host.to_owned(), port),
             },
         };
+        if is_secure && roots.is_none() {
+            // Envoy has no default: it would send its token to anybody, and accept keys and routes from there.
+            let failure =
+                CliFailure::usage(format!("Envoy needs a CA to verify the agent at {text}"));
+            return Err(
+                failure.hint("pass -grpc-ca-file or -grpc-ca-path, or set CONSUL_GRPC_CACERT")
+            );
+        }
         Ok(Self {
             address,
-            tls: is_secure.then_some(GrpcTrust { roots }),
+            tls: roots.filter(|_| is_secure).map(|roots| GrpcTrust { roots }),
         })
     }
 
@@ -113,10 +121,7 @@ impl GrpcTarget {
             },
         });
         if let Some(tls) = &self.tls {
-            let roots = match &tls.roots {
-                Some(pem) => json!({"trusted_ca": {"inline_string": pem}}),
-                None => json!({"system_root_certs": {}}),
-            };
+            let roots = json!({"trusted_ca": {"inline_string": tls.roots}});
             cluster["transport_socket"] = json!({
                 "name": "envoy.transport_sockets.tls",
                 "typed_config": {
@@ -190,7 +195,12 @@ mod tests {
             ("127.0.0.1:8502", None, ip("127.0.0.1:8502"), false),
             ("localhost:8502", None, ip("127.0.0.1:8502"), false),
             ("http://[::1]:8502", None, ip("[::1]:8502"), false),
-            ("https://10.0.0.1:8503", None, ip("10.0.0.1:8503"), true),
+            (
+                "https://10.0.0.1:8503",
+                Some("PEM"),
+                ip("10.0.0.1:8503"),
+                true,
+            ),
             ("10.0.0.1:8503", Some("PEM"), ip("10.0.0.1:8503"), true),
             (
                 "agent.example:8502",
@@ -208,7 +218,7 @@ mod tests {
             let target = GrpcTarget::parse(text, roots.map(str::to_owned)).unwrap();
             assert_eq!((target.address, target.tls.is_some()), (address, has_tls));
         }
-        for bad in ["127.0.0.1", "a:b", "::1"] {
+        for bad in ["127.0.0.1", "a:b", "::1", "https://10.0.0.1:8503"] {
             assert!(GrpcTarget::parse(bad, None).is_err(), "{bad}");
         }
     }

@@ -80,8 +80,7 @@ pub(crate) struct ConnectEnvoyArgs {
 struct EnvoyOnlyArgs {
     #[arg(long, hide = true)]
     envoy_version: Option<String>,
-    #[arg(long, hide = true)]
-    grpc_ca_path: Option<String>,
+
     #[arg(long, hide = true)]
     envoy_ready_bind_address: Option<String>,
     #[arg(long, hide = true)]
@@ -115,7 +114,6 @@ impl EnvoyOnlyArgs {
     fn given(&self, others: &[(&'static str, bool)]) -> Vec<&'static str> {
         let texts = [
             ("-envoy-version", &self.envoy_version),
-            ("-grpc-ca-path", &self.grpc_ca_path),
             ("-envoy-ready-bind-address", &self.envoy_ready_bind_address),
             ("-envoy-ready-bind-port", &self.envoy_ready_bind_port),
             ("-prometheus-backend-port", &self.prometheus_backend_port),

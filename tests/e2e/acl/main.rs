@@ -2,8 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
+mod agent_tokens;
+mod current_rights;
+mod hidden_data;
 mod login;
 mod matrix;
 mod planted_secrets;
+mod revocation;
 mod sealing;
 mod tokens;

@@ -24,6 +24,10 @@ const NOT_RUN: &[(&str, &str)] = &[
     ),
     ("weft agent", "starts an agent"),
     (
+        "weft revoke vm-7",
+        "wants a client agent; tests/e2e/acl/revocation.rs",
+    ),
+    (
         "weft peering establish",
         "wants the token of another cluster; tests/e2e/clusters/peering.rs",
     ),
@@ -458,7 +462,7 @@ fn every_verb_answers_in_json_when_asked_to() {
         ("reload", json!({"done": "reloaded"})),
         (
             "snapshot restore backup.snap",
-            json!({"file": "backup.snap", "done": "restored"}),
+            json!({"file": "backup.snap", "done": "restored", "warnings": []}),
         ),
     ] {
         let output = run(&format!("weft {line} -o json"));

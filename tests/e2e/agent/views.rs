@@ -207,8 +207,7 @@ fn nothing_is_denied_that_is_not_known() {
 
 #[test]
 fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
-    // With ACLs, an agent that restarts without servers answers nothing.
-    let mut world = World::without_acls(3).clients(2).start();
+    let mut world = World::servers(3).clients(2).start();
     register(&world, 1, "n1", "w1", &["v1"]);
     register(&world, 1, "n2", "w2", &["v2"]);
     for agent in [11, 12] {

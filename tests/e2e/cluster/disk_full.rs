@@ -77,10 +77,17 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
     let at = w.world.at(1);
     at.kv_put("color", "red");
     // Deletions are accepted on a full disk, and long names fill the segment soon.
-    let deletion = format!("/v1/kv/{}", "k".repeat(30_000));
+    let keys: Vec<_> = (0..150)
+        .map(|n| format!("{n}{}", "k".repeat(30_000)))
+        .collect();
+    for key in &keys {
+        at.kv_put(key, "");
+    }
+    let keys = std::cell::RefCell::new(keys);
     let fill_segment = |world: &World, waits: usize| {
         fill(&dir, &ballast, 0);
         world.until("the log to wait for room", || {
+            let deletion = format!("/v1/kv/{}", keys.borrow_mut().pop()?);
             at.within(Duration::from_secs(1)).delete(&deletion).ok();
             (world.log(1).matches("raft log waits for room").count() == waits).then_some(())
         });
@@ -104,6 +111,26 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
     w.world.restart(1);
     w.world.settle();
     assert_eq!(at.kv_get("color", "").as_deref(), Some("green"));
+}
+
+#[test]
+fn a_client_agent_starts_on_a_full_disk() {
+    let mut w = World::servers(1).clients(1);
+    let disk = SmallDisk::mount(&w.path("disk"), 16 * MIB);
+    w.keep_data_in(11, &disk.at.join("c11"));
+    let ballast = disk.at.join("ballast");
+    let mut w = Guarded {
+        world: w.start(),
+        _disk: disk,
+    };
+    w.world.kill(11);
+    let filled = std::io::copy(
+        &mut std::io::repeat(1),
+        &mut std::fs::File::create(&ballast).unwrap(),
+    );
+    assert_eq!(filled.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    w.world.restart(11);
+    w.world.at(11).kv_put("color", "red");
 }
 
 /// Drops the world, and so its processes, before the disk they use.

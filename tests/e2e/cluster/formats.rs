@@ -92,13 +92,19 @@ fn data_directories_open_whole() {
 #[test]
 fn snapshots_restore_whole() {
     for format in formats() {
-        let w = World::plain(1).start();
+        let before = answers(&format.join("wal.answers"));
+        // A server with another id would replace the node, and end its session.
+        let web = before
+            .iter()
+            .find(|(path, _)| path == "/v1/health/service/web");
+        let id = web.unwrap().1[0]["Node"]["ID"].as_str().unwrap();
+        let w = World::plain(1).with(format!("-node-id={id}")).start();
         let archive = format.join("snapshot.tgz");
         let restored = w.cli(1, &["snapshot", "restore", archive.to_str().unwrap()]);
         assert!(restored.status.success(), "{}", said(&restored));
-        // The agent's own services came from its data directory, and a cluster keeps the CA that it has.
+        // The agent's own services came from its data directory, and the CA has a new root beside the restored one.
         let elsewhere = ["/v1/agent/", "/service/web", "/v1/connect/"];
-        let replicated: Vec<_> = answers(&format.join("wal.answers"))
+        let replicated: Vec<_> = before
             .into_iter()
             .filter(|(path, _)| !elsewhere.iter().any(|part| path.contains(part)))
             .collect();

@@ -24,8 +24,7 @@ fn a_pool_of_machines_lives_through_it_all() {
 }
 
 fn fail_and_return() {
-    // With ACLs, an agent that restarts without servers answers nothing.
-    let world = World::without_acls(3).clients(5);
+    let world = World::servers(3).clients(5);
     let world = world.with("-hcl=autopilot { server_stabilization_time = \"2s\" }");
     let mut pool = Pool(world.on_machines(Network::first()).start());
     pool.wait_all_alive();

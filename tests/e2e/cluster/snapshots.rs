@@ -343,7 +343,16 @@ fn save(w: &World, n: usize, file: &Path) {
 }
 
 fn restore(w: &World, n: usize, file: &Path) {
-    let restored = w.cli(n, &["snapshot", "restore", file.to_str().unwrap()]);
+    // The archive may be of another cluster, whose recovery key this one lacks.
+    let restored = w.cli(
+        n,
+        &[
+            "snapshot",
+            "restore",
+            "-without-keys",
+            file.to_str().unwrap(),
+        ],
+    );
     assert!(restored.status.success(), "{}", said(&restored));
 }
 

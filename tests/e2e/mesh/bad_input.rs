@@ -75,16 +75,10 @@ fn what_is_amiss_has_a_name_and_disturbs_nobody() {
 
     // A port that another program has, and one that two proxies want.
     let taken = TcpListener::bind(format!("{}:21002", w.address(11))).unwrap();
-    register(
-        &here,
-        web.address(),
-        &proxy("late", 21_002, web.address(), &[]),
-    );
-    register(
-        &here,
-        web.address(),
-        &proxy("twin", 21_001, web.address(), &[]),
-    );
+    for (name, port, application) in [("late", 21_002, 1), ("twin", 21_001, 2)] {
+        let application = std::net::SocketAddr::new(web.address().ip(), application);
+        register(&here, application, &proxy(name, port, application, &[]));
+    }
     for port in [":21002", ":21001"] {
         w.until(&format!("the status to name {port}"), || {
             let found = problems(&here);

@@ -43,8 +43,7 @@ fn ready(w: &World, at: &Api) -> Value {
 
 #[test]
 fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts() {
-    // With ACLs, an agent that restarts without servers answers nothing.
-    let mut w = World::without_acls(3).clients(1).start();
+    let mut w = World::servers(3).clients(1).start();
     let agent = w.at(11);
     let known = ready(&w, &agent);
     let web = agent.as_service("web");

@@ -48,7 +48,7 @@ fn call_through_changes() {
 #[test]
 fn agents_restart_without_servers_and_their_intentions_hold() {
     in_own_network(|| {
-        let world = World::without_acls(3).with("-hcl=default_intention_policy = \"deny\"");
+        let world = World::servers(3);
         let mut mesh = Mesh::start(world);
         let mut applications = mesh.services_are_registered();
         mesh.nobody_may_call_who_is_not_allowed();
@@ -401,7 +401,9 @@ impl Mesh {
 
     fn a_new_service_waits_for_its_certificate(&self) {
         let new = proxy("new", 21_001, "127.0.0.1:8081".parse().unwrap(), &[]);
-        register(&self.at(14), "127.0.0.1:8081".parse().unwrap(), &new);
+        // With a token that the agent knows: no server could create or resolve another.
+        self.at(14).register(&json!({"Name": "new", "Port": 8081}));
+        self.at(14).register(&new);
         self.until("the new service to be without a certificate", || {
             let problems = problems(&self.at(14));
             let said = problems.iter().any(|p| p.starts_with("proxy.leaf_unknown"));

@@ -314,11 +314,13 @@ fn no_request_fails_while_the_program_is_upgraded() {
 
 #[test]
 fn an_agent_that_knows_nothing_yet_changes_nothing() {
-    // With ACLs, an agent that restarts without servers answers nothing.
-    let (mut w, _applications) = mesh_on(World::without_acls(1));
+    let (mut w, _applications) = mesh_on(World::servers(1));
     let pid = process(&w, WEB).0;
     let load = Load::on(&w);
     load.goes_on(&w);
+    w.until("the agent to store its tokens", || {
+        w.data_dir(WEB).join("acl-cache").exists().then_some(())
+    });
     // No server is there to ask, and nothing is left of what they said.
     w.kill(DB);
     w.kill(WEB);

@@ -53,22 +53,6 @@ pub fn create(api: &Api, token: &Value) -> Token {
     Token::read(&made.unwrap().ok().json())
 }
 
-/// Gives the token with which an agent has joined these rights too. `api`: that agent, with a management token.
-pub fn extend_agent_token(api: &Api, rules: &str) {
-    let about = api.get("/v1/agent/self").unwrap().ok().json();
-    let tokens = api.get("/v1/acl/tokens").unwrap().ok().json();
-    let is_own =
-        |token: &&Value| token["NodeIdentities"][0]["NodeName"] == about["Config"]["NodeName"];
-    let token = tokens.as_array().unwrap().iter().find(is_own);
-    let accessor = token.expect("a token of the node")["AccessorID"].as_str();
-    let path = format!("/v1/acl/token/{}", accessor.unwrap());
-    let mut token = api.get(&path).unwrap().ok().json();
-    let mut policies = token["Policies"].as_array().cloned().unwrap_or_default();
-    policies.push(json!({"Name": policy(api, rules)}));
-    token["Policies"] = policies.into();
-    api.put(&path, token.to_string()).unwrap().ok();
-}
-
 impl Token {
     /// Reads the response that created a token.
     pub fn read(made: &Value) -> Self {

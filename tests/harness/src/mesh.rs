@@ -183,7 +183,12 @@ pub fn proxy(
 #[track_caller]
 pub fn register(agent: &Api, application: SocketAddr, proxy: &Value) {
     let name = proxy["Proxy"]["DestinationServiceName"].as_str().unwrap();
-    let agent = agent.as_service(name);
+    // A proxy for the agent's own API needs more than a token of its service.
+    let agent = if application.port() == 8500 {
+        agent.clone()
+    } else {
+        agent.as_service(name)
+    };
     agent.register(&json!({"Name": name, "Port": application.port()}));
     agent.register(proxy);
 }
@@ -192,11 +197,19 @@ pub fn register(agent: &Api, application: SocketAddr, proxy: &Value) {
 #[track_caller]
 pub fn register_gateway(agent: &Api, gateway: &Value) {
     let name = gateway["Name"].as_str().unwrap();
-    // As the guide says: routes and certificates belong to no service, and the agent reads them with its own token.
-    if gateway["Kind"] == "api-gateway" && !agent.token().is_empty() {
-        acl::extend_agent_token(agent, r#"mesh = "read""#);
+    // As the guide says: routes and certificates belong to no service, and every proxy uses any mesh gateway.
+    let rules = match gateway["Kind"].as_str() {
+        Some("api-gateway") => r#"mesh = "read""#,
+        Some("mesh-gateway") if name != "mesh-gateway" => r#"mesh = "write""#,
+        _ => "",
+    };
+    if rules.is_empty() || agent.token().is_empty() {
+        return agent.as_service(name).register(gateway);
     }
-    agent.as_service(name).register(gateway);
+    let token = json!({"ServiceIdentities": [{"ServiceName": name}], "Policies": [{"Name": acl::policy(agent, rules)}]});
+    agent
+        .with_token(&acl::create(agent, &token).secret)
+        .register(gateway);
 }
 
 /// Says who may call whom; `action`: `allow` or `deny`.

@@ -75,6 +75,11 @@ impl ClusterFiles {
         Self::init(folder, "dc1", &servers, false)
     }
 
+    /// The directory that `weft init` has written.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
     /// The key that the cluster began with.
     pub fn gossip_key(&self) -> String {
         let text = fs::read_to_string(self.folder.join("weft.hcl")).unwrap();

@@ -2,7 +2,7 @@
 
     python3 -m tests.python.long.away WEFT [STEP...]   STEP: autonomy or expiry; both by default
 
-Needs dig, openssl and Debian's faketime. The cluster is plain: with ACLs, an agent that restarts without servers answers nothing.
+Needs dig, openssl and Debian's faketime.
 Agents and proxies run as with the units in `deploy/systemd`: their sockets stay open while they restart. Prints a line with the
 figures of each step. The exit code is 1 if one fails; its logs are kept then.
 
@@ -195,7 +195,7 @@ class Mesh:
         self.clock = clock
         # A restart is not a departure.
         settings = {"proxy": {"in_process": False}, "leave_on_terminate": False}
-        self.cluster = new_cluster(folder, "away", number, ["s1", "web", "apps1", "apps2"], plain=True, **settings)
+        self.cluster = new_cluster(folder, "away", number, ["s1", "web", "apps1", "apps2"], **settings)
         self.server: Agent = self.cluster.agents["s1"]
         self.server.environment |= clock.environment
         nodes = ("web", "apps1", "apps2")

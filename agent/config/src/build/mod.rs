@@ -246,6 +246,7 @@ fn assemble(values: &mut ConfigBuilder<'_>, raw: RawConfig) -> RuntimeConfig {
         tls,
         audit: values.audit(raw.audit.unwrap_or_default()),
         sealing_key_file: ConfigBuilder::path(raw.sealing_key_file),
+        recovery_key_file: ConfigBuilder::path(raw.recovery_key_file),
         raft: values.raft(
             &performance,
             &raw.raft_logstore.unwrap_or_default(),

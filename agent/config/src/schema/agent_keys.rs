@@ -148,6 +148,7 @@ pub(crate) const TOP: &[SchemaKey] = &[
     key("retry_max_wan", Int),
     inert("rpc", Section(&[inert("enable_streaming", Bool)])),
     key("sealing_key_file", Text),
+    key("recovery_key_file", Text),
     inert("segment", Text),
     inert("segments", Any),
     key("serf_lan", Text),

@@ -106,7 +106,7 @@ fn reworded(mut failure: ApiError, failed: &str) -> ApiError {
 /// The current state, for checks before a write.
 pub(super) async fn current_state(call: &ApiCall) -> Result<Arc<CatalogState>, ApiError> {
     let backend = &call.api.deps.backend;
-    backend.barrier(ReadConsistency::Default).await?;
+    call.barrier(ReadConsistency::Default).await?;
     Ok(backend.state())
 }
 

@@ -5,6 +5,7 @@ use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_cluster::ReadConsistency;
+use weft_proto::v1::intention_command::Change;
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use crate::call::ApiCall;
@@ -30,12 +31,43 @@ pub(super) async fn write(
         destination.as_bytes(),
         AclAccess::Write,
     )?;
+    let command = single_change(destination, &change)?;
+    if call.api.deps.backend.state().cluster_version()
+        < weft_catalog::required_cluster_version(&command)
+    {
+        return write_whole_entry(call, destination, change).await;
+    }
+    call.write(command).await?;
+    tracing::info!(service.name = destination, "intentions changed");
+    Ok(())
+}
+
+fn single_change(destination: &str, change: &IntentionChange) -> Result<Command, ApiError> {
+    let change = match change {
+        IntentionChange::Remove { source } => Change::Remove(source.clone()),
+        IntentionChange::Put(_) => {
+            let alone = apply_change(None, destination, change)?.flatten();
+            Change::Put(
+                alone
+                    .map(|entry| entry.json().to_owned())
+                    .unwrap_or_default(),
+            )
+        }
+    };
+    Ok(Command::Intention(v1::IntentionCommand {
+        destination: destination.to_owned(),
+        change: Some(change),
+    }))
+}
+
+/// For clusters with servers that cannot change a single intention.
+async fn write_whole_entry(
+    call: &ApiCall,
+    destination: &str,
+    change: IntentionChange,
+) -> Result<(), ApiError> {
     for _ in 0..TRIES_MAX {
-        call.api
-            .deps
-            .backend
-            .barrier(ReadConsistency::Default)
-            .await?;
+        call.barrier(ReadConsistency::Default).await?;
         let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
         let before = state
             .read(&trace)

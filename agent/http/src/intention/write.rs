@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use weft_catalog::ReadTrace;
+use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
 use weft_cluster::ReadConsistency;
 use weft_proto::clock::rfc3339;
@@ -55,6 +56,12 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json().await.map_err(ApiError::into_internal)?;
     let (mut wanted, destination) = parse_legacy_intention(&body)?;
     let name = wanted["Name"].as_str().unwrap_or_default().to_owned();
+    // Before the search, whose error would show an intention that the caller may not read.
+    call.guard.require(
+        AclResource::Intention,
+        destination.as_bytes(),
+        AclAccess::Write,
+    )?;
     if let Some(known) = find(&call, |row| same_pair(row, &name, &destination)).await? {
         let text = format!(
             "duplicate intention found: {} default/{} => default/{} (ID: {}, Precedence: {})",
@@ -181,11 +188,7 @@ async fn find(
     call: &ApiCall,
     is: impl Fn(&IntentionRow<'_>) -> bool,
 ) -> Result<Option<ExistingIntention>, ApiError> {
-    call.api
-        .deps
-        .backend
-        .barrier(ReadConsistency::Default)
-        .await?;
+    call.barrier(ReadConsistency::Default).await?;
     let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
     let entries = state
         .read(&trace)

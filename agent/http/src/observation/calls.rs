@@ -111,7 +111,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             found.write_coverage(json, &call);
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 /// The window from `since` to now, in which a call must have had traffic; `None` if `since` is missing, or earlier than

@@ -52,7 +52,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             });
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 fn kind(call: &ApiCall) -> Result<Option<ChangedKind>, ApiError> {

@@ -39,5 +39,5 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             found.write_coverage(json, &call);
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }

@@ -80,9 +80,9 @@ pub(crate) async fn stream(call: ApiCall) -> Result<ApiReply, ApiError> {
         observer(&call)?;
     }
     let (sender, receiver) = mpsc::channel(1);
+    let reply = call.stream("text/event-stream", receiver);
     tokio::spawn(run(call, feeds, sender, permit));
-    let reply = ApiReply::stream("text/event-stream", receiver)
-        .with(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let reply = reply.with(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // Reverse proxies would wait for more data.
     let unbuffered = HeaderName::from_static("x-accel-buffering");
     Ok(reply.with(unbuffered, HeaderValue::from_static("no")))

@@ -43,7 +43,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             found.write_coverage(json, &call);
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 fn is_visible(call: &ApiCall, row: &ProxyRow<'_>) -> bool {

@@ -48,7 +48,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             found.write_coverage(json, &call);
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 /// The requests that the caller may see, newest first. If both proxies have seen a request, only the called side's view

@@ -50,7 +50,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             found.write_coverage(json, &call);
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 fn parse(call: &ApiCall) -> Result<v1::RequestTap, ApiError> {

@@ -44,7 +44,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             found.write_coverage(json, &call);
         });
     });
-    Ok(call.guard.mark_filtered(reply))
+    Ok(call.mark_filtered(reply))
 }
 
 /// Requests per minute by source and destination, in up to 15 minutes. Empty if this agent cannot observe the others.

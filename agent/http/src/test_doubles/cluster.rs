@@ -94,7 +94,11 @@ impl ClusterOperator for TestCluster {
         Ok((7, stream))
     }
 
-    async fn snapshot_restore(&self, mut source: SnapshotSource) -> Result<(), OperatorError> {
+    async fn snapshot_restore(
+        &self,
+        mut source: SnapshotSource,
+        _without_keys: bool,
+    ) -> Result<Vec<String>, OperatorError> {
         let mut all = Vec::new();
         while let Some(piece) = source.recv().await {
             all.extend_from_slice(
@@ -105,7 +109,7 @@ impl ClusterOperator for TestCluster {
             return Err(OperatorError::BadSnapshot("checksum mismatch".to_owned()));
         }
         self.note(format!("restore {} bytes", all.len()));
-        Ok(())
+        Ok(Vec::new())
     }
 
     fn stats(&self) -> BTreeMap<String, BTreeMap<String, String>> {

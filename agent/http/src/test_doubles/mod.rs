@@ -81,6 +81,10 @@ pub(crate) fn deps_with_clock(
         clock,
         registry: Arc::default(),
         info: Arc::new(AgentInfo {
+            places: crate::AgentPlaces {
+                paths: vec!["/var/lib/weft".into()],
+                ports: [8500].into(),
+            },
             datacenter: "dc1".to_owned(),
             domain: "consul.".to_owned(),
             primary_datacenter: "dc1".to_owned(),

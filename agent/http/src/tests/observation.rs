@@ -135,7 +135,7 @@ async fn a_name_that_may_not_be_read_is_hidden() {
         calls("api", "db", [9, 0, 0]),
     ];
     let answer = world.ask_as("t", &format!("GET {WINDOW}"), "").await;
-    assert_eq!(answer.header("X-Weft-Filtered"), "1");
+    assert_eq!(answer.header("X-Consul-Results-Filtered-By-Acls"), "true");
     let shown = answer.json()["Calls"].clone();
     // Two services that the caller may not read are one.
     assert_eq!(shown.as_array().unwrap().len(), 1, "{shown}");
@@ -188,7 +188,7 @@ async fn answers_of_the_web_ui_say_that_they_omit_rows() {
     // The instances of a route are rows, too.
     world.tokens.grant("t", services);
     let chain = world.ask_as("t", "GET /v1/internal/ui/chain/web", "").await;
-    assert_eq!(headers(&chain), ["true", "1"], "{}", chain.text());
+    assert_eq!(headers(&chain), ["true", ""], "{}", chain.text());
     world.stop().await;
 }
 

@@ -264,12 +264,14 @@ async fn lists_hide_rows_and_tell_those_with_a_token() {
     let nodes = r#"node_prefix "" { policy = "read" }"#;
     let narrow = format!(r#"{nodes} service "web" {{ policy = "read" }}"#);
     world.tokens.grant("narrow", &narrow);
-    for (path, shown) in [
-        ("/v1/catalog/services", r#"{"web":[]}"#),
-        ("/v1/health/service/db", "[]"),
+    // Only a list of everything has the number: that of a selection would say what is hidden.
+    for (path, shown, count) in [
+        ("/v1/catalog/services", r#"{"web":[]}"#, "1"),
+        ("/v1/health/service/db", "[]", ""),
         // The second response comes from the cache.
-        ("/v1/health/service/db", "[]"),
-        ("/v1/catalog/service/db", "[]"),
+        ("/v1/health/service/db", "[]", ""),
+        ("/v1/health/service/absent", "[]", ""),
+        ("/v1/catalog/service/db", "[]", ""),
     ] {
         let answer = world.ask_as("narrow", &format!("GET {path}"), "").await;
         assert_eq!((answer.status, answer.text().as_str()), (200, shown));
@@ -277,7 +279,7 @@ async fn lists_hide_rows_and_tell_those_with_a_token() {
             answer.header("X-Consul-Results-Filtered-By-Acls"),
             answer.header("X-Weft-Filtered"),
         );
-        assert_eq!(headers, ("true", "1"), "{path}");
+        assert_eq!(headers, ("true", count), "{path}");
     }
     let all = world.ask_as("root", "GET /v1/health/service/db", "").await;
     assert_eq!(all.json().as_array().unwrap().len(), 1);
@@ -410,7 +412,11 @@ async fn a_transaction_is_refused_by_operation_and_its_results_are_filtered() {
     let reads = format!("[{},{}]", op("get", "mine/a"), op("get", "theirs"));
     let read = world.ask_as("t", "PUT /v1/txn", &reads).await;
     assert_eq!(read.json()["Results"].as_array().unwrap().len(), 1);
-    assert_eq!(read.header("X-Weft-Filtered"), "1");
+    assert_eq!(
+        read.header("X-Weft-Filtered"),
+        "",
+        "it would say which keys exist"
+    );
     world.stop().await;
 }
 

@@ -61,7 +61,7 @@ async fn narrowed_permissions_narrow_the_rows() {
     let rows = answer.json();
     assert_eq!(rows.as_array().unwrap().len(), 1, "{rows}");
     assert_eq!(rows[0]["Node"]["Node"], "n2");
-    assert_eq!(answer.header("X-Weft-Filtered"), "1");
+    assert_eq!(answer.header("X-Consul-Results-Filtered-By-Acls"), "true");
     // The narrowed body is not the one of those who may see both.
     let both = world.ask_as("root", &format!("GET {path}"), "").await;
     assert_eq!(both.json().as_array().unwrap().len(), 2);

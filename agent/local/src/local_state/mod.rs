@@ -304,6 +304,17 @@ impl LocalState {
         })
     }
 
+    /// The secrets of the tokens with which this node's services are registered.
+    #[must_use]
+    pub fn service_tokens(&self) -> std::collections::BTreeSet<Arc<str>> {
+        let (tokens, table) = (self.inner.registration_tokens(), self.inner.table.lock());
+        table
+            .services
+            .values()
+            .map(|entry| tokens.for_service(&entry.local).secret)
+            .collect()
+    }
+
     /// A counter that changes whenever a service is registered, changed or deregistered.
     #[must_use]
     pub fn services_changed(&self) -> watch::Receiver<u64> {

@@ -79,7 +79,7 @@ fn help(table: &LocalTable, sent: &WrittenEntries) -> String {
                 name, datacenter, ..
             } = &table.node;
             format!(
-                "create a token with `weft acl token create -node-identity {name}:{datacenter}`, and set it with `weft acl set-agent-token agent`"
+                "create a token with `weft acl token create -node-identity {name}:{datacenter}`, and set it with `weft acl set-agent-token agent`; or restart the agent with a new join token"
             )
         }
     }

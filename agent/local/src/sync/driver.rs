@@ -95,8 +95,8 @@ impl LocalState {
         }
     }
 
-    /// Brings the next full comparison forward: the catalog has this node's entries as they were in a snapshot.
-    pub(crate) fn compare_after_restore(&self) {
+    /// Brings the next full comparison forward: the catalog has this node's entries as they were in a snapshot, or is a new one.
+    pub fn compare_after_restore(&self) {
         self.inner.catalog_restored.notify_one();
     }
 
@@ -201,22 +201,23 @@ impl AntiEntropyDriver {
                 due = due.min(now + TOKENS_CHECK_INTERVAL);
             }
             tokio::select! {
-                biased;
-                _ = stopped.wait_for(|stop| *stop) => break,
-                Some(finished) = self.writes_in_progress.next() => {
-                    self.handle_finished_write(finished);
-                    // Handle all writes that have finished by now before planning the next ones.
-                    while let Some(Some(finished)) = self.writes_in_progress.next().now_or_never() {
-                        self.handle_finished_write(finished);
-                    }
-                }
-                () = self.local.sync_needed.notified() => self.failing = false,
-                () = self.local.catalog_restored.notified() => {
-                    let nodes = u32::try_from(self.backend.nodes()).unwrap_or(u32::MAX);
-                    self.compare_soon(RETRY_MIN.max(RESTORE_DELAY_PER_NODE * nodes));
-                }
-                () = tokio::time::sleep(due.saturating_sub(now)) => {}
-            }
+                            biased;
+                            _ = stopped.wait_for(|stop| *stop) => break,
+                            Some(finished) = self.writes_in_progress.next() => {
+                                self.handle_finished_write(finished);
+                                // Handle all writes that have finished by now before planning the next ones.
+                                while let Some(Some(finished)) = self.writes_in_progress.next().now_or_never() {
+                                    self.handle_finished_write(finished);
+                                }
+                            }
+                            () = self.local.sync_needed.notified() => self.failing = false,
+                            () = self.local.catalog_restored.notified() => {
+                                (self.retry, self.denied) = (RETRY_MIN, DeniedWrites::default());
+            let nodes = u32::try_from(self.backend.nodes()).unwrap_or(u32::MAX);
+                                self.compare_soon(RETRY_MIN.max(RESTORE_DELAY_PER_NODE * nodes));
+                            }
+                            () = tokio::time::sleep(due.saturating_sub(now)) => {}
+                        }
         }
         // Do not abort writes on shutdown: wait for those in progress, whose duration is limited.
         while let Some(finished) = self.writes_in_progress.next().await {

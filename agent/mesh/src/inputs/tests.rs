@@ -101,7 +101,7 @@ fn west() -> PeeredCluster {
     west.peering(Change::Import(v1::PeerImport {
         peer: "east".to_owned(),
         id: "11111111-2222-3333-4444-555555555555".to_owned(),
-        services: vec![exported_service(&state, "db")],
+        services: vec![exported_service(&state, "db", &Default::default())],
         ..v1::PeerImport::default()
     }));
     west

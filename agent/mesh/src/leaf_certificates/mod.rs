@@ -61,9 +61,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_LIMIT: Duration = Duration::from_secs(3 * 24 * 3_600);
 /// A leaf certificate that was requested within this time is in use: proxies request theirs every 10 minutes.
 const IN_USE: Duration = Duration::from_mins(15);
-/// New CA roots make all leaf certificates due. The renewals are spread over a tenth of their lifetime, but at most
-/// over this time.
+/// New CA roots make all leaf certificates due. The renewals are spread over this time for each node of the cluster:
+/// the CA signs 50 a second by default, and a node has a few services.
+const SPREAD_PER_NODE: Duration = Duration::from_millis(100);
+/// Longest such spread while the old root is still trusted, and once it is not. The CA refuses what exceeds its rate.
 const SPREAD_MAX: Duration = Duration::from_secs(300);
+const UNTRUSTED_SPREAD_MAX: Duration = Duration::from_secs(10);
 
 /// State of one service's leaf certificate.
 struct LeafEntry {
@@ -84,6 +87,8 @@ struct LeafRenewal {
     /// When the certificate was last requested, on the monotonic clock.
     last_requested: Duration,
     is_renewing: bool,
+    /// Active root and its index when an early renewal was last planned.
+    planned_for: Option<(String, u64)>,
     /// ACL token of the last caller that had one; empty: none, or it was denied.
     caller_token: Secret<String>,
 }
@@ -392,15 +397,24 @@ impl LeafCertificates {
         if cut_off.is_some() {
             // Other proxies refuse the certificate already.
             plan.due = Some(planned.min(now));
-        } else if let Some(sooner) =
-            ca.and_then(|ca| early_renewal_at(&leaf, ca, now, inner.rng.lock().random()))
+        } else if let Some(ca) = ca
+            && let Some(sooner) = early_renewal_at(
+                &leaf,
+                ca,
+                inner.backend.nodes(),
+                now,
+                inner.rng.lock().random(),
+            )
         {
-            // Choose the time only once: each round would draw another random one.
-            if plan.failures == 0
-                && sooner < planned
-                && planned > now + leaf.life_seconds() as f64 / 10.0
-            {
-                plan.due = Some(sooner);
+            // Choose the time only once for each root: each round would draw another random one.
+            let root = ca
+                .roots
+                .iter()
+                .find(|root| root.active)
+                .map(|root| (root.id.clone(), ca.roots_modify_index));
+            if std::mem::replace(&mut plan.planned_for, root.clone()) != root {
+                (plan.due, plan.retry_at, plan.failures) =
+                    (Some(planned.min(sooner)), Duration::ZERO, 0);
             }
         }
         let waits = inner.clock.monotonic() < plan.retry_at;
@@ -452,6 +466,7 @@ impl LeafEntry {
                 failures: 0,
                 last_requested: asked,
                 is_renewing: false,
+                planned_for: None,
                 caller_token: Secret::new(String::new()),
             }),
         }
@@ -558,6 +573,7 @@ impl LeafCertificatesInner {
             let due = renewal_at(&leaf, self.rng.lock().random());
             plan.due = Some(due);
             plan.failures = 0;
+            plan.planned_for = None;
             // If this machine's clock is fast, the certificate may already be due for renewal, and so would be the next
             // one.
             if due <= seconds_now(&*self.clock) {
@@ -672,12 +688,26 @@ fn cut_off_millis(leaf: &LeafWithKey, ca: &v1::MeshCa) -> Option<u64> {
 }
 
 /// The time of an early renewal, if one is needed because the certificate's root is no longer the active one.
-fn early_renewal_at(leaf: &LeafWithKey, ca: &v1::MeshCa, now: f64, share: f64) -> Option<f64> {
+fn early_renewal_at(
+    leaf: &LeafWithKey,
+    ca: &v1::MeshCa,
+    nodes: usize,
+    now: f64,
+    share: f64,
+) -> Option<f64> {
     let active = ca
         .roots
         .iter()
         .any(|root| root.active && root.id == leaf.root_id);
-    let spread = (leaf.life_seconds() as f64 / 10.0).min(SPREAD_MAX.as_secs_f64());
+    let is_trusted = ca.roots.iter().any(|root| root.id == leaf.root_id);
+    let most = if is_trusted {
+        SPREAD_MAX
+    } else {
+        UNTRUSTED_SPREAD_MAX
+    };
+    let spread = (SPREAD_PER_NODE.as_secs_f64() * nodes as f64)
+        .min(most.as_secs_f64())
+        .min(leaf.life_seconds() as f64 / 10.0);
     (!active).then_some(now + spread * share)
 }
 

@@ -49,9 +49,19 @@ fn ca(root: &str, spiffe_id: &str, not_issued_before_millis: u64) -> weft_proto:
 #[test]
 fn a_new_root_makes_it_due_soon_and_a_cut_off_makes_it_invalid() {
     let leaf = leaf(1_000 - BACKDATED_SECONDS, 1_600);
-    for (root, expected) in [("r1", None), ("r2", Some(1_130.0))] {
-        let ca = ca(root, &leaf.uri, 0);
-        assert_eq!(early_renewal_at(&leaf, &ca, 1_100.0, 0.5), expected);
+    let (same, replaced) = (ca("r1", &leaf.uri, 0), ca("r2", &leaf.uri, 0));
+    let mut rotated = replaced.clone();
+    rotated.roots.push(weft_proto::v1::MeshRoot {
+        active: false,
+        ..same.roots[0].clone()
+    });
+    for (ca, nodes, expected) in [
+        (&same, 3_000, None),
+        (&rotated, 3_000, Some(1_130.0)),
+        (&rotated, 20, Some(1_101.0)),
+        (&replaced, 3_000, Some(1_105.0)),
+    ] {
+        assert_eq!(early_renewal_at(&leaf, ca, nodes, 1_100.0, 0.5), expected);
     }
     for (spiffe_id, at, expected) in [
         (&*leaf.uri, 1_000_000, Some(1_000_000)),
@@ -185,6 +195,10 @@ struct UnusedBackend(weft_catalog::WatchHub);
 
 #[async_trait::async_trait]
 impl Backend for UnusedBackend {
+    fn nodes(&self) -> usize {
+        3_000
+    }
+
     async fn write(
         &self,
         _: weft_proto::v1::stamped::Command,

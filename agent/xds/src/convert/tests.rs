@@ -464,3 +464,44 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn envoy_gets_no_upstream_that_leads_to_a_service_that_its_token_may_not_read() {
+    use weft_catalog::acl::{AclDefaults, TokenAuthorizer};
+    use weft_proto::v1;
+
+    let rule = |name: &str| v1::AclRule {
+        resource: v1::AclRuleResource::Service.into(),
+        access: v1::AclRuleAccess::Read.into(),
+        label: name.to_owned(),
+        ..Default::default()
+    };
+    let source = v1::AclRuleSource {
+        rules: vec![rule("db"), rule("api")],
+        ..Default::default()
+    };
+    let token = v1::AclResolvedToken {
+        sources: vec![source],
+        ..Default::default()
+    };
+    let rights = TokenAuthorizer::new(
+        Arc::new(token),
+        AclDefaults {
+            allow: false,
+            key_list_policy: false,
+        },
+    );
+    let to = |name, service| upstream(name, 1, None, vec![branch(vec![target(service, "", 1)])]);
+    let plan = service(
+        None,
+        vec![to("db", "db"), to("api", "vault"), to("vault", "vault")],
+    );
+
+    let (visible, problems) = crate::visible_plan::visible_plan(&plan, &rights);
+
+    assert_eq!(visible.upstreams, plan.upstreams[..1]);
+    assert!(
+        problems.len() == 2 && !problems[0].detail.contains("vault"),
+        "{problems:?}"
+    );
+}

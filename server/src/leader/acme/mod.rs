@@ -214,7 +214,7 @@ impl CertificateOrders<'_> {
         settings: &AcmeCertificate,
         record: &mut CertificateRecord<'_>,
     ) -> Result<String, AcmeFailure> {
-        let check = self.possible_check(&record.name).ok_or_else(|| {
+        let check = self.possible_check(&record.name, record.state.failures).ok_or_else(|| {
             let why = "certificate authorities check host names at port 80 or 443, but no gateway is registered that has a listener for HTTP or serves this certificate";
             AcmeFailure::new("acme.no_listener", why, KeptProgress::Waiting)
         })?;
@@ -229,9 +229,9 @@ impl CertificateOrders<'_> {
         Ok(until)
     }
 
-    fn possible_check(&self, certificate: &str) -> Option<HostnameCheck> {
+    fn possible_check(&self, certificate: &str, failures: u32) -> Option<HostnameCheck> {
         let (state, trace) = (self.server.state(), ReadTrace::off());
-        gateways::possible_check(&state.read(&trace), certificate)
+        gateways::possible_check(&state.read(&trace), certificate, failures)
     }
 
     async fn directory_client(

@@ -1,0 +1,112 @@
+//! What becomes of the CA and the sealed secrets of an archive in this cluster (ADR 48).
+//!
+//! Owns: whether the archive's CA replaces the one here, and which secrets no server here can open.
+//! Never: opens a secret, or changes the state.
+
+use weft_catalog::config_entry::Kind;
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_identity::sealed_text::SealedText;
+use weft_proto::v1;
+
+use crate::sealed_secrets::KINDS_WITH_SECRET;
+
+/// The secrets of an archive, as seen from this cluster.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct RestoredSecrets {
+    pub(super) takes_ca: bool,
+    /// For each secret that cannot be opened here, a sentence with the consequence.
+    pub(super) lost: Vec<String>,
+    /// Fingerprint of the key that would open them; empty: there was none.
+    recovery_key: String,
+}
+
+impl RestoredSecrets {
+    /// `recipients`: the public keys of this cluster.
+    pub(super) fn of(
+        archive: &CatalogState,
+        ours: &CatalogState,
+        recipients: &[bytes::Bytes],
+    ) -> Self {
+        let trace = ReadTrace::off();
+        let (theirs, own) = (archive.read(&trace), ours.read(&trace));
+        let ca = theirs.mesh_ca().rows;
+        // An older archive of this mesh must not undo a rotation.
+        let is_our_mesh = |ca: &v1::MeshCa| {
+            own.mesh_ca().rows.is_some_and(|own| {
+                own.trust_domain == ca.trust_domain
+                    && (archive.cluster_id() == ours.cluster_id() || ours.restore_epoch() > 0)
+            })
+        };
+        let takes_ca = ca.is_some_and(|ca| !is_our_mesh(ca));
+        let keys_are_lost = |keys: &[v1::SealedKey]| {
+            !keys.is_empty() && !keys.iter().any(|key| recipients.contains(&key.public_key))
+        };
+        let text_is_lost = |text: &str| {
+            SealedText::parse(text)
+                .is_some_and(|sealed| !recipients.iter().any(|key| sealed.has_copy_for(key)))
+        };
+        let mut lost = Vec::new();
+        if let Some(ca) =
+            ca.filter(|ca| takes_ca && ca.roots.iter().any(|root| keys_are_lost(&root.keys)))
+        {
+            lost.push(format!("The key of the mesh's CA is lost. The trust domain {} and its roots stay trusted, and a new root signs from now on.", ca.trust_domain));
+        }
+        for entry in KINDS_WITH_SECRET
+            .into_iter()
+            .flat_map(|kind| theirs.config_entries(kind).rows)
+        {
+            if entry.stored_secret().is_some_and(text_is_lost) {
+                lost.push(format!(
+                    "The key in {} {} is lost: write the entry again.",
+                    entry.kind.as_str(),
+                    entry.name
+                ));
+            }
+            let issued = entry
+                .acme
+                .as_ref()
+                .and_then(|acme| acme.certificate.as_ref());
+            if issued.is_some_and(|issued| keys_are_lost(&issued.keys)) {
+                lost.push(format!(
+                    "The key of {} {} is lost: a new certificate is ordered.",
+                    Kind::AcmeCertificate.as_str(),
+                    entry.name
+                ));
+            }
+        }
+        if own.peerings().rows.is_empty() {
+            let peerings = theirs
+                .peerings()
+                .rows
+                .into_iter()
+                .filter(|peering| text_is_lost(&peering.sealed_secret));
+            lost.extend(peerings.map(|peering| {
+                format!(
+                    "The secret of the peering {} is lost: establish it again with a new token.",
+                    peering.name
+                )
+            }));
+        }
+        let recovery_key = ca.map(|ca| ca.recovery_key.clone()).unwrap_or_default();
+        Self {
+            takes_ca,
+            lost,
+            recovery_key,
+        }
+    }
+
+    /// Why the archive is refused unless the operator accepts the loss: there is a key that would prevent it.
+    pub(super) fn missing_key(&self, own_key: Option<&str>) -> Option<String> {
+        if self.lost.is_empty() || self.recovery_key.is_empty() {
+            return None;
+        }
+        let own = own_key.map_or_else(|| "none".to_owned(), |key| format!("the key {key}"));
+        Some(format!(
+            "restore.recovery_key: the mesh's CA and other secrets of this snapshot are sealed for the recovery key {}, and this server has {own}; nothing was restored. \
+             Set recovery_key_file on all servers to that of the old cluster (by default its join_tokens.key_file, consul-agent-signer-key.pem), \
+             or restore with -without-keys, which has these consequences: {}",
+            self.recovery_key,
+            self.lost.join(" ")
+        ))
+    }
+}

@@ -1,0 +1,366 @@
+//! Properties of all routes, with requests that are generated from their table: a token learns nothing about what it may
+//! not read, and no secret is logged.
+//!
+//! A cluster has hidden things of every kind, all named `alpha`. They are then replaced by as many others, named `omega`.
+//! No response to a narrow token may change.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_harness::{Api, World, acl};
+
+/// In every hidden value, and in no request.
+const SECRET_VALUE: &str = "classified";
+/// Id of the hidden session and prepared query, in requests.
+const HIDDEN_ID: &str = "{id}";
+
+const THREADS: usize = 20;
+
+const TOKENS: [&str; 3] = [
+    r#"key_prefix "app/" { policy = "write" } key_prefix "app/private/" { policy = "deny" }"#,
+    r#"service "web" { policy = "write" } node "front" { policy = "read" }"#,
+    r#"service "web" { policy = "read" } node "front" { policy = "read" } session "front" { policy = "read" } query "web" { policy = "read" } event "web" { policy = "read" }"#,
+];
+/// Names at the end of a path.
+const NAMES: [&str; 11] = [
+    "",
+    "web",
+    "any",
+    "critical",
+    "alpha",
+    "alpha-1",
+    "service:alpha-1",
+    "app/private/al",
+    "service-defaults",
+    "service-defaults/alpha",
+    HIDDEN_ID,
+];
+const FILTERS: [&str; 8] = [
+    "Meta.owner",
+    "ServiceMeta.owner",
+    "Service.Meta.owner",
+    "Node",
+    "Name",
+    "Notes",
+    "SourceName",
+    "DestinationName",
+];
+/// They make a request wait, or go elsewhere.
+const OTHER_PARAMETERS: [&str; 7] = [
+    "index",
+    "wait",
+    "hash",
+    "dc",
+    "peer",
+    "max_stale",
+    "consistent",
+];
+/// Responses that do not end; [`super::current_rights`] has them.
+const STREAMS: [&str; 2] = ["/v1/agent/monitor", "/v1/internal/ui/events"];
+const CHANGING_HEADERS: [&str; 5] = [
+    "date",
+    "x-consul-lastcontact",
+    "age",
+    "x-cache",
+    "content-length",
+];
+
+/// Every route that reads, with each name, and with each of its parameters.
+fn requests() -> Vec<String> {
+    let mut requests = Vec::new();
+    let routes =
+        weft_http::routes().filter(|route| route.method == "GET" && !STREAMS.contains(&route.path));
+    for route in routes {
+        let names: &[&str] = if route.path.ends_with('/') {
+            &NAMES
+        } else {
+            &[""]
+        };
+        let parameters = route
+            .parameters
+            .iter()
+            .filter(|name| !OTHER_PARAMETERS.contains(name));
+        let mut queries = vec![String::new()];
+        for parameter in parameters {
+            match *parameter {
+                "filter" => queries.extend(
+                    FILTERS.map(|field| format!("?filter={field}%20matches%20%22%5Eal%22")),
+                ),
+                "node-meta" => queries.push("?node-meta=owner:alpha".to_owned()),
+                "source" => queries.extend(
+                    [
+                        "?source=web&destination=alpha",
+                        "?source=alpha&destination=web",
+                    ]
+                    .map(str::to_owned),
+                ),
+                "by" => queries.extend(
+                    ["?by=source&name=alpha", "?by=destination&name=alpha"].map(str::to_owned),
+                ),
+                _ => queries.push(format!("?{parameter}=alpha")),
+            }
+        }
+        for name in names {
+            // The others name nothing that has rows to select from.
+            let has_rows = ["", "web", "any", "alpha", "app/private/al"].contains(name);
+            let queries = queries.iter().take(if has_rows { usize::MAX } else { 1 });
+            requests.extend(queries.map(|query| format!("{}{name}{query}", route.path)));
+        }
+    }
+    requests
+}
+
+/// What a client sees, in lines. The index of a list rises with every change, so only that of a name counts.
+fn observe(api: &Api, request: &str) -> Vec<String> {
+    let reply = api.get(request).unwrap();
+    // It has its index in the body.
+    let is_history = request.starts_with("/v1/internal/ui/changes");
+    let is_by_name = [
+        "/service/alpha",
+        "/checks/alpha",
+        "/connect/alpha",
+        "/node/alpha",
+        "/node-services/alpha",
+        "/kv/app/private/",
+    ]
+    .iter()
+    .any(|name| request.contains(name));
+    let headers = reply
+        .headers
+        .iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value));
+    let headers = headers.filter(|(name, _)| {
+        // These counts change with time, and the request selects nothing.
+        let is_count = name == "x-weft-filtered"
+            && ["/v1/internal/ui/changes", "/v1/internal/ui/diagnostics"].contains(&request);
+        !CHANGING_HEADERS.contains(&name.as_str())
+            && (is_by_name || !name.ends_with("-index"))
+            && !is_count
+    });
+    let mut lines: Vec<_> = headers
+        .map(|(name, value)| format!("{name}: {value}"))
+        .collect();
+    lines.sort();
+    let text = reply.text();
+    let text = text
+        .split_once("\"KnownAfter\"")
+        .filter(|_| is_history)
+        .map_or(&*text, |(_, rest)| rest);
+    // The time of day, in milliseconds.
+    let parts = text
+        .split([':', ','])
+        .filter(|part| part.len() != 13 || part.parse::<u64>().is_err());
+    lines.extend([
+        reply.status.to_string(),
+        parts.collect::<Vec<_>>().join(" "),
+    ]);
+    lines
+}
+
+/// Several at a time, because some routes wait for reports.
+fn observe_all(probes: &[(Api, String)]) -> Vec<Vec<String>> {
+    let observe_part = |part: usize| {
+        let probes = probes.iter().skip(part).step_by(THREADS);
+        probes
+            .map(|(api, request)| observe(api, request))
+            .collect::<Vec<_>>()
+            .into_iter()
+    };
+    let mut parts: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..THREADS)
+            .map(|part| scope.spawn(move || observe_part(part)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap())
+            .collect()
+    });
+    (0..probes.len())
+        .map(|at| parts[at % THREADS].next().unwrap())
+        .collect()
+}
+
+fn put(api: &Api, path: &str, body: &Value) -> Value {
+    serde_json::from_slice(&api.put(path, body.to_string()).unwrap().ok().body).unwrap_or_default()
+}
+
+fn add_visible(w: &World) {
+    let api = w.at(11);
+    api.kv_put("app/color", "red");
+    put(
+        &api,
+        "/v1/catalog/register",
+        &json!({"Node": "front", "Address": "10.1.0.1", "Service": {"Service": "web", "Port": 80}}),
+    );
+}
+
+/// Adds hidden things with this name. Returns the id of the session, and the requests that remove all of them.
+fn add_hidden(w: &World, name: &str) -> (String, Vec<(usize, &'static str, String, Value)>) {
+    let api = w.at(1);
+    let (meta, id) = (
+        json!({"owner": name, "value": SECRET_VALUE}),
+        format!("{name}-1"),
+    );
+    let service = json!({"ID": id, "Name": name, "Tags": [name, SECRET_VALUE], "Meta": meta, "Port": 9090, "Check": {"TTL": "1h", "Notes": format!("{name} {SECRET_VALUE}")}});
+    let mut removals = Vec::new();
+    for n in [1, 11] {
+        w.at(n).register(&service);
+        removals.push((
+            n,
+            "PUT",
+            format!("/v1/agent/service/deregister/{id}"),
+            Value::Null,
+        ));
+    }
+    put(
+        &api,
+        "/v1/catalog/register",
+        &json!({"Node": name, "Address": "10.9.9.9", "NodeMeta": meta, "Check": {"CheckID": name, "Name": name, "Status": "passing", "Output": SECRET_VALUE}}),
+    );
+    let session = put(
+        &api,
+        "/v1/session/create",
+        &json!({"Node": name, "Name": SECRET_VALUE, "NodeChecks": []}),
+    );
+    let query = json!({"Name": name, "Service": {"Service": name, "Tags": [SECRET_VALUE]}});
+    let query = api
+        .request("POST", "/v1/query", query.to_string().as_bytes())
+        .unwrap()
+        .ok()
+        .json();
+    api.kv_put(&format!("app/private/{name}"), SECRET_VALUE);
+    api.write_entry(
+        &json!({"Kind": "service-defaults", "Name": name, "Protocol": "http", "Meta": meta}),
+    );
+    api.write_entry(&json!({"Kind": "service-router", "Name": name, "Routes": [{"Destination": {"RequestHeaders": {"Set": {"key": SECRET_VALUE}}}}]}));
+    api.write_entry(&json!({"Kind": "service-intentions", "Name": name, "Sources": [{"Name": id, "Action": "allow", "Description": SECRET_VALUE}]}));
+    let entries = ["service-intentions", "service-router", "service-defaults"]
+        .map(|kind| format!("/v1/config/{kind}/{name}"));
+    let others = [
+        format!("/v1/kv/app/private/{name}"),
+        format!("/v1/query/{}", query["ID"].as_str().unwrap()),
+    ];
+    removals.extend(
+        entries
+            .into_iter()
+            .chain(others)
+            .map(|path| (1, "DELETE", path, Value::Null)),
+    );
+    removals.push((
+        1,
+        "PUT",
+        "/v1/catalog/deregister".to_owned(),
+        json!({"Node": name}),
+    ));
+    w.until("the hidden service to be in the catalog", || {
+        let checks = api.try_json(&format!("/v1/health/checks/{name}"))?;
+        (checks.as_array()?.len() == 2).then_some(())
+    });
+    (session["ID"].as_str().unwrap().to_owned(), removals)
+}
+
+#[test]
+fn no_response_depends_on_what_a_token_may_not_read() {
+    let w = World::servers(1)
+        .clients(1)
+        .with("-hcl=disable_coordinates = true")
+        .start();
+    add_visible(&w);
+    let secrets = TOKENS.map(|rules| acl::token(&w.at(1), rules).secret);
+    let (id, removals) = add_hidden(&w, "alpha");
+    let mut probes = Vec::new();
+    for request in requests()
+        .into_iter()
+        .map(|request| request.replace(HIDDEN_ID, &id))
+    {
+        // A client agent forwards all others.
+        let is_local = request.starts_with("/v1/agent/") || request.contains("?cached");
+        for secret in secrets.iter().map(String::as_str).chain([""]) {
+            probes.push((
+                w.at(if is_local { 11 } else { 1 }).with_token(secret),
+                request.clone(),
+            ));
+        }
+    }
+    assert!(probes.len() > 5_000, "{}", probes.len());
+    let before = observe_all(&probes);
+
+    for (n, method, path, body) in removals {
+        w.at(n)
+            .request(method, &path, body.to_string().as_bytes())
+            .unwrap()
+            .ok();
+    }
+    add_hidden(&w, "omega");
+    let mut leaks = BTreeMap::new();
+    for (((api, request), before), after) in probes.iter().zip(&before).zip(observe_all(&probes)) {
+        let differs = before
+            .iter()
+            .zip(&after)
+            .find(|(before, after)| before != after);
+        let leak = match differs {
+            _ if after
+                .iter()
+                .chain(before)
+                .any(|line| line.contains(SECRET_VALUE) || line.contains("omega")) =>
+            {
+                format!("shows {before:?}")
+            }
+            // Such as a response with the time of day.
+            _ if *before == after || observe(api, request) != after => continue,
+            Some((before, after)) => format!("had {before:?}, has {after:?}"),
+            None => format!("had {before:?}, has {after:?}"),
+        };
+        let route = request.split('?').next().unwrap().to_owned();
+        leaks
+            .entry(route)
+            .or_insert(format!("{request}: {leak:.400}"));
+    }
+    assert!(
+        leaks.is_empty(),
+        "\n{}",
+        leaks.into_values().collect::<Vec<_>>().join("\n")
+    );
+}
+
+#[test]
+fn a_secret_in_the_wrong_place_reaches_no_log() {
+    let mut w = World::servers(1).with("-log-level=debug");
+    let audit = w.path("audit.log");
+    w.argument(
+        1,
+        format!(
+            r#"-hcl=audit {{ enabled = true sink "log" {{ type = "file" path = {audit:?} }} }}"#
+        ),
+    );
+    let w = w.start();
+    let secret = acl::token(&w.at(1), TOKENS[0]).secret;
+    let routes = weft_http::routes().filter(|route| route.path.ends_with('/'));
+    // The operator's token could store it as the name of something, which is then no secret of weft's.
+    let reader = w
+        .at(1)
+        .with_rules(r#"acl = "read""#)
+        .within(Duration::from_secs(5));
+    for route in routes {
+        reader
+            .request(
+                route.method.as_str(),
+                &format!("{}{secret}", route.path),
+                b"{}",
+            )
+            .unwrap();
+    }
+    w.at(1).delete(&format!("/v1/acl/token/{secret}")).unwrap();
+    w.at(1).kv_put("last", "");
+    let audited = w.until("the last event", || {
+        std::fs::read_to_string(&audit)
+            .ok()
+            .filter(|text| text.contains("\"last\""))
+    });
+    assert!(audited.contains("<hidden>"), "{audited}");
+    for text in [audited, w.log(1)] {
+        let leaks: Vec<_> = text.lines().filter(|line| line.contains(&secret)).collect();
+        assert!(leaks.is_empty(), "{leaks:#?}");
+    }
+}
