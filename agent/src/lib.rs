@@ -268,7 +268,7 @@ async fn serve(
                 };
             }
             fatal = parts.fatal() => {
-                tracing::error!(reason = %fatal, "fatal error; exiting so that the supervisor restarts this agent");
+                tracing::error!(reason = %fatal, "fatal error; this agent exits");
                 weft_config::stderr::note!("error: {fatal}");
                 goodbye.await;
                 parts.stop().await;

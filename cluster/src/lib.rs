@@ -43,4 +43,4 @@ pub use relay::{
     CLIENT_HEADER, NODE_HEADER, RelayBody, RelayCall, RelayError, RelayTimeout, RelayedBody,
     RequestRelay, decode_headers, encode_headers,
 };
-pub use token_directory::{TokenDirectory, permission_denied_text};
+pub use token_directory::{AGENT_TOKEN_UNKNOWN, TokenDirectory, permission_denied_text};

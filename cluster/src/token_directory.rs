@@ -25,6 +25,9 @@ pub trait TokenDirectory: Send + Sync + 'static {
     fn acl_index(&self) -> Option<u64>;
 }
 
+/// What an agent logs if the servers do not know its token.
+pub const AGENT_TOKEN_UNKNOWN: &str = "the servers do not know this agent's token. If they are new, restore their snapshot. Otherwise it was deleted, has expired, or is newer than the snapshot: restart the agent with a new join token, or set one with `weft acl set-agent-token agent`";
+
 /// The text of a refusal, as in Consul: it names the token by its accessor id, the missing permission, and the
 /// resource.
 ///

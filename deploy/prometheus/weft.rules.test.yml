@@ -214,7 +214,7 @@ tests:
   promql_expr_test:
   - expr: count by (alertname, datacenter) (ALERTS{alertstate="firing"})
     eval_time: 20m
-    exp_samples: [{labels: '{alertname="WeftAgentCertificateExpires", datacenter="ill"}', value: 1}]
+    exp_samples: [{labels: '{alertname="WeftTlsCertificateExpires", datacenter="ill"}', value: 1}]
 
 # Servers that are not the leader report 0.
 - interval: 1m

@@ -226,9 +226,11 @@ groups:
         agent for the reason, and whether `weft ca status` reports a problem.
       runbook: docs/src/how-to/alerts.md#weftleafnotrenewed
 
-  - alert: WeftAgentCertificateExpires
-    # Certificates from join tokens last 30 days, and are renewed with at least 15 left.
-    expr: min by (datacenter, instance) (weft_tls_certificate_expires_seconds) - time() < 14 * 86400
+  - alert: WeftTlsCertificateExpires
+    # WeftAgentCertificateExpires is for those from join tokens, which are short-lived.
+    expr: >-
+      min by (datacenter, instance) (weft_tls_certificate_expires_seconds) - time() < 14 * 86400
+      unless on (datacenter, instance) weft_join_certificate_expires_seconds
     for: 15m
     labels: {severity: critical}
     annotations:
@@ -236,7 +238,7 @@ groups:
       description: >-
         After that, the other agents refuse its connections, and it cannot start. Renew the certificate, and run
         `weft reload`.
-      runbook: docs/src/how-to/alerts.md#weftagentcertificateexpires
+      runbook: docs/src/how-to/alerts.md#wefttlscertificateexpires
 
   - alert: WeftRootExpires
     # Only the leader reports the time; other servers report 0. weft replaces a root that it created itself a year before.

@@ -30,6 +30,7 @@ PATIENCE_SECONDS = 100
 # What nobody can see in this shop, and why.
 NOT_HERE = {
     "weft_acme_certificate_expires_seconds": "its gateways have no public certificates",
+    "weft_tls_certificate_expires_seconds": "its agents use no TLS",
     "weft_join_certificate_expires_seconds": "its agents joined without tokens",
     'weft_agent_leaves_made_total{result="failed"}': "its CA signs whatever is asked",
 }

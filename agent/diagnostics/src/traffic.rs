@@ -78,6 +78,11 @@ fn is_notable(call: &Value, part: &str, percent_min: u64) -> bool {
 /// Caller and called service, in words.
 fn describe_call(row: &Value) -> String {
     let (source, destination) = (field_text(row, "Source"), field_text(row, "Destination"));
+    let source = if source.is_empty() {
+        "an unknown caller"
+    } else {
+        &source
+    };
     format!("{source} to {destination}")
 }
 

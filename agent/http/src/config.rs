@@ -246,7 +246,7 @@ pub struct AgentInfo {
     /// `DebugConfig` of `/v1/agent/self`: the effective configuration with secrets masked.
     pub debug_config: serde_json::Value,
     /// What a registration may only use with the right to write this agent.
-    pub places: super::AgentPlaces,
+    pub places: AgentPlaces,
 }
 
 impl AgentInfo {
@@ -330,4 +330,11 @@ pub enum LogStreamLevel {
     Info,
     Warn,
     Error,
+}
+/// The paths and ports of this agent itself.
+#[derive(Clone, Debug, Default)]
+pub struct AgentPlaces {
+    /// Its data directory and its Unix sockets.
+    pub paths: Vec<std::path::PathBuf>,
+    pub ports: std::collections::BTreeSet<u16>,
 }

@@ -15,6 +15,7 @@ use weft_catalog::mesh;
 use weft_proto::v1;
 
 use super::call::ApiCall;
+use super::config::AgentPlaces;
 use super::error::ApiError;
 
 /// Directories whose sockets control the machine.
@@ -30,14 +31,6 @@ const SYSTEM_DIRECTORIES: [&str; 10] = [
     "/run/podman",
     "/run/systemd",
 ];
-
-/// The paths and ports of this agent itself.
-#[derive(Clone, Debug, Default)]
-pub struct AgentPlaces {
-    /// Its data directory and its Unix sockets.
-    pub paths: Vec<PathBuf>,
-    pub ports: BTreeSet<u16>,
-}
 
 /// Requires the rights for what the proxy `service` listens at and connects to. `application`: the service that is
 /// registered together with it.

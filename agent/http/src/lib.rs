@@ -126,12 +126,12 @@ mod web_page;
 mod web_ui;
 mod write_queue;
 
+pub use config::AgentPlaces;
 pub use config::{
     AgentInfo, HttpApiConfig, HttpDependencies, HttpLimits, ListenAddress, LogLines,
     LogStreamLevel, ProcessControl, PushConfig, TlsSource, UiSettings,
 };
 pub use consul_metrics::ConsulMetricNaming;
-pub use host_access::AgentPlaces;
 pub use query::percent_encode;
 pub use rates::{HttpRateLimits, RateLimit};
 pub use route::{ApiRoute, RequiredPermission};

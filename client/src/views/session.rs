@@ -547,7 +547,8 @@ impl<'a> ViewSession<'a> {
         {
             tracing::error!(
                 reason = "acl.agent_token_unknown",
-                "the servers do not know this agent's token: it was deleted, has expired, or is newer than a restored snapshot; restart the agent with a new join token, or set one with `weft acl set-agent-token agent`"
+                "{}",
+                weft_cluster::AGENT_TOKEN_UNKNOWN
             );
         }
         if refused.reason == DENIED && !std::mem::replace(&mut self.is_denial_logged, true) {

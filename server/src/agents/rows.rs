@@ -117,6 +117,12 @@ fn read_node_rows(
 
 fn refused(permissions: &TokenPermissions, node: &str) -> String {
     let why = permissions.refusal(AclResource::Node, node, AclAccess::Read);
+    if why.contains("ACL not found") {
+        return format!(
+            "{} (acl.agent_token_unknown). {why}",
+            weft_cluster::AGENT_TOKEN_UNKNOWN
+        );
+    }
     format!(
         "the agent token may not read the node {node:?}: set acl.tokens.agent to a token with its node identity (acl.agent_token). {why}"
     )

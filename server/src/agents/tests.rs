@@ -70,17 +70,18 @@ async fn an_agent_sees_the_rows_that_its_token_may_read() {
     create_token(&server, "of-n2", &[other, web], 0).await;
     let reply = rows(&server, "of-n1").await.unwrap();
     assert_eq!(reply.services.len(), 2, "all that it could remove");
-    for (token, expected) in [
-        ("of-n2", "lacks permission 'node:read' on \"n1\""),
-        ("wrong", "ACL not found"),
+    for (token, expected, remedy) in [
+        (
+            "of-n2",
+            "lacks permission 'node:read' on \"n1\"",
+            "acl.tokens.agent",
+        ),
+        ("wrong", "ACL not found", "new join token"),
     ] {
         let status = rows(&server, token).await.unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied);
         let why = status.message();
-        assert!(
-            why.contains(expected) && why.contains("acl.tokens.agent"),
-            "{why}"
-        );
+        assert!(why.contains(expected) && why.contains(remedy), "{why}");
     }
     server.shutdown().await;
 }

@@ -42,6 +42,9 @@ pub struct ArchiveMeta {
     pub configuration_index: u64,
     /// Size of `state.bin` in bytes.
     pub size: u64,
+    /// The gossip keys, sealed for the recovery key. Consul has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gossip_keys: Option<String>,
 }
 
 impl Default for ArchiveMeta {
@@ -55,6 +58,7 @@ impl Default for ArchiveMeta {
             configuration: ArchiveConfiguration::default(),
             configuration_index: 0,
             size: 0,
+            gossip_keys: None,
         }
     }
 }

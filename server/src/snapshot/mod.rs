@@ -5,6 +5,7 @@
 //! ([`weft_catalog::snapshot`]).
 
 mod archive;
+mod gossip_keys;
 mod restore;
 mod restored_secrets;
 mod save;

@@ -25,6 +25,7 @@ const STEP_TRIES: usize = 3;
 
 /// Number of restored nodes that are told of this cluster if the archive is of another one. They tell the others.
 const INVITED_NODES_MAX: usize = 16;
+const TOKENS_REPLACED: &str = "The tokens of this cluster no longer work. With a management token of the snapshot's cluster, create a token for each server, and set it with `weft acl set-agent-token` as agent and as dns.";
 
 /// Verifies an archive as it arrives, stages it through the log and commits it.
 ///
@@ -48,8 +49,8 @@ async fn restore_archive(
     without_keys: bool,
 ) -> Result<Vec<String>, ServerError> {
     let scratch = scratch_dir(server);
-    let (verified, archived) = tokio::task::spawn_blocking(move || {
-        let (_, mut verified) = archive::read(
+    let (meta, verified, archived) = tokio::task::spawn_blocking(move || {
+        let (meta, mut verified) = archive::read(
             ArchiveReader {
                 source,
                 piece: Bytes::new(),
@@ -69,7 +70,7 @@ async fn restore_archive(
             what: "cannot reread the staged snapshot".into(),
             cause,
         })?;
-        Ok::<_, ServerError>((verified, catalog))
+        Ok::<_, ServerError>((meta, verified, catalog))
     })
     .await
     .map_err(|cause| ServerError::Failed(format!("verifying the archive failed: {cause}")))??;
@@ -104,11 +105,27 @@ async fn restore_archive(
             .await;
     }
     staged?;
-    invite_agents(server, &cluster, agents).await;
-    for warning in &secrets.lost {
+    let mut warnings = secrets.lost;
+    if let Some(gossip) = server
+        .gossip
+        .load_full()
+        .filter(|_| cluster != server.state().cluster_id())
+    {
+        let sealed = meta.gossip_keys.unwrap_or_default();
+        warnings.extend(
+            super::gossip_keys::restore(server, &gossip, &sealed)
+                .await
+                .err(),
+        );
+        invite_agents(server, &gossip, &cluster, agents).await;
+    }
+    if secrets.replaces_all_tokens {
+        warnings.push(TOKENS_REPLACED.to_owned());
+    }
+    for warning in &warnings {
         tracing::warn!(reason = "restore.key_lost", "{warning}");
     }
-    Ok(secrets.lost)
+    Ok(warnings)
 }
 
 /// Addresses of some nodes whose agents were alive when the state was saved.
@@ -130,16 +147,15 @@ fn agent_addresses(state: &CatalogState) -> Vec<std::net::IpAddr> {
 }
 
 /// Tells the client agents of the archive's cluster that this one replaces it. They follow if their servers are gone.
-async fn invite_agents(server: &ServerCore, cluster: &str, agents: Vec<std::net::IpAddr>) {
-    let state = server.state();
-    let Some(gossip) = server
-        .gossip
-        .load_full()
-        .filter(|_| cluster != state.cluster_id())
-    else {
-        return;
-    };
-    gossip.set_cluster(state.cluster_id(), cluster).await;
+async fn invite_agents(
+    server: &ServerCore,
+    gossip: &Arc<weft_gossip::Gossip>,
+    cluster: &str,
+    agents: Vec<std::net::IpAddr>,
+) {
+    gossip
+        .set_cluster(server.state().cluster_id(), cluster)
+        .await;
     for address in agents {
         let (gossip, peer) = (
             gossip.clone(),

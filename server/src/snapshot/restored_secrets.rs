@@ -14,6 +14,8 @@ use crate::sealed_secrets::KINDS_WITH_SECRET;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RestoredSecrets {
     pub(super) takes_ca: bool,
+    /// No token of this cluster is among those of the archive.
+    pub(super) replaces_all_tokens: bool,
     /// For each secret that cannot be opened here, a sentence with the consequence.
     pub(super) lost: Vec<String>,
     /// Fingerprint of the key that would open them; empty: there was none.
@@ -88,7 +90,16 @@ impl RestoredSecrets {
             }));
         }
         let recovery_key = ca.map(|ca| ca.recovery_key.clone()).unwrap_or_default();
+        let mut tokens = own.acl_tokens().rows;
+        tokens.retain(|token| token.accessor_id != weft_catalog::acl::ANONYMOUS_ACCESSOR);
+        let archived = theirs.acl_tokens().rows;
+        let is_kept = |token: &&std::sync::Arc<v1::AclToken>| {
+            theirs.acl_token_by_hash(&token.secret_hash).rows.is_some()
+        };
         Self {
+            replaces_all_tokens: !archived.is_empty()
+                && !tokens.is_empty()
+                && !tokens.iter().any(is_kept),
             takes_ca,
             lost,
             recovery_key,

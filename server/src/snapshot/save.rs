@@ -37,6 +37,7 @@ pub(crate) fn save(server: &ServerCore) -> Result<(u64, ArchiveStream), ServerEr
             servers: servers.collect(),
         },
         configuration_index: status.membership_index,
+        gossip_keys: super::gossip_keys::seal(server),
         ..ArchiveMeta::default()
     };
     let scratch = scratch_dir(server);

@@ -98,6 +98,17 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
             .all(|address| ask(address).is_ok())
     };
     w.until("all calls to work", || all_work().then_some(()));
+    // The configuration of the servers keeps the first key.
+    let keys = w.at(1).try_json("/v1/operator/keyring").unwrap();
+    let first = keys[0]["Keys"].as_object().unwrap().keys().next().unwrap();
+    let new = run(&w, 1, &["keygen"]);
+    for step in [
+        format!("-install={new}"),
+        format!("-use={new}"),
+        format!("-remove={first}"),
+    ] {
+        run(&w, 1, &["keyring", &step]);
+    }
     let (backup, root) = (
         w.path("backup.snap").display().to_string(),
         root_of(&w.at(1)),
@@ -173,7 +184,9 @@ fn a_restore_without_the_recovery_key_is_refused_until_the_loss_is_accepted() {
 
     let restored = said(&new.cli(1, &["snapshot", "restore", "-without-keys", &backup]));
     assert!(
-        restored.contains("a new root signs") && restored.contains("Restored snapshot"),
+        restored.contains("a new root signs")
+            && restored.contains("tokens of this cluster no longer work")
+            && restored.contains("Restored snapshot"),
         "{restored}"
     );
     let operator = new.at(1).with_token(old.token());
