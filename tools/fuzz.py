@@ -7,8 +7,8 @@
     tools/fuzz.py --minutes 2 --until 60     turns of at most two minutes, until every target has had an hour of CPU time
 
 fuzz/totals.json adds up the CPU time and the inputs of all runs, so that a long search can be interrupted and continued.
-A few inputs that reach more code are added to fuzz/corpus/TARGET, and those that are no longer needed are removed. Inputs
-with a name of their own, instead of a hash, are kept. All inputs that were found stay in fuzz/found/TARGET for the next run.
+A few inputs that reach more code are packed into fuzz/corpus/TARGET/generated.tar, and those that are no longer needed are
+removed. The other files there are kept. All inputs that were found stay in fuzz/found/TARGET for the next run.
 Inputs that break a check are in fuzz/artifacts/TARGET, and the exit code is 1.
 
 Needs a C++ compiler, but neither cargo-fuzz nor a nightly toolchain.
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import io
 import json
 import math
 import os
@@ -26,6 +27,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tarfile
 import tempfile
 import threading
 import time
@@ -58,7 +60,7 @@ MERGE_MIB_MAX = 4096
 MESSAGE_CHARACTERS_MAX = 4000
 EXECUTED = re.compile(r"^stat::number_of_executed_units:\s*(\d+)", re.MULTILINE)
 WRITTEN = re.compile(r"Test unit written to (\S+)")
-HASH_NAME = re.compile(r"[0-9a-f]{16}")
+GENERATED = "generated.tar"
 
 
 @dataclass
@@ -154,6 +156,7 @@ def run_target(target: str, program: Path, minutes: float, cpu_seconds_max: floa
     corpus.mkdir(parents=True, exist_ok=True)
     artifacts.mkdir(parents=True, exist_ok=True)
     found.mkdir(parents=True, exist_ok=True)
+    unpack_corpus(corpus, found)
     runs = failures = 0
     cpu_seconds = 0.0
     findings: set[str] = set()
@@ -163,7 +166,7 @@ def run_target(target: str, program: Path, minutes: float, cpu_seconds_max: floa
         environment = os.environ | {"TMPDIR": temporary}
         while failures < FAILURES_MAX and (left := int(end - time.monotonic())) > 0:
             options = [*LIMITS, f"-max_total_time={left}", f"-artifact_prefix={artifacts}/", "-print_final_stats=1"]
-            command = [str(program), *options, "-report_slow_units=1", str(found), str(corpus)]
+            command = [str(program), *options, "-report_slow_units=1", str(found)]
             is_regular, output, used = run_fuzzer(command, environment, cpu_seconds_max - cpu_seconds)
             cpu_seconds += used
             runs += sum(int(count) for count in EXECUTED.findall(output))
@@ -201,29 +204,44 @@ def reduce_corpus(program: Path, corpus: Path, found: Path) -> int:
     """Keeps the inputs with a name of their own, and few others that reach as much code. Returns their number."""
     with tempfile.TemporaryDirectory() as folder:
         reduced = Path(folder)
-        named = [path for path in corpus.iterdir() if not HASH_NAME.fullmatch(path.name)]
+        named = [path for path in corpus.iterdir() if path.name != GENERATED]
         for path in named:
             shutil.copyfile(path, reduced / path.name)
         # How often code runs does not count here: the tests replay all these inputs.
         options = ["-set_cover_merge=1", "-use_counters=0", *LIMITS, f"-rss_limit_mb={MERGE_MIB_MAX}"]
-        command = [str(program), *options, folder, str(corpus), str(found)]
+        command = [str(program), *options, folder, str(found)]
         if subprocess.run(command, capture_output=True, check=False).returncode != 0:
             print(f"{corpus.name}: the corpus could not be reduced and stays as it is", file=sys.stderr)
-            return len(list(corpus.iterdir()))
+            return len(list(found.iterdir()))
         names = {path.name for path in named}
         # Those that reach most are written first.
         added = sorted((path for path in reduced.iterdir() if path.name not in names), key=lambda path: path.stat().st_mtime_ns)
         contents = [content for path in added if len(content := path.read_bytes()) <= INPUT_BYTES_MAX]
-    for path in corpus.iterdir():
-        if path.name not in names:
-            path.unlink()
-    size = sum(path.stat().st_size for path in named)
+        size = sum(path.stat().st_size for path in named)
+    kept = {}
     for content in contents[: max(0, INPUTS_MAX - len(named))]:
         size += len(content)
         if size > CORPUS_BYTES_MAX:
             break
-        (corpus / hashlib.sha1(content).hexdigest()[:16]).write_bytes(content)
-    return len(list(corpus.iterdir()))
+        kept[hashlib.sha1(content).hexdigest()[:16]] = content
+    with tarfile.open(corpus / GENERATED, "w", format=tarfile.USTAR_FORMAT) as archive:
+        for name, content in sorted(kept.items()):
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            archive.addfile(member, io.BytesIO(content))
+    return len(named) + len(kept)
+
+
+def unpack_corpus(corpus: Path, folder: Path) -> None:
+    """Copies each input into a file of its own, as libFuzzer reads them."""
+    for path in corpus.iterdir():
+        if path.name != GENERATED:
+            shutil.copyfile(path, folder / path.name)
+            continue
+        with tarfile.open(path) as archive:
+            for member in archive:
+                if content := archive.extractfile(member):
+                    (folder / Path(member.name).name).write_bytes(content.read())
 
 
 def print_row(row: TargetResult) -> None:

@@ -221,6 +221,8 @@ stage_powercut() {
 # Installs the last commit as the guide does it from git. The stages below that start agents test this program.
 stage_install() {
   git diff --quiet HEAD || echo "note: changes that are not committed are not in the program"
+  # Cargo takes sources from git for unchangeable, and would reuse the crates of another commit.
+  rm -rf "$TARGET"/release/.fingerprint/weft*
   AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo install --git "file://$PWD" --rev "$(git rev-parse HEAD)" weft --locked \
     --quiet --root "$TARGET/installed" --target-dir "$TARGET"
   echo "$("$INSTALLED" version | sed -n 1p): $(($(stat -c %s "$INSTALLED") >> 20)) MiB"

@@ -29,13 +29,28 @@ pub fn replay(target: &str, check: fn(&[u8])) {
         .find_map(|folder| std::fs::read_dir(folder.join("fuzz/corpus").join(target)).ok())
         .expect("a corpus");
     note_panics();
-    let mut count = 0;
-    for file in corpus {
-        let path = file.expect("a file").path();
-        println!("{}", path.display());
-        check(&std::fs::read(&path).expect("an input"));
-        assert!(!HAS_PANICKED.get(), "a task panicked: {}", path.display());
+        let mut count = 0;
+    for (name, input) in corpus.flat_map(|file| inputs(&file.expect("a file").path())) {
+        println!("{target}/{name}");
+        check(&input);
+        assert!(!HAS_PANICKED.get(), "a task panicked: {target}/{name}");
         count += 1;
     }
-    assert!(count >= 5, "the corpus of {target} has only {count} inputs");
+assert!(count >= 5, "the corpus of {target} has only {count} inputs");
+}
+
+/// The inputs in a file, with their names: all members of `generated.tar`, or the file itself.
+fn inputs(path: &Path) -> Vec<(String, Vec<u8>)> {
+    let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
+    let content = std::fs::read(path).expect("an input");
+    if name(path) != "generated.tar" {
+        return vec![(name(path), content)];
+    }
+    let mut archive = tar::Archive::new(&content[..]);
+    let members = archive.entries().expect("an archive").map(|member| {
+        let (mut member, mut input) = (member.expect("a member"), Vec::new());
+        std::io::Read::read_to_end(&mut member, &mut input).expect("its content");
+        (name(&member.path().expect("its name")), input)
+    });
+    members.collect()
 }
