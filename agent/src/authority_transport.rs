@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response};
-use weft_login::{HttpProviderClient, ProviderClient as _};
+use weft_outbound::{AddressPolicy, HttpProviderClient, ProviderClient as _};
 use weft_server::AcmeTransport;
 
 /// Sends the leader's requests with the HTTP client that the agent uses for other providers.
@@ -13,7 +13,7 @@ pub(crate) struct AuthorityTransport(HttpProviderClient);
 
 impl Default for AuthorityTransport {
     fn default() -> Self {
-        Self(HttpProviderClient::for_certificate_authorities())
+        Self(HttpProviderClient(AddressPolicy::ConfigEntries))
     }
 }
 

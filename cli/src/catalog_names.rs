@@ -38,16 +38,15 @@ fn warning(name: &str, known: &[&str]) -> Option<String> {
     if name == ANY_SERVICE || known.iter().any(|known| known.eq_ignore_ascii_case(name)) {
         return None;
     }
-    let name_in_lower_case = name.to_ascii_lowercase();
-    let distance =
-        |known: &str| strsim::damerau_levenshtein(&name_in_lower_case, &known.to_ascii_lowercase());
-    let nearest = known.iter().map(|known| (distance(known), *known)).min();
-    Some(match nearest {
-        Some((edits, nearest)) if edits <= 1 + name.len() / 4 => {
-            format!("no service {name}; {nearest}?")
-        }
-        _ => format!("no service {name} in the catalog"),
-    })
+    let known = known
+        .iter()
+        .map(|known| (known.to_ascii_lowercase(), known));
+    Some(
+        match weft_base::nearest_name(&name.to_ascii_lowercase(), known, 1 + name.len() / 4) {
+            Some(nearest) => format!("no service {name}; {nearest}?"),
+            None => format!("no service {name} in the catalog"),
+        },
+    )
 }
 
 #[cfg(test)]

@@ -29,14 +29,14 @@ pub fn replay(target: &str, check: fn(&[u8])) {
         .find_map(|folder| std::fs::read_dir(folder.join("fuzz/corpus").join(target)).ok())
         .expect("a corpus");
     note_panics();
-        let mut count = 0;
+    let mut count = 0;
     for (name, input) in corpus.flat_map(|file| inputs(&file.expect("a file").path())) {
         println!("{target}/{name}");
         check(&input);
         assert!(!HAS_PANICKED.get(), "a task panicked: {target}/{name}");
         count += 1;
     }
-assert!(count >= 5, "the corpus of {target} has only {count} inputs");
+    assert!(count >= 5, "the corpus of {target} has only {count} inputs");
 }
 
 /// The inputs in a file, with their names: all members of `generated.tar`, or the file itself.

@@ -4,8 +4,7 @@
 //! Never: logs a key, or knows how the file is encrypted ([`KeyringCipher`]).
 
 use std::fmt;
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -96,21 +95,7 @@ impl KeyringFile {
     fn replace(&self, content: &[u8]) -> io::Result<()> {
         let directory = self.path.parent().unwrap_or(Path::new("."));
         std::fs::create_dir_all(directory)?;
-        let aside = self.path.with_extension("keyring.tmp");
-        // A temporary file left by a crash may have another mode.
-        match std::fs::remove_file(&aside) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&aside)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&aside, &self.path)?;
-        std::fs::File::open(directory)?.sync_all()
+        weft_base::durable_file::write(&self.path, content)
     }
 
     fn failed(&self, action: &'static str, cause: io::Error) -> GossipError {
@@ -175,7 +160,7 @@ mod tests {
         assert_eq!(file.load().unwrap(), Some(ring.clone()));
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        std::fs::write(path.with_extension("keyring.tmp"), "left behind").unwrap();
+        std::fs::write(path.with_file_name(".local.keyring.new"), "left behind").unwrap();
         file.save(&ring).unwrap();
         let names: Vec<_> = std::fs::read_dir(path.parent().unwrap()).unwrap().collect();
         assert_eq!(names.len(), 1, "nothing is left aside");

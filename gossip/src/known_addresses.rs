@@ -3,9 +3,8 @@
 //! Owns: its text format and atomic writes.
 //! Never: fails on a damaged line: it is skipped, since the file can always be rebuilt.
 
-use std::io::{ErrorKind, Write as _};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use crate::error::GossipError;
@@ -96,17 +95,7 @@ impl KnownAddresses {
     fn write(&self, path: &Path) -> std::io::Result<()> {
         let directory = path.parent().unwrap_or(Path::new("."));
         std::fs::create_dir_all(directory)?;
-        let aside = path.with_extension("tmp");
-        let mut file = std::fs::File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&aside)?;
-        file.write_all(self.text().as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&aside, path)?;
-        std::fs::File::open(directory)?.sync_all()
+        weft_base::durable_file::write(path, self.text().as_bytes())
     }
 }
 

@@ -23,7 +23,6 @@ mod member_table;
 pub mod metrics;
 mod swim_identity;
 mod vivaldi;
-mod warning_throttle;
 mod wire;
 
 pub use config::{GossipCoreConfig, GossipDriverConfig, LanTiming};
@@ -37,4 +36,3 @@ pub use keyring::{GossipKeyring, KeyringKey};
 pub use keyring_file::KeyringCipher;
 pub use member::{GossipMember, GossipMemberStatus, MemberEvent, MemberTags};
 pub use metrics::GossipMetrics;
-pub use warning_throttle::WarningThrottle;

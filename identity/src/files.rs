@@ -1,13 +1,9 @@
-//! Atomic file replacement: after a failure, a file is either complete or unchanged.
-//!
-//! Owns: writing to a temporary file, fsync, rename, fsync of the directory; modes; bounded reads; error texts.
-//! Never: knows what is in a file.
+//! Files of keys and certificates: their modes, a limit for reading, and errors with a remedy.
 
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
-
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
 /// Mode of files with private keys.
 pub const PRIVATE_FILE: u32 = 0o600;
 /// Mode of files without secrets.
@@ -58,44 +54,8 @@ impl FileError {
 ///
 /// Errors: [`FileError`]; the old file is then unchanged.
 pub fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
-    replace(path, bytes, mode).map_err(|cause| FileError::new("write", path, cause))
-}
-
-fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let directory = parent(path);
-    let aside = temporary_path(path)?;
-    match std::fs::remove_file(&aside) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    // `create_new`: never write a key into a file or link that another process put there.
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&aside)?;
-    // The umask applies to the mode given at creation, so it is set explicitly.
-    file.set_permissions(std::fs::Permissions::from_mode(mode))?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&aside, path)?;
-    File::open(directory)?.sync_all()
-}
-
-fn temporary_path(path: &Path) -> io::Result<PathBuf> {
-    let name = path
-        .file_name()
-        .ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, "not a file name"))?;
-    let mut aside = std::ffi::OsString::from(".");
-    aside.push(name);
-    aside.push(".new");
-    Ok(parent(path).join(aside))
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent()
-        .filter(|p| !p.as_os_str().is_empty())
-        .unwrap_or(Path::new("."))
+    weft_base::durable_file::write_with_mode(path, bytes, mode)
+        .map_err(|cause| FileError::new("write", path, cause))
 }
 
 /// Creates a directory and its missing parents with `mode`. An existing one keeps its mode.
@@ -131,6 +91,8 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     fn mode(path: &Path) -> u32 {
@@ -154,16 +116,6 @@ mod tests {
             (b"two".to_vec(), 0o600, 0o700)
         );
         assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1);
-    }
-
-    #[test]
-    fn a_link_put_aside_is_not_followed() {
-        let root = tempfile::tempdir().unwrap();
-        let victim = root.path().join("victim");
-        std::fs::write(&victim, "mine").unwrap();
-        std::os::unix::fs::symlink(&victim, root.path().join(".key.pem.new")).unwrap();
-        write(&root.path().join("key.pem"), b"secret", PRIVATE_FILE).unwrap();
-        assert_eq!(std::fs::read_to_string(&victim).unwrap(), "mine");
     }
 
     #[test]

@@ -4,7 +4,6 @@
 //! Never: reads log entries or snapshots; `weft-raft` does.
 
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -113,12 +112,14 @@ pub(crate) fn raft_id(config: &ServerConfig, store: &dyn LogStore) -> Result<Raf
         }),
         (_, false) => {
             let id = new_raft_id();
-            write_durably(&path, id.to_string().as_bytes()).map_err(|cause| ServerError::Io {
-                what: format!(
-                    "cannot write {}; check data_dir and its owner",
-                    path.display()
-                ),
-                cause,
+            weft_base::durable_file::write(&path, id.to_string().as_bytes()).map_err(|cause| {
+                ServerError::Io {
+                    what: format!(
+                        "cannot write {}; check data_dir and its owner",
+                        path.display()
+                    ),
+                    cause,
+                }
             })?;
             tracing::info!(raft.id = %id, "created a new Raft id with a new log");
             Ok(id)
@@ -145,33 +146,4 @@ pub(crate) fn new_raft_id() -> RaftId {
     weft_proto::ids::new_uuid()
         .parse()
         .expect("mint answers a UUID")
-}
-
-/// Replaces the file atomically: writes a temporary file, syncs it, renames it and syncs the directory.
-pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    use std::io::Write;
-    let aside = path.with_extension("tmp");
-    let mut file = std::fs::File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&aside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&aside, path)?;
-    sync_parent(path)
-}
-
-/// Removes `path` so that it stays removed after a power failure.
-pub(crate) fn remove_durably(path: &Path) -> io::Result<()> {
-    std::fs::remove_file(path)?;
-    sync_parent(path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(dir) => std::fs::File::open(dir)?.sync_all(),
-        None => Ok(()),
-    }
 }

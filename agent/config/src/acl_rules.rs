@@ -9,11 +9,11 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use weft_base::{likely_edits, nearest_name};
 use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
 
 use super::hcl::tree::{HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText};
 use super::hcl::{self, ConfigFormat, SyntaxError};
-use crate::edit_distance::edit_distance;
 
 /// Maximum length of the rules of one policy.
 const RULES_SIZE_MAX_BYTES: usize = 512 * 1024;
@@ -332,11 +332,9 @@ fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
 
 /// The most similar name, if it is similar enough to be a plausible correction.
 fn most_similar<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
-    let allowed = (name.chars().count() / 3).max(1);
-    let near = |other: &&'n str| Some((edit_distance(name, other, allowed)?, *other));
-    let nearest = known
-        .iter()
-        .filter_map(near)
-        .min_by_key(|(edits, _)| *edits);
-    nearest.map(|(_, other)| other)
+    nearest_name(
+        name,
+        known.iter().map(|known| (known, *known)),
+        likely_edits(name),
+    )
 }

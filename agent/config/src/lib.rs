@@ -25,7 +25,6 @@ pub mod cloud_join;
 #[cfg(test)]
 mod consul_keys;
 pub mod definition;
-mod edit_distance;
 mod exposure;
 pub mod hcl;
 pub mod interfaces;

@@ -43,12 +43,8 @@ impl KnownServices {
     /// The most similar name, if it is similar enough to be a plausible correction.
     pub(crate) fn most_similar(&self, name: &str) -> Option<&str> {
         let wanted = name.to_ascii_lowercase();
-        let allowed = (wanted.chars().count() / 3).max(1);
-        let names = self.names.iter();
-        let distances =
-            names.map(|(known, name)| (strsim::damerau_levenshtein(&wanted, known), name));
-        let (distance, nearest) = distances.min()?;
-        (distance <= allowed).then_some(nearest.as_str())
+        weft_base::nearest_name(&wanted, &self.names, weft_base::likely_edits(name))
+            .map(String::as_str)
     }
 
     /// The name and, if it is unknown, what may be meant: `dbb (there is no such service; perhaps db)`.

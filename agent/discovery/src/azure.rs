@@ -12,11 +12,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use weft_config::cloud_join::CloudJoinQuery;
 use weft_identity::Secret;
+use weft_outbound::{escape, form_encoded};
 
 use crate::PAGES_MAX;
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
-use crate::http_client::{CloudHttpClient, escape, form_encoded};
+use crate::http_client::CloudHttpClient;
 
 const INTERFACES: &str = "Microsoft.Network/networkInterfaces/read";
 const MACHINES: &str = "Microsoft.Compute/virtualMachines/read";

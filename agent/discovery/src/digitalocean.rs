@@ -6,10 +6,11 @@ use http::header::AUTHORIZATION;
 use http::{Request, StatusCode};
 use serde::Deserialize;
 use weft_config::cloud_join::CloudJoinQuery;
+use weft_outbound::form_encoded;
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
-use crate::http_client::{CloudHttpClient, form_encoded};
+use crate::http_client::CloudHttpClient;
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 
 const OPERATION: &str = "the list of droplets";

@@ -9,11 +9,12 @@ use http::{Request, StatusCode};
 use regex::Regex;
 use serde::Deserialize;
 use weft_config::cloud_join::CloudJoinQuery;
+use weft_outbound::{escape, form_encoded};
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
 use crate::google_credentials::{access_token, metadata};
-use crate::http_client::{CloudHttpClient, escape, form_encoded};
+use crate::http_client::CloudHttpClient;
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 
 const OPERATION: &str = "compute.instances.list";

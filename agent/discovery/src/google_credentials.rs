@@ -19,10 +19,11 @@ use serde::Deserialize;
 use serde_json::json;
 use weft_config::cloud_join::CloudJoinQuery;
 use weft_identity::Secret;
+use weft_outbound::form_encoded;
 
 use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
-use crate::http_client::{CloudHttpClient, form_encoded};
+use crate::http_client::CloudHttpClient;
 
 const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
 const OPERATION: &str = "the request for an access token of Google";

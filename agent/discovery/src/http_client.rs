@@ -1,26 +1,19 @@
 //! The HTTP client for clouds.
 //!
-//! Owns: TLS, time limits, the maximum size of a response, and retries while a provider limits the rate of requests.
+//! Owns: time limits, the maximum size of a response, and retries while a provider limits the rate of requests.
 //! Never: follows redirects, so that no credential leaves the host that it is for.
 
-use std::error::Error;
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{RETRY_AFTER, USER_AGENT};
+use http::header::RETRY_AFTER;
 use http::{HeaderMap, Request, StatusCode, request};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use weft_base::Backoff;
+use weft_outbound::{AddressPolicy, ClientIdentity};
 
 use crate::error::DiscoveryError;
 
@@ -32,9 +25,7 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of times that a request is sent while the provider is overloaded.
 const ATTEMPTS_MAX: u32 = 5;
-/// Pause before the second attempt; it doubles with each further one.
-const PAUSE_FIRST: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 /// Codes in responses with which providers limit the rate under another status than 429.
 const THROTTLING_CODES: [&str; 3] = [
     "RequestLimitExceeded",
@@ -43,28 +34,21 @@ const THROTTLING_CODES: [&str; 3] = [
 ];
 /// Maximum length of a provider's text in an error message.
 const SHOWN_CHARS_MAX: usize = 300;
-/// Characters to escape in parts of a URL and in forms (RFC 3986 §2.3).
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
-
-/// Certificate chain and key with which a client authenticates.
-pub(crate) type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// Sends requests to one provider.
 pub(crate) struct CloudHttpClient {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    tls: Arc<ClientConfig>,
     timeout: Duration,
 }
 
 impl CloudHttpClient {
     /// A client for public APIs, which verifies them by the operating system's CA certificates.
     pub(crate) fn for_api() -> Result<Self, DiscoveryError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Self::with_tls(roots, None)
+        // An address without TLS needs no roots; one with it names the missing issuer.
+        Self::with_tls(
+            weft_outbound::system_roots().unwrap_or_else(|_| RootCertStore::empty()),
+            None,
+        )
     }
 
     /// A client for the metadata service of a machine, which has no TLS.
@@ -80,23 +64,10 @@ impl CloudHttpClient {
         roots: RootCertStore,
         identity: Option<ClientIdentity>,
     ) -> Result<Self, DiscoveryError> {
-        let failed = |error: rustls::Error| DiscoveryError::Setting(format!("TLS: {error}"));
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(failed)?
-            .with_root_certificates(roots);
-        let config = match identity {
-            Some((chain, key)) => config.with_client_auth_cert(chain, key).map_err(failed)?,
-            None => config.with_no_client_auth(),
-        };
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(config)
-            .https_or_http()
-            .enable_http1()
-            .build();
+        let tls = weft_outbound::tls_config(roots, identity)
+            .map_err(|error| DiscoveryError::Setting(format!("TLS: {error}")))?;
         Ok(Self {
-            client: Client::builder(TokioExecutor::new()).build(connector),
+            tls,
             timeout: API_TIMEOUT,
         })
     }
@@ -110,16 +81,18 @@ impl CloudHttpClient {
         body: impl Into<Bytes>,
     ) -> Result<CloudResponse, DiscoveryError> {
         let request = request
-            .header(USER_AGENT, "weft")
-            .body(Full::new(body.into()))
+            .body(body.into())
             .map_err(|error| DiscoveryError::Setting(format!("invalid address: {error}")))?;
-        let (mut attempt, mut pause) = (1, PAUSE_FIRST);
+        let mut attempt = 1;
         loop {
             let response = self.send_once(request.clone()).await?;
             if attempt == ATTEMPTS_MAX || !response.is_throttled() {
                 return Ok(response);
             }
-            let wait = response.retry_after().unwrap_or(pause).min(PAUSE_MAX);
+            let wait = response
+                .retry_after()
+                .unwrap_or(BACKOFF.pause_after(attempt - 1))
+                .min(BACKOFF.max());
             tracing::debug!(
                 host = request.uri().host(),
                 status = response.status.as_u16(),
@@ -127,14 +100,11 @@ impl CloudHttpClient {
                 "the cloud limits the rate of requests"
             );
             tokio::time::sleep(wait).await;
-            (attempt, pause) = (attempt + 1, pause * 2);
+            attempt += 1;
         }
     }
 
-    async fn send_once(
-        &self,
-        request: Request<Full<Bytes>>,
-    ) -> Result<CloudResponse, DiscoveryError> {
+    async fn send_once(&self, request: Request<Bytes>) -> Result<CloudResponse, DiscoveryError> {
         let host = request
             .uri()
             .authority()
@@ -149,14 +119,16 @@ impl CloudHttpClient {
         }
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<CloudResponse, String> {
-        let response = self.client.request(request).await;
-        let (head, body) = response.map_err(|error| with_causes(&error))?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+    async fn exchange(&self, request: Request<Bytes>) -> Result<CloudResponse, String> {
+        let tls = || Ok(self.tls.clone());
+        let (head, body) =
+            weft_outbound::fetch(request, AddressPolicy::Any, tls, RESPONSE_BYTES_MAX)
+                .await?
+                .into_parts();
         Ok(CloudResponse {
             status: head.status,
             headers: head.headers,
-            body: body.map_err(|error| with_causes(&*error))?.to_bytes(),
+            body,
         })
     }
 }
@@ -233,29 +205,4 @@ impl CloudResponse {
 pub(crate) fn shortened(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     line.chars().take(SHOWN_CHARS_MAX).collect()
-}
-
-/// Escapes a part of a path.
-pub(crate) fn escape(text: &str) -> String {
-    utf8_percent_encode(text, ESCAPED).to_string()
-}
-
-/// Names and values as in a query string or a form.
-pub(crate) fn form_encoded(fields: &[(&str, &str)]) -> String {
-    let fields = fields
-        .iter()
-        .map(|(name, value)| format!("{}={}", escape(name), escape(value)));
-    fields.collect::<Vec<_>>().join("&")
-}
-
-/// An error with its causes; hyper's own text has only the kind.
-fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        // Writing to a string does not fail.
-        let _ = write!(text, ": {cause}");
-        next = cause.source();
-    }
-    text
 }

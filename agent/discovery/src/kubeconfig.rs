@@ -12,11 +12,12 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use weft_config::cloud_join::CloudJoinQuery;
 use weft_identity::Secret;
+use weft_outbound::ClientIdentity;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
-use crate::http_client::{ClientIdentity, CloudHttpClient};
+use crate::http_client::CloudHttpClient;
 
 /// Address of an API, with what authenticates both sides.
 pub(crate) struct KubernetesAccess {

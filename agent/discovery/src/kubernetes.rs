@@ -8,10 +8,10 @@ use http::header::AUTHORIZATION;
 use http::{Request, StatusCode};
 use serde::Deserialize;
 use weft_config::cloud_join::CloudJoinQuery;
+use weft_outbound::{escape, form_encoded};
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
-use crate::http_client::{escape, form_encoded};
 use crate::kubeconfig::KubernetesAccess;
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 

@@ -33,6 +33,7 @@ mod tests;
 pub use deps::DnsDeps;
 pub use hostname_lookup::{HostnameAnswer, HostnameLookup, HostnameLookupError};
 pub use metrics::DnsMetrics;
+pub use name::{MeshLookup, QueriedName};
 pub use options::{DnsOptions, SoaTimers, TtlRules};
 pub use recurse::{RecursorOptions, RecursorOrder};
 pub use serve::{DnsError, DnsListen, DnsServer};

@@ -10,7 +10,7 @@ use hickory_proto::rr::Name;
 
 /// What a queried name refers to. All text is in lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum QueriedName {
+pub enum QueriedName {
     /// The domain itself.
     Apex,
     /// `<node>.node[.<dc>]`.
@@ -60,6 +60,19 @@ pub(crate) enum QueriedName {
 }
 
 impl QueriedName {
+    /// Reads a name as the server does. `domains`: as they are configured.
+    #[must_use]
+    pub fn parse(name: &str, domains: &[String]) -> Self {
+        parse(
+            name,
+            &normalize_domains(
+                domains
+                    .iter()
+                    .filter(|domain| !domain.trim_matches('.').is_empty()),
+            ),
+        )
+    }
+
     /// Removes the datacenter from the name of a prepared query; other names are returned unchanged.
     pub(crate) fn without_datacenter(self) -> Self {
         match self {
@@ -72,7 +85,8 @@ impl QueriedName {
     }
 
     /// The datacenter in the name, if it has one.
-    pub(crate) fn datacenter(&self) -> Option<&str> {
+    #[must_use]
+    pub fn datacenter(&self) -> Option<&str> {
         match self {
             Self::Node { datacenter, .. }
             | Self::Service { datacenter, .. }
@@ -92,7 +106,7 @@ impl QueriedName {
 
 /// How the mesh reaches a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MeshLookup {
+pub enum MeshLookup {
     /// From inside the mesh: through its proxies, and instances with native mesh support.
     Connect,
     /// From outside the mesh: through ingress gateways.

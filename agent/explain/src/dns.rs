@@ -3,10 +3,10 @@
 //! Owns: the causes of empty responses, with the reason ids of the DNS server, and the name that was probably meant.
 //! Never: sends a query.
 
-use weft_catalog::{InstanceHealth, prepared_query};
+use weft_catalog::{InstanceHealth, ReadTrace, prepared_query};
+use weft_dns::{MeshLookup, QueriedName};
 
 use crate::counted_noun::counted;
-use crate::dns_name::{self, NameTarget};
 use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::instance_fault;
@@ -26,6 +26,8 @@ pub struct DnsFacts<'a> {
     pub record_type: &'a str,
     /// The agents' domains, the main one first.
     pub domains: &'a [String],
+    /// The datacenters whose servers the agents reach.
+    pub datacenters: &'a [String],
     /// `dns_config.only_passing`: instances with a warning are left out.
     pub only_passing: bool,
 }
@@ -43,15 +45,16 @@ impl DnsSubject {
     /// Reads a name in one of the agents' `domains`.
     #[must_use]
     pub fn of_name(name: &str, domains: &[String]) -> Self {
-        let parsed = dns_name::parse(name, domains);
-        match parsed.map(|parsed| parsed.target) {
-            Some(
-                NameTarget::Service { name, .. }
-                | NameTarget::Connect(name)
-                | NameTarget::Ingress(name)
-                | NameTarget::Virtual(name),
-            ) => Self::Service(name),
-            Some(NameTarget::Node(name)) => Self::Node(name),
+        Self::of_target(QueriedName::parse(name, domains))
+    }
+
+    fn of_target(target: QueriedName) -> Self {
+        match target {
+            QueriedName::Service { name, .. }
+            | QueriedName::Mesh { name, .. }
+            | QueriedName::Virtual { name, .. } => Self::Service(name),
+            QueriedName::Node { name, .. } => Self::Node(name),
+            QueriedName::Imported { target, .. } => Self::of_target(*target),
             _ => Self::Other,
         }
     }
@@ -69,38 +72,176 @@ pub fn explain_dns(facts: &DnsFacts<'_>) -> Explanation {
 }
 
 fn named_steps(facts: &DnsFacts<'_>) -> Vec<ExplainStep> {
-    let Some(parsed) = dns_name::parse(facts.name, facts.domains) else {
-        return vec![foreign_name(facts)];
-    };
-    let datacenter = facts.cluster.datacenter;
-    if !parsed.datacenter.is_empty()
-        && !parsed.datacenter.eq_ignore_ascii_case(datacenter)
-        && !matches!(parsed.target, NameTarget::Bare(_))
-    {
-        let text = format!(
-            "the name is in the datacenter {}, but this one is {datacenter}",
-            parsed.datacenter
-        );
-        let wrong = format!(".{}.", parsed.datacenter);
-        let right = facts.name.to_ascii_lowercase().replace(&wrong, ".");
-        let step = NAME.failed(text).because("dns.unknown_datacenter");
-        return vec![step.mended_by(dig(&right))];
+    let target = QueriedName::parse(facts.name, facts.domains);
+    let is_other = |datacenter: &&str| !datacenter.eq_ignore_ascii_case(facts.cluster.datacenter);
+    match (target.datacenter().filter(is_other), &target) {
+        (Some(name), QueriedName::EmptyNonTerminal { .. })
+            if first_label(facts) == name && !is_datacenter(facts, name) =>
+        {
+            vec![bare_name(facts, name)]
+        }
+        (Some(datacenter), _) => vec![other_datacenter(facts, datacenter)],
+        (None, _) => target_steps(facts, &target),
     }
-    match &parsed.target {
-        NameTarget::Service { name, tag, port } => service(facts, name, tag, port),
-        NameTarget::Node(name) => vec![node(facts, name)],
-        NameTarget::Query(name) => query(facts, name),
-        NameTarget::Connect(name) => mesh(facts, name, "connect"),
-        NameTarget::Ingress(name) => mesh(facts, name, "ingress"),
-        NameTarget::Virtual(name) => vec![virtual_address(facts, name)],
-        NameTarget::Address => vec![ANSWER.ok("the address is in the name itself")],
-        NameTarget::Bare(name) => vec![bare_name(facts, name)],
-        NameTarget::Invalid => vec![
+}
+
+fn target_steps(facts: &DnsFacts<'_>, target: &QueriedName) -> Vec<ExplainStep> {
+    let example = || format!("use a name like db.service.{}", domain(facts));
+    match target {
+        QueriedName::Service {
+            name, tag, port, ..
+        } => service(
+            facts,
+            name,
+            tag.as_deref().unwrap_or_default(),
+            port.as_deref().unwrap_or_default(),
+        ),
+        QueriedName::Node { name, .. } => vec![node(facts, name)],
+        QueriedName::Query { name, .. } => query(facts, name),
+        QueriedName::Mesh {
+            name,
+            way: MeshLookup::Connect,
+            ..
+        } => mesh(facts, name, "connect"),
+        QueriedName::Mesh {
+            name,
+            way: MeshLookup::Ingress,
+            ..
+        } => mesh(facts, name, "ingress"),
+        QueriedName::Virtual { name, .. } => vec![virtual_address(facts, name)],
+        QueriedName::Imported { peer, target } => imported(facts, peer, target),
+        QueriedName::Address(_) => vec![ANSWER.ok("the address is in the name itself")],
+        QueriedName::Reverse(address) => vec![reverse(facts, *address)],
+        QueriedName::Apex => {
+            vec![ANSWER.ok("the name is the domain itself: DNS returns its SOA and NS records")]
+        }
+        QueriedName::EmptyNonTerminal { .. } => vec![
+            ANSWER
+                .failed("the name has no records; it is only the end of other names")
+                .because("dns.no_such_type")
+                .mended_by(example()),
+        ],
+        QueriedName::Foreign => vec![foreign_name(facts)],
+        QueriedName::Invalid if is_followed_by_datacenter(facts) => {
+            vec![bare_name(facts, &first_label(facts))]
+        }
+        QueriedName::Invalid => vec![
             NAME.failed("the name has no form that agents know")
                 .because("dns.not_a_name")
-                .mended_by(format!("use a name like db.service.{}", domain(facts))),
+                .mended_by(example()),
         ],
     }
+}
+
+fn first_label(facts: &DnsFacts<'_>) -> String {
+    facts
+        .name
+        .split('.')
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase()
+}
+
+/// Such as `db.dc1.consul`.
+fn is_followed_by_datacenter(facts: &DnsFacts<'_>) -> bool {
+    facts
+        .name
+        .split('.')
+        .nth(1)
+        .is_some_and(|label| label.eq_ignore_ascii_case(facts.cluster.datacenter))
+}
+
+fn is_datacenter(facts: &DnsFacts<'_>, name: &str) -> bool {
+    facts
+        .datacenters
+        .iter()
+        .any(|known| known.eq_ignore_ascii_case(name))
+}
+
+fn other_datacenter(facts: &DnsFacts<'_>, datacenter: &str) -> ExplainStep {
+    if is_datacenter(facts, datacenter) {
+        return ANSWER.ok(format!("DNS returns what the datacenter {datacenter} has for this name; run this command there to see it"));
+    }
+    let text = format!(
+        "the name is in the datacenter {datacenter}, but this one is {}",
+        facts.cluster.datacenter
+    );
+    let right = facts
+        .name
+        .to_ascii_lowercase()
+        .replace(&format!(".{datacenter}."), ".");
+    NAME.failed(text)
+        .because("dns.unknown_datacenter")
+        .mended_by(dig(&right))
+}
+
+/// A name in the catalog that is imported from a peer.
+fn imported(facts: &DnsFacts<'_>, peer: &str, target: &QueriedName) -> Vec<ExplainStep> {
+    let (import, trace) = (facts.cluster.reader.imported(peer), ReadTrace::off());
+    let reader = import.read(&trace);
+    if let QueriedName::Service { name, .. } = target
+        && reader.health_rows(name).next().is_none()
+    {
+        let step = TARGET.failed(format!(
+            "no instance of {name} is imported from a peer {peer}"
+        ));
+        return vec![
+            step.because("dns.unknown_service")
+                .mended_by(format!("weft peering doctor -name={}", shell_word(peer))),
+        ];
+    }
+    // The names that are proposed instead end in the peer, too.
+    let domains = [format!("{peer}.peer.{}", domain(facts))];
+    let cluster = ClusterFacts {
+        reader,
+        ..facts.cluster
+    };
+    target_steps(
+        &DnsFacts {
+            cluster,
+            domains: &domains,
+            ..*facts
+        },
+        target,
+    )
+}
+
+fn reverse(facts: &DnsFacts<'_>, address: std::net::IpAddr) -> ExplainStep {
+    let ClusterFacts {
+        reader,
+        shows_node,
+        shows_service,
+        ..
+    } = facts.cluster;
+    let nodes = reader
+        .nodes_by_address(address)
+        .rows
+        .into_iter()
+        .filter(|node| shows_node(&node.name));
+    let instances = reader
+        .services_by_address(address)
+        .rows
+        .into_iter()
+        .filter(|row| shows_node(&row.node.name) && shows_service(&row.service.name));
+    let mut names: Vec<String> = nodes
+        .map(|node| format!("the node {}", node.name))
+        .collect();
+    names.extend(instances.map(|row| format!("the service {}", row.service.name)));
+    names.extend(
+        reader
+            .virtual_service(address)
+            .rows
+            .filter(|name| shows_service(name))
+            .map(|name| format!("the virtual address of {name}")),
+    );
+    names.dedup();
+    if names.is_empty() {
+        return TARGET
+            .failed(format!("no node or instance has the address {address}"))
+            .because("dns.unknown_address")
+            .mended_by("weft catalog nodes");
+    }
+    ANSWER.ok(format!("DNS returns the name of {}", names.join(", ")))
 }
 
 fn domain<'a>(facts: &DnsFacts<'a>) -> &'a str {

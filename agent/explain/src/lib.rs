@@ -7,7 +7,6 @@
 mod call;
 mod counted_noun;
 mod dns;
-mod dns_name;
 mod explanation;
 mod facts;
 mod health;

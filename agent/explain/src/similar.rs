@@ -25,11 +25,8 @@ fn folded(name: &str) -> String {
 /// `None`: too different.
 fn difference(wanted: &str, name: &str) -> Option<usize> {
     let most = 1 + wanted.len().max(name.len()) / 5;
-    if wanted.len().abs_diff(name.len()) <= most {
-        let edits = strsim::osa_distance(wanted, name);
-        if edits <= most {
-            return Some(edits);
-        }
+    if let Some(edits) = weft_base::edit_distance(wanted, name, most) {
+        return Some(edits);
     }
     // `postgres` for `postgres-main`, but not `a` for every name with this letter.
     let is_part =

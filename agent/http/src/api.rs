@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio_util::sync::CancellationToken;
+use weft_base::LogThrottle;
 use weft_catalog::acl::{AclDefaults, AllowAll, Authorizer, TokenAuthorizer};
 use weft_catalog::prepared_query::TemplateRegexCache;
 use weft_proto::v1;
@@ -22,7 +23,6 @@ use super::consul_metrics::ConsulMetricNaming;
 use super::decision_path::DecisionExplainer;
 use super::deferred_connection::RequestQueue;
 use super::error::ApiError;
-use super::log_throttle::HttpLogThrottle;
 use super::metrics::HttpMetrics;
 use super::observation_period::ObservationPeriod;
 use super::quantiles::RecentHistograms;
@@ -47,7 +47,7 @@ pub(super) struct HttpApi {
     pub(super) blocking_queries: BlockingQueryLimiter,
     pub(super) writes: WriteQueues,
     pub(super) reads: ReadBacklogs,
-    log_throttle: HttpLogThrottle,
+    log_throttle: Mutex<LogThrottle<String>>,
     limits: ArcSwap<HttpLimits>,
     pub(super) rates: RateLimiter,
     naming: ArcSwap<ConsulMetricNaming>,
@@ -87,7 +87,7 @@ impl HttpApi {
             blocking_queries: BlockingQueryLimiter::new(metrics.waiting()),
             writes: WriteQueues::new(&metrics.writes),
             reads: ReadBacklogs::new(&metrics.writes.deferred),
-            log_throttle: HttpLogThrottle::default(),
+            log_throttle: Mutex::new(LogThrottle::new(Duration::from_secs(1))),
             limits: ArcSwap::from_pointee(config.limits),
             rates,
             naming: ArcSwap::from_pointee(config.naming.clone()),
@@ -133,7 +133,7 @@ impl HttpApi {
         enforced: bool,
     ) {
         let now = self.deps.clock.monotonic();
-        if let Some(repeated) = self.log_throttle.admit(knob, now) {
+        if let Some(repeated) = self.log_throttle.lock().admit(knob, now) {
             let client = client.map_or_else(|| "-".to_owned(), |client| client.to_string());
             tracing::warn!(limit = knob, peer.addr = %client, enforced, repeated, "a limit was met");
         }
@@ -142,7 +142,7 @@ impl HttpApi {
     /// Logs that a connection waits because of a flood, at most once a second.
     pub(super) fn log_deferred(&self, client: IpAddr, queue: RequestQueue<'_>) {
         let now = self.deps.clock.monotonic();
-        if let Some(repeated) = self.log_throttle.admit("deferred connection", now) {
+        if let Some(repeated) = self.log_throttle.lock().admit("deferred connection", now) {
             match queue {
                 RequestQueue::Writes(_) => {
                     tracing::warn!(peer.addr = %client, repeated, "a client writes too much, so its new connections wait");
@@ -162,7 +162,7 @@ impl HttpApi {
             return;
         }
         let now = self.deps.clock.monotonic();
-        if let Some(repeated) = self.log_throttle.admit(&failure.reason, now) {
+        if let Some(repeated) = self.log_throttle.lock().admit(&*failure.reason, now) {
             tracing::warn!(http.status = status, http.route = route, reason = %failure.reason, error = %self.without_secrets(&failure.text), repeated, "request failed");
         }
     }

@@ -116,6 +116,13 @@ pub(super) async fn dns(call: ApiCall) -> Result<ApiReply, ApiError> {
     let name = call.required_name("Missing DNS name")?;
     let info = &call.api.deps.info;
     let domains = info.dns_domains();
+    let datacenters = Vec::from_iter(
+        call.api
+            .deps
+            .datacenters
+            .iter()
+            .flat_map(|remote| remote.names()),
+    );
     match DnsSubject::of_name(&name, &domains) {
         DnsSubject::Service(service) => require_service(&call, &service)?,
         DnsSubject::Node(node) => {
@@ -132,6 +139,7 @@ pub(super) async fn dns(call: ApiCall) -> Result<ApiReply, ApiError> {
             name: &name,
             record_type: call.query.get("type").unwrap_or_default(),
             domains: &domains,
+            datacenters: &datacenters,
             only_passing: info.debug_config["DNSOnlyPassing"] == true,
         })
     });

@@ -69,7 +69,6 @@ mod join_token;
 mod keyring;
 mod kv;
 mod listener;
-mod log_throttle;
 mod merge_central_config;
 mod metric_mapping;
 mod metric_sample;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use weft_base::Backoff;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::intention::ANY_SERVICE;
 use weft_catalog::{ReadTrace, StateReader};
@@ -26,9 +27,8 @@ const PARAMETER: &str = "wait-for-proxies";
 /// Default and maximum of the parameter.
 const WAIT: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_mins(5);
-/// First and longest pause between two queries of the proxies' progress.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Pauses between two queries of the proxies' progress.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 /// The proxies that a write concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +117,7 @@ impl ProxyWait {
             settle_index: index,
             ..v1::ObserveRequest::default()
         };
-        let mut pause = PAUSE;
+        let mut backoff = BACKOFF;
         loop {
             let reports = match selection.registered.is_empty() {
                 true => Vec::new(),
@@ -130,10 +130,9 @@ impl ProxyWait {
                 return Ok(progress.add_to(reply, call, index, waited));
             }
             tokio::select! {
-                () = tokio::time::sleep(pause.min(wait - waited)) => {}
+                () = tokio::time::sleep(backoff.fail().min(wait - waited)) => {}
                 () = api.stopping.cancelled() => {}
             }
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 }

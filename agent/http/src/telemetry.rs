@@ -281,23 +281,9 @@ fn write_labels(json: &mut JsonWriter, labels: &[(&str, String)]) {
 }
 
 /// Formats seconds since 1970 like Go prints a time: `2026-11-23 06:30:10 +0000 UTC`.
-/// Source: H. Hinnant, "chrono-Compatible Low-Level Date Algorithms" (civil from days).
 fn timestamp(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 {
-        shifted_month + 3
-    } else {
-        shifted_month - 9
-    };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} +0000 UTC")
+    let text = weft_proto::clock::rfc3339(weft_proto::ids::UnixMillis(seconds * 1_000));
+    format!("{} {} +0000 UTC", &text[..10], &text[11..19])
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use std::io;
 use std::path::Path;
 
 use super::error::OpenError;
-use super::store::durable_file::write_durably;
 
 /// Name of the file in `data_dir`.
 const NODE_ID: &str = "node-id";
@@ -43,7 +42,7 @@ pub fn node_id(data_dir: Option<&Path>, configured: Option<&str>) -> Result<Stri
     }
     if kept.as_ref() != Some(&id) {
         std::fs::create_dir_all(dir).map_err(failed)?;
-        write_durably(&path, &id).map_err(failed)?;
+        weft_base::durable_file::write(&path, id.as_bytes()).map_err(failed)?;
     }
     Ok(id)
 }

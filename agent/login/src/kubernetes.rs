@@ -8,11 +8,12 @@ use bytes::Bytes;
 use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use serde_json::{Value, json};
+use weft_outbound::escape;
 
 use crate::bearer_token::check_form;
 use crate::claims::{LoginClaims, ServiceAccount};
 use crate::error::LoginError;
-use crate::provider::{ProviderConnector, escape};
+use crate::provider::ProviderConnector;
 use crate::settings::KubernetesSettings;
 
 const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";

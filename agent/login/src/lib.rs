@@ -24,6 +24,5 @@ mod verifier;
 pub use binding::{LoginGrants, bind, check_binding_rule, check_binding_rule_of_method};
 pub use claims::LoginClaims;
 pub use error::LoginError;
-pub use provider::{HttpProviderClient, ProviderClient};
 pub use token_name::token_name;
 pub use verifier::LoginVerifier;

@@ -17,6 +17,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, Uri};
 use serde::Deserialize;
 use serde_json::Value;
+use weft_outbound::{escape, form_encoded};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
@@ -27,7 +28,7 @@ use crate::bearer_token::parse_bearer;
 use crate::claim_rules::check_audience;
 use crate::claims::LoginClaims;
 use crate::error::LoginError;
-use crate::provider::{ProviderAddress, escape, form_encoded, is_loopback};
+use crate::provider::{ProviderAddress, is_loopback};
 use crate::settings::{MethodSettings, OidcSettings};
 use crate::verifier::LoginVerifier;
 

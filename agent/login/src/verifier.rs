@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use weft_identity::Secret;
 use weft_identity::jwt::{KeySet, SignedToken};
+use weft_outbound::{AddressPolicy, HttpProviderClient, ProviderClient};
 use weft_proto::clock::Clock;
 use weft_proto::{ids, v1};
 
@@ -16,9 +17,7 @@ use crate::claims::LoginClaims;
 use crate::error::LoginError;
 use crate::kubernetes;
 use crate::oidc::ProviderMetadata;
-use crate::provider::{
-    HttpProviderClient, ProviderAddress, ProviderCache, ProviderClient, ProviderConnector,
-};
+use crate::provider::{ProviderAddress, ProviderCache, ProviderConnector};
 use crate::settings::{JwtSettings, KeySource, MethodSettings, canonical_config};
 use crate::token_name::check_token_name_format;
 
@@ -42,7 +41,7 @@ impl LoginVerifier {
     /// Calls providers over the network.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self::with_client(clock, Arc::new(HttpProviderClient::for_logins()))
+        Self::with_client(clock, Arc::new(HttpProviderClient(AddressPolicy::Logins)))
     }
 
     /// Calls providers through `client`.

@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 use weft_catalog::config_entry::mesh::{JwtProvider, RemoteJwtKeys, TrustedCa};
 use weft_catalog::config_entry::quantity::GoDuration;
 use weft_identity::jwt::KeySet;
-use weft_login::ProviderClient;
+use weft_outbound::ProviderClient;
 use weft_proto::duration;
 
 /// Time for a response, if `RequestTimeoutMs` is not set, and the largest value of it.
@@ -88,8 +88,8 @@ impl ProviderKeySource {
         let base = configured.and_then(|back_off| positive(back_off.base));
         let max = configured.and_then(|back_off| positive(back_off.max));
         let base = base.unwrap_or(RETRY_AFTER).max(RETRY_AFTER);
-        let doubled = base.saturating_mul(1 << failures.saturating_sub(1).min(16));
-        doubled.min(max.unwrap_or(RETRY_AFTER_MAX).max(base))
+        weft_base::Backoff::new(base, max.unwrap_or(RETRY_AFTER_MAX).max(base))
+            .pause_after(failures.saturating_sub(1))
     }
 
     /// Reads the keys. Errors: why there are none.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use weft_login::ProviderClient;
+use weft_outbound::ProviderClient;
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 use weft_proxy::jwt::ProviderKeysPlan;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
+use weft_base::Backoff;
 use weft_identity::ca::SpiffeId;
 use weft_proxy::snapshot::LeafPlan;
 
@@ -17,8 +18,8 @@ use crate::leaf_certificates::{LeafCertificates, LeafError, LeafWithKey};
 
 /// Longest wait for a new leaf certificate. Asking at least this often marks the certificate as in use.
 const WAIT: Duration = Duration::from_mins(10);
-/// Backoff between failed attempts to get a leaf certificate: first and longest time.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// Pauses between failed attempts to get a leaf certificate.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
 /// The newest leaf certificate of a service, or why there is none.
 pub(super) type LeafResult = Result<Arc<LeafWithKey>, LeafError>;
@@ -122,7 +123,7 @@ async fn follow(
     known: Arc<Mutex<BTreeMap<String, LeafResult>>>,
     changed: Arc<Notify>,
 ) {
-    let (mut after, mut pause) = (0, PAUSE.0);
+    let (mut after, mut backoff) = (0, BACKOFF);
     loop {
         let got = match owner == service {
             true => leaves.get(&service, after, WAIT).await,
@@ -135,14 +136,10 @@ async fn follow(
         let rest = match &got {
             Ok(leaf) => {
                 after = leaf.index;
-                pause = PAUSE.0;
+                backoff.reset();
                 Duration::ZERO
             }
-            Err(_) => {
-                let now = pause;
-                pause = (pause * 2).min(PAUSE.1);
-                now
-            }
+            Err(_) => backoff.fail(),
         };
         {
             let mut known = known.lock();

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::net::UnixStream;
 use tokio::sync::Notify;
+use weft_base::Backoff;
 use weft_proto::clock::Clock;
 use weft_proxy::access_log::line_queue::LineQueue;
 use weft_proxy::data_plane::SnapshotFault;
@@ -36,8 +37,8 @@ const SOCKET: &str = "control.sock";
 const CRASH_LOG: &str = "last-words";
 /// How long open connections may go on after the last service is gone.
 const DRAIN: Duration = Duration::from_secs(30);
-/// Backoff before a failed process is started again: first and longest time.
-const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+/// Pauses before a failed process is started again.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// A process that ran for this long counts as healthy: the next restart begins with the shortest backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 /// Longest path of a unix socket that Linux accepts, without the final zero byte.
@@ -93,7 +94,7 @@ pub(super) struct ProxyProcessManager {
     ending: Vec<Child>,
     /// When the process was last started.
     started: Option<Duration>,
-    pause: Duration,
+    backoff: Backoff,
     not_before: Duration,
     /// Whether there are proxies to run.
     has_proxies: bool,
@@ -127,7 +128,7 @@ impl ProxyProcessManager {
             child: None,
             ending: Vec::new(),
             started: None,
-            pause: RESTART_BACKOFF.0,
+            backoff: RESTART_BACKOFF,
             not_before: Duration::ZERO,
             has_proxies: false,
             last_pid: None,
@@ -236,7 +237,7 @@ impl ProxyProcessManager {
         // Nothing to remove if the process never started; it stops in any case.
         let _ = std::fs::remove_file(self.path(CRASH_LOG));
         // This was no failure: the next start needs no backoff.
-        (self.pause, self.not_before) = (RESTART_BACKOFF.0, Duration::ZERO);
+        (self.backoff, self.not_before) = (RESTART_BACKOFF, Duration::ZERO);
     }
 
     async fn send_snapshot(
@@ -298,18 +299,19 @@ impl ProxyProcessManager {
             );
             return Err(io::Error::other(what));
         }
-        let was_sound = self
+        let was_healthy = self
             .started
             .is_some_and(|at| now.saturating_sub(at) >= HEALTHY_AFTER);
-        self.pause = match was_sound {
-            true => RESTART_BACKOFF.0,
-            false => (self.pause * 2).min(RESTART_BACKOFF.1),
-        };
-        (self.started, self.not_before) = (Some(now), now + self.pause);
+        if was_healthy {
+            self.backoff.reset();
+        } else {
+            self.backoff.fail();
+        }
+        (self.started, self.not_before) = (Some(now), now + self.backoff.pause());
         self.start()?;
         let greeted = self.connect_and_upgrade().await;
         if greeted.is_err() {
-            self.wake_in(self.pause);
+            self.wake_in(self.backoff.pause());
         }
         greeted.map(|_| ())
     }

@@ -20,7 +20,7 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_local::{LocalService, LocalState};
-use weft_login::HttpProviderClient;
+use weft_outbound::{AddressPolicy, HttpProviderClient};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
@@ -226,7 +226,7 @@ impl MeshReconciler {
                 config,
             },
             key_fetcher: KeyFetcher {
-                client: Arc::new(HttpProviderClient::for_token_keys()),
+                client: Arc::new(HttpProviderClient(AddressPolicy::ConfigEntries)),
                 clock: deps.clock.clone(),
             },
             local: deps.local,

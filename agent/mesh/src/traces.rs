@@ -9,12 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Uri, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use weft_proto::v1;
 use weft_proxy::access_log::ALL;
@@ -161,32 +159,22 @@ fn request_of(service: &str, lines: &[u8]) -> Bytes {
 
 /// Returns how many spans the collector rejected, and why.
 async fn post(endpoint: &str, body: Bytes) -> Result<(u64, String), String> {
-    let describe = |error: &dyn std::fmt::Display| error.to_string();
     let (address, path) = parse_endpoint(endpoint)?;
-    let stream = TcpStream::connect(&address)
+    let stream = weft_outbound::connect(&address, |_| None)
         .await
-        .map_err(|e| describe(&e))?;
-    let io = TokioIo::new(stream);
-    let shaking = hyper::client::conn::http1::handshake(io).await;
-    let (mut sender, connection) = shaking.map_err(|e| describe(&e))?;
-    // The task ends with the response: the stream is closed when the sender is dropped.
-    tokio::spawn(connection);
+        .map_err(|error| error.to_string())?;
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)
         .header(header::HOST, &address)
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(body))
-        .map_err(|e| describe(&e))?;
-    let answer = sender
-        .send_request(request)
+        .map_err(|error| error.to_string())?;
+    let response = weft_outbound::exchange(stream, request).await?;
+    let status = response.status();
+    let text = weft_outbound::read_body(response.into_body(), ANSWER_BYTES_MAX)
         .await
-        .map_err(|e| describe(&e))?;
-    let status = answer.status();
-    let text = Limited::new(answer.into_body(), ANSWER_BYTES_MAX)
-        .collect()
-        .await;
-    let text = text.map(|text| text.to_bytes()).unwrap_or_default();
+        .unwrap_or_default();
     match status.is_success() {
         true => Ok(rejected(&text)),
         false => Err(format!("{status}: {}", String::from_utf8_lossy(&text))),

@@ -16,6 +16,7 @@ use std::time::Duration;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 use weft_acl::AccessControl;
+use weft_base::Backoff;
 use weft_catalog::{ReadTrace, required_cluster_version};
 use weft_config::RuntimeConfig;
 use weft_proto::clock::Clock;
@@ -35,9 +36,8 @@ use progress::{ReplicationMonitor, ReplicationSubject};
 const WRITE_PAUSE: Duration = Duration::from_millis(2);
 /// Pause after each round. A response has all rows, so changes in quick succession are taken over together.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// Pause after a failure. It doubles up to the maximum.
-const RETRY_MIN: Duration = Duration::from_millis(500);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Pauses after failures.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Follows the primary datacenter while this server leads.
 pub(crate) struct PrimaryFollower {
@@ -126,14 +126,14 @@ impl PrimaryFollower {
 
     async fn follow(&self, subject: ReplicationSubject) {
         let primary = &self.source.servers.name;
-        let (mut index, mut pause, mut logged) = (0, RETRY_MIN, None);
+        let (mut index, mut backoff, mut logged) = (0, BACKOFF, None);
         loop {
             match self.follow_once(subject, index).await {
                 Ok(next) => {
                     if index == 0 {
                         tracing::info!(replication.subject = subject.name(), datacenter = %primary, "following the primary datacenter");
                     }
-                    (index, pause, logged) = (next, RETRY_MIN, None);
+                    (index, backoff, logged) = (next, BACKOFF, None);
                     self.monitor.succeeded(subject, next);
                     self.report(true);
                     tokio::time::sleep(ROUND_PAUSE).await;
@@ -145,9 +145,9 @@ impl PrimaryFollower {
                         tracing::warn!(replication.subject = subject.name(), datacenter = %primary, error = %why, "cannot follow the primary datacenter; what is known here stays in effect");
                         logged = Some(why);
                     }
-                    tokio::time::sleep(pause).await;
+                    tokio::time::sleep(backoff.fail()).await;
                     // Compare everything again: a part may have been written.
-                    (index, pause) = (0, (pause * 2).min(RETRY_MAX));
+                    index = 0;
                 }
             }
         }

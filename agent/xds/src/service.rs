@@ -168,7 +168,7 @@ impl EnvoyControlPlane {
             }
             session.report();
             tokio::select! {
-                                            request = stream.requests.message() => match request? {
+                request = stream.requests.message() => match request? {
                     Some(request) => session.receive(&request),
                     None => return Ok(()),
                 },

@@ -184,27 +184,11 @@ pub(crate) fn nearest<'a>(written: &str, names: &[&'a str]) -> Option<&'a str> {
         .map(|c| c.to_ascii_lowercase())
         .take(64)
         .collect();
-    let scored = names
-        .iter()
-        .map(|name| (distance(&plain, &name.to_ascii_lowercase()), *name));
-    let (edits, name) = scored.min()?;
-    (edits <= 1 + name.len() / 4).then_some(name)
-}
-
-/// Levenshtein distance of two words.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, cb) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(ca != *cb);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[b.len()]
+    let edits = |name: &str| {
+        weft_base::edit_distance(&plain, &name.to_ascii_lowercase(), 1 + name.len() / 4)
+    };
+    let near = names.iter().filter_map(|name| Some((edits(name)?, *name)));
+    near.min().map(|(_, name)| name)
 }
 
 /// Description of a field and of the fields within it. Generated from the same declarations as the parsers, so that a

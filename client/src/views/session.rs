@@ -15,6 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
+use weft_base::{Backoff, jittered};
 use weft_catalog::view::ViewFrame;
 use weft_catalog::{CatalogState, TouchedTopics};
 use weft_proto::schema::RecordSchema;
@@ -31,9 +32,8 @@ const REQUESTS_MAX: usize = 64;
 const SILENCE: Duration = Duration::from_secs(4);
 /// Timeout for opening a stream.
 const BEGIN: Duration = Duration::from_secs(10);
-/// First and longest pause before a new stream; up to half of it is added at random.
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Pauses before a new stream; up to half of each is added at random.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// After this time, plus up to half of it at random, the agent opens a new stream, so that servers that were restarted
 /// get their share of agents.
 const STREAM_AGE: Duration = Duration::from_mins(20);
@@ -57,7 +57,7 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) {
     let mut rng = SmallRng::seed_from_u64(inner.config.seed);
-    let mut pause = PAUSE;
+    let mut backoff = BACKOFF;
     let mut search = LeaderSearch::default();
     loop {
         tokio::select! {
@@ -79,23 +79,23 @@ pub(super) async fn run(
             ViewSessionEnd::Lost(why) => {
                 tracing::debug!(%why, "the subscription stream for this agent's views ended");
                 if was_open {
-                    pause = PAUSE;
+                    backoff.reset();
                 } else {
                     log_no_server(&inner, &why);
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    backoff.fail();
                 }
-                pause
+                backoff.pause()
             }
             ViewSessionEnd::Refused(refused) => {
                 inner.metrics.refused.inc();
-                let later = Duration::from_millis(refused.retry_after_millis).min(PAUSE_MAX * 12);
+                let later =
+                    Duration::from_millis(refused.retry_after_millis).min(BACKOFF.max() * 12);
                 tracing::debug!(reason = refused.reason, message = refused.message, retry_after = ?later, "a server refused to serve this agent's views");
                 streams.switch_server();
-                later.max(pause)
+                later.max(backoff.pause())
             }
         };
-        let more = u64::try_from(wait.as_millis() / 2).unwrap_or(0).max(1);
-        let wait = wait + Duration::from_millis(rng.random_range(0..=more));
+        let wait = jittered(wait, 1.0..=1.5, &mut rng);
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use weft_base::LogThrottle;
 use weft_proto::clock::Clock;
 
 use super::clock_skew::{self, ClockSkewTable};
@@ -20,8 +21,9 @@ use crate::keyring::FrameError;
 use crate::known_addresses::KnownAddresses;
 use crate::member::{GossipMember, GossipMemberStatus, MemberEvent, servers_among};
 use crate::metrics::GossipMetrics;
-use crate::warning_throttle::WarningThrottle;
 
+/// Least time between two warnings about one peer and cause.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of incoming exchanges at once; further connections are closed.
 const INCOMING_EXCHANGES_MAX: usize = 64;
 /// Maximum number of outgoing exchanges at once.
@@ -69,8 +71,8 @@ pub(super) fn spawn(
         seed_names: Vec::new(),
         reseed_at: Duration::ZERO,
         leaving: None,
-        datagram_warnings: WarningThrottle::new(),
-        exchange_warnings: Arc::new(Mutex::new(WarningThrottle::new())),
+        datagram_warnings: LogThrottle::new(WARNING_INTERVAL),
+        exchange_warnings: Arc::new(Mutex::new(LogThrottle::new(WARNING_INTERVAL))),
         clocks: ClockSkewTable::default(),
         lately: RecentRefusals::default(),
     };
@@ -95,9 +97,9 @@ struct GossipEventLoop {
     seed_names: Vec<String>,
     reseed_at: Duration,
     leaving: Option<oneshot::Sender<()>>,
-    datagram_warnings: WarningThrottle<(IpAddr, &'static str)>,
+    datagram_warnings: LogThrottle<(IpAddr, &'static str)>,
     /// Like `datagram_warnings`, but shared with the tasks that serve state exchanges.
-    exchange_warnings: Arc<Mutex<WarningThrottle<(IpAddr, &'static str)>>>,
+    exchange_warnings: Arc<Mutex<LogThrottle<(IpAddr, &'static str)>>>,
     clocks: ClockSkewTable,
     lately: RecentRefusals,
 }

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use rand::SeedableRng as _;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
+use weft_base::{Backoff, jittered};
 use weft_catalog::{TableTopic, TopicSet, WatchTopic};
 use weft_proto::v1;
 use weft_proto::v1::PeeringStage;
@@ -119,12 +121,12 @@ async fn keep_connected(peerings: &ServerPeerings, id: &str) {
 
 /// The pause after a failed attempt: doubled each time, and different on each server.
 fn back_off(attempt: u32, seed: u64) -> Duration {
-    let longest = BACK_OFF_MIN
-        .saturating_mul(1 << attempt.min(16))
-        .min(BACK_OFF_MAX);
-    let mixed = (seed ^ u64::from(attempt)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    let share = u32::try_from(mixed % 1_024).unwrap_or_default();
-    longest / 2 + longest / 2 * share / 1_024
+    let mut rng = rand::rngs::SmallRng::seed_from_u64(seed ^ u64::from(attempt));
+    jittered(
+        Backoff::new(BACK_OFF_MIN, BACK_OFF_MAX).pause_after(attempt),
+        0.5..=1.0,
+        &mut rng,
+    )
 }
 
 impl ServerPeerings {

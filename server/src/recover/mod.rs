@@ -171,7 +171,8 @@ impl SurvivingServer {
             &self.raft_dir.join("raft-id"),
             intent.raft_id.to_string().as_bytes(),
         )?;
-        data_dir::remove_durably(&file).map_err(|cause| io("cannot remove", &file, cause))?;
+        weft_base::durable_file::remove(&file)
+            .map_err(|cause| io("cannot remove", &file, cause))?;
         Ok(RecoveryResult {
             raft_id: intent.raft_id,
             last_index,
@@ -225,7 +226,7 @@ fn open_offline(
 }
 
 fn write(file: &Path, bytes: &[u8]) -> Result<(), ServerError> {
-    data_dir::write_durably(file, bytes).map_err(|cause| io("cannot write", file, cause))
+    weft_base::durable_file::write(file, bytes).map_err(|cause| io("cannot write", file, cause))
 }
 
 fn io(what: &str, file: &Path, cause: std::io::Error) -> ServerError {

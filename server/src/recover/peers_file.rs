@@ -13,7 +13,6 @@ use weft_proto::clock::Clock;
 use weft_raft::log::LogStore;
 use weft_raft::{Peer, RaftId, SurveyedMember};
 
-use crate::data_dir;
 use crate::error::ServerError;
 
 const FILE: &str = "peers.json";
@@ -71,7 +70,8 @@ pub(crate) fn apply_peers_file(
         offline.machine_mut().recover();
     }
     offline.rewrite(members).map_err(super::failed)?;
-    data_dir::remove_durably(&file).map_err(|cause| super::io("cannot remove", &file, cause))?;
+    weft_base::durable_file::remove(&file)
+        .map_err(|cause| super::io("cannot remove", &file, cause))?;
     tracing::warn!(raft.peers = ?names, file = %file.display(), "membership recovered from peers.json, which was removed");
     Ok(())
 }

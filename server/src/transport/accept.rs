@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use weft_gossip::WarningThrottle;
+use weft_base::LogThrottle;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
@@ -278,20 +278,20 @@ fn refuse(why: &str) -> io::Error {
 /// Logs refused connections once per address and reason: an agent with the wrong certificate retries several times a
 /// second, and there may be hundreds of agents.
 struct RefusalLog {
-    throttle: Mutex<WarningThrottle<(IpAddr, String)>>,
+    throttle: Mutex<LogThrottle<(IpAddr, String)>>,
     clock: Arc<dyn Clock>,
 }
 
 impl RefusalLog {
     fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
-            throttle: Mutex::new(WarningThrottle::new()),
+            throttle: Mutex::new(LogThrottle::new(std::time::Duration::from_secs(30))),
             clock,
         }
     }
 
     fn refused(&self, from: SocketAddr, why: &str) {
-        if self.is_news(from, why) {
+        if self.is_first(from, why) {
             tracing::warn!(peer.addr = %from, error = why, "connection to the server port refused");
         } else {
             tracing::debug!(peer.addr = %from, error = why, "connection to the server port refused again");
@@ -299,7 +299,7 @@ impl RefusalLog {
     }
 
     /// Whether this address was not refused for the same reason recently.
-    fn is_news(&self, from: SocketAddr, why: &str) -> bool {
+    fn is_first(&self, from: SocketAddr, why: &str) -> bool {
         // The client's port differs each time.
         let subject = (from.ip(), why.replace(&from.to_string(), ""));
         let mut throttle = self.throttle.lock();
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn who_is_refused_again_for_the_same_is_no_news() {
         let unfit = RefusalLog::new(Arc::new(weft_proto::clock::SystemClock::new()));
-        let news = |from: &str, why: &str| unfit.is_news(from.parse().unwrap(), why);
+        let news = |from: &str, why: &str| unfit.is_first(from.parse().unwrap(), why);
         assert!(news("10.0.0.1:4000", "handshake with 10.0.0.1:4000 failed"));
         assert!(!news(
             "10.0.0.1:4001",

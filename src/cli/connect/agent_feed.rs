@@ -13,14 +13,15 @@ use http::Method;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
+use weft_base::Backoff;
 use weft_cli::client::{AgentHttpClient, AgentResponse};
 use weft_cli::failure::{CliExit, CliFailure};
 use weft_config::watch::QUERY_TIMEOUT;
 
 /// Maximum wait time of a blocking query.
 const WAIT: &str = "5m";
-/// Pauses between retries while the agent does not answer: the first one, and the maximum when doubled.
-const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// Pauses between retries while the agent does not answer.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// Interval for data that does not support blocking queries.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of updates that wait to be processed.
@@ -107,7 +108,7 @@ enum FeedPosition {
 async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Sender<FeedUpdate>) {
     let mut at = FeedPosition::Start;
     let mut last: Option<Value> = None;
-    let mut pause = RETRY_PAUSES.0;
+    let mut backoff = BACKOFF;
     let mut last_error = String::new();
     loop {
         match next_response(&client, &topic, &at).await {
@@ -116,7 +117,7 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                     tracing::info!(topic = ?topic, "the agent answers again");
                     last_error.clear();
                 }
-                pause = RETRY_PAUSES.0;
+                backoff.reset();
                 let index = match next {
                     FeedPosition::Index(index) => index,
                     _ => 0,
@@ -149,8 +150,7 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                 }
                 // The agent may have been restarted with a different state.
                 (at, last) = (FeedPosition::Start, None);
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_PAUSES.1);
+                tokio::time::sleep(backoff.fail()).await;
             }
         }
     }

@@ -94,6 +94,11 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
             dns::udp(&at, &target, A, EDNS).answers.pop()
         });
         assert!(found.ends_with(&format!(" A {address}")), "{found}");
+        let explained = said(&west.cli(n, &["explain", "dns", "orders.service.east.peer.consul"]));
+        assert!(
+            explained.contains(&format!("DNS returns {address}")),
+            "{explained}"
+        );
         let shop = west.at(n).as_service("shop");
         let cached = west.until("the cached service", || {
             let reply = shop.get(&format!("{ORDERS}&cached")).ok()?;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Map, Value};
+use weft_base::nearest_name;
 
 use super::service::DefinitionError;
-use crate::edit_distance::edit_distance;
 
 /// Maximum number of entries in one list or map of a definition.
 const ENTRIES_MAX: usize = 8_192;
@@ -224,12 +224,8 @@ impl<'a> ObjectReader<'a> {
             return Ok(());
         };
         let wanted = normalized_key(written);
-        let nearest = self
-            .known
-            .iter()
-            .filter_map(|name| Some((edit_distance(&wanted, &normalized_key(name), 3)?, *name)))
-            .min()
-            .map(|(_, name)| snake(name));
+        let known = self.known.iter().map(|name| (normalized_key(name), *name));
+        let nearest = nearest_name(&wanted, known, 3).map(snake);
         Err(DefinitionError::UnknownKey {
             path: self.path_of(written),
             nearest,

@@ -3,9 +3,10 @@
 //! Owns: when two spellings of a name are the same key, and when a key is a plausible correction.
 //! Never: reads a value.
 
+use weft_base::{likely_edits, nearest_name};
+
 use super::agent_keys::TOP;
 use super::schema_key::{SchemaKey, ValueKind};
-use crate::edit_distance::edit_distance;
 
 /// The key called `name` in `table`. With `folded`, underscores, dashes and letter case do not matter.
 #[must_use]
@@ -29,13 +30,11 @@ pub(crate) fn find(
 #[must_use]
 pub(crate) fn most_similar(table: &'static [SchemaKey], name: &str) -> Option<&'static str> {
     let wanted = snake(name);
-    let allowed = (name.chars().count() / 3).max(1);
-    let near = |key: &SchemaKey| Some((edit_distance(&wanted, key.name, allowed)?, key.name));
-    if let Some((_, best)) = table
-        .iter()
-        .filter_map(near)
-        .min_by_key(|(edits, _)| *edits)
-    {
+    if let Some(best) = nearest_name(
+        &wanted,
+        table.iter().map(|key| (key.name, key.name)),
+        likely_edits(name),
+    ) {
         return Some(best);
     }
     // Otherwise accept a key that contains all words, such as `deregister_critical_service_after` for

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use rand::{RngExt as _, SeedableRng as _};
 
-/// Delay after the first failure. It grows with the square of the number of consecutive failures.
+/// Delay after the first failure. It grows with the square of the number of consecutive failures, as in Consul.
 const FIRST: Duration = Duration::from_secs(1);
 /// Maximum delay, before jitter is added.
 const LONGEST: Duration = Duration::from_secs(180);
@@ -39,7 +39,7 @@ impl WatchBackoff {
         let pause = FIRST
             .saturating_mul(self.failures.saturating_mul(self.failures))
             .min(LONGEST);
-        pause.mul_f64(self.rng.random_range(1.0..=1.25))
+        weft_base::jittered(pause, 1.0..=1.25, &mut self.rng)
     }
 }
 

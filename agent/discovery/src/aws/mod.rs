@@ -10,10 +10,11 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Request, Uri};
 use roxmltree::{Document, Node};
 use weft_config::cloud_join::CloudJoinQuery;
+use weft_outbound::form_encoded;
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
-use crate::http_client::{CloudHttpClient, CloudResponse, form_encoded, shortened};
+use crate::http_client::{CloudHttpClient, CloudResponse, shortened};
 use crate::{ADDRESSES_MAX, PAGES_MAX};
 use credentials::AwsCredentials;
 use metadata::InstanceMetadata;

@@ -13,6 +13,7 @@ fn explained(world: &TestWorld, name: &str, record_type: &str) -> Explanation {
             name,
             record_type,
             domains: &domains,
+            datacenters: &["dc1".to_owned(), "far".to_owned()],
             only_passing: false,
         })
     })
@@ -28,6 +29,16 @@ fn names_with_records_are_answered() {
         ("n3.node.consul", "DNS returns 10.0.0.3"),
         ("db.connect.consul", "DNS returns 10.0.0.2"),
         ("db.virtual.consul", "DNS returns 240.0.0."),
+        ("_db._tcp.default.ns.consul", "DNS returns 10.0.0.2"),
+        (
+            "3.0.0.10.in-addr.arpa",
+            "DNS returns the name of the node n3",
+        ),
+        ("consul.", "the name is the domain itself"),
+        (
+            "db.service.far.consul",
+            "DNS returns what the datacenter far has",
+        ),
     ] {
         let explanation = explained(&world, name, "A");
         assert!(explanation.cause().is_none(), "{explanation:#?}");
@@ -74,6 +85,19 @@ fn empty_responses_have_a_cause_and_a_better_name() {
             "dns.foreign_name",
             "db.service.consul",
         ),
+        (
+            "db.service.east.peer.consul",
+            "A",
+            "dns.unknown_service",
+            "-name=east",
+        ),
+        (
+            "9.9.9.10.in-addr.arpa",
+            "PTR",
+            "dns.unknown_address",
+            "nodes",
+        ),
+        ("db.dc1.consul", "A", "dns.not_a_name", "db.service.consul"),
         ("db.consul", "A", "dns.not_a_name", "db.service.consul"),
         ("n1.consul", "A", "dns.not_a_name", "n1.node.consul"),
         ("n9.node.consul", "A", "dns.unknown_node", ".node.consul"),

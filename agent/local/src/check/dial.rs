@@ -1,11 +1,12 @@
 //! Resolves host names and connects to the targets of checks.
 //!
-//! Owns: the order in which addresses are tried, and errors in the wording of Go, as in Consul's check output.
+//! Owns: errors in the wording of Go, as in Consul's check output.
 //! Never: decides which addresses are allowed; the caller does.
 
 use std::net::SocketAddr;
 
 use tokio::net::TcpStream;
+use weft_outbound::ConnectError;
 
 /// Returns `host` of `host:port`.
 pub(super) fn host_of(address: &str) -> &str {
@@ -18,20 +19,18 @@ pub(super) async fn connect_unless_refused(
     address: &str,
     refuse: impl Fn(SocketAddr) -> Option<String>,
 ) -> Result<TcpStream, String> {
-    let mut failure = format!("dial tcp: lookup {address}: no such host");
-    for address in resolve("tcp", address).await? {
-        if let Some(reason) = refuse(address) {
-            failure = reason;
-            continue;
-        }
-        match TcpStream::connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => {
-                failure = format!("dial tcp {address}: connect: {}", go_error_text(&error))
+    weft_outbound::connect(address, refuse)
+        .await
+        .map_err(|error| match error {
+            ConnectError::Lookup(error) => {
+                format!("dial tcp: lookup {address}: {}", go_error_text(&error))
             }
-        }
-    }
-    Err(failure)
+            ConnectError::NoAddress => format!("dial tcp: lookup {address}: no such host"),
+            ConnectError::Forbidden(reason) => reason,
+            ConnectError::Connect(to, error) => {
+                format!("dial tcp {to}: connect: {}", go_error_text(&error))
+            }
+        })
 }
 
 /// Resolves `host:port`. `network` (`tcp` or `udp`) appears only in the error text.

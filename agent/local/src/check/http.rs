@@ -15,8 +15,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::ext::ReasonPhrase;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 use weft_config::definition::CheckStatus;
 use weft_config::definition::{HttpCheck, TIMEOUT_DEFAULT};
 
@@ -186,9 +184,9 @@ async fn exchange(
     let request = request(check, hop, own)?;
     let response = if secure {
         let stream = reach.secure(stream, &check.tls, host, &[]).await?;
-        send(stream, request).await?
+        weft_outbound::exchange(stream, request).await?
     } else {
-        send(stream, request).await?
+        weft_outbound::exchange(stream, request).await?
     };
     Ok((response, peer))
 }
@@ -245,26 +243,6 @@ fn request(
     *request.uri_mut() = path.parse().map_err(|_| format!("invalid path {path:?}"))?;
     *request.headers_mut() = headers;
     Ok(request)
-}
-
-async fn send<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let io = TokioIo::new(stream);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(io)
-        .await
-        .map_err(|error| error.to_string())?;
-    // Ends with the response body, which is dropped with this check's run.
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::trace!(%error, "check connection ended");
-        }
-    });
-    sender
-        .send_request(request)
-        .await
-        .map_err(|error| error.to_string())
 }
 
 /// Returns the response with the part of its body that is received within `wait`.

@@ -9,8 +9,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::durable_file::write_durably;
-
 /// File name of the marker.
 const MARK: &str = "local-store";
 
@@ -21,7 +19,7 @@ pub(crate) fn is_set(root: &Path) -> bool {
 
 /// Records that the saved registrations are complete.
 pub(crate) fn set(root: &Path) -> io::Result<()> {
-    write_durably(&root.join(MARK), "1\n")
+    weft_base::durable_file::write(&root.join(MARK), b"1\n")
 }
 
 /// Records that registrations were lost, until [`set`] is called, also across restarts.

@@ -7,7 +7,6 @@
 //! Source: docs/adr/0014-one-registration-log.md.
 
 pub(super) mod completeness_marker;
-pub(super) mod durable_file;
 #[cfg(any(test, fuzzing))]
 #[path = "../../../../fuzz/checks/registration_log.rs"]
 pub mod fuzz_checks;
@@ -35,7 +34,6 @@ use sha2::{Digest, Sha256};
 use tokio::sync::oneshot;
 use weft_identity::SealingKey;
 
-use self::durable_file::write_durably;
 use self::log::RegistrationLog;
 pub(super) use self::saved_object::SavedObjectKind;
 use self::saved_object::{SavedObjectIdParser, SavedObjectKey};
@@ -149,7 +147,7 @@ impl RegistrationStore {
     pub(super) fn set_aside(&self, kind: SavedObjectKind, id: &str, object: &Value, reason: &str) {
         let name = hex::encode(&Sha256::digest(id)[..8]);
         let path = self.dir.join(name).with_extension("corrupt");
-        let outcome = write_durably(&path, &object.to_string());
+        let outcome = weft_base::durable_file::write(&path, object.to_string().as_bytes());
         tracing::error!(
             object.id = id,
             file.kept_as = %path.display(),

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_base::Backoff;
 use weft_proto::v1;
 
 use super::plan::WrittenEntries;
@@ -21,16 +22,16 @@ const LOGGED_MAX: usize = 1_024;
 pub(super) struct DeniedWrites {
     /// Explanations by the servers, which name the permission and the resource.
     logged: BTreeSet<String>,
-    /// Delay before the next attempt. The driver doubles it each time, up to the interval of full comparisons: it may
+    /// Delays between the attempts, which grow up to the interval of full comparisons: it may
     /// take days until a permission is granted, and the attempts must not load the servers.
-    pub(super) retry: Duration,
+    pub(super) backoff: Backoff,
 }
 
 impl Default for DeniedWrites {
     fn default() -> Self {
         Self {
             logged: BTreeSet::new(),
-            retry: FIRST_RETRY,
+            backoff: Backoff::new(FIRST_RETRY, Duration::from_hours(24)),
         }
     }
 }

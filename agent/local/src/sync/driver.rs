@@ -12,6 +12,7 @@ use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use weft_base::Backoff;
 use weft_catalog::ReadTrace;
 use weft_cluster::{Backend, ReadConsistency, WriteError};
 use weft_proto::v1;
@@ -136,7 +137,7 @@ async fn deregister_critical_services(
 struct AntiEntropyDriver {
     local: Arc<LocalStateInner>,
     backend: Arc<dyn Backend>,
-    retry: Duration,
+    backoff: Backoff,
     batch_checks: bool,
     next_full: Duration,
     /// Writes in progress.
@@ -182,7 +183,7 @@ impl AntiEntropyDriver {
             next_full: local.clock.monotonic(),
             local,
             backend,
-            retry: RETRY_MIN,
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
             batch_checks: true,
             writes_in_progress: FuturesUnordered::new(),
             entries_in_progress: EntriesInProgress::default(),
@@ -201,23 +202,24 @@ impl AntiEntropyDriver {
                 due = due.min(now + TOKENS_CHECK_INTERVAL);
             }
             tokio::select! {
-                            biased;
-                            _ = stopped.wait_for(|stop| *stop) => break,
-                            Some(finished) = self.writes_in_progress.next() => {
-                                self.handle_finished_write(finished);
-                                // Handle all writes that have finished by now before planning the next ones.
-                                while let Some(Some(finished)) = self.writes_in_progress.next().now_or_never() {
-                                    self.handle_finished_write(finished);
-                                }
-                            }
-                            () = self.local.sync_needed.notified() => self.failing = false,
-                            () = self.local.catalog_restored.notified() => {
-                                (self.retry, self.denied) = (RETRY_MIN, DeniedWrites::default());
-            let nodes = u32::try_from(self.backend.nodes()).unwrap_or(u32::MAX);
-                                self.compare_soon(RETRY_MIN.max(RESTORE_DELAY_PER_NODE * nodes));
-                            }
-                            () = tokio::time::sleep(due.saturating_sub(now)) => {}
-                        }
+                biased;
+                _ = stopped.wait_for(|stop| *stop) => break,
+                Some(finished) = self.writes_in_progress.next() => {
+                    self.handle_finished_write(finished);
+                    // Handle all writes that have finished by now before planning the next ones.
+                    while let Some(Some(finished)) = self.writes_in_progress.next().now_or_never() {
+                        self.handle_finished_write(finished);
+                    }
+                }
+                () = self.local.sync_needed.notified() => self.failing = false,
+                () = self.local.catalog_restored.notified() => {
+                    self.backoff.reset();
+                    self.denied = DeniedWrites::default();
+                    let nodes = u32::try_from(self.backend.nodes()).unwrap_or(u32::MAX);
+                    self.compare_soon(RETRY_MIN.max(RESTORE_DELAY_PER_NODE * nodes));
+                }
+                () = tokio::time::sleep(due.saturating_sub(now)) => {}
+            }
         }
         // Do not abort writes on shutdown: wait for those in progress, whose duration is limited.
         while let Some(finished) = self.writes_in_progress.next().await {
@@ -333,8 +335,8 @@ impl AntiEntropyDriver {
             WriteConsequence::Continue => {}
             WriteConsequence::Retry => self.failed(),
             WriteConsequence::RetryWhenPermitted => {
-                if self.compare_soon(self.denied.retry) {
-                    self.denied.retry *= 2;
+                if self.compare_soon(self.denied.backoff.pause()) {
+                    self.denied.backoff.fail();
                 }
             }
         }
@@ -409,14 +411,14 @@ impl AntiEntropyDriver {
         let took = self.local.clock.monotonic().saturating_sub(round.started);
         self.local.metrics.synced(round.kind, took, round.ok);
         if round.ok {
-            self.retry = RETRY_MIN;
+            self.backoff.reset();
         }
     }
 
     /// Schedules a full comparison as the retry, with a delay that doubles at each failure.
     fn failed(&mut self) {
-        if self.compare_soon(self.retry) {
-            self.retry = (self.retry * 2).min(RETRY_MAX);
+        if self.compare_soon(self.backoff.pause()) {
+            self.backoff.fail();
         }
     }
 

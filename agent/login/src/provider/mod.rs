@@ -3,52 +3,25 @@
 //! Owns: which addresses are allowed, the time limit of a call, and errors that name the provider.
 //! Never: follows redirects or interprets a response.
 
-mod address_policy;
 mod cache;
-mod http_client;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, LOCATION};
-use http::{Request, Response, Uri, request};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use http::{Response, Uri, request};
 use serde::de::DeserializeOwned;
+use weft_outbound::ProviderClient;
 use weft_proto::duration;
 
 pub(crate) use cache::ProviderCache;
-pub use http_client::HttpProviderClient;
 
 use crate::error::LoginError;
 
 /// Time limit of one call, from the connection to the end of the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Characters to escape in parts of a URL and in forms (RFC 3986 §2.3).
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
-
-/// Sends HTTP requests to providers of logins and of keys. Replaced in tests by a provider in memory.
-#[async_trait]
-pub trait ProviderClient: Send + Sync + 'static {
-    /// Sends one request and returns the whole response. Redirects are not followed.
-    ///
-    /// `ca_certificates`: PEM certificates that the provider's certificate must come from; empty: those of the
-    /// operating system.
-    ///
-    /// Errors: why no response was received. The caller cancels this future at its time limit.
-    async fn send(
-        &self,
-        request: Request<Bytes>,
-        ca_certificates: &str,
-    ) -> Result<Response<Bytes>, String>;
-}
-
 /// Address of a provider, with the CA certificates that verify it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProviderAddress {
@@ -74,7 +47,7 @@ impl ProviderAddress {
             return Err(format!("{url:?} {rule}"));
         }
         if !ca_certificates.is_empty() {
-            http_client::parse_roots(ca_certificates)?;
+            weft_outbound::parse_roots(ca_certificates)?;
         }
         Ok(Self {
             url: url.to_owned(),
@@ -188,19 +161,6 @@ impl ProviderConnector {
             }
         }
     }
-}
-
-/// Escapes a part of a path, a parameter, or a value of a form.
-pub(crate) fn escape(text: &str) -> String {
-    utf8_percent_encode(text, ESCAPED).to_string()
-}
-
-/// Names and values as in a query string or a form.
-pub(crate) fn form_encoded(fields: &[(&str, &str)]) -> String {
-    let fields = fields
-        .iter()
-        .map(|(name, value)| format!("{name}={}", escape(value)));
-    fields.collect::<Vec<_>>().join("&")
 }
 
 pub(crate) fn is_loopback(host: &str) -> bool {

@@ -16,11 +16,12 @@ use bytes::Bytes;
 use http::{Request, Response};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use weft_outbound::ProviderClient;
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-use crate::{LoginClaims, LoginError, LoginVerifier, ProviderClient};
+use crate::{LoginClaims, LoginError, LoginVerifier};
 use signing_key::SigningKey;
 
 /// Unix time in seconds at which the tests begin.

@@ -10,15 +10,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
+use weft_base::Backoff;
 use weft_identity::server_pair::check_server_pair;
 use weft_proto::v1;
 
 use super::certificate_files::{CertificatePair, PairResult};
 use crate::leaf_certificates::GatewayKeySource;
 
-/// Pause after the first failed request, and the longest one.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// Pauses after failed requests.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Names of a gateway and of an `acme-certificate` that it serves.
 type IssuedName = (String, String);
@@ -115,7 +115,7 @@ async fn fetch(
     known: Arc<Mutex<BTreeMap<IssuedName, IssuedEntry>>>,
     changed: Arc<Notify>,
 ) {
-    let mut pause = RETRY_AFTER;
+    let mut backoff = BACKOFF;
     loop {
         let found = source.certificate(&id.0, &id.1).await;
         let found = found.map_err(|why| why.to_string());
@@ -135,7 +135,6 @@ async fn fetch(
         if is_found {
             return;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_AFTER_MAX);
+        tokio::time::sleep(backoff.fail()).await;
     }
 }

@@ -11,7 +11,7 @@ use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_identity::ca::TrustDomain;
 use weft_identity::pki::{self, CaRequest, PemKeyPair};
 use weft_identity::{SealedText, Secret, ServerKey};
-use weft_login::HttpProviderClient;
+use weft_outbound::{AddressPolicy, HttpProviderClient};
 use weft_proto::clock::SystemClock;
 use weft_proto::v1::stamped::Command;
 use weft_proxy::config::HttpSettings;
@@ -131,7 +131,7 @@ impl TestCluster {
             ..v1::Service::default()
         };
         let fetcher = KeyFetcher {
-            client: Arc::new(HttpProviderClient::for_token_keys()),
+            client: Arc::new(HttpProviderClient(AddressPolicy::ConfigEntries)),
             clock: Arc::new(SystemClock::new()),
         };
         let compiled = self.compiler.compile(GatewayInputs {

@@ -34,6 +34,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_acl::AccessControl;
+use weft_base::{Backoff, jittered};
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_identity::ca::KeyAndRequest;
@@ -436,19 +437,16 @@ impl LeafCertificates {
                 Err(why) => Some(why),
             };
             plan.failures = earlier_failures.saturating_add(1);
-            let pause = backoff(
-                plan.failures,
-                leaf.life_seconds(),
-                inner.rng.lock().random(),
-            );
+            let pause = backoff(leaf.life_seconds()).pause_after(plan.failures);
+            let pause = jittered(pause, 0.5..=1.0, &mut *inner.rng.lock());
             // The wall clock may be the cause of the failure and may be corrected, so measure with the monotonic clock.
-            plan.retry_at = inner.clock.monotonic() + Duration::from_secs_f64(pause);
+            plan.retry_at = inner.clock.monotonic() + pause;
             match problem {
                 Some(why) => {
-                    tracing::warn!(service.name = %service, reason = why.reason(), error = %why, retry_in_seconds = pause, left_seconds = leaf.not_after - now as i64, "cannot renew leaf certificate")
+                    tracing::warn!(service.name = %service, reason = why.reason(), error = %why, retry_in_seconds = pause.as_secs_f64(), left_seconds = leaf.not_after - now as i64, "cannot renew leaf certificate")
                 }
                 None => {
-                    tracing::info!(service.name = %service, retry_in_seconds = pause, "the new leaf certificate was issued before the cut-off, too")
+                    tracing::info!(service.name = %service, retry_in_seconds = pause.as_secs_f64(), "the new leaf certificate was issued before the cut-off, too")
                 }
             }
         });
@@ -577,8 +575,7 @@ impl LeafCertificatesInner {
             // If this machine's clock is fast, the certificate may already be due for renewal, and so would be the next
             // one.
             if due <= seconds_now(&*self.clock) {
-                let pause = backoff(u32::MAX, leaf.life_seconds(), 1.0);
-                plan.retry_at = self.clock.monotonic() + Duration::from_secs_f64(pause);
+                plan.retry_at = self.clock.monotonic() + backoff(leaf.life_seconds()).max();
             }
         }
         tracing::info!(service.name = %service, ca.serial = %leaf.serial, ca.root = %leaf.root_id, "leaf certificate issued");
@@ -711,11 +708,11 @@ fn early_renewal_at(
     (!active).then_some(now + spread * share)
 }
 
-/// Seconds until the next attempt: exponential, at most a twentieth of the lifetime, with 50 % of jitter.
-fn backoff(failures: u32, life_seconds: i64, share: f64) -> f64 {
-    let most = (life_seconds as f64 / 20.0).clamp(0.5, BACKOFF_MAX.as_secs_f64());
-    let pause = (0.5 * f64::from(2_u32.saturating_pow(failures.min(10)))).min(most);
-    pause * (0.5 + share / 2.0)
+/// The pauses after failed renewals: at most a twentieth of the lifetime.
+fn backoff(life_seconds: i64) -> Backoff {
+    let first = Duration::from_millis(500);
+    let share_of_life = Duration::from_secs(life_seconds.max(0).unsigned_abs()) / 20;
+    Backoff::new(first, share_of_life.clamp(first, BACKOFF_MAX))
 }
 
 fn seconds_now(clock: &dyn Clock) -> f64 {

@@ -26,8 +26,10 @@ fn a_leaf_is_renewed_between_a_third_and_a_half_of_its_life() {
     let leaf = leaf(1_000 - BACKDATED_SECONDS, 1_600);
     assert_eq!(renewal_at(&leaf, 0.0), 1_200.0);
     assert_eq!(renewal_at(&leaf, 1.0), 1_300.0);
-    assert!(backoff(1, 600, 1.0) <= 1.0 && backoff(30, 259_200, 1.0) <= 60.0);
-    assert!(backoff(30, 6, 1.0) <= 0.5);
+    assert_eq!(
+        [259_200, 600, 6].map(|life| backoff(life).max().as_millis()),
+        [60_000, 30_000, 500]
+    );
 }
 
 /// A CA whose active root is `root`, and which has cut off the identity `spiffe_id`.

@@ -1,9 +1,6 @@
-//! Which addresses a provider may have.
+//! Addresses that users must not reach through the agent.
 //!
-//! Owns: the rules for logins and for the keys of the mesh. They apply to the addresses that a name resolves to, so no
-//! name leads around them.
-//! Never: resolves a name or connects.
-
+//! Source: CVE-2022-29153; RFC 3927 (link-local), RFC 4291 §2.5.6; the cloud providers' manuals.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Addresses at which clouds give a machine its credentials, outside the link-local networks.
@@ -18,49 +15,71 @@ const METADATA_V6: [Ipv6Addr; 2] = [
 /// Network of IPv4 addresses behind NAT64 (RFC 6052 §2.1).
 const NAT64: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 
-/// Rules for the addresses of providers.
+/// The addresses that a call may go to, by who has chosen its URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AddressPolicy {
-    /// Any address with TLS; without it, only this machine.
+pub enum AddressPolicy {
+    /// For URLs from the configuration of the agent.
+    Any,
+    /// For auth methods: any address with TLS; without it, only this machine.
     Logins,
-    /// Any address but link-local ones and those of metadata services: users who may write config entries must not reach
-    /// them through the agent.
-    TokenKeys,
+    /// For URLs from config entries: no [`CredentialSource`].
+    ConfigEntries,
 }
 
 impl AddressPolicy {
     /// Errors: why there may be no connection to this address.
-    pub(super) fn check(self, address: IpAddr, is_encrypted: bool) -> Result<(), String> {
+    pub(crate) fn check(self, address: IpAddr, is_encrypted: bool) -> Result<(), String> {
         let address = address.to_canonical();
         match self {
             // The operating system resolves `localhost`, and may resolve it to another machine.
             Self::Logins if !is_encrypted && !address.is_loopback() => {
                 Err(format!("its address is {address}, which requires https://"))
             }
-            Self::TokenKeys if is_reserved(address) => Err(format!(
+            Self::ConfigEntries if is_reserved(address) => Err(format!(
                 "its address is {address}; link-local addresses and metadata services are not called"
             )),
-            Self::Logins | Self::TokenKeys => Ok(()),
+            Self::Any | Self::Logins | Self::ConfigEntries => Ok(()),
+        }
+    }
+}
+
+/// An address at which a cloud may hand out credentials to any process of this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CredentialSource {
+    LinkLocal,
+    MetadataService,
+}
+
+impl CredentialSource {
+    /// `None`: an ordinary address.
+    #[must_use]
+    pub fn at(address: IpAddr) -> Option<Self> {
+        match unwrapped(address) {
+            IpAddr::V4(address) if address.is_link_local() => Some(Self::LinkLocal),
+            IpAddr::V6(address) if address.is_unicast_link_local() => Some(Self::LinkLocal),
+            IpAddr::V4(address) => METADATA_V4
+                .contains(&address)
+                .then_some(Self::MetadataService),
+            IpAddr::V6(address) => METADATA_V6
+                .contains(&address)
+                .then_some(Self::MetadataService),
         }
     }
 }
 
 fn is_reserved(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => {
-            address.is_link_local()
-                || address.is_unspecified()
-                || address.is_multicast()
-                || address.is_broadcast()
-                || METADATA_V4.contains(&address)
-        }
-        IpAddr::V6(address) => {
-            address.is_unicast_link_local()
-                || address.is_unspecified()
-                || address.is_multicast()
-                || METADATA_V6.contains(&address)
-                || behind_nat64(address).is_some_and(|inner| is_reserved(IpAddr::V4(inner)))
-        }
+    let address = unwrapped(address);
+    CredentialSource::at(address).is_some()
+        || address.is_unspecified()
+        || address.is_multicast()
+        || address == Ipv4Addr::BROADCAST
+}
+
+/// The IPv4 address that an IPv6 address stands for, if it does.
+fn unwrapped(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => behind_nat64(address).map_or(IpAddr::V6(address), IpAddr::V4),
+        address => address,
     }
 }
 
@@ -98,7 +117,7 @@ mod tests {
             ("224.0.0.1", false),
             ("255.255.255.255", false),
         ] {
-            let checked = AddressPolicy::TokenKeys.check(address.parse().unwrap(), true);
+            let checked = AddressPolicy::ConfigEntries.check(address.parse().unwrap(), true);
             assert_eq!(checked.is_ok(), is_allowed, "{address}");
         }
     }

@@ -1,0 +1,182 @@
+//! HTTP/1 with one connection for each request.
+
+use std::error::Error;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::header::{HOST, HeaderValue, USER_AGENT};
+use http::uri::Scheme;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::{Body, Incoming};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+
+use crate::address_policy::AddressPolicy;
+use crate::connector::{connect, parse_roots, system_roots, tls_config};
+
+/// Maximum size of a provider's response.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// Sends HTTP requests to providers of logins and of keys. Replaced in tests by a provider in memory.
+#[async_trait]
+pub trait ProviderClient: Send + Sync + 'static {
+    /// Sends one request and returns the whole response. Redirects are not followed.
+    ///
+    /// `ca_certificates`: PEM certificates that the provider's certificate must come from; empty: those of the
+    /// operating system.
+    ///
+    /// Errors: why no response was received. The caller cancels this future at its time limit.
+    async fn send(
+        &self,
+        request: Request<Bytes>,
+        ca_certificates: &str,
+    ) -> Result<Response<Bytes>, String>;
+}
+
+/// Calls providers over the network, at the addresses that its policy allows.
+#[derive(Clone, Copy, Debug)]
+pub struct HttpProviderClient(pub AddressPolicy);
+
+#[async_trait]
+impl ProviderClient for HttpProviderClient {
+    async fn send(
+        &self,
+        request: Request<Bytes>,
+        ca_certificates: &str,
+    ) -> Result<Response<Bytes>, String> {
+        let tls = || {
+            let roots = if ca_certificates.is_empty() {
+                system_roots()?
+            } else {
+                parse_roots(ca_certificates)?
+            };
+            tls_config(roots, None).map_err(|error| error.to_string())
+        };
+        fetch(request, self.0, tls, RESPONSE_BYTES_MAX).await
+    }
+}
+
+/// Sends a request to its URL, and returns the whole response. `tls` is called only for `https`.
+///
+/// Errors: why there is no complete response of at most `body_bytes_max`.
+pub async fn fetch(
+    request: Request<Bytes>,
+    policy: AddressPolicy,
+    tls: impl FnOnce() -> Result<Arc<ClientConfig>, String>,
+    body_bytes_max: usize,
+) -> Result<Response<Bytes>, String> {
+    let uri = request.uri();
+    let is_encrypted = uri.scheme() == Some(&Scheme::HTTPS);
+    let port = uri
+        .port_u16()
+        .unwrap_or(if is_encrypted { 443 } else { 80 });
+    let host = uri
+        .host()
+        .unwrap_or_default()
+        .trim_matches(['[', ']'])
+        .to_owned();
+    let stream = connect((host.as_str(), port), |to| {
+        policy.check(to.ip(), is_encrypted).err()
+    })
+    .await
+    .map_err(|why| format!("cannot connect to {host} port {port}: {why}"))?;
+    let request = in_origin_form(request)?;
+    let response = if is_encrypted {
+        let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
+        let stream = TlsConnector::from(tls()?).connect(name, stream).await;
+        exchange(
+            stream.map_err(|error| format!("TLS handshake failed: {error}"))?,
+            request,
+        )
+        .await?
+    } else {
+        exchange(stream, request).await?
+    };
+    let (head, body) = response.into_parts();
+    Ok(Response::from_parts(
+        head,
+        read_body(body, body_bytes_max).await?,
+    ))
+}
+
+/// Sends a request as it is over an open connection, which closes when the response is dropped.
+pub async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    request: Request<Full<Bytes>>,
+) -> Result<Response<Incoming>, String> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| error.to_string())?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::trace!(%error, "an outbound connection ended");
+        }
+    });
+    sender
+        .send_request(request)
+        .await
+        .map_err(|error| error.to_string())
+}
+
+/// Moves the host from the request target to the header, as servers expect it (RFC 9112 §3.2.1).
+fn in_origin_form(request: Request<Bytes>) -> Result<Request<Full<Bytes>>, String> {
+    let (mut head, body) = request.into_parts();
+    let authority = head.uri.authority().map_or("", |host| host.as_str());
+    let host = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
+    let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+    head.uri = path
+        .parse()
+        .map_err(|error: http::uri::InvalidUri| error.to_string())?;
+    head.headers.insert(HOST, host);
+    head.headers
+        .insert(USER_AGENT, HeaderValue::from_static("weft"));
+    Ok(Request::from_parts(head, Full::new(body)))
+}
+
+/// Errors: the body is incomplete, or larger than `bytes_max`.
+pub async fn read_body<B>(body: B, bytes_max: usize) -> Result<Bytes, String>
+where
+    B: Body,
+    B::Error: Into<Box<dyn Error + Send + Sync>>,
+{
+    let collected = Limited::new(body, bytes_max).collect().await;
+    Ok(collected
+        .map_err(|error| {
+            format!("cannot read the response, which may have {bytes_max} bytes: {error}")
+        })?
+        .to_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_beyond_the_limit_is_refused() {
+        let largest = Full::new(Bytes::from(vec![b'x'; RESPONSE_BYTES_MAX]));
+        assert_eq!(
+            read_body(largest, RESPONSE_BYTES_MAX).await.unwrap().len(),
+            RESPONSE_BYTES_MAX
+        );
+        let larger = Full::new(Bytes::from(vec![b'x'; RESPONSE_BYTES_MAX + 1]));
+        assert!(
+            read_body(larger, RESPONSE_BYTES_MAX)
+                .await
+                .unwrap_err()
+                .contains("limit")
+        );
+    }
+
+    #[test]
+    fn the_request_names_its_host_in_the_header() {
+        let request = Request::get("https://login.example:8443/keys?a=b").body(Bytes::new());
+        let request = in_origin_form(request.unwrap()).unwrap();
+        assert_eq!(request.uri(), "/keys?a=b");
+        assert_eq!(request.headers()[HOST], "login.example:8443");
+    }
+}

@@ -1,0 +1,119 @@
+//! Connections to a host by its name, and the settings of TLS for them.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
+
+/// Certificate chain and key with which a client authenticates.
+pub type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
+/// Why there is no connection. If the name has several addresses, this is about the last one.
+#[derive(Debug)]
+pub enum ConnectError {
+    Lookup(io::Error),
+    NoAddress,
+    /// The caller's policy forbids the address, for this reason.
+    Forbidden(String),
+    Connect(SocketAddr, io::Error),
+}
+
+impl std::fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Lookup(error) | Self::Connect(_, error) => error.fmt(f),
+            Self::NoAddress => f.write_str("the name has no address"),
+            Self::Forbidden(reason) => f.write_str(reason),
+        }
+    }
+}
+
+/// Connects to the first address of `host` that accepts, and for which `forbids` returns no reason. The policy sees the
+/// resolved addresses, so no name leads around it.
+pub async fn connect(
+    host: impl ToSocketAddrs,
+    forbids: impl Fn(SocketAddr) -> Option<String>,
+) -> Result<TcpStream, ConnectError> {
+    let mut failure = ConnectError::NoAddress;
+    for address in lookup_host(host).await.map_err(ConnectError::Lookup)? {
+        failure = match forbids(address) {
+            Some(reason) => ConnectError::Forbidden(reason),
+            None => match TcpStream::connect(address).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => ConnectError::Connect(address, error),
+            },
+        };
+    }
+    Err(failure)
+}
+
+/// A configuration that trusts `roots`.
+pub fn tls_config(
+    roots: RootCertStore,
+    identity: Option<ClientIdentity>,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots);
+    Ok(Arc::new(match identity {
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
+        None => builder.with_no_client_auth(),
+    }))
+}
+
+/// The operating system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+pub fn system_roots() -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        return Err(
+            "no CA certificates found on this host; install the package ca-certificates".to_owned(),
+        );
+    }
+    Ok(roots)
+}
+
+/// Parses CA certificates in PEM format. There must be at least one.
+pub fn parse_roots(ca_certificates: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(ca_certificates.as_bytes()) {
+        let certificate =
+            certificate.map_err(|error| format!("invalid CA certificate: {error}"))?;
+        roots
+            .add(certificate)
+            .map_err(|error| format!("invalid CA certificate: {error}"))?;
+    }
+    if roots.is_empty() {
+        return Err("there is no CA certificate in PEM format".to_owned());
+    }
+    Ok(roots)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_policy_decides_about_the_address_behind_a_name() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host = ("localhost", listener.local_addr().unwrap().port());
+        assert!(connect(host, |_| None).await.is_ok());
+        let refused = connect(host, |to| {
+            to.ip().is_loopback().then(|| "loopback".to_owned())
+        })
+        .await;
+        assert_eq!(refused.unwrap_err().to_string(), "loopback");
+    }
+
+    #[test]
+    fn text_without_certificates_is_no_ca() {
+        assert!(parse_roots("not a certificate").is_err());
+        let damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        assert!(parse_roots(damaged).is_err());
+    }
+}

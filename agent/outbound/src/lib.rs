@@ -1,0 +1,15 @@
+//! The agent's way to other systems: targets of health checks, login providers, clouds and collectors of traces.
+//!
+//! Owns: the list of addresses that hand out credentials, connecting by name, TLS, one HTTP exchange, and forms.
+//! Never: follows a redirect, retries or limits the time; each caller does that in its own way.
+#![forbid(unsafe_code)]
+
+mod address_policy;
+mod client;
+mod connector;
+mod form;
+
+pub use address_policy::{AddressPolicy, CredentialSource};
+pub use client::{HttpProviderClient, ProviderClient, exchange, fetch, read_body};
+pub use connector::{ClientIdentity, ConnectError, connect, parse_roots, system_roots, tls_config};
+pub use form::{escape, form_encoded};

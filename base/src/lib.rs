@@ -1,0 +1,13 @@
+//! Small mechanisms that many crates need.
+//!
+//! Never: knows anything of weft's domain, reads a clock, or starts a task.
+#![forbid(unsafe_code)]
+
+mod backoff;
+pub mod durable_file;
+mod log_throttle;
+mod nearest_name;
+
+pub use backoff::{Backoff, jittered};
+pub use log_throttle::LogThrottle;
+pub use nearest_name::{edit_distance, likely_edits, nearest_name};

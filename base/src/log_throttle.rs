@@ -1,0 +1,87 @@
+//! Limits log messages that a client or a lasting fault can repeat: a full disk must not be filled by its own log.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// With more subjects than this in one interval, further ones are not logged.
+const SUBJECTS_MAX: usize = 256;
+
+/// Allows one message for each subject and interval, and counts the others.
+#[derive(Debug)]
+pub struct LogThrottle<K> {
+    interval: Duration,
+    /// Time of the last message, and the number suppressed since.
+    subjects: BTreeMap<K, (Duration, u64)>,
+}
+
+impl<K: Ord> LogThrottle<K> {
+    #[must_use]
+    pub const fn new(interval: Duration) -> Self {
+        Self {
+            interval,
+            subjects: BTreeMap::new(),
+        }
+    }
+
+    /// `Some(n)` if the message should be logged now; `n` were suppressed since the last one.
+    pub fn admit<Q>(&mut self, subject: &Q, now: Duration) -> Option<u64>
+    where
+        K: Borrow<Q>,
+        Q: Ord + ToOwned<Owned = K> + ?Sized,
+    {
+        if let Some((logged_at, suppressed)) = self.subjects.get_mut(subject) {
+            if now < *logged_at + self.interval {
+                *suppressed += 1;
+                return None;
+            }
+            *logged_at = now;
+            return Some(std::mem::take(suppressed));
+        }
+        if self.subjects.len() >= SUBJECTS_MAX {
+            self.subjects
+                .retain(|_, (logged_at, _)| now < *logged_at + self.interval);
+        }
+        (self.subjects.len() < SUBJECTS_MAX).then(|| {
+            self.subjects.insert(subject.to_owned(), (now, 0));
+            0
+        })
+    }
+
+    /// As [`Self::admit`], for a message that does not state the number.
+    pub fn should_log(&mut self, now: Duration, subject: K) -> bool
+    where
+        K: Clone,
+    {
+        self.admit(&subject, now).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn repetitions_are_counted_for_each_subject() {
+        let (mut throttle, ms) = (LogThrottle::<String>::new(SECOND), Duration::from_millis);
+        assert_eq!(throttle.admit("raft.disk_full", ms(0)), Some(0));
+        assert!((1..1_000).all(|n| throttle.admit("raft.disk_full", ms(n)).is_none()));
+        assert_eq!(throttle.admit("raft.no_leader", ms(500)), Some(0));
+        assert_eq!(throttle.admit("raft.disk_full", ms(1_000)), Some(999));
+        assert_eq!(throttle.admit("raft.disk_full", ms(9_000)), Some(0));
+    }
+
+    #[test]
+    fn the_number_of_subjects_is_limited_in_each_interval() {
+        let mut throttle = LogThrottle::new(SECOND);
+        assert_eq!(
+            (0..1_000)
+                .filter(|n| throttle.should_log(SECOND, *n))
+                .count(),
+            SUBJECTS_MAX
+        );
+        assert!(throttle.should_log(SECOND * 2, 5_000));
+    }
+}
