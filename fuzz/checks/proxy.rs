@@ -7,19 +7,19 @@ use std::time::Duration;
 use httparse::Status;
 use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::ids::UnixMillis;
-use weft_proxy::access_log::format::AccessLogFormat;
-use weft_proxy::access_log::{AccessRecord, LogFormatPlan, LoggedRequest};
+use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::gateway::client_address::TrustedNetworks;
 use weft_proxy::gateway::proxy_protocol::{self, ProxyHeader};
 use weft_proxy::http::body::{BodyParser, BodyPiece};
-use weft_proxy::http::changes::HeaderChanges;
 use weft_proxy::http::deadline;
 use weft_proxy::http::forward::{self, HeaderOverrides};
 use weft_proxy::http::head::{BodyLength, MessageRefusal, RequestHead, ResponseHead};
 use weft_proxy::http::header_variables::{HeaderVariables, unknown_variables};
 use weft_proxy::http::path::{EscapedSlashes, PathNormalization, canonical};
 use weft_proxy::http::spoken_protocol::SpokenProtocol;
-use weft_proxy::telemetry::{ServicePair, TrafficDirection};
+use weft_proxy::observe::access_log::format::AccessLogFormat;
+use weft_proxy::observe::access_log::{AccessRecord, LogFormatPlan, LoggedRequest};
+use weft_proxy::observe::telemetry::{ServicePair, TrafficDirection};
 use weft_proxy::wire::{self, FrameDecoder, HEADER_BYTES, TunnelFrame, WireError};
 
 /// Maximum payload of a frame without data.
@@ -199,7 +199,7 @@ fn trace_id_of<'a>(field: &'a dyn Fn(&str) -> Vec<&'a [u8]>) -> String {
         query: "",
         field,
     };
-    weft_proxy::trace::trace_id(None, &request)
+    weft_proxy::observe::trace::trace_id(None, &request)
 }
 
 /// What a receiver has decoded: control frames in encoded form, and the bytes of each stream (`Some`) in between,

@@ -10,6 +10,7 @@ mod passthrough;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -27,19 +28,21 @@ use weft_catalog::intention::{
 };
 use weft_catalog::request_conditions::RequestAttributes;
 
-use crate::access_log::AccessLog;
-use crate::access_log::line_queue::LineQueue;
-use crate::access_log::logged_value::LoggedAddress;
 use crate::balance::{Endpoint, EndpointBalancer};
+use crate::control::{self, nanos, socket};
 use crate::egress::{EgressPolicy, OpenOutsideCalls};
+use crate::filter::rate::RequestRateLimit;
+use crate::http::path::EscapedSlashes;
 use crate::http::path::PathNormalization;
-use crate::http::rate::RequestRateLimit;
 use crate::http::route::{RequestHashPolicy, RequestRoute};
 use crate::jwt::RequestTokenVerifier;
-use crate::request_tap::ActiveTap;
-use crate::telemetry::ServicePair;
+use crate::observe::access_log::AccessLog;
+use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::access_log::logged_value::LoggedAddress;
+use crate::observe::request_tap::ActiveTap;
+use crate::observe::telemetry::ServicePair;
+use crate::observe::trace::RequestTracer;
 use crate::tls::ServiceIdentity;
-use crate::trace::RequestTracer;
 
 pub use self::external::{ExternalService, ExternalTls};
 pub use self::gateway::{GatewayListener, GatewayListeners, GatewayPort, HostMismatch};
@@ -503,7 +506,7 @@ pub struct UpstreamTarget {
     pub service: Arc<str>,
     /// Named port to connect to; `None`: the default port.
     pub port: Option<Arc<str>>,
-    /// SNI of the TLS handshake, see [`TargetPlan`](crate::snapshot::TargetPlan).
+    /// SNI of the TLS handshake, see [`TargetPlan`](crate::plan::TargetPlan).
     pub server_name: ServerName<'static>,
     /// TLS settings with our certificate and the SPIFFE ids that are accepted from an endpoint.
     pub client: Arc<ClientConfig>,
@@ -548,6 +551,79 @@ impl UpstreamTarget {
             (None, None) => self.service.to_string(),
         }
     }
+}
+
+impl From<HttpSettings> for control::HttpMessage {
+    fn from(http: HttpSettings) -> Self {
+        Self {
+            timeout_nanos: nanos(http.timeout),
+            escaped_slashes: match http.paths.escaped_slashes {
+                EscapedSlashes::Keep => 0,
+                EscapedSlashes::Reject => 1,
+                EscapedSlashes::Unescape => 2,
+            },
+            merge_slashes: http.paths.merge_slashes,
+            paths_as_sent: http.paths.as_sent,
+            underscores: match http.underscores {
+                UnderscoreHeaders::Allow => 0,
+                UnderscoreHeaders::Reject => 1,
+                UnderscoreHeaders::Drop => 2,
+            },
+            hides_caller: http.hides_caller,
+            uses_http2: http.uses_http2,
+            head_bytes_max: http.head_bytes_max,
+        }
+    }
+}
+
+impl From<control::HttpMessage> for HttpSettings {
+    fn from(message: control::HttpMessage) -> Self {
+        Self {
+            timeout: Duration::from_nanos(message.timeout_nanos),
+            paths: PathNormalization {
+                escaped_slashes: match message.escaped_slashes {
+                    0 => EscapedSlashes::Keep,
+                    2 => EscapedSlashes::Unescape,
+                    // Unknown values of a later version get the strictest treatment.
+                    _ => EscapedSlashes::Reject,
+                },
+                merge_slashes: message.merge_slashes,
+                as_sent: message.paths_as_sent,
+            },
+            underscores: match message.underscores {
+                0 => UnderscoreHeaders::Allow,
+                2 => UnderscoreHeaders::Drop,
+                _ => UnderscoreHeaders::Reject,
+            },
+            hides_caller: message.hides_caller,
+            uses_http2: message.uses_http2,
+            head_bytes_max: message.head_bytes_max,
+        }
+    }
+}
+
+impl From<&TcpOrUnixAddress> for control::AddressMessage {
+    fn from(address: &TcpOrUnixAddress) -> Self {
+        match address {
+            TcpOrUnixAddress::Tcp(address) => Self {
+                tcp: address.to_string(),
+                ..Self::default()
+            },
+            TcpOrUnixAddress::Unix(path, mode) => Self {
+                path: path.to_string_lossy().into_owned(),
+                mode: *mode,
+                ..Self::default()
+            },
+        }
+    }
+}
+
+pub(crate) fn address(message: Option<control::AddressMessage>) -> io::Result<TcpOrUnixAddress> {
+    let message = message.unwrap_or_default();
+    if message.path.is_empty() {
+        return socket(&message.tcp).map(TcpOrUnixAddress::Tcp);
+    }
+    Ok(TcpOrUnixAddress::Unix(message.path.into(), message.mode))
 }
 
 #[cfg(test)]

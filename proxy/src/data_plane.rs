@@ -24,25 +24,27 @@ use weft_proto::clock::Clock;
 use self::endpoint_states::EndpointStates;
 use self::gateway::{GatewayBuilder, GatewayState};
 use self::trust::{ActiveTrust, called_peers};
-use crate::access_log::AccessLog;
-use crate::access_log::line_queue::LineQueue;
 use crate::balance::EndpointBalancer;
 use crate::config::{
     CaptureListener, ConcurrencyLimit, GatewayPort, InboundListener, MeshService, OutboundListener,
     RunningConfig, UpstreamBranch, UpstreamTarget,
 };
+use crate::control;
 use crate::egress::{EgressPlan, EgressPolicy, OpenOutsideCalls};
-use crate::http::rate::RequestRateLimit;
+use crate::filter::rate::RequestRateLimit;
 use crate::http::route::RequestRoute;
 use crate::jwt::RequestTokenVerifier;
-use crate::request_tap::ActiveTap;
-use crate::shard::{PassedListener, ShardHandle, SharedPorts};
-use crate::snapshot::{
+use crate::observe::access_log::AccessLog;
+use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::request_tap::ActiveTap;
+use crate::observe::telemetry::ProxyMetrics;
+use crate::observe::telemetry::static_reason;
+use crate::observe::trace::RequestTracer;
+use crate::plan::{
     BranchPlan, InboundPlan, LeafPlan, ProxySnapshot, ServicePlan, TargetPlan, UpstreamPlan,
 };
-use crate::telemetry::ProxyMetrics;
+use crate::shard::{PassedListener, ShardHandle, SharedPorts};
 use crate::tls::{ExternalAuthorities, PreparedLeaf, ProxyTls, PublicTls, ServiceIdentity};
-use crate::trace::RequestTracer;
 use crate::wire::PORT_BYTES_MAX;
 
 /// Maximum number of shards; fewer if the machine has fewer cores.
@@ -622,6 +624,26 @@ fn inbound_of(plan: &InboundPlan, open: &ConcurrencyLimit) -> InboundListener {
         tokens: RequestTokenVerifier::new(&plan.jwt_providers),
         external: None,
         peers: plan.peers.clone(),
+    }
+}
+
+impl From<&SnapshotFault> for control::FaultMessage {
+    fn from(fault: &SnapshotFault) -> Self {
+        Self {
+            service: fault.service.clone(),
+            reason: fault.reason.to_owned(),
+            detail: fault.detail.clone(),
+        }
+    }
+}
+
+impl From<control::FaultMessage> for SnapshotFault {
+    fn from(message: control::FaultMessage) -> Self {
+        Self {
+            service: message.service,
+            reason: static_reason(&message.reason),
+            detail: message.detail,
+        }
     }
 }
 

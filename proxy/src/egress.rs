@@ -7,12 +7,14 @@
 //! Source: Consul docs, "Mesh config entry", `MeshDestinationsOnly`; "Service defaults", `Destination`.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::server::Acceptor;
 
+use crate::control::{self, invalid_value};
 use crate::gateway::host_table::normalized_host;
 
 /// Distance between the port for captured connections and the port for those that are only observed. Proxies have up to
@@ -282,6 +284,83 @@ impl Drop for OpenOutsideCall {
     fn drop(&mut self) {
         self.all.0.lock().remove(&self.address);
     }
+}
+
+impl From<&EgressPlan> for control::EgressMessage {
+    fn from(plan: &EgressPlan) -> Self {
+        let destinations = plan.destinations.iter();
+        let destinations = destinations.map(|destination| control::EgressDestinationMessage {
+            service: destination.service.to_string(),
+            hosts: destination.hosts.clone(),
+            port: destination.port.into(),
+            address: destination
+                .address
+                .map(|address| address.to_string())
+                .unwrap_or_default(),
+        });
+        Self {
+            denies_others: plan.denies_others,
+            destinations: destinations.collect(),
+        }
+    }
+}
+
+impl TryFrom<control::EgressMessage> for EgressPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::EgressMessage) -> io::Result<Self> {
+        let destinations = message.destinations.into_iter().map(|message| {
+            Ok(EgressDestination {
+                service: message.service.into(),
+                hosts: message.hosts,
+                port: port(message.port)?,
+                address: match &*message.address {
+                    "" => None,
+                    address => {
+                        let address = address.parse::<IpAddr>();
+                        Some(address.map_err(|why| invalid_value("virtual address", &why))?)
+                    }
+                },
+            })
+        });
+        Ok(Self {
+            denies_others: message.denies_others,
+            destinations: destinations.collect::<io::Result<_>>()?,
+        })
+    }
+}
+
+fn port(port: u32) -> io::Result<u16> {
+    u16::try_from(port).map_err(|why| invalid_value("port", &why))
+}
+
+pub(crate) fn outside_call_messages(calls: &OutsideCalls) -> Vec<control::OutsideCallMessage> {
+    let calls = calls.iter();
+    let calls = calls.map(|(called, counts)| control::OutsideCallMessage {
+        source: called.source.to_string(),
+        host: called.host.to_string(),
+        port: called.port.into(),
+        passed: counts.passed,
+        denied: counts.denied,
+    });
+    calls.collect()
+}
+
+pub(crate) fn outside_calls(message: Vec<control::OutsideCallMessage>) -> OutsideCalls {
+    let mut calls = OutsideCalls::default();
+    for row in message {
+        let called = OutsideHost {
+            source: row.source.into(),
+            host: row.host.into(),
+            port: u16::try_from(row.port).unwrap_or_default(),
+        };
+        let counts = OutsideCallCounts {
+            passed: row.passed,
+            denied: row.denied,
+        };
+        calls.add(&called, counts);
+    }
+    calls
 }
 
 #[cfg(test)]

@@ -13,33 +13,27 @@
 //! Never: queries a server or reads the catalog. Everything it needs is in the snapshot.
 #![forbid(unsafe_code)]
 
-pub mod access_log;
 pub mod app_socket;
 pub mod balance;
-pub mod called_paths;
 pub mod cluster_label;
 pub mod config;
+mod control;
 pub mod data_plane;
 pub mod egress;
-pub mod external_plan;
+pub mod filter;
 pub mod gateway;
-pub mod gateway_plan;
 pub mod http;
 pub mod jwt;
-pub mod observed;
-pub mod passthrough_plan;
+pub mod observe;
+pub mod plan;
 pub mod process;
 pub mod relay;
 mod rendezvous;
-pub mod request_tap;
 mod scratch;
 pub mod shard;
-pub mod snapshot;
 mod task;
-pub mod telemetry;
 #[cfg(test)]
 mod testing;
 pub mod tls;
-pub mod trace;
 pub mod tunnel;
 pub mod wire;

@@ -9,7 +9,7 @@ use weft_identity::ca::{
 };
 use weft_proto::clock::{Clock as _, SystemClock};
 
-use crate::snapshot::{LeafPlan, MeshTrust};
+use crate::plan::{LeafPlan, MeshTrust};
 use crate::tls::{PreparedLeaf, ProxyTls};
 
 const DAY: Duration = Duration::from_secs(86_400);

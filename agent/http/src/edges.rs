@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_proto::duration;
-use weft_proxy::telemetry::{PairMetrics, ServicePair, TrafficDirection};
+use weft_proxy::observe::telemetry::{PairMetrics, ServicePair, TrafficDirection};
 
 use super::call::ApiCall;
 use super::error::ApiError;

@@ -17,10 +17,10 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use weft_proto::v1;
-use weft_proxy::access_log::format::AccessLogFormat;
-use weft_proxy::access_log::line_queue::{LineBatch, LineDestination, LineQueue};
-use weft_proxy::access_log::{ALL, AccessLogPlan, LogFormatPlan};
-use weft_proxy::snapshot::ProxySnapshot;
+use weft_proxy::observe::access_log::format::AccessLogFormat;
+use weft_proxy::observe::access_log::line_queue::{LineBatch, LineDestination, LineQueue};
+use weft_proxy::observe::access_log::{ALL, AccessLogPlan, LogFormatPlan};
+use weft_proxy::plan::ProxySnapshot;
 
 use super::keys::ProviderKeys;
 use super::observed_requests::ObservedRequests;

@@ -16,12 +16,13 @@ use weft_catalog::config_entry::service::PrioritizeByLocality;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::gateway::BoundRule;
 use weft_proxy::balance::BalancingPolicy;
-use weft_proxy::http::changes::HeaderChanges;
+use weft_proxy::filter::headers::HeaderChanges;
+use weft_proxy::filter::mirror::MirrorPlan;
+use weft_proxy::filter::retry::{RetryCondition, RouteRetryPolicy};
+use weft_proxy::filter::rewrite::is_rewrite;
 use weft_proxy::http::header_variables::unknown_variables;
-use weft_proxy::http::mirror::MirrorPlan;
-use weft_proxy::http::retry::{RetryCondition, RouteRetryPolicy};
-use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy, is_rewrite};
-use weft_proxy::snapshot::{RoutePlan, SplitPlan};
+use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
+use weft_proxy::plan::{RoutePlan, SplitPlan};
 
 use super::chain_budget::{ChainBudget, changes_bytes, hash_bytes, splits_bytes, too_large};
 use super::chain_entries::{

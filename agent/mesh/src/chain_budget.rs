@@ -4,9 +4,9 @@
 //! Owns: the estimate of what a chain copies while it is resolved.
 //! Never: resolves a chain.
 
-use weft_proxy::http::changes::HeaderChanges;
+use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
-use weft_proxy::snapshot::SplitPlan;
+use weft_proxy::plan::SplitPlan;
 
 use super::problem::ProxyProblem;
 

@@ -24,8 +24,8 @@ use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::{
     DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress, UnderscoreHeaders,
 };
-use weft_proxy::http::rate::RateLimitPlan;
-use weft_proxy::snapshot::{
+use weft_proxy::filter::rate::RateLimitPlan;
+use weft_proxy::plan::{
     BranchLimits, BranchPlan, EndpointPlan, InboundPlan, LeafPlan, ServicePlan, TargetPlan,
     UpstreamPlan, is_server_name,
 };

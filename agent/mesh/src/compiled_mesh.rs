@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weft_proxy::snapshot::{ProxySnapshot, ServicePlan};
+use weft_proxy::plan::{ProxySnapshot, ServicePlan};
 
 use super::envoy::EnvoyPlans;
 use super::external_proxy::ExternalProxy;

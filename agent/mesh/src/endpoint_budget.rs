@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use weft_catalog::gateway::BoundRule;
-use weft_proxy::snapshot::SplitPlan;
+use weft_proxy::plan::SplitPlan;
 
 use super::chain::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget};
 use super::chain_budget::CHAIN_TOO_LARGE;
@@ -105,7 +105,7 @@ pub(super) fn too_many_endpoints(subject: &str) -> ProxyProblem {
 
 #[cfg(test)]
 mod tests {
-    use weft_proxy::snapshot::{EndpointPlan, RoutePlan};
+    use weft_proxy::plan::{EndpointPlan, RoutePlan};
 
     use super::*;
     use crate::locality::LocatedEndpoint;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use weft_proxy::snapshot::{MeshTrust, ServicePlan};
+use weft_proxy::plan::{MeshTrust, ServicePlan};
 
 use super::problem::ProxyProblem;
 

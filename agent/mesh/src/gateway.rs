@@ -33,7 +33,7 @@ use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::jwt::JwtProviderPlan;
-use weft_proxy::snapshot::{LeafPlan, ProxySnapshot, ServicePlan, UpstreamPlan};
+use weft_proxy::plan::{LeafPlan, ProxySnapshot, ServicePlan, UpstreamPlan};
 
 use self::certificate_files::CertificateFiles;
 use self::certificates::GatewayCertificates;

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use weft_proxy::telemetry::{PairMetrics, ProxyMetrics, ServicePair};
+use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair};
 
 /// Length of an interval.
 pub(super) const INTERVAL_LENGTH: Duration = Duration::from_secs(5);
@@ -143,7 +143,7 @@ fn since<'a>(
 
 #[cfg(test)]
 mod tests {
-    use weft_proxy::telemetry::TrafficDirection;
+    use weft_proxy::observe::telemetry::TrafficDirection;
 
     use super::*;
 

@@ -23,7 +23,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proxy::config::DestinationIntentions;
 use weft_proxy::egress::EgressPlan;
-use weft_proxy::snapshot::MeshTrust;
+use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
 use super::central_config::CentralConfig;

@@ -10,9 +10,9 @@ use weft_catalog::config_entry::mesh::{JwtLocation, JwtProvider};
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_catalog::intention;
 use weft_proxy::config::DestinationIntentions;
-use weft_proxy::http::changes::may_change;
+use weft_proxy::filter::headers::may_change;
 use weft_proxy::jwt::{JwtProviderPlan, PayloadForwarding, ProviderKeysPlan, TokenLocation};
-use weft_proxy::snapshot::InboundPlan;
+use weft_proxy::plan::InboundPlan;
 
 use super::inputs::CatalogInputReader;
 use super::key_source::ProviderKeySource;

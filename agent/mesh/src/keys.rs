@@ -14,7 +14,7 @@ use weft_outbound::ProviderClient;
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 use weft_proxy::jwt::ProviderKeysPlan;
-use weft_proxy::snapshot::ProxySnapshot;
+use weft_proxy::plan::ProxySnapshot;
 
 use super::key_source::ProviderKeySource;
 

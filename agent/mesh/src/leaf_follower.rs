@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use weft_base::Backoff;
 use weft_identity::ca::SpiffeId;
-use weft_proxy::snapshot::LeafPlan;
+use weft_proxy::plan::LeafPlan;
 
 use super::problem::ProxyProblem;
 use crate::leaf_certificates::{LeafCertificates, LeafError, LeafWithKey};

@@ -70,7 +70,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use weft_proto::clock::Clock;
-use weft_proxy::telemetry::{PairMetrics, ServicePair};
+use weft_proxy::observe::telemetry::{PairMetrics, ServicePair};
 
 pub use self::chain_budget::CHAIN_TOO_LARGE;
 pub use self::chain_graph::{

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use weft_local::LocalService;
 use weft_proto::locality::of_node;
 use weft_proto::v1;
-use weft_proxy::snapshot::EndpointPlan;
+use weft_proxy::plan::EndpointPlan;
 
 use super::cluster_place::{CalledPeer, ClusterGateways};
 use super::problem::ProxyProblem;

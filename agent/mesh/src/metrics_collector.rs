@@ -13,7 +13,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use weft_proxy::telemetry::{
+use weft_proxy::observe::telemetry::{
     MirrorMetrics, PairMetrics, ProxyMetrics, REQUEST_BOUNDS_MICROS, RequestMetrics, ServicePair,
 };
 
@@ -246,7 +246,7 @@ fn refusals(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fm
 
 #[cfg(test)]
 mod tests {
-    use weft_proxy::telemetry::TrafficDirection;
+    use weft_proxy::observe::telemetry::TrafficDirection;
 
     use super::*;
 

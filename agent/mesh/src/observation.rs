@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proxy::egress::OutsideCalls;
-use weft_proxy::telemetry::{PairMetrics, ServicePair, TrafficDirection};
+use weft_proxy::observe::telemetry::{PairMetrics, ServicePair, TrafficDirection};
 
 use super::NodeMesh;
 use super::history::KEPT;
@@ -306,7 +306,7 @@ fn observed_outside_calls(calls: &OutsideCalls, started: u64) -> Vec<v1::Observe
 #[cfg(test)]
 mod tests {
     use weft_proto::clock::SystemClock;
-    use weft_proxy::telemetry::ProxyMetrics;
+    use weft_proxy::observe::telemetry::ProxyMetrics;
 
     use super::*;
 

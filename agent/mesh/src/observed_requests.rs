@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use weft_proto::v1;
-use weft_proxy::observed;
+use weft_proxy::observe::writer;
 
 /// Failures that are kept.
 const FAILURES_MAX: usize = 256;
@@ -53,7 +53,7 @@ impl ObservedRequests {
         let lines = lines.split(|byte| *byte == b'\n');
         for line in lines.filter(|line| !line.is_empty()) {
             let is_short = line.len() <= LINE_BYTES_MAX;
-            match is_short.then(|| observed::parse_line(line)).flatten() {
+            match is_short.then(|| writer::parse_line(line)).flatten() {
                 Some(request) => self.add(request),
                 None => tracing::debug!(
                     bytes = line.len(),

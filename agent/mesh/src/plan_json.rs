@@ -7,18 +7,18 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
-use weft_proxy::access_log::line_queue::LineDestination;
 use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::config::{HttpSettings, PlaintextPolicy};
 use weft_proxy::egress::observed_port;
-use weft_proxy::external_plan::ExternalServicePlan;
-use weft_proxy::gateway_plan::GatewayPortPlan;
-use weft_proxy::http::changes::HeaderChanges;
-use weft_proxy::http::fault::RouteFaultPlan;
+use weft_proxy::filter::fault::RouteFaultPlan;
+use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
 use weft_proxy::jwt::JwtProviderPlan;
-use weft_proxy::passthrough_plan::PassthroughPlan;
-use weft_proxy::snapshot::{
+use weft_proxy::observe::access_log::line_queue::LineDestination;
+use weft_proxy::plan::external::ExternalServicePlan;
+use weft_proxy::plan::gateway::GatewayPortPlan;
+use weft_proxy::plan::passthrough::PassthroughPlan;
+use weft_proxy::plan::{
     BranchPlan, InboundPlan, RoutePlan, RouteResponse, ServicePlan, TargetPlan, UpstreamPlan,
 };
 

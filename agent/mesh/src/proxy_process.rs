@@ -20,13 +20,13 @@ use tokio::net::UnixStream;
 use tokio::sync::Notify;
 use weft_base::Backoff;
 use weft_proto::clock::Clock;
-use weft_proxy::access_log::line_queue::LineQueue;
 use weft_proxy::data_plane::SnapshotFault;
+use weft_proxy::observe::access_log::line_queue::LineQueue;
+use weft_proxy::observe::telemetry::ProxyMetrics;
+use weft_proxy::plan::ProxySnapshot;
 use weft_proxy::process::{
     self, InheritedState, ProxyProcessClient, ProxyProcessInfo, ProxyProcessOptions,
 };
-use weft_proxy::snapshot::ProxySnapshot;
-use weft_proxy::telemetry::ProxyMetrics;
 
 use super::metrics::ProxyProcessMetrics;
 

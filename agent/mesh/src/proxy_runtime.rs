@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
+use weft_proxy::observe::telemetry::ProxyMetrics;
+use weft_proxy::plan::ProxySnapshot;
 use weft_proxy::process::InheritedState;
-use weft_proxy::snapshot::ProxySnapshot;
-use weft_proxy::telemetry::ProxyMetrics;
 
 use super::proxy_process::{ProxyProcess, ProxyProcessManager, SnapshotMetadata};
 

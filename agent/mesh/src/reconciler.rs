@@ -24,8 +24,8 @@ use weft_outbound::{AddressPolicy, HttpProviderClient};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
+use weft_proxy::plan::ServicePlan;
 use weft_proxy::process::InheritedState;
-use weft_proxy::snapshot::ServicePlan;
 
 use super::catalog_reader::{CatalogReader, ReadTopics};
 use super::compile::ProxyInputs;

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use weft_catalog::mesh::registration::RegisteredUpstream;
 use weft_identity::ca::{SpiffeError, SpiffeId};
-use weft_proxy::snapshot::EndpointPlan;
+use weft_proxy::plan::EndpointPlan;
 
 use super::chain::{DiscoveryChain, DiscoveryTarget};
 use super::cluster_place::{ClusterGateways, ClusterPlace, GatewayMode};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_catalog::config_entry::grpc_status::{grpc_error, http_status};
 use weft_catalog::config_entry::quantity::{GoDuration, SplitWeight};
 use weft_catalog::config_entry::routing::{HttpMatch, RouteAbort, RouteDelay, RouteFault};
-use weft_proxy::http::fault::{AbortFault, DelayFault, RouteFaultPlan};
+use weft_proxy::filter::fault::{AbortFault, DelayFault, RouteFaultPlan};
 
 /// The plan of a fault; `None`: it has no valid end, and so it never begins.
 pub(super) fn fault_plan(fault: &RouteFault) -> Option<RouteFaultPlan> {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_proxy::snapshot::ProxySnapshot;
+use weft_proxy::plan::ProxySnapshot;
 
 /// Maximum number of names for one gateway.
 const NAMES_MAX: usize = 1_024;

@@ -21,7 +21,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proxy::config::{DestinationIntentions, HttpSettings};
 
-use weft_proxy::snapshot::{LeafPlan, MeshTrust, ProxySnapshot};
+use weft_proxy::plan::{LeafPlan, MeshTrust, ProxySnapshot};
 
 use super::chain::{self, DiscoveryChain, DiscoveryTarget, NamedPorts};
 use super::compile::{self, DiscoveryChains, NodeContext, ProxyInputs, TargetEndpoints};

@@ -13,10 +13,10 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use weft_proto::v1;
-use weft_proxy::access_log::line_queue::LineQueue;
 use weft_proxy::data_plane::SnapshotFault;
-use weft_proxy::snapshot::ServicePlan;
-use weft_proxy::telemetry::ProxyMetrics;
+use weft_proxy::observe::access_log::line_queue::LineQueue;
+use weft_proxy::observe::telemetry::ProxyMetrics;
+use weft_proxy::plan::ServicePlan;
 
 use super::access_log::{AccessLogMetrics, AllowedLogPaths};
 use super::catalog_reader::CatalogProgress;

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_proxy::data_plane::SnapshotFault;
-use weft_proxy::passthrough_plan::PassthroughPlan;
-use weft_proxy::snapshot::{BranchPlan, UpstreamPlan};
+use weft_proxy::plan::passthrough::PassthroughPlan;
+use weft_proxy::plan::{BranchPlan, UpstreamPlan};
 
 use super::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
 use super::envoy::ENVOY_REJECTED;
@@ -264,7 +264,7 @@ fn endpoints(branches: &[BranchPlan]) -> Vec<String> {
 mod tests {
     use std::sync::Arc;
 
-    use weft_proxy::snapshot::ServicePlan;
+    use weft_proxy::plan::ServicePlan;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_identity::ca::TrustDomain;
 use weft_proto::v1;
 use weft_proxy::config::{DestinationIntentions, TcpOrUnixAddress};
-use weft_proxy::snapshot::{RoutePlan, TargetPlan};
+use weft_proxy::plan::{RoutePlan, TargetPlan};
 
 use super::chain::{self, ChainEntryReader, DiscoveryChain, DiscoveryTarget};
 use super::cluster_place::{CalledPeer, ClusterGateways, ClusterPlace};

@@ -15,8 +15,8 @@ use prometheus_client::registry::Registry;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use weft_proto::v1;
-use weft_proxy::access_log::ALL;
-use weft_proxy::trace::TracePlan;
+use weft_proxy::observe::access_log::ALL;
+use weft_proxy::observe::trace::TracePlan;
 
 use super::problem::ProxyProblem;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_proto::v1;
-use weft_proxy::telemetry::{PairMetrics, ProxyMetrics, ServicePair, TrafficDirection};
+use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair, TrafficDirection};
 
 use super::history::{INTERVAL_LENGTH, TrafficHistory};
 use super::server_clock::ServerClock;

@@ -7,7 +7,7 @@
 
 use weft_catalog::acl::{AclAccess, AclResource, Authorizer};
 use weft_mesh::{ProblemSeverity, ProxyProblem};
-use weft_proxy::snapshot::{ServicePlan, UpstreamPlan};
+use weft_proxy::plan::{ServicePlan, UpstreamPlan};
 
 /// The plan without the upstreams that lead to a service that `rights` do not allow to read, and a problem for each.
 pub(crate) fn visible_plan(

@@ -10,11 +10,11 @@ use weft_identity::Secret;
 use weft_proto::clock::SystemClock;
 use weft_proxy::config::TcpOrUnixAddress;
 use weft_proxy::data_plane::DataPlane;
-use weft_proxy::gateway_plan::{
+use weft_proxy::plan::gateway::{
     AcmeAnswersPlan, ClientAddressPlan, GatewayCertificatePlan, GatewayHostPlan,
     GatewayListenerPlan, GatewayPortPlan, GatewayTlsPlan,
 };
-use weft_proxy::snapshot::{ProxySnapshot, RoutePlan, RouteResponse, ServicePlan, UpstreamPlan};
+use weft_proxy::plan::{ProxySnapshot, RoutePlan, RouteResponse, ServicePlan, UpstreamPlan};
 
 use super::{endpoint_branch, http, leaf, read, trust};
 

@@ -26,21 +26,21 @@ use weft_identity::ca::{
     Authority, SpiffeId, TrustBundle, TrustDomain, create_request, csr_public_key,
 };
 use weft_proto::clock::{Clock as _, SystemClock};
-use weft_proxy::access_log::line_queue::{LineDestination, LineQueue};
-use weft_proxy::access_log::{ALL, AccessLog, AccessLogPlan, LogFormatPlan};
 use weft_proxy::balance::{BalancingPolicy, Endpoint, EndpointBalancer, OutlierDetection};
 use weft_proxy::config::{
     ConcurrencyLimit, HttpSettings, InboundListener, MeshService, OutboundListener,
     PlaintextPolicy, RunningConfig, TcpOrUnixAddress, UpstreamTarget,
 };
 use weft_proxy::data_plane::DataPlane;
-use weft_proxy::shard::ShardHandle;
-use weft_proxy::snapshot::{
+use weft_proxy::observe::access_log::line_queue::{LineDestination, LineQueue};
+use weft_proxy::observe::access_log::{ALL, AccessLog, AccessLogPlan, LogFormatPlan};
+use weft_proxy::observe::trace::{RequestTracer, TracePlan};
+use weft_proxy::plan::{
     BranchLimits, BranchPlan, EndpointPlan, LeafPlan, MeshTrust, ProxySnapshot, ServicePlan,
     TargetPlan, UpstreamPlan,
 };
+use weft_proxy::shard::ShardHandle;
 use weft_proxy::tls::{PreparedLeaf, ProxyTls};
-use weft_proxy::trace::{RequestTracer, TracePlan};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -22,7 +22,7 @@ const ACME_TOKEN_MAX: usize = 256;
 #[derive(Debug)]
 pub struct GatewayPort {
     pub bind: SocketAddr,
-    pub acme: crate::gateway_plan::AcmeAnswersPlan,
+    pub acme: crate::plan::gateway::AcmeAnswersPlan,
     /// HTTP settings; `None`: connections are forwarded as TCP.
     pub http: Option<HttpSettings>,
     /// Maximum size of a request's head in bytes.

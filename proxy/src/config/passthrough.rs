@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::access_log::line_queue::LineQueue;
 use crate::balance::{BalancingPolicy, Endpoint, EndpointBalancer, OutlierDetection};
 use crate::config::{ConcurrencyLimit, ExternalService};
-use crate::passthrough_plan::{PassthroughPlan, PassthroughRoutePlan};
+use crate::observe::access_log::line_queue::LineQueue;
+use crate::plan::passthrough::{PassthroughPlan, PassthroughRoutePlan};
 
 /// Maximum number of concurrent connections of a gateway.
 const CONNECTIONS_MAX: u32 = 16_384;
@@ -166,7 +166,7 @@ impl PassthroughRoute {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::passthrough_plan::PassthroughEndpointPlan;
+    use crate::plan::passthrough::PassthroughEndpointPlan;
 
     const DB: &str = "db.default.dc1.internal.1.consul";
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::balance::{Endpoint, EndpointBalancer, EndpointState, GatewayHop};
 use crate::config::RunningConfig;
-use crate::snapshot::{EndpointPlan, TargetPlan};
+use crate::plan::{EndpointPlan, TargetPlan};
 
 /// Where an endpoint is.
 #[derive(PartialEq, Eq, Hash)]

@@ -10,8 +10,8 @@ use rustls_pki_types::ServerName;
 use super::{AppliedService, DataPlane, SnapshotFault};
 use crate::balance::{BalancingPolicy, Endpoint, EndpointBalancer, OutlierDetection};
 use crate::config::{ExternalService, ExternalTls};
-use crate::external_plan::{ExternalServicePlan, ExternalTlsPlan};
-use crate::snapshot::{InboundPlan, ServicePlan};
+use crate::plan::external::{ExternalServicePlan, ExternalTlsPlan};
+use crate::plan::{InboundPlan, ServicePlan};
 use crate::tls::external_client;
 
 impl DataPlane {

@@ -15,13 +15,13 @@ use crate::config::{
     ConcurrencyLimit, GatewayListener, GatewayListeners, GatewayPort, OutboundListener,
 };
 use crate::gateway::client_address::TrustedNetworks;
-use crate::gateway_plan::{
-    GatewayCertificatePlan, GatewayListenerPlan, GatewayPortPlan, GatewayTlsPlan,
-};
 use crate::http::head::APPLICATION_HEAD_MAX;
 use crate::jwt::{JwtProviderPlan, RequestTokenVerifier};
-use crate::snapshot::{BranchPlan, ServicePlan, UpstreamPlan};
-use crate::telemetry::{ServicePair, TrafficDirection};
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
+use crate::plan::gateway::{
+    GatewayCertificatePlan, GatewayListenerPlan, GatewayPortPlan, GatewayTlsPlan,
+};
+use crate::plan::{BranchPlan, ServicePlan, UpstreamPlan};
 use crate::tls::{PublicCertificate, PublicTls, PublicTlsSettings};
 
 /// Maximum number of concurrent connections to a port.
@@ -314,7 +314,7 @@ mod tests {
     use super::*;
     use crate::balance::{BalancingPolicy, OutlierDetection};
     use crate::config::TcpOrUnixAddress;
-    use crate::snapshot::{BranchLimits, TargetPlan};
+    use crate::plan::{BranchLimits, TargetPlan};
 
     #[test]
     fn a_limit_concerns_one_service_and_outlives_a_change() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::DataPlane;
 use crate::config::PassthroughGateway;
-use crate::snapshot::ProxySnapshot;
+use crate::plan::ProxySnapshot;
 
 impl DataPlane {
     /// The mesh gateways of a snapshot, in its order.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use weft_identity::ca::{FederatedTrust, PeerRefusal, TrustBundle};
 
 use super::{DataPlane, SnapshotFault};
-use crate::snapshot::{MeshTrust, PeerTrustPlan, ServicePlan};
+use crate::plan::{MeshTrust, PeerTrustPlan, ServicePlan};
 use crate::tls::ProxyTls;
 
 /// The roots in use.

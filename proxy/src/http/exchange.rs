@@ -16,9 +16,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::body::{BodyParser, BodyPiece, SIZE_LINE_MAX, chunk_size_line};
 use super::connection_timer::{self, ConnectionTimer};
 use super::head::{BodyLength, MessageRefusal, RequestSummary, ResponseHead};
-use super::mirror::BodyCopy;
 use super::parsed_heads::ForwardedResponse;
 use super::spoken_protocol::SpokenProtocol;
+use crate::filter::mirror::BodyCopy;
 use crate::relay::RelayStream;
 use crate::scratch;
 

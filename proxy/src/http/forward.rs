@@ -7,9 +7,9 @@ use std::ops::Range;
 
 use bytes::BytesMut;
 
-use super::changes::HeaderChanges;
 use super::exchange::ReceivedResponse;
 use super::head::{BodyLength, HeaderLine, KnownHeader, RequestHead};
+use crate::filter::headers::HeaderChanges;
 
 /// Capacity reserved for headers that the proxy adds.
 const GROWTH: usize = 256;

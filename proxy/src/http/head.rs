@@ -10,7 +10,7 @@ use std::ops::Range;
 use memchr::{memchr_iter, memchr2};
 
 use super::header_names::HeaderNames;
-use crate::request_tap::EXPLAIN;
+use crate::observe::request_tap::EXPLAIN;
 
 /// Maximum size of a head, first line included; larger ones are answered with status 431.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 use weft_catalog::request_conditions::RequestAttributes;
 
-use super::changes::HeaderChanges;
+use crate::filter::headers::HeaderChanges;
 
 /// A variable, without the `%` around its name.
 #[derive(Clone, Debug, PartialEq, Eq)]

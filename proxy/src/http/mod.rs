@@ -11,22 +11,16 @@
 //! Never: chooses an endpoint, or authorizes a request.
 
 pub mod body;
-pub mod changes;
 pub mod client_cert;
 pub mod connection_timer;
 pub mod deadline;
 pub mod exchange;
-pub mod fault;
 pub mod forward;
 pub mod head;
 pub mod header_names;
 pub mod header_variables;
 pub mod http2;
-pub mod mirror;
 pub mod parsed_heads;
 pub mod path;
-pub mod rate;
-pub mod redirect;
-pub mod retry;
 pub mod route;
 pub mod spoken_protocol;

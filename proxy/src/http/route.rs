@@ -1,9 +1,10 @@
 //! HTTP routing: chooses a branch by request, traffic split or hash.
 //!
-//! Owns: the choice of a route and of a split, path rewriting, and hashing of requests.
+//! Owns: the choice of a route and of a split, and hashing of requests.
 //! Never: knows endpoints. The result is the index of a branch.
 //! Source: Consul docs, "Service router", "Service splitter", "Service resolver", `HashPolicies`.
 
+use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -13,11 +14,13 @@ use weft_catalog::config_entry::intentions::JwtRequirement;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher, parameter};
 
-use super::changes::HeaderChanges;
-use super::fault::{FaultInjector, RouteFaultPlan};
-use super::mirror::MirrorPlan;
-use super::redirect::RedirectAddress;
-use super::retry::RouteRetryPolicy;
+use crate::control::{self, condition, invalid_value, nanos};
+use crate::filter::fault::{FaultInjector, RouteFaultPlan};
+use crate::filter::headers::HeaderChanges;
+use crate::filter::mirror::MirrorPlan;
+use crate::filter::redirect::RouteResponse;
+use crate::filter::retry::RouteRetryPolicy;
+use crate::filter::rewrite::PathRewrite;
 use crate::rendezvous;
 
 /// An HTTP route as the control plane sends it: which requests it matches, and where they are sent.
@@ -47,56 +50,6 @@ pub struct RoutePlan {
     pub tokens: Vec<JwtRequirement>,
 }
 
-/// An answer that needs no application.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RouteResponse {
-    /// Status 404: a gateway has no route for the request.
-    NotFound,
-    /// A redirect. Empty parts of the address stay as they are in the request.
-    Redirect {
-        /// 301, 302, 303, 307 or 308.
-        status: u16,
-        scheme: String,
-        host: String,
-        /// Zero: the default port of the scheme.
-        port: u16,
-        path: String,
-    },
-}
-
-impl RouteResponse {
-    /// Status and address of a redirect; `None`: the response is none.
-    #[must_use]
-    pub fn redirect(&self) -> Option<(u16, RedirectAddress<'_>)> {
-        let Self::Redirect {
-            status,
-            scheme,
-            host,
-            port,
-            path,
-        } = self
-        else {
-            return None;
-        };
-        let address = RedirectAddress {
-            scheme,
-            host,
-            port: *port,
-            path,
-        };
-        Some((*status, address))
-    }
-
-    /// Whether the response can be sent.
-    #[must_use]
-    pub fn is_valid(&self) -> bool {
-        let redirect = self.redirect();
-        redirect.is_none_or(|(status, address)| {
-            matches!(status, 301 | 302 | 303 | 307 | 308) && address.is_valid()
-        })
-    }
-}
-
 /// A share of a route's requests as the control plane sends it, and where they are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitPlan {
@@ -118,8 +71,7 @@ pub struct RequestRoute {
     test: RouteMatcher,
     /// The conditions for people, such as `path /api*`; empty: the route matches all requests.
     pub conditions: String,
-    /// The replacement, and the length of the prefix that it replaces; `None`: the whole path.
-    rewrite: Option<(Option<usize>, String)>,
+    rewrite: Option<PathRewrite>,
     /// Timeout for the whole response, retries included; zero: none.
     pub timeout: Duration,
     /// Timeout for the next byte of a response; zero: none.
@@ -173,15 +125,10 @@ impl RequestRoute {
             (sum, share)
         });
         let splits = splits.collect();
-        let replaced = match plan.test.path_prefix.len() {
-            0 => None,
-            length => Some(length),
-        };
-        let rewrite = &plan.prefix_rewrite;
         Self {
             test: RouteMatcher::new(&plan.test),
             conditions: conditions_text(&plan.test),
-            rewrite: is_rewrite(rewrite).then(|| (replaced, rewrite.clone())),
+            rewrite: PathRewrite::new(&plan.test.path_prefix, &plan.prefix_rewrite),
             timeout: plan.timeout,
             idle_timeout: plan.idle_timeout,
             try_timeout: plan.try_timeout,
@@ -228,10 +175,7 @@ impl RequestRoute {
     /// The rewritten path and query; `None`: unchanged.
     #[must_use]
     pub fn rewritten(&self, target: &str) -> Option<String> {
-        let (replaced, by) = self.rewrite.as_ref()?;
-        let path = target.split('?').next().unwrap_or_default();
-        let rest = target.get(replaced.unwrap_or(path.len())..)?;
-        Some(format!("{by}{rest}"))
+        self.rewrite.as_ref()?.apply(target)
     }
 }
 
@@ -269,15 +213,6 @@ pub fn conditions_text(test: &HttpMatch) -> String {
     let parameters = parameters.map(|one| format!("parameter {}", one.name));
     conditions.extend(headers.chain(parameters));
     conditions.join(", ")
-}
-
-/// Whether `path` is a valid replacement: it may contain nothing that ends a path or a line.
-#[must_use]
-pub fn is_rewrite(path: &str) -> bool {
-    path.starts_with('/')
-        && path
-            .bytes()
-            .all(|byte| matches!(byte, 0x21..=0x7e) && !b"?#".contains(&byte))
 }
 
 /// A part of the request that is hashed to choose an endpoint or a split. Consul's `HashPolicies`.
@@ -392,6 +327,153 @@ impl GeneratedCookie {
         }
         line + "; HttpOnly"
     }
+}
+
+impl From<&RoutePlan> for control::RouteMessage {
+    fn from(plan: &RoutePlan) -> Self {
+        let splits = plan.splits.iter().map(|split| control::SplitMessage {
+            weight: split.weight,
+            branch: u32::try_from(split.branch).unwrap_or(u32::MAX),
+            request: Some(control::HeaderChangesMessage::from(&split.request)),
+            response: Some(control::HeaderChangesMessage::from(&split.response)),
+            label: split.label.clone(),
+        });
+
+        let (response, guard) = guarded_response(plan);
+        plan.retries.add_to(Self {
+            condition_json: plan.test.json(),
+            prefix_rewrite: plan.prefix_rewrite.clone(),
+            timeout_nanos: nanos(plan.timeout),
+            idle_timeout_nanos: nanos(plan.idle_timeout),
+            try_timeout_nanos: nanos(plan.try_timeout),
+            retries: 0,
+            retry_on: Vec::new(),
+            retry_statuses: Vec::new(),
+            splits: splits.collect(),
+            response,
+            guard,
+            split_hash: plan
+                .split_hash
+                .iter()
+                .map(control::HashPolicyMessage::from)
+                .collect(),
+            fault: plan.fault.as_ref().map(control::RouteFaultMessage::from),
+            mirror: plan.mirror.map(Into::into),
+        })
+    }
+}
+
+impl TryFrom<control::RouteMessage> for RoutePlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::RouteMessage) -> io::Result<Self> {
+        let retries = RouteRetryPolicy::from_message(&message);
+        let splits = message.splits.into_iter().map(|split| SplitPlan {
+            weight: split.weight,
+            branch: split.branch as usize,
+            request: HeaderChanges::from(split.request.unwrap_or_default()),
+            response: HeaderChanges::from(split.response.unwrap_or_default()),
+            label: split.label,
+        });
+
+        let (response, tokens) = match message.guard {
+            None => (message.response, Vec::new()),
+            Some(guard) => {
+                let tokens = guard.tokens_json.iter().map(|json| {
+                    let read = JwtRequirement::from_json(json);
+                    read.map_err(|why| invalid_value("tokens of requests", &why))
+                });
+                (guard.response, tokens.collect::<io::Result<_>>()?)
+            }
+        };
+        Ok(Self {
+            test: condition(&message.condition_json)?,
+            prefix_rewrite: message.prefix_rewrite,
+            timeout: Duration::from_nanos(message.timeout_nanos),
+            idle_timeout: Duration::from_nanos(message.idle_timeout_nanos),
+            try_timeout: Duration::from_nanos(message.try_timeout_nanos),
+            retries,
+            splits: splits.collect(),
+            response: response.map(RouteResponse::from),
+            tokens,
+            split_hash: message
+                .split_hash
+                .into_iter()
+                .map(RequestHashPolicy::from)
+                .collect(),
+            fault: message.fault.map(RouteFaultPlan::try_from).transpose()?,
+            mirror: message.mirror.map(Into::into),
+        })
+    }
+}
+
+impl From<&RequestHashPolicy> for control::HashPolicyMessage {
+    fn from(on: &RequestHashPolicy) -> Self {
+        let mut message = Self {
+            is_last: on.is_last,
+            ..Self::default()
+        };
+        match &on.part {
+            HashedPart::Header(name) => message.header = Some(name.clone()),
+            HashedPart::Query(name) => message.query = Some(name.clone()),
+            HashedPart::Source => {}
+            HashedPart::Cookie { name, made } => {
+                message.cookie = Some(name.clone());
+                message.generated_cookie = made.as_ref().map(|made| control::CookieMessage {
+                    ttl_nanos: nanos(made.ttl),
+                    path: made.path.clone(),
+                });
+            }
+        }
+        message
+    }
+}
+
+impl From<control::HashPolicyMessage> for RequestHashPolicy {
+    fn from(message: control::HashPolicyMessage) -> Self {
+        let part = match (message.header, message.query, message.cookie) {
+            (Some(name), ..) => HashedPart::Header(name),
+            (_, Some(name), _) => HashedPart::Query(name),
+            (.., Some(name)) => HashedPart::Cookie {
+                name,
+                made: message.generated_cookie.map(|made| GeneratedCookie {
+                    ttl: Duration::from_nanos(made.ttl_nanos),
+                    path: made.path,
+                }),
+            },
+            (None, None, None) => HashedPart::Source,
+        };
+        Self {
+            part,
+            is_last: message.is_last,
+        }
+    }
+}
+
+/// The response of a route, and the tokens that its requests need.
+fn guarded_response(
+    plan: &RoutePlan,
+) -> (
+    Option<control::RouteResponseMessage>,
+    Option<control::GuardedRouteMessage>,
+) {
+    let response = plan
+        .response
+        .as_ref()
+        .map(control::RouteResponseMessage::from);
+    if plan.tokens.is_empty() {
+        return (response, None);
+    }
+    let guard = control::GuardedRouteMessage {
+        tokens_json: plan.tokens.iter().map(JwtRequirement::json).collect(),
+        response,
+    };
+    (
+        Some(control::RouteResponseMessage::from(
+            &RouteResponse::NotFound,
+        )),
+        Some(guard),
+    )
 }
 
 #[cfg(test)]

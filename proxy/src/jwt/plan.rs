@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use weft_proto::ids::UnixMillis;
 
+use crate::control;
+
 /// A `jwt-provider` config entry with its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtProviderPlan {
@@ -74,5 +76,88 @@ impl JwtProviderPlan {
             },
             TokenLocation::Query("access_token".to_owned()),
         ]
+    }
+}
+
+impl From<&JwtProviderPlan> for control::JwtProviderMessage {
+    fn from(plan: &JwtProviderPlan) -> Self {
+        let forwarding = plan.forwarding.as_ref();
+        Self {
+            name: plan.name.clone(),
+            issuer: plan.issuer.clone(),
+            audiences: plan.audiences.clone(),
+            locations: plan
+                .locations
+                .iter()
+                .map(control::TokenLocationMessage::from)
+                .collect(),
+            payload_header: forwarding.map_or_else(String::new, |one| one.header.clone()),
+            pads_payload: forwarding.is_some_and(|one| one.is_padded),
+            clock_skew_seconds: plan.clock_skew_seconds,
+            key_set: plan.keys.key_set.as_deref().map(str::to_owned),
+            keys_as_of_millis: plan.keys.as_of.get(),
+            keys_have_failed: plan.keys.has_failed,
+            key_source: plan.keys.source.clone(),
+        }
+    }
+}
+
+impl From<control::JwtProviderMessage> for JwtProviderPlan {
+    fn from(message: control::JwtProviderMessage) -> Self {
+        Self {
+            name: message.name,
+            issuer: message.issuer,
+            audiences: message.audiences,
+            // An unknown place of a later version has no token: requests are refused.
+            locations: message
+                .locations
+                .into_iter()
+                .filter_map(token_location)
+                .collect(),
+            forwarding: (!message.payload_header.is_empty()).then_some(PayloadForwarding {
+                header: message.payload_header,
+                is_padded: message.pads_payload,
+            }),
+            clock_skew_seconds: message.clock_skew_seconds,
+            keys: ProviderKeysPlan {
+                key_set: message.key_set.map(Into::into),
+                as_of: UnixMillis(message.keys_as_of_millis),
+                has_failed: message.keys_have_failed,
+                source: message.key_source,
+            },
+        }
+    }
+}
+
+impl From<&TokenLocation> for control::TokenLocationMessage {
+    fn from(location: &TokenLocation) -> Self {
+        let mut message = Self::default();
+        match location {
+            TokenLocation::Header {
+                name,
+                prefix,
+                forwards,
+            } => {
+                message.header = Some(name.clone());
+                message.prefix.clone_from(prefix);
+                message.forwards = *forwards;
+            }
+            TokenLocation::Query(name) => message.query = Some(name.clone()),
+            TokenLocation::Cookie(name) => message.cookie = Some(name.clone()),
+        }
+        message
+    }
+}
+
+pub(super) fn token_location(message: control::TokenLocationMessage) -> Option<TokenLocation> {
+    match (message.header, message.query, message.cookie) {
+        (Some(name), ..) => Some(TokenLocation::Header {
+            name,
+            prefix: message.prefix,
+            forwards: message.forwards,
+        }),
+        (_, Some(name), _) => Some(TokenLocation::Query(name)),
+        (.., Some(name)) => Some(TokenLocation::Cookie(name)),
+        (None, None, None) => None,
     }
 }

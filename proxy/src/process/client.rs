@@ -14,15 +14,15 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use super::frames::{ControlFrames, invalid, send};
-use super::message::{
+use super::log_forwarding;
+use crate::control::{
     ApplyRequest, ControlHello, ControlMessage, ControlMessageKind, ControlRequest,
     ControlRequestKind, DrainRequest, MetricsMessage, MetricsRequest, ReplaceRequest,
 };
-use super::{convert_http, log_forwarding};
-use crate::access_log::line_queue::LineQueue;
 use crate::data_plane::SnapshotFault;
-use crate::snapshot::ProxySnapshot;
-use crate::telemetry::ProxyMetrics;
+use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::telemetry::ProxyMetrics;
+use crate::plan::ProxySnapshot;
 
 /// Timeout of a response. A running process responds much faster on any machine.
 const ANSWER: Duration = Duration::from_secs(30);
@@ -77,19 +77,19 @@ impl ProxyProcessClient {
             let mut frames = ControlFrames::new(read);
             while let Ok(Some(ControlMessage { kind })) = frames.next().await {
                 match kind {
-                    Some(ControlMessageKind::Line(line)) => {
+                    Some(ControlMessageKind::LogLine(line)) => {
                         log_forwarding::log_forwarded_line(&line)
                     }
-                    Some(ControlMessageKind::Written(written)) => {
-                        outbox.push_batch(convert_http::written_in(written));
+                    Some(ControlMessageKind::AccessLog(written)) => {
+                        outbox.push_batch(written.into());
                     }
-                    Some(ControlMessageKind::Last(counted)) => {
+                    Some(ControlMessageKind::FinalMetrics(counted)) => {
                         let _ = say_last.try_send(counted);
                     }
                     // Unknown responses of a later version are passed on as `Unknown`.
                     answer => {
                         let answer = answer.unwrap_or(ControlMessageKind::Unknown(
-                            super::message::UnknownRequest {},
+                            crate::control::UnknownRequest {},
                         ));
                         if say.send(answer).await.is_err() {
                             break;
@@ -104,7 +104,7 @@ impl ProxyProcessClient {
         let hello = ControlHello {
             log_level: log_level.to_owned(),
         };
-        let ControlMessageKind::Here(here) =
+        let ControlMessageKind::Status(here) =
             client.ask(ControlRequestKind::Hello(hello), ANSWER).await?
         else {
             return Err(unexpected_response());
@@ -131,7 +131,7 @@ impl ProxyProcessClient {
     }
 
     /// Applies `snapshot`. Returns the catalog index that was reached, and the faults. `memo` is stored for the next
-    /// agent. After `good_until`, in Unix time, the process may end if no agent is connected.
+    /// agent. After `valid_until`, in Unix time, the process may end if no agent is connected.
     ///
     /// # Errors
     /// The process has ended or does not respond.
@@ -139,12 +139,12 @@ impl ProxyProcessClient {
         &mut self,
         snapshot: &ProxySnapshot,
         memo: Bytes,
-        good_until: i64,
+        valid_until: i64,
     ) -> io::Result<(u64, Vec<SnapshotFault>)> {
         let apply = ApplyRequest {
             snapshot: Some(snapshot.into()),
             memo,
-            good_until,
+            valid_until,
         };
         self.apply_encoded(apply).await
     }
@@ -167,8 +167,8 @@ impl ProxyProcessClient {
     /// # Errors
     /// The process has ended or does not respond.
     pub async fn counted(&mut self) -> io::Result<(ProxyMetrics, u32)> {
-        let ControlMessageKind::Counted(counted) = self
-            .ask(ControlRequestKind::Count(MetricsRequest {}), ANSWER)
+        let ControlMessageKind::Metrics(counted) = self
+            .ask(ControlRequestKind::Metrics(MetricsRequest {}), ANSWER)
             .await?
         else {
             return Err(unexpected_response());
@@ -239,7 +239,7 @@ impl ProxyProcessClient {
         limit: Duration,
     ) -> io::Result<ControlMessageKind> {
         let ask = ControlRequest {
-            asked: Some(request),
+            kind: Some(request),
         };
         let asking = async {
             send(&mut self.out, &ask).await?;

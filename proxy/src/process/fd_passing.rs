@@ -17,7 +17,7 @@ use rustix::net::{
 };
 
 use super::frames::{framed, invalid, unframed_length};
-use super::message::HandOver;
+use crate::control::HandOver;
 
 /// Number of sockets sent with one byte.
 const AT_ONCE: usize = 64;
@@ -49,7 +49,7 @@ pub(super) fn receive_sockets(
     from.read_exact(&mut frame)?;
     let what = HandOver::decode(&frame[..]).map_err(|why| invalid(&why.to_string()))?;
     let mut sockets = Vec::new();
-    while sockets.len() < what.lent.len() + 1 {
+    while sockets.len() < what.passed_sockets.len() + 1 {
         let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(AT_ONCE))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut byte = [0];

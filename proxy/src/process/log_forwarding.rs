@@ -14,7 +14,7 @@ use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::message::{self as wire, LogLineMessage};
+use crate::control::{self, LogLineMessage};
 
 /// Maximum number of queued lines; the oldest is dropped for a new one.
 pub(super) const LINES_MAX: usize = 1_000;
@@ -73,7 +73,7 @@ impl LogForwarder {
                 level: "warn".to_owned(),
                 message: "log lines of the proxy process were dropped while no agent was connected"
                     .to_owned(),
-                fields: vec![wire::NameValue {
+                fields: vec![control::NameValue {
                     name: "lines".to_owned(),
                     value: lost.to_string(),
                 }],
@@ -172,11 +172,13 @@ impl LineVisitor<'_> {
             FIELDS => self
                 .0
                 .fields
-                .extend(packed_fields(&value).map(|(name, value)| wire::NameValue {
-                    name: name.to_owned(),
-                    value: value.to_owned(),
-                })),
-            name => self.0.fields.push(wire::NameValue {
+                .extend(
+                    packed_fields(&value).map(|(name, value)| control::NameValue {
+                        name: name.to_owned(),
+                        value: value.to_owned(),
+                    }),
+                ),
+            name => self.0.fields.push(control::NameValue {
                 name: name.to_owned(),
                 value,
             }),

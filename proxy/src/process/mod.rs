@@ -5,28 +5,16 @@
 //! first has it replaced: it starts the agent's build, which takes over its sockets and its snapshot. If that fails,
 //! the old process stays in use, and ignores fields of messages that it does not know.
 //!
-//! Owns: the protocol between the two (`message`, `convert`, `requests`), the process's main loop ([`serve()`]), the
+//! Owns: the framing of the messages between the two (`proto/control.proto`), the process's main loop ([`serve()`]), the
 //! takeover by a newer process without closing a connection (`takeover`, `fd_passing`), forwarding of its log to the
 //! agent (`log_forwarding`), and the agent's side of the connection ([`ProxyProcessClient`], [`start()`]).
 //! Never: decides when a process is started or replaced (`weft_mesh` does), or interprets a snapshot: the same
 //! [`data_plane`](crate::data_plane) applies it as within an agent.
 
 mod client;
-mod convert;
-mod convert_egress;
-mod convert_external;
-mod convert_gateway;
-mod convert_http;
-mod convert_jwt;
-mod convert_passthrough;
 mod fd_passing;
 mod frames;
 mod log_forwarding;
-mod message;
-mod message_egress;
-mod message_gateway;
-mod message_passthrough;
-mod route_message;
 mod serve;
 mod start;
 mod takeover;

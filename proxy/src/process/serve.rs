@@ -20,16 +20,16 @@ use weft_proto::clock::Clock;
 use super::client::ProxyProcessClient;
 use super::frames::{ControlFrames, invalid, send};
 use super::log_forwarding::{LINES_MAX, LogForwarder};
-use super::message::{
+use super::takeover::ProcessStartup;
+use super::{RUNNING, build, start};
+use crate::control::{
     ApplyRequest, ApplyResult, CommandResult, ControlMessage, ControlMessageKind, ControlRequest,
     ControlRequestKind, MetricsMessage, ProxyProcessStatus, UnknownRequest,
 };
-use super::takeover::ProcessStartup;
-use super::{RUNNING, build, convert_http, start};
-use crate::access_log::line_queue::LineQueue;
 use crate::data_plane::{DataPlane, SnapshotFault};
-use crate::snapshot::ProxySnapshot;
-use crate::telemetry::ProxyMetrics;
+use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::telemetry::ProxyMetrics;
+use crate::plan::ProxySnapshot;
 
 /// Interval at which the process checks whether to end.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -122,7 +122,7 @@ pub(super) struct ProxyServer {
     pub(super) successor: Option<Child>,
     /// The last [`ApplyRequest`], encoded; empty: none yet.
     pub(super) applied: Vec<u8>,
-    pub(super) good_until: i64,
+    pub(super) valid_until: i64,
     /// Whether a service manager also listens on the control socket. No other process can be reached there while this
     /// one runs.
     pub(super) is_managed: bool,
@@ -157,7 +157,7 @@ impl ProxyServer {
             counted_before: ProxyMetrics::default(),
             successor: None,
             applied: Vec::new(),
-            good_until: 0,
+            valid_until: 0,
             is_managed: false,
             is_draining: false,
             has_drain_limit: false,
@@ -188,10 +188,10 @@ impl ProxyServer {
                     Ok(None) => self.send_message(ControlMessageKind::Unknown(UnknownRequest {})).await,
                     Err(ControlConnectionClosed) => self.disconnect_agent(),
                 },
-                line = self.lines.next(), if greeted => self.send_message(ControlMessageKind::Line(line)).await,
+                line = self.lines.next(), if greeted => self.send_message(ControlMessageKind::LogLine(line)).await,
                 batch = &mut gathered, if greeted => {
                     gathered = Box::pin(outbox.next());
-                    self.send_message(ControlMessageKind::Written(convert_http::written_out(batch))).await;
+                    self.send_message(ControlMessageKind::AccessLog(crate::control::AccessLogLines::from(batch))).await;
                 }
                 _ = terminate.recv() => {
                     self.end(DRAIN_TIMEOUT).await;
@@ -254,7 +254,7 @@ impl ProxyServer {
                 if let Some(link) = &mut self.link {
                     link.greeted = true;
                 }
-                ControlMessageKind::Here(self.status())
+                ControlMessageKind::Status(self.status())
             }
             ControlRequestKind::Apply(apply) => match self.apply(apply).await {
                 Ok((index, faults)) => ControlMessageKind::Applied(ApplyResult {
@@ -263,7 +263,7 @@ impl ProxyServer {
                 }),
                 Err(why) => {
                     tracing::error!(reason = "proxy.snapshot", error = %why, "cannot decode the agent's snapshot");
-                    let fault = super::message::FaultMessage {
+                    let fault = crate::control::FaultMessage {
                         reason: "proxy.snapshot".to_owned(),
                         detail: why.to_string(),
                         ..Default::default()
@@ -274,7 +274,7 @@ impl ProxyServer {
                     })
                 }
             },
-            ControlRequestKind::Count(_) => ControlMessageKind::Counted(self.count().await),
+            ControlRequestKind::Metrics(_) => ControlMessageKind::Metrics(self.count().await),
             ControlRequestKind::Drain(drain) => {
                 let within = Duration::from_millis(drain.within_millis);
                 match drain.oldest {
@@ -292,7 +292,7 @@ impl ProxyServer {
                 break;
             }
             let Some(line) = self.lines.take() else { break };
-            self.send_message(ControlMessageKind::Line(line)).await;
+            self.send_message(ControlMessageKind::LogLine(line)).await;
         }
         self.send_message(response).await;
     }
@@ -317,7 +317,7 @@ impl ProxyServer {
     ) -> io::Result<(u64, Vec<SnapshotFault>)> {
         // An agent that has just started does not know the certificates yet.
         let apply = ApplyRequest {
-            good_until: apply.good_until.max(self.good_until),
+            valid_until: apply.valid_until.max(self.valid_until),
             ..apply
         };
         let encoded = apply.encode_to_vec();
@@ -327,7 +327,7 @@ impl ProxyServer {
         {
             tracing::debug!(%error, "the previous proxy process has ended");
         }
-        self.good_until = apply.good_until;
+        self.valid_until = apply.valid_until;
         let snapshot: ProxySnapshot = apply.snapshot.unwrap_or_default().try_into()?;
         if self.is_draining
             && self.is_managed
@@ -456,7 +456,7 @@ impl ProxyServer {
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         // A draining process with a successor is configured by that one.
         let has_no_reason = is_crash_log_removed()
-            || (alone >= UNCONFIGURED_TIMEOUT && (self.is_draining || now > self.good_until));
+            || (alone >= UNCONFIGURED_TIMEOUT && (self.is_draining || now > self.valid_until));
         if has_no_reason && !std::mem::replace(&mut self.has_drain_limit, true) {
             self.end(DRAIN_TIMEOUT).await;
         }
@@ -468,11 +468,11 @@ impl ProxyServer {
             let mut counted = self.counted_here().await;
             counted.add(&self.counted_before);
             let batch = self.outbox.take();
-            self.send_message(ControlMessageKind::Written(convert_http::written_out(
-                batch,
-            )))
+            self.send_message(ControlMessageKind::AccessLog(
+                crate::control::AccessLogLines::from(batch),
+            ))
             .await;
-            self.send_message(ControlMessageKind::Last((&counted).into()))
+            self.send_message(ControlMessageKind::FinalMetrics((&counted).into()))
                 .await;
         }
     }
@@ -512,7 +512,7 @@ pub(super) async fn next_request(
         return std::future::pending().await;
     };
     match link.frames.next::<ControlRequest>().await {
-        Ok(Some(ask)) => Ok(ask.asked),
+        Ok(Some(ask)) => Ok(ask.kind),
         Ok(None) | Err(_) => Err(ControlConnectionClosed),
     }
 }

@@ -15,7 +15,7 @@ use rustix::process::{
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities, set_no_new_privs};
 
 use super::fd_passing;
-use super::message::HandOver;
+use crate::control::HandOver;
 
 /// Command line arguments of the proxy process.
 const VERB: [&str; 2] = ["proxy", "run"];

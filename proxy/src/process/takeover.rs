@@ -16,12 +16,12 @@ use tokio::time::timeout;
 
 use super::client::ProxyProcessClient;
 use super::frames::invalid;
-use super::message::{
+use super::serve::{ControlConnection, DRAIN_TIMEOUT, ProxyServer, TIME_LIMIT, next_request};
+use super::{fd_passing, start};
+use crate::control::{
     ApplyRequest, CommandResult, ControlMessageKind, ControlRequestKind, HandOver,
     PassedListenerMessage,
 };
-use super::serve::{ControlConnection, DRAIN_TIMEOUT, ProxyServer, TIME_LIMIT, next_request};
-use super::{convert, fd_passing, start};
 use crate::data_plane::DataPlane;
 use crate::shard::PassedListener;
 
@@ -60,7 +60,7 @@ impl ProcessStartup {
         let before = what.applied.map(|apply| {
             Ok::<_, io::Error>(PreviousProcess {
                 apply,
-                sockets: by_shard(what.lent, sockets)?,
+                sockets: by_shard(what.passed_sockets, sockets)?,
                 link,
             })
         });
@@ -73,12 +73,12 @@ impl ProcessStartup {
 }
 
 fn by_shard(
-    lent: Vec<PassedListenerMessage>,
+    passed_sockets: Vec<PassedListenerMessage>,
     sockets: Vec<OwnedFd>,
 ) -> io::Result<Vec<Vec<PassedListener>>> {
     let mut shards: Vec<Vec<PassedListener>> = Vec::new();
-    for (lent, socket) in lent.into_iter().zip(sockets) {
-        let shard = lent.shard as usize;
+    for (listener, socket) in passed_sockets.into_iter().zip(sockets) {
+        let shard = listener.shard as usize;
         // The sender has few shards, and lists them in order.
         if shard > shards.len() {
             return Err(invalid("the sockets are not in the order of their shards"));
@@ -87,7 +87,7 @@ fn by_shard(
             shards.push(Vec::new());
         }
         shards[shard].push(PassedListener {
-            address: convert::address(lent.address)?,
+            address: crate::config::address(listener.address)?,
             socket,
         });
     }
@@ -160,26 +160,29 @@ impl ProxyServer {
             );
             let _ = before.drain_oldest(DRAIN_TIMEOUT).await;
         }
-        let lent = self.plane.duplicate_listeners().await;
+        let passed_sockets = self.plane.duplicate_listeners().await;
         let control = control.as_fd().try_clone_to_owned()?;
         let mut hand_over = HandOver {
             applied: Some(
                 ApplyRequest::decode(&self.applied[..]).map_err(|why| invalid(&why.to_string()))?,
             ),
-            lent: Vec::new(),
+            passed_sockets: Vec::new(),
             is_managed: self.is_managed,
         };
-        for (shard, lent) in lent.iter().enumerate() {
+        for (shard, listeners) in passed_sockets.iter().enumerate() {
             hand_over
-                .lent
-                .extend(lent.iter().map(|lent| PassedListenerMessage {
+                .passed_sockets
+                .extend(listeners.iter().map(|listener| PassedListenerMessage {
                     shard: shard as u32,
-                    address: Some((&lent.address).into()),
+                    address: Some((&listener.address).into()),
                 }));
         }
         let (mut child, link) = start::successor(program)?;
         let giving = tokio::task::spawn_blocking(move || {
-            let sockets = lent.iter().flatten().map(|lent| lent.socket.as_fd());
+            let sockets = passed_sockets
+                .iter()
+                .flatten()
+                .map(|listener| listener.socket.as_fd());
             let sockets: Vec<_> = std::iter::once(control.as_fd()).chain(sockets).collect();
             fd_passing::send_sockets(&link, &hand_over, &sockets).map(|()| link)
         });

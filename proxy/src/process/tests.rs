@@ -22,37 +22,35 @@ use weft_proto::v1;
 use self::gateway_plans::{external_service, gateway_port};
 use self::plan_parts::{hashes, http, jwt_provider, route, test};
 use super::client::{InheritedState, ProxyProcessClient};
+use super::fd_passing;
 use super::frames::{ControlFrames, send};
 use super::log_forwarding::LogForwarder;
-use super::message::{
-    self as wire, ControlRequest, ControlRequestKind, HandOver, PassedListenerMessage,
-};
 use super::serve::ProxyServer;
-use super::{convert, convert_http, fd_passing};
-use crate::access_log::line_queue::{LineBatch, LineDestination};
-use crate::access_log::{AccessLogPlan, LogFormatPlan};
 use crate::balance::{BalancingPolicy, OutlierDetection};
-use crate::called_paths::CalledPaths;
 use crate::config::{
     DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress, UnderscoreHeaders,
 };
+use crate::control::{self, ControlRequest, ControlRequestKind, HandOver, PassedListenerMessage};
 use crate::egress::{EgressDestination, EgressPlan, OutsideCallCounts, OutsideHost};
-use crate::http::changes::HeaderChanges;
-use crate::http::fault::{AbortFault, DelayFault, RouteFaultPlan};
-use crate::http::mirror::MirrorPlan;
+use crate::filter::fault::{AbortFault, DelayFault, RouteFaultPlan};
+use crate::filter::headers::HeaderChanges;
+use crate::filter::mirror::MirrorPlan;
+use crate::filter::rate::RateLimitPlan;
+use crate::filter::retry::{RetryCondition, RouteRetryPolicy};
 use crate::http::path::{EscapedSlashes, PathNormalization};
-use crate::http::rate::RateLimitPlan;
-use crate::http::retry::{RetryCondition, RouteRetryPolicy};
 use crate::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
 use crate::jwt::{JwtProviderPlan, PayloadForwarding, ProviderKeysPlan, TokenLocation};
-use crate::snapshot::{
+use crate::observe::access_log::line_queue::{LineBatch, LineDestination};
+use crate::observe::access_log::{AccessLogPlan, LogFormatPlan};
+use crate::observe::called_paths::CalledPaths;
+use crate::observe::telemetry::{
+    MirrorMetrics, PairMetrics, ProxyMetrics, RequestMetrics, ServicePair, TrafficDirection,
+};
+use crate::observe::trace::TracePlan;
+use crate::plan::{
     BranchLimits, BranchPlan, EndpointPlan, InboundPlan, LeafPlan, MeshTrust, PeerTrustPlan,
     ProxySnapshot, RoutePlan, RouteResponse, ServicePlan, SplitPlan, TargetPlan, UpstreamPlan,
 };
-use crate::telemetry::{
-    MirrorMetrics, PairMetrics, ProxyMetrics, RequestMetrics, ServicePair, TrafficDirection,
-};
-use crate::trace::TracePlan;
 
 fn snapshot() -> ProxySnapshot {
     let domain = TrustDomain::parse("1.consul").unwrap();
@@ -228,14 +226,14 @@ fn snapshot() -> ProxySnapshot {
 #[test]
 fn a_snapshot_arrives_as_it_was() {
     for sent in [ProxySnapshot::default(), snapshot()] {
-        let arrived = ProxySnapshot::try_from(wire::SnapshotMessage::from(&sent)).unwrap();
+        let arrived = ProxySnapshot::try_from(control::SnapshotMessage::from(&sent)).unwrap();
         assert_eq!(arrived, sent);
     }
 }
 
 #[test]
 fn a_process_that_knows_no_named_ports_finds_nobody_to_call() {
-    let sent = wire::SnapshotMessage::from(&snapshot());
+    let sent = control::SnapshotMessage::from(&snapshot());
     let targets = &sent.services[0].upstreams[0].branches[0].targets;
     let endpoints = targets.iter().map(|target| target.endpoints.len());
     assert_eq!(endpoints.collect::<Vec<_>>(), [1, 0, 1, 1, 1]);
@@ -243,7 +241,7 @@ fn a_process_that_knows_no_named_ports_finds_nobody_to_call() {
 
 #[test]
 fn a_process_that_verifies_no_tokens_forwards_no_request_that_needs_one() {
-    let sent = wire::SnapshotMessage::from(&snapshot());
+    let sent = control::SnapshotMessage::from(&snapshot());
     let mut routes = sent.services[0].upstreams[0].routes.iter();
     let guarded = routes.find(|route| route.guard.is_some()).unwrap();
     assert_eq!(guarded.response.as_ref().unwrap().status, 404);
@@ -278,20 +276,23 @@ fn lines_of_the_access_log_arrive_where_they_belong() {
             form,
             share: 1,
         };
-        assert_eq!(convert_http::log_in(convert_http::log_out(&plan)), plan);
+        assert_eq!(
+            AccessLogPlan::from(control::AccessLogMessage::from(&plan)),
+            plan
+        );
         let batch = LineBatch {
             parts: vec![(sink, b"a line\n".to_vec())],
             lines: 1,
             lost: 2,
         };
-        let arrived = convert_http::written_in(convert_http::written_out(batch.clone()));
+        let arrived = LineBatch::from(control::AccessLogLines::from(batch.clone()));
         assert_eq!(arrived, batch);
     }
 }
 
 #[test]
 fn what_cannot_be_read_says_what_it_was() {
-    let mut odd = wire::SnapshotMessage::from(&snapshot());
+    let mut odd = control::SnapshotMessage::from(&snapshot());
     odd.services[0].inbound.as_mut().unwrap().bind = "nowhere".to_owned();
     let why = ProxySnapshot::try_from(odd).unwrap_err().to_string();
     assert!(why.contains("nowhere"), "{why}");
@@ -344,7 +345,7 @@ fn counts_arrive_as_they_were() {
         denied: 2,
     };
     sent.outside.add(&host, counts);
-    let arrived = ProxyMetrics::from(wire::MetricsMessage::from(&sent));
+    let arrived = ProxyMetrics::from(control::MetricsMessage::from(&sent));
     assert_eq!(arrived.pairs(), sent.pairs());
     assert_eq!(arrived.handshakes, sent.handshakes);
     assert_eq!(arrived.outside, sent.outside);
@@ -356,7 +357,7 @@ fn an_ask_in_pieces_is_whole_and_one_of_a_later_version_is_none() {
         let (mut ours, theirs) = tokio::io::duplex(3);
         let mut frames = ControlFrames::new(theirs);
         let ask = ControlRequest {
-            asked: Some(ControlRequestKind::Apply(wire::ApplyRequest {
+            kind: Some(ControlRequestKind::Apply(control::ApplyRequest {
                 snapshot: Some((&snapshot()).into()),
                 ..Default::default()
             })),
@@ -377,7 +378,7 @@ fn an_ask_in_pieces_is_whole_and_one_of_a_later_version_is_none() {
             );
             assert_eq!(
                 frames.next::<ControlRequest>().await.unwrap(),
-                Some(ControlRequest { asked: None })
+                Some(ControlRequest { kind: None })
             );
             assert_eq!(frames.next::<ControlRequest>().await.unwrap(), None);
         };
@@ -401,7 +402,7 @@ fn listening_sockets_go_to_another_process_with_who_waits_at_them() {
     });
     let what = HandOver {
         applied: None,
-        lent: lent.collect(),
+        passed_sockets: lent.collect(),
         is_managed: false,
     };
     let mut waiting = TcpStream::connect(addresses[99]).unwrap();
@@ -411,7 +412,7 @@ fn listening_sockets_go_to_another_process_with_who_waits_at_them() {
     drop(sockets);
     let (arrived, _control, mut sockets) = fd_passing::receive_sockets(&to).unwrap();
     assert_eq!(arrived, what);
-    let last = convert::address(arrived.lent[98].address.clone()).unwrap();
+    let last = crate::config::address(arrived.passed_sockets[98].address.clone()).unwrap();
     assert_eq!(last, TcpOrUnixAddress::Tcp(addresses[99]));
     let last = TcpListener::from(sockets.remove(98));
     last.accept().unwrap().0.write_all(b"here").unwrap();
@@ -434,24 +435,24 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
         let running = tokio::task::spawn_local(async move { serving.run(control).await });
         let (read, mut write) = ours.into_split();
         let mut frames = ControlFrames::new(read);
-        let applied = wire::ApplyRequest {
+        let applied = control::ApplyRequest {
             snapshot: Some((&ProxySnapshot::default()).into()),
             memo: "mine".into(),
-            good_until: 3,
+            valid_until: 3,
         };
         // The last value does not exist in this version.
         let asks = [
-            Some(ControlRequestKind::Hello(wire::ControlHello::default())),
+            Some(ControlRequestKind::Hello(control::ControlHello::default())),
             Some(ControlRequestKind::Apply(applied.clone())),
-            Some(ControlRequestKind::Hello(wire::ControlHello::default())),
+            Some(ControlRequestKind::Hello(control::ControlHello::default())),
             None,
         ];
         let mut told = Vec::new();
-        for asked in asks {
-            send(&mut write, &ControlRequest { asked }).await.unwrap();
+        for kind in asks {
+            send(&mut write, &ControlRequest { kind }).await.unwrap();
             told.push(
                 frames
-                    .next::<wire::ControlMessage>()
+                    .next::<control::ControlMessage>()
                     .await
                     .unwrap()
                     .unwrap()
@@ -459,51 +460,51 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
                     .unwrap(),
             );
         }
-        let wire::ControlMessageKind::Here(here) = &told[0] else {
+        let control::ControlMessageKind::Status(here) = &told[0] else {
             panic!("{told:?}")
         };
         assert_eq!((here.build.as_str(), &here.applied), ("this", &None));
         assert_eq!(
             told[1],
-            wire::ControlMessageKind::Applied(wire::ApplyResult::default())
+            control::ControlMessageKind::Applied(control::ApplyResult::default())
         );
-        let wire::ControlMessageKind::Here(here) = &told[2] else {
+        let control::ControlMessageKind::Status(here) = &told[2] else {
             panic!("{told:?}")
         };
         assert_eq!(here.applied, Some(applied));
         assert_eq!(
             told[3],
-            wire::ControlMessageKind::Unknown(wire::UnknownRequest {})
+            control::ControlMessageKind::Unknown(control::UnknownRequest {})
         );
 
-        let line = wire::LogLineMessage {
+        let line = control::LogLineMessage {
             level: "warn".to_owned(),
             message: "connection refused".to_owned(),
             fields: Vec::new(),
         };
         let count = ControlRequest {
-            asked: Some(ControlRequestKind::Count(wire::MetricsRequest {})),
+            kind: Some(ControlRequestKind::Metrics(control::MetricsRequest {})),
         };
         send(&mut write, &count).await.unwrap();
         lines.push(line.clone());
-        let first = frames.next::<wire::ControlMessage>().await.unwrap();
-        let expected = wire::ControlMessageKind::Line(line);
+        let first = frames.next::<control::ControlMessage>().await.unwrap();
+        let expected = control::ControlMessageKind::LogLine(line);
         assert_eq!(first.unwrap().kind, Some(expected));
         let second = frames
-            .next::<wire::ControlMessage>()
+            .next::<control::ControlMessage>()
             .await
             .unwrap()
             .unwrap()
             .kind;
         assert_eq!(
             second,
-            Some(wire::ControlMessageKind::Counted(
-                wire::MetricsMessage::default()
+            Some(control::ControlMessageKind::Metrics(
+                control::MetricsMessage::default()
             ))
         );
 
         let drain = ControlRequest {
-            asked: Some(ControlRequestKind::Drain(wire::DrainRequest {
+            kind: Some(ControlRequestKind::Drain(control::DrainRequest {
                 within_millis: 1,
                 oldest: false,
             })),
@@ -518,10 +519,10 @@ fn serving() -> ProxyServer {
     ProxyServer::new("1", "this".to_owned(), clock, Arc::default())
 }
 
-fn apply_until(good_until: i64) -> wire::ApplyRequest {
-    wire::ApplyRequest {
+fn apply_until(valid_until: i64) -> control::ApplyRequest {
+    control::ApplyRequest {
         snapshot: Some((&snapshot()).into()),
-        good_until,
+        valid_until,
         ..Default::default()
     }
 }
@@ -530,9 +531,9 @@ fn apply_until(good_until: i64) -> wire::ApplyRequest {
 fn an_agent_that_knows_no_certificate_yet_takes_no_time_away() {
     crate::testing::run(async {
         let mut serving = serving();
-        for good_until in [3, 0] {
-            serving.apply(apply_until(good_until)).await.unwrap();
-            assert_eq!(serving.status().applied.unwrap().good_until, 3);
+        for valid_until in [3, 0] {
+            serving.apply(apply_until(valid_until)).await.unwrap();
+            assert_eq!(serving.status().applied.unwrap().valid_until, 3);
         }
     });
 }
@@ -544,7 +545,10 @@ fn a_managed_process_goes_on_when_services_come_while_it_ends() {
             let mut serving = serving();
             serving.is_managed = is_managed;
             serving.end(Duration::from_secs(30)).await;
-            serving.apply(wire::ApplyRequest::default()).await.unwrap();
+            serving
+                .apply(control::ApplyRequest::default())
+                .await
+                .unwrap();
             assert!(serving.is_draining, "no service came");
             serving.apply(apply_until(3)).await.unwrap();
             assert_eq!(serving.is_draining, !is_managed);
@@ -596,13 +600,13 @@ fn what_a_later_version_was_told_locks_nobody_out() {
             let mut applied = apply_until(3);
             let services = &mut applied.snapshot.as_mut().unwrap().services;
             services[0].inbound.as_mut().unwrap().bind = "of a later version".to_owned();
-            let here = wire::ProxyProcessStatus {
+            let here = control::ProxyProcessStatus {
                 pid: 7,
                 applied: Some(applied),
                 ..Default::default()
             };
-            let kind = Some(wire::ControlMessageKind::Here(here));
-            send(&mut write, &wire::ControlMessage { kind })
+            let kind = Some(control::ControlMessageKind::Status(here));
+            send(&mut write, &control::ControlMessage { kind })
                 .await
                 .unwrap();
         };

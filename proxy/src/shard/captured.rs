@@ -19,15 +19,15 @@ use super::drain::OutgoingHandle;
 use super::inbound::dial;
 use super::observability::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
-use crate::access_log::line_queue::LineDestination;
 use crate::app_socket::AppSocket;
 use crate::config::{
     CaptureListener, InboundListener, MeshService, OutboundListener, PlaintextPolicy,
     TcpOrUnixAddress,
 };
 use crate::egress::is_virtual;
+use crate::observe::access_log::line_queue::LineDestination;
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
-use crate::telemetry::{ServicePair, TrafficDirection};
 use crate::wire::ResetReason;
 
 /// Time for the agent to look up an address and to configure an upstream for it, or a route for a server name.

@@ -20,8 +20,8 @@ use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::config::{CaptureListener, MeshService, TcpOrUnixAddress};
 use crate::egress::{CalledHost, OutsideCallCounts, OutsideHost, observed_port};
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
-use crate::telemetry::{ServicePair, TrafficDirection};
 
 /// Time for the application to name the host, if that decides where the connection goes.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);

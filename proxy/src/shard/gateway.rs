@@ -24,7 +24,7 @@ use crate::app_socket::AppSocket;
 use crate::config::{GatewayPort, MeshService};
 use crate::gateway::host_table::normalized_host;
 use crate::gateway::proxy_protocol;
-use crate::telemetry::{ServicePair, TrafficDirection};
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::tls::handshake;
 
 /// Time for the PROXY protocol and the TLS handshake.

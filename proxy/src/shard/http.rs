@@ -53,17 +53,17 @@ use weft_catalog::request_conditions;
 
 use self::forwarded_headers::{FORWARDED_PROTO, ForwardedHeaders};
 use super::NO_PORT;
-use crate::access_log::LoggedRequest;
 use crate::config::{HttpSettings, NO_INTENTIONS, UnderscoreHeaders};
+use crate::filter::retry::AttemptFailure;
 use crate::http::exchange::{ExchangeError, HttpConnection};
 use crate::http::head::{
     BodyLength, HeaderLine, KnownHeader, MessageRefusal, RequestHead, RequestSummary,
 };
 use crate::http::http2::{Http2Connection, PREFACE};
 use crate::http::path::{self, PathNormalization};
-use crate::http::retry::AttemptFailure;
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::http::{connection_timer, forward};
+use crate::observe::access_log::LoggedRequest;
 use crate::relay::RelayStream;
 
 pub(super) use inbound::APPLICATION_IDLE_SECONDS;

@@ -34,9 +34,9 @@ use crate::config::{
 };
 use crate::http::client_cert;
 use crate::http::exchange::HttpConnection;
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
 use crate::task::spawn_boxed;
-use crate::telemetry::{ServicePair, TrafficDirection};
 use crate::tls::DirectTlsStream;
 use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{AcceptStream, ConnectionOutcome, Tunnel, TunnelSide};

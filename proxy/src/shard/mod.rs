@@ -53,16 +53,16 @@ pub use self::listen::ListenerFailure;
 use self::listen::ShardListeners;
 use self::pool::{SharedTunnelPool, TunnelKey, TunnelPool};
 pub(crate) use self::ports::SharedPorts;
-use crate::access_log::line_queue::LineQueue;
 use crate::balance::{Endpoint, RoundRobinCursor};
 use crate::config::{
     ConcurrencyLimit, MeshService, NO_INTENTIONS, RunningConfig, TcpOrUnixAddress,
 };
 use crate::jwt::VerifiedTokenCache;
-use crate::observed::ObservationWriter;
+use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::telemetry::{ProxyMetrics, ServicePair};
+use crate::observe::writer::ObservationWriter;
 use crate::relay::RelayHandle;
 use crate::task::spawn_runtime;
-use crate::telemetry::{ProxyMetrics, ServicePair};
 use crate::tls::ProxyTls;
 use crate::tunnel::{ShardClock, Tunnel};
 use crate::wire::ResetReason;

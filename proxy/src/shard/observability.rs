@@ -10,11 +10,11 @@ use weft_proto::ids::UnixMillis;
 use super::http::ParsedRequest;
 use super::records::{self, FinishedRequest};
 use super::{AuthenticatedCaller, ProxyShard, RefusalCause};
-use crate::access_log::AccessRecord;
-use crate::access_log::logged_value::LoggedAddress;
 use crate::config::MeshService;
-use crate::telemetry::ServicePair;
-use crate::trace::TraceContext;
+use crate::observe::access_log::AccessRecord;
+use crate::observe::access_log::logged_value::LoggedAddress;
+use crate::observe::telemetry::ServicePair;
+use crate::observe::trace::TraceContext;
 use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
 

@@ -21,8 +21,8 @@ use crate::balance::{Endpoint, EndpointFailure, EndpointKey, EndpointState};
 use crate::config::{
     MeshService, OutboundListener, TcpOrUnixAddress, UpstreamBranch, UpstreamTarget,
 };
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
-use crate::telemetry::{ServicePair, TrafficDirection};
 use crate::tls::DirectTlsStream;
 use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{ConnectionOutcome, Tunnel, TunnelSide};

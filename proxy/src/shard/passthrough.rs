@@ -15,13 +15,13 @@ use tokio::time::timeout;
 use super::drain::OutgoingHandle;
 use super::external::ExternalConnection;
 use super::{ProxyShard, RefusalCause};
-use crate::access_log::line_queue::LineDestination;
 use crate::app_socket::AppSocket;
 use crate::balance::Endpoint;
 use crate::config::{PassthroughGateway, PassthroughRoute};
-use crate::passthrough_plan::split_instance;
+use crate::observe::access_log::line_queue::LineDestination;
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
+use crate::plan::passthrough::split_instance;
 use crate::relay::{ConnectionRelay, RelayHandle};
-use crate::telemetry::{ServicePair, TrafficDirection};
 use crate::tls::handshake;
 use crate::wire::ResetReason;
 

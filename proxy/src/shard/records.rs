@@ -12,11 +12,12 @@ use weft_proto::v1;
 
 use super::http::ParsedRequest;
 use super::{ProxyShard, RefusalCause};
-use crate::access_log::AccessRecord;
 use crate::config::{AUDITED, MeshService, NO_INTENTIONS};
-use crate::request_tap::CandidateTaps;
-use crate::telemetry::{ServicePair, TrafficDirection};
-use crate::trace::{self, TraceContext};
+use crate::observe::access_log::AccessRecord;
+use crate::observe::request_tap::CandidateTaps;
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
+use crate::observe::trace;
+use crate::observe::trace::TraceContext;
 use crate::wire::ResetReason;
 
 /// Maximum number of decisions in a trail.

@@ -22,7 +22,7 @@ use crate::config::{
     CaptureListener, ConcurrencyLimit, InboundListener, OutboundListener, PlaintextPolicy,
     TcpOrUnixAddress, UpstreamTarget,
 };
-use crate::telemetry::TrafficDirection;
+use crate::observe::telemetry::TrafficDirection;
 pub(super) use crate::testing::{CLUSTER, TestMesh};
 
 const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;

@@ -10,7 +10,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::provider;
-use crate::external_plan::ClientCertificatePlan;
+use crate::plan::external::ClientCertificatePlan;
 
 /// Trusted authorities of services outside the mesh. Many services may trust the same large bundle, which is parsed once.
 #[derive(Debug, Default)]

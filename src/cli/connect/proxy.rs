@@ -19,7 +19,7 @@ use weft_config::runtime::{LogConfig, MinimumLogLevel};
 use weft_mesh::standalone::StandaloneProxy;
 use weft_proto::clock::SystemClock;
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
-use weft_proxy::snapshot::ProxySnapshot;
+use weft_proxy::plan::ProxySnapshot;
 
 use super::agent_feed::{AgentFeed, FeedTopic, FeedUpdate};
 use super::flags::{DescribedProxy, UpstreamFlag};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use weft_proto::v1;
 use weft_proxy::config::AUDITED;
-use weft_proxy::telemetry::{REQUEST_BOUNDS_MICROS, RequestMetrics};
+use weft_proxy::observe::telemetry::{REQUEST_BOUNDS_MICROS, RequestMetrics};
 
 /// Length of the steps in which agents count.
 pub(super) const STEP_SECONDS: u64 = 15;

@@ -13,8 +13,8 @@ use weft_identity::server_pair::check_server_pair;
 use weft_identity::{CertificateFields, SealedText, Secret};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
-use weft_proxy::gateway_plan::GatewayCertificatePlan;
-use weft_proxy::snapshot::ServicePlan;
+use weft_proxy::plan::ServicePlan;
+use weft_proxy::plan::gateway::GatewayCertificatePlan;
 
 use super::certificate_files::{CertificateFiles, CertificatePair, CertificatePaths};
 use crate::leaf_certificates::LeafWithKey;

@@ -17,10 +17,10 @@ use weft_catalog::peering::instance_label;
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{InstanceHealth, ServiceInstance};
 use weft_proto::v1;
-use weft_proxy::passthrough_plan::{
+use weft_proxy::plan::ServicePlan;
+use weft_proxy::plan::passthrough::{
     PassthroughEndpointPlan, PassthroughPlan, PassthroughRoutePlan,
 };
-use weft_proxy::snapshot::ServicePlan;
 
 use super::pending_data::PendingData;
 use crate::chain::DiscoveryTarget;

@@ -15,10 +15,10 @@ use weft_catalog::gateway::{BoundHost, BoundLimits, BoundListener, BoundService,
 use weft_identity::CertificateFields;
 use weft_proxy::balance::OutlierDetection;
 use weft_proxy::config::{HttpSettings, TcpOrUnixAddress};
-use weft_proxy::gateway_plan::{
+use weft_proxy::plan::gateway::{
     GatewayCertificatePlan, GatewayHostPlan, GatewayListenerPlan, GatewayPortPlan, GatewayTlsPlan,
 };
-use weft_proxy::snapshot::{
+use weft_proxy::plan::{
     BranchLimits, BranchPlan, LeafPlan, RoutePlan, RouteResponse, UpstreamPlan,
 };
 

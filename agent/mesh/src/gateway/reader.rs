@@ -12,7 +12,7 @@ use weft_catalog::gateway::bind::{CertificateState, GatewayFacts, bind};
 use weft_catalog::gateway::{BoundGateway, BoundRule};
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1;
-use weft_proxy::gateway_plan::AcmeAnswersPlan;
+use weft_proxy::plan::gateway::AcmeAnswersPlan;
 
 use super::certificates::{CertificateUse, GatewayCertificates, UsableCertificate, WantedKeys};
 use crate::chain::{self, DiscoveryChain, DiscoveryTarget};

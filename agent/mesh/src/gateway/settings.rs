@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value};
 use weft_proto::v1;
-use weft_proxy::gateway_plan::ClientAddressPlan;
+use weft_proxy::plan::gateway::ClientAddressPlan;
 
 use crate::cluster_place::GatewayMode;
 use crate::compile::OpaqueSettings;

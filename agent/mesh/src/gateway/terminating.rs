@@ -20,7 +20,7 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh::default_port;
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1;
-use weft_proxy::external_plan::{
+use weft_proxy::plan::external::{
     ClientCertificatePlan, ExternalInstancePlan, ExternalServicePlan, ExternalTlsPlan,
 };
 

@@ -15,7 +15,7 @@ use weft_outbound::{AddressPolicy, HttpProviderClient};
 use weft_proto::clock::SystemClock;
 use weft_proto::v1::stamped::Command;
 use weft_proxy::config::HttpSettings;
-use weft_proxy::snapshot::UpstreamPlan;
+use weft_proxy::plan::UpstreamPlan;
 
 use super::*;
 use crate::leaf_certificates::GatewayKeys;

@@ -17,7 +17,7 @@ use weft_catalog::view::ViewTopic;
 use weft_catalog::{InstanceHealth, ServiceInstance, StateReader};
 use weft_identity::ca::TrustDomain;
 use weft_proto::v1::{self, PeeringStage};
-use weft_proxy::snapshot::{MeshTrust, PeerTrustPlan};
+use weft_proxy::plan::{MeshTrust, PeerTrustPlan};
 
 use super::{CatalogInputReader, cut_offs, with_entry_problems};
 use crate::chain::{self, DiscoveryChain, DiscoveryTarget};

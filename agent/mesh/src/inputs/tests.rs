@@ -4,7 +4,7 @@ use weft_catalog::Catalog;
 use weft_catalog::peering::exported_service;
 use weft_proto::v1::peering_command::Change;
 use weft_proto::v1::stamped::Command;
-use weft_proxy::snapshot::TargetPlan;
+use weft_proxy::plan::TargetPlan;
 
 use super::*;
 use crate::compile::ProxyInputs;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use weft_local::LocalService;
 use weft_proto::v1;
-use weft_proxy::snapshot::ServicePlan;
+use weft_proxy::plan::ServicePlan;
 
 use super::{MeshReconciler, inherited_plan};
 use crate::compiled_mesh::CompiledMesh;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_proxy::snapshot::{PeerTrustPlan, ServicePlan, TargetPlan};
+use weft_proxy::plan::{PeerTrustPlan, ServicePlan, TargetPlan};
 
 use super::{CatalogInputs, CompiledMesh, MeshReconciler};
 use crate::cluster_place::ClusterPlace;

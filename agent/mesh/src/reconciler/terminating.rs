@@ -13,7 +13,7 @@ use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_local::LocalService;
 use weft_proto::v1;
 use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
-use weft_proxy::snapshot::ServicePlan;
+use weft_proxy::plan::ServicePlan;
 
 use super::{MeshReconciler, inherited_plan};
 use crate::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};

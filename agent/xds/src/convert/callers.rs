@@ -22,7 +22,7 @@ use weft_catalog::intention::{
 };
 use weft_identity::ca::SpiffeId;
 use weft_proxy::http::path::EscapedSlashes;
-use weft_proxy::snapshot::InboundPlan;
+use weft_proxy::plan::InboundPlan;
 
 use super::EnvoyResources;
 use super::caller_set::CallerSet;

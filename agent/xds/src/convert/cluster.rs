@@ -33,7 +33,7 @@ use envoy_types::pb::google::protobuf::{Any, Struct, Value};
 use envoy_types::util::pack_any;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::HttpSettings;
-use weft_proxy::snapshot::{BranchPlan, InboundPlan, TargetPlan, UpstreamPlan};
+use weft_proxy::plan::{BranchPlan, InboundPlan, TargetPlan, UpstreamPlan};
 
 use super::short_forms::{address, boolean, number, same_stream, socket_address, time};
 use super::tls::TlsMaterial;

@@ -27,7 +27,7 @@ use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
 use weft_proxy::config::{HttpSettings, TcpOrUnixAddress, UnderscoreHeaders};
 use weft_proxy::http::path::EscapedSlashes;
-use weft_proxy::snapshot::{InboundPlan, UpstreamPlan};
+use weft_proxy::plan::{InboundPlan, UpstreamPlan};
 
 use super::callers::{CallerAccess, no_access};
 use super::cluster::APPLICATION;

@@ -23,7 +23,7 @@ use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
 use weft_mesh::{ProblemSeverity, ProxyProblem};
 use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
-use weft_proxy::snapshot::{InboundPlan, MeshTrust, ServicePlan, UpstreamPlan};
+use weft_proxy::plan::{InboundPlan, MeshTrust, ServicePlan, UpstreamPlan};
 
 use self::callers::CallerAccess;
 use self::tls::TlsMaterial;

@@ -30,11 +30,12 @@ use envoy_types::pb::envoy::r#type::v3::TokenBucket;
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
 use weft_catalog::config_entry::routing::HttpMatch;
-use weft_proxy::http::changes::HeaderChanges;
-use weft_proxy::http::rate::RateLimitPlan;
-use weft_proxy::http::retry::RouteRetryPolicy;
-use weft_proxy::http::route::{HashedPart, RequestHashPolicy, is_rewrite};
-use weft_proxy::snapshot::{InboundPlan, RoutePlan, SplitPlan, UpstreamPlan};
+use weft_proxy::filter::headers::HeaderChanges;
+use weft_proxy::filter::rate::RateLimitPlan;
+use weft_proxy::filter::retry::RouteRetryPolicy;
+use weft_proxy::filter::rewrite::is_rewrite;
+use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
+use weft_proxy::plan::{InboundPlan, RoutePlan, SplitPlan, UpstreamPlan};
 
 use super::cluster::APPLICATION;
 use super::route_match::{any_path, route_match};

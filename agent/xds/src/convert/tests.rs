@@ -28,7 +28,7 @@ use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::{DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress};
-use weft_proxy::snapshot::{
+use weft_proxy::plan::{
     BranchPlan, EndpointPlan, InboundPlan, LeafPlan, MeshTrust, RoutePlan, ServicePlan, SplitPlan,
     TargetPlan, UpstreamPlan,
 };

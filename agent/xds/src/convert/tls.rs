@@ -17,7 +17,7 @@ use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
 use envoy_types::pb::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use envoy_types::util::pack_any;
 use weft_identity::ca::SpiffeId;
-use weft_proxy::snapshot::{LeafPlan, MeshTrust, TargetPlan};
+use weft_proxy::plan::{LeafPlan, MeshTrust, TargetPlan};
 
 use super::short_forms::{boolean, inline, text_matcher, tls_socket};
 

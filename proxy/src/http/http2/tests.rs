@@ -8,7 +8,7 @@ use tokio::task::spawn_local;
 
 use super::*;
 
-use crate::http::changes::HeaderChanges;
+use crate::filter::headers::HeaderChanges;
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::head::RequestHead;
 use crate::http::parsed_heads::ParsedHeads as _;

@@ -1,10 +1,10 @@
 //! Ports of gateways and services outside the mesh, as they are sent to the proxy process.
 
 use super::*;
-use crate::external_plan::{
+use crate::plan::external::{
     ClientCertificatePlan, ExternalInstancePlan, ExternalServicePlan, ExternalTlsPlan,
 };
-use crate::gateway_plan::{
+use crate::plan::gateway::{
     AcmeAnswersPlan, ClientAddressPlan, GatewayCertificatePlan, GatewayHostPlan,
     GatewayListenerPlan, GatewayPortPlan, GatewayTlsPlan,
 };
@@ -76,7 +76,7 @@ pub(super) fn external_service() -> ExternalServicePlan {
 
 #[test]
 fn a_process_that_verifies_no_clients_has_no_certificate_for_them() {
-    let sent = wire::SnapshotMessage::from(&snapshot());
+    let sent = control::SnapshotMessage::from(&snapshot());
     let services = sent.services.iter();
     let listeners = services.flat_map(|service| &service.gateway_ports);
     let listeners = listeners.flat_map(|port| &port.listeners);

@@ -28,13 +28,13 @@ use super::token_tests::corp;
 use crate::balance::{BalancingPolicy, OutlierDetection};
 use crate::config::TcpOrUnixAddress;
 use crate::data_plane::{DataPlane, SnapshotFault};
-use crate::gateway_plan::{
+use crate::http::head::{BodyLength, RequestSummary, ResponseHead};
+use crate::jwt::test_key::TestKey;
+use crate::plan::gateway::{
     AcmeAnswersPlan, ClientAddressPlan, GatewayCertificatePlan, GatewayHostPlan,
     GatewayListenerPlan, GatewayPortPlan, GatewayTlsPlan,
 };
-use crate::http::head::{BodyLength, RequestSummary, ResponseHead};
-use crate::jwt::test_key::TestKey;
-use crate::snapshot::{
+use crate::plan::{
     BranchLimits, BranchPlan, EndpointPlan, ProxySnapshot, RoutePlan, RouteResponse, ServicePlan,
     TargetPlan, UpstreamPlan,
 };

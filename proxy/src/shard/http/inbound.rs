@@ -23,11 +23,11 @@ use super::{
     ExchangeFailure, HttpTransport, IdleConnections, ParsedRequest, REASON, find_open, finish,
     is_http2, refuse,
 };
-use crate::access_log::AccessRecord;
 use crate::config::{
     AUDITED, ConcurrencyPermit, HttpSettings, InboundListener, MeshService, RunningConfig,
     TcpOrUnixAddress,
 };
+use crate::filter::retry::AttemptFailure;
 use crate::http::exchange::{
     ExchangeError, ExchangeOutcome, HttpConnection, MessageTransfer, ReceivedResponse,
     ResponseTimeouts, exchange,
@@ -35,13 +35,13 @@ use crate::http::exchange::{
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::http2::{self, Http2Connection};
 use crate::http::parsed_heads::ForwardedResponse;
-use crate::http::retry::AttemptFailure;
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::jwt::VerifiedTokens;
+use crate::observe::access_log::AccessRecord;
+use crate::observe::telemetry::ServicePair;
+use crate::observe::trace::{TRACESTATE, TraceContext};
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
 use crate::task::spawn_boxed;
-use crate::telemetry::ServicePair;
-use crate::trace::{TRACESTATE, TraceContext};
 
 /// Seconds for which idle connections to applications are kept: less than the idle timeout of any common server.
 pub(in super::super) const APPLICATION_IDLE_SECONDS: u32 = 4;

@@ -1,6 +1,6 @@
 //! Delays and errors that a route injects into its requests on purpose.
 //!
-//! Owns: the wait, and the error response. Never: decides which requests get a fault; [`crate::http::fault`] does.
+//! Owns: the wait, and the error response. Never: decides which requests get a fault; [`crate::filter::fault`] does.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::super::ProxyShard;
 use super::ErrorResponse;
 use super::request_retries::{RequestOutcome, RoutedRequest};
+use crate::filter::fault::{FAULT_ABORT, FAULT_DELAY};
 use crate::http::exchange::HttpConnection;
-use crate::http::fault::{FAULT_ABORT, FAULT_DELAY};
 use crate::relay::RelayStream;
 
 impl ProxyShard {

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use super::super::tests::{CLUSTER, Node, TestMesh};
 use super::route_tests::route;
 use super::tests::{ALLOW_WEB, application, ask, node};
-use crate::http::mirror::MirrorPlan;
-use crate::telemetry::MirrorMetrics;
+use crate::filter::mirror::MirrorPlan;
+use crate::observe::telemetry::MirrorMetrics;
 use crate::testing::run;
 
 /// An application that sends each request to the test. `status`: of its responses; `None`: it never responds.

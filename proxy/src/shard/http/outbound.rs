@@ -15,9 +15,9 @@ use crate::app_socket::AppSocket;
 use crate::config::{HttpSettings, MeshService, OutboundListener, RunningConfig};
 use crate::http::exchange::HttpConnection;
 use crate::http::http2;
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{RelayHandle, RelayStream};
 use crate::task::spawn_boxed;
-use crate::telemetry::{ServicePair, TrafficDirection};
 
 /// The client of a connection.
 #[derive(Clone)]

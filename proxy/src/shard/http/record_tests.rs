@@ -6,7 +6,7 @@ use super::super::tests::{CLUSTER, TestMesh, free};
 use super::route_tests::route;
 use super::tests::{ALLOW_WEB, Client, application, ask, node};
 use crate::config::AUDITED;
-use crate::snapshot::SplitPlan;
+use crate::plan::SplitPlan;
 use crate::testing::run;
 
 #[test]

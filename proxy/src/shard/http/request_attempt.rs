@@ -26,17 +26,17 @@ use super::{
 };
 use crate::balance::Endpoint;
 use crate::config::{MeshService, UpstreamTarget};
+use crate::filter::retry::AttemptFailure;
 use crate::http::exchange::{
     ExchangeError, HttpConnection, MessageTransfer, ReceivedResponse, exchange,
 };
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::http2::{self, Http2Connection};
 use crate::http::parsed_heads::ForwardedResponse;
-use crate::http::retry::AttemptFailure;
 use crate::http::spoken_protocol::{SpokenProtocol, WRONG_PROTOCOL};
 use crate::http::{client_cert, deadline};
+use crate::observe::telemetry::static_reason;
 use crate::relay::{RelayHandle, RelayStream};
-use crate::telemetry::static_reason;
 
 /// Seconds for which idle connections to other proxies are kept.
 pub(in super::super) const UPSTREAM_IDLE_SECONDS: u32 = 30;

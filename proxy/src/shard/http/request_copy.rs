@@ -24,12 +24,12 @@ use super::super::records::RequestNotes;
 use super::ParsedRequest;
 use super::request_retries::{DEFAULT_ROUTE, RoutedRequest};
 use crate::config::{ConcurrencyPermit, HttpSettings, MeshService};
+use crate::filter::fault::InjectedFault;
+use crate::filter::mirror::{MirrorPlan, shadow_head};
 use crate::http::exchange::HttpConnection;
-use crate::http::fault::InjectedFault;
-use crate::http::mirror::{MirrorPlan, shadow_head};
 use crate::jwt::VerifiedTokens;
+use crate::observe::telemetry::ServicePair;
 use crate::relay::RelayStream;
-use crate::telemetry::ServicePair;
 
 /// Maximum number of requests of a shard that are copied at once, from the beginning of the original on. Further ones
 /// are not mirrored.

@@ -32,23 +32,23 @@ use super::super::{ProxyShard, RefusalCause};
 use super::outbound::DownstreamClient;
 use super::request_copy::{MirrorPermit, MirroredBody};
 use super::{ConnectionReuse, ErrorResponse, HttpTransport, ParsedRequest, refuse};
-use crate::access_log::AccessRecord;
 use crate::balance::{Endpoint, EndpointFailure, EndpointKey};
 use crate::config::{
     ConcurrencyPermit, HttpSettings, MeshService, NO_INTENTIONS, OutboundListener, UpstreamBranch,
     UpstreamTarget,
 };
-use crate::http::changes::HeaderChanges;
+use crate::filter::fault::{FAULT_DELAY, InjectedFault};
+use crate::filter::headers::HeaderChanges;
+use crate::filter::retry::{AttemptFailure, RouteRetryPolicy};
 use crate::http::exchange::{ExchangeOutcome, HttpConnection, MessageTransfer, ResponseTimeouts};
-use crate::http::fault::{FAULT_DELAY, InjectedFault};
 use crate::http::header_variables::HeaderVariables;
-use crate::http::retry::{AttemptFailure, RouteRetryPolicy};
 use crate::http::route::{self, NewCookie, RequestHashPolicy, RequestRoute, TrafficSplit};
 use crate::http::{deadline, forward};
 use crate::jwt::VerifiedTokens;
+use crate::observe::access_log::AccessRecord;
+use crate::observe::telemetry::ServicePair;
+use crate::observe::trace::TraceContext;
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
-use crate::telemetry::ServicePair;
-use crate::trace::TraceContext;
 
 /// Maximum number of endpoints tried for a request that none of them has received.
 const TRIES: usize = 3;

@@ -14,8 +14,8 @@ use super::super::tests::{CLUSTER, Node, TestMesh, free};
 use super::route_tests::again;
 use super::tests::{ALLOW_WEB, Client, HTTP, application, ask, node};
 use crate::config::HttpSettings;
-use crate::http::retry::{RetryCondition, RouteRetryPolicy};
-use crate::snapshot::RoutePlan;
+use crate::filter::retry::{RetryCondition, RouteRetryPolicy};
+use crate::plan::RoutePlan;
 use crate::testing::run;
 
 /// Behaviour of a test application, once it has read the whole request.

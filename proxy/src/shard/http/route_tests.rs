@@ -12,11 +12,11 @@ use weft_proto::ids::UnixMillis;
 
 use super::super::tests::{CLUSTER, TestMesh, free};
 use super::tests::{ALLOW_WEB, Client, answer, application, ask, node};
-use crate::http::changes::HeaderChanges;
-use crate::http::fault::{AbortFault, DelayFault, FAULT_ABORT, FAULT_DELAY, RouteFaultPlan};
-use crate::http::retry::{RetryCondition, RouteRetryPolicy};
+use crate::filter::fault::{AbortFault, DelayFault, FAULT_ABORT, FAULT_DELAY, RouteFaultPlan};
+use crate::filter::headers::HeaderChanges;
+use crate::filter::retry::{RetryCondition, RouteRetryPolicy};
 use crate::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
-use crate::snapshot::{RoutePlan, SplitPlan};
+use crate::plan::{RoutePlan, SplitPlan};
 use crate::testing::run;
 
 /// A route that sends requests matching `http` to the branch with this index.

@@ -10,10 +10,10 @@ use weft_catalog::config_entry::routing::HttpMatch;
 
 use super::super::tests::{CLUSTER, Node, TestMesh, free};
 use crate::config::{HttpSettings, TcpOrUnixAddress, UnderscoreHeaders};
+use crate::filter::rate::RateLimitPlan;
 use crate::http::body::{BodyParser, BodyPiece};
 use crate::http::head::{BodyLength, RequestHead, ResponseHead};
 use crate::http::path::PathNormalization;
-use crate::http::rate::RateLimitPlan;
 use crate::testing::run;
 
 pub(super) const HTTP: HttpSettings = HttpSettings {

@@ -10,7 +10,7 @@ use crate::config::TcpOrUnixAddress;
 use crate::http::exchange::{ExchangeError, HttpConnection};
 use crate::http::head::MessageRefusal;
 use crate::http::spoken_protocol::{SpokenProtocol, WRONG_PROTOCOL};
-use crate::telemetry::ServicePair;
+use crate::observe::telemetry::ServicePair;
 
 /// Maximum number of applications that are known to answer in HTTP.
 const ANSWERING_MAX: usize = 1_024;

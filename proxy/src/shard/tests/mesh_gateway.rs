@@ -1,10 +1,10 @@
 //! Calls through a mesh gateway.
 
 use super::*;
-use crate::access_log::line_queue::LineDestination;
 use crate::data_plane::DataPlane;
-use crate::passthrough_plan::{PassthroughEndpointPlan, PassthroughPlan, PassthroughRoutePlan};
-use crate::snapshot::{ProxySnapshot, ServicePlan};
+use crate::observe::access_log::line_queue::LineDestination;
+use crate::plan::passthrough::{PassthroughEndpointPlan, PassthroughPlan, PassthroughRoutePlan};
+use crate::plan::{ProxySnapshot, ServicePlan};
 
 /// A gateway at `port` with routes for these server names. An endpoint is an instance with a label.
 fn gateway(

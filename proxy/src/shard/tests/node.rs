@@ -14,7 +14,6 @@ use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::v1::{ObservedRequest, RequestTap};
 
 use super::free;
-use crate::access_log::line_queue::{LineDestination, LineQueue};
 use crate::balance::{
     BalancingPolicy, Endpoint, EndpointBalancer, EndpointState, OutlierDetection,
 };
@@ -23,13 +22,14 @@ use crate::config::{
     OutboundListener, PlaintextPolicy, RunningConfig, TcpOrUnixAddress, UpstreamBranch,
     UpstreamTarget,
 };
-use crate::http::rate::{RateLimitPlan, RequestRateLimit};
+use crate::filter::rate::{RateLimitPlan, RequestRateLimit};
 use crate::http::route::RequestRoute;
 use crate::jwt::{JwtProviderPlan, RequestTokenVerifier};
-use crate::observed::parse_line;
-use crate::request_tap::ActiveTap;
+use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
+use crate::observe::request_tap::ActiveTap;
+use crate::observe::writer::parse_line;
+use crate::plan::RoutePlan;
 use crate::shard::ShardHandle;
-use crate::snapshot::RoutePlan;
 use crate::testing::TestMesh;
 use crate::tls::{PreparedLeaf, ProxyTls};
 

@@ -7,8 +7,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::data_plane::DataPlane;
-use crate::external_plan::{ExternalInstancePlan, ExternalServicePlan, ExternalTlsPlan};
-use crate::snapshot::{InboundPlan, ProxySnapshot, ServicePlan};
+use crate::plan::external::{ExternalInstancePlan, ExternalServicePlan, ExternalTlsPlan};
+use crate::plan::{InboundPlan, ProxySnapshot, ServicePlan};
 
 const MAIL: &str = "mail.example";
 

@@ -11,9 +11,10 @@ use rand::{Rng, RngExt as _};
 use serde_json::{Value, json};
 use weft_catalog::request_conditions::RequestAttributes;
 
-use crate::access_log::line_queue::{LineDestination, LineQueue};
-use crate::access_log::{ALL, AccessRecord};
-use crate::telemetry::TrafficDirection;
+use crate::control;
+use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
+use crate::observe::access_log::{ALL, AccessRecord};
+use crate::observe::telemetry::TrafficDirection;
 
 const TRACEPARENT: &str = "traceparent";
 const B3: &str = "b3";
@@ -342,6 +343,24 @@ fn span(
     span
 }
 
+impl From<&TracePlan> for control::TracingMessage {
+    fn from(plan: &TracePlan) -> Self {
+        Self {
+            endpoint: plan.endpoint.clone(),
+            share: plan.share,
+        }
+    }
+}
+
+impl From<control::TracingMessage> for TracePlan {
+    fn from(message: control::TracingMessage) -> Self {
+        Self {
+            endpoint: message.endpoint,
+            share: message.share,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use rand::SeedableRng as _;
@@ -349,7 +368,7 @@ mod tests {
     use weft_proto::ids::UnixMillis;
 
     use super::*;
-    use crate::telemetry::ServicePair;
+    use crate::observe::telemetry::ServicePair;
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 

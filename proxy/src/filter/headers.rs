@@ -1,12 +1,14 @@
 //! Header changes from config entries.
 //!
 //! Owns: which headers may be changed, and the precedence of two sets of changes. Never: parses a head;
-//! [`super::forward`] applies the changes.
+//! [`crate::http::forward`] applies the changes.
 //! Source: Consul docs, "Service router", `RequestHeaders`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_catalog::config_entry::routing::HeaderModifiers;
+
+use crate::control;
 
 /// Headers that entries cannot change, because they frame a message or because the proxy sets them.
 const KEPT: [&str; 14] = [
@@ -111,6 +113,36 @@ fn is_value(value: &str) -> bool {
         && value
             .bytes()
             .all(|byte| matches!(byte, b'\t' | 0x20..=0x7e))
+}
+
+impl From<&HeaderChanges> for control::HeaderChangesMessage {
+    fn from(changes: &HeaderChanges) -> Self {
+        let fields = |pairs: &[(String, String)]| {
+            let fields = pairs.iter().cloned();
+            fields
+                .map(|(name, value)| control::NameValue { name, value })
+                .collect()
+        };
+        Self {
+            set: fields(&changes.set),
+            add: fields(&changes.add),
+            remove: changes.remove.clone(),
+        }
+    }
+}
+
+impl From<control::HeaderChangesMessage> for HeaderChanges {
+    fn from(message: control::HeaderChangesMessage) -> Self {
+        let pairs = |fields: Vec<control::NameValue>| {
+            let fields = fields.into_iter();
+            fields.map(|field| (field.name, field.value)).collect()
+        };
+        Self {
+            set: pairs(message.set),
+            add: pairs(message.add),
+            remove: message.remove,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -4,12 +4,15 @@
 //! Never: waits or responds; `shard::http::request_retries` does.
 //! Source: Istio docs, "HTTPFaultInjection"; Envoy docs, "Fault injection".
 
+use std::io;
 use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
 use weft_catalog::config_entry::routing::{FAULT_AHEAD_MAX, HttpMatch};
 use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher};
 use weft_proto::ids::UnixMillis;
+
+use crate::control::{self, condition, nanos};
 
 /// Reason id: the request was delayed on purpose.
 pub const FAULT_DELAY: &str = "fault.delay";
@@ -96,6 +99,43 @@ impl FaultInjector {
     fn is_active(&self, now: UnixMillis) -> bool {
         let left = self.plan.until.get().checked_sub(now.get());
         left.is_some_and(|left| left > 0 && Duration::from_millis(left) <= FAULT_AHEAD_MAX)
+    }
+}
+
+impl From<&RouteFaultPlan> for control::RouteFaultMessage {
+    fn from(plan: &RouteFaultPlan) -> Self {
+        let (delay, abort) = (plan.delay, plan.abort);
+        Self {
+            until_millis: plan.until.get(),
+            condition_json: plan.test.json(),
+            delay_nanos: delay.map_or(0, |delay| nanos(delay.time)),
+            delay_share: delay.map_or(0, |delay| delay.share),
+            abort_status: abort.map_or(0, |abort| u32::from(abort.status)),
+            abort_grpc_status: abort.and_then(|abort| abort.grpc_status.map(u32::from)),
+            abort_share: abort.map_or(0, |abort| abort.share),
+        }
+    }
+}
+
+impl TryFrom<control::RouteFaultMessage> for RouteFaultPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::RouteFaultMessage) -> io::Result<Self> {
+        Ok(Self {
+            until: UnixMillis(message.until_millis),
+            test: condition(&message.condition_json)?,
+            delay: (message.delay_share > 0).then(|| DelayFault {
+                time: Duration::from_nanos(message.delay_nanos),
+                share: message.delay_share,
+            }),
+            abort: (message.abort_share > 0).then(|| AbortFault {
+                status: u16::try_from(message.abort_status).unwrap_or(500),
+                grpc_status: message
+                    .abort_grpc_status
+                    .and_then(|code| code.try_into().ok()),
+                share: message.abort_share,
+            }),
+        })
     }
 }
 

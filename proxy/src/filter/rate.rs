@@ -3,12 +3,15 @@
 //! Owns: one number per limit, shared by all shards. Never: waits. A request above the limit is refused.
 //! Source: Consul docs, "Service defaults", `RateLimits`; the generic cell rate algorithm (ITU-T I.371).
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher};
+
+use crate::control::{self, condition};
 
 /// A rate limit for certain requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,6 +67,28 @@ impl RequestRateLimit {
             (early == 0).then(|| due.max(now) + step)
         });
         taken.map(|_| ()).map_err(|_| Duration::from_nanos(early))
+    }
+}
+
+impl From<&RateLimitPlan> for control::RateLimitMessage {
+    fn from(plan: &RateLimitPlan) -> Self {
+        Self {
+            condition_json: plan.test.json(),
+            per_second: plan.per_second,
+            burst: plan.burst,
+        }
+    }
+}
+
+impl TryFrom<control::RateLimitMessage> for RateLimitPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::RateLimitMessage) -> io::Result<Self> {
+        Ok(Self {
+            test: condition(&message.condition_json)?,
+            per_second: message.per_second,
+            burst: message.burst,
+        })
     }
 }
 

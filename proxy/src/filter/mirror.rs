@@ -6,6 +6,8 @@
 
 use bytes::BytesMut;
 
+use crate::control;
+
 /// Maximum size of a body that is copied; requests with larger ones are not mirrored.
 const BODY_COPY_MAX: usize = 64 * 1024;
 /// Appended to the host of a copied request, so that its receiver can recognize it.
@@ -31,7 +33,7 @@ pub struct BodyCopy {
 
 impl BodyCopy {
     /// Adds a part of the body.
-    pub(super) fn append(&mut self, part: &[u8]) {
+    pub(crate) fn append(&mut self, part: &[u8]) {
         if self.bytes.len() + part.len() > BODY_COPY_MAX {
             *self = Self {
                 bytes: BytesMut::new(),
@@ -43,7 +45,7 @@ impl BodyCopy {
     }
 
     /// The whole body; `None`: it was too large.
-    pub(super) fn into_bytes(self) -> Option<BytesMut> {
+    pub(crate) fn into_bytes(self) -> Option<BytesMut> {
         (!self.is_too_large).then_some(self.bytes)
     }
 }
@@ -65,6 +67,24 @@ pub fn shadow_head(head: &[u8]) -> BytesMut {
     }
     out.extend_from_slice(after);
     out
+}
+
+impl From<MirrorPlan> for control::MirrorMessage {
+    fn from(plan: MirrorPlan) -> Self {
+        Self {
+            branch: u32::try_from(plan.branch).unwrap_or(u32::MAX),
+            share: plan.share,
+        }
+    }
+}
+
+impl From<control::MirrorMessage> for MirrorPlan {
+    fn from(message: control::MirrorMessage) -> Self {
+        Self {
+            branch: message.branch as usize,
+            share: message.share,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,60 @@
-//! The address to which a request is redirected.
+//! Responses of the proxy itself, and the address to which a request is redirected.
 //!
 //! Owns: which parts of the request's own address stay. Never: decides whether a request is redirected.
 //! Source: RFC 9110 §10.2.2.
 
+use crate::control;
 use crate::gateway::host_table::normalized_host;
+
+/// An answer that needs no application.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RouteResponse {
+    /// Status 404: a gateway has no route for the request.
+    NotFound,
+    /// A redirect. Empty parts of the address stay as they are in the request.
+    Redirect {
+        /// 301, 302, 303, 307 or 308.
+        status: u16,
+        scheme: String,
+        host: String,
+        /// Zero: the default port of the scheme.
+        port: u16,
+        path: String,
+    },
+}
+
+impl RouteResponse {
+    /// Status and address of a redirect; `None`: the response is none.
+    #[must_use]
+    pub fn redirect(&self) -> Option<(u16, RedirectAddress<'_>)> {
+        let Self::Redirect {
+            status,
+            scheme,
+            host,
+            port,
+            path,
+        } = self
+        else {
+            return None;
+        };
+        let address = RedirectAddress {
+            scheme,
+            host,
+            port: *port,
+            path,
+        };
+        Some((*status, address))
+    }
+
+    /// Whether the response can be sent.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let redirect = self.redirect();
+        redirect.is_none_or(|(status, address)| {
+            matches!(status, 301 | 302 | 303 | 307 | 308) && address.is_valid()
+        })
+    }
+}
 
 /// Parts of an address. Empty ones stay as they are in the request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,6 +99,49 @@ impl RedirectAddress<'_> {
         let mut bytes = parts.iter().flat_map(|part| part.bytes());
         bytes.all(|byte| byte.is_ascii_graphic())
             && matches!(self.path.chars().next(), None | Some('/'))
+    }
+}
+
+/// Status of [`RouteResponse::NotFound`].
+const NOT_FOUND: u32 = 404;
+
+impl From<&RouteResponse> for control::RouteResponseMessage {
+    fn from(response: &RouteResponse) -> Self {
+        match response {
+            RouteResponse::NotFound => Self {
+                status: NOT_FOUND,
+                ..Self::default()
+            },
+            RouteResponse::Redirect {
+                status,
+                scheme,
+                host,
+                port,
+                path,
+            } => Self {
+                status: u32::from(*status),
+                scheme: scheme.clone(),
+                host: host.clone(),
+                port: u32::from(*port),
+                path: path.clone(),
+            },
+        }
+    }
+}
+
+impl From<control::RouteResponseMessage> for RouteResponse {
+    fn from(message: control::RouteResponseMessage) -> Self {
+        match (u16::try_from(message.status), u16::try_from(message.port)) {
+            (Ok(status @ 300..400), Ok(port)) => Self::Redirect {
+                status,
+                scheme: message.scheme,
+                host: message.host,
+                port,
+                path: message.path,
+            },
+            // Including responses of a later version: the request must not be forwarded.
+            _ => Self::NotFound,
+        }
     }
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::v1;
 
-use crate::observed::RecordLimit;
-use crate::telemetry::ServicePair;
+use crate::observe::telemetry::ServicePair;
+use crate::observe::writer::RecordLimit;
 
 /// Header that marks a request for the tap with this id. Proxies forward it to each other, but not to applications.
 pub const EXPLAIN: &str = "x-weft-explain";
@@ -120,7 +120,7 @@ impl CandidateTaps {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::TrafficDirection;
+    use crate::observe::telemetry::TrafficDirection;
 
     fn tap(change: impl FnOnce(&mut v1::RequestTap)) -> v1::RequestTap {
         let mut tap = v1::RequestTap {

@@ -22,7 +22,9 @@ use weft_proto::ids::UnixMillis;
 use self::format::AccessLogFormat;
 use self::line_queue::{LineDestination, LineQueue};
 use self::logged_value::LoggedAddress;
-use crate::telemetry::ServicePair;
+use crate::control;
+use crate::observe::access_log::line_queue::destination;
+use crate::observe::telemetry::ServicePair;
 
 /// The [`AccessLogPlan::share`] that logs everything.
 pub const ALL: u32 = 10_000;
@@ -144,5 +146,35 @@ impl AccessLog {
     pub fn write(&self, record: &AccessRecord<'_>, request: Option<&LoggedRequest<'_>>) {
         let write = |line: &mut Vec<u8>| self.form.write(record, request, line);
         self.outbox.push(&self.sink, write);
+    }
+}
+
+impl From<&AccessLogPlan> for control::AccessLogMessage {
+    fn from(plan: &AccessLogPlan) -> Self {
+        let (json, text) = match &plan.form {
+            LogFormatPlan::Usual => (None, None),
+            LogFormatPlan::Json(form) => (Some(form.clone()), None),
+            LogFormatPlan::Text(form) => (None, Some(form.clone())),
+        };
+        Self {
+            sink: Some(control::DestinationMessage::from(&plan.sink)),
+            json,
+            text,
+            share: plan.share,
+        }
+    }
+}
+
+impl From<control::AccessLogMessage> for AccessLogPlan {
+    fn from(message: control::AccessLogMessage) -> Self {
+        Self {
+            sink: destination(message.sink),
+            form: match (message.json, message.text) {
+                (Some(form), _) => LogFormatPlan::Json(form),
+                (_, Some(form)) => LogFormatPlan::Text(form),
+                (None, None) => LogFormatPlan::Usual,
+            },
+            share: message.share,
+        }
     }
 }

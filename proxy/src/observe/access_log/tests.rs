@@ -11,7 +11,7 @@ use super::logged_value::{LoggedValue, ValuePlace};
 use super::repeated_text::{RepeatedTexts, TextBlocks};
 use super::*;
 use crate::config::TcpOrUnixAddress;
-use crate::telemetry::TrafficDirection;
+use crate::observe::telemetry::TrafficDirection;
 
 fn written(form: LogFormatPlan, change: impl FnOnce(&mut AccessRecord<'_>)) -> String {
     let pair = ServicePair {

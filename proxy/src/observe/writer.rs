@@ -2,7 +2,7 @@
 //! the cluster.
 //!
 //! Owns: the form of a record, which is a line of JSON, its maximum size, and how many are written.
-//! Never: counts requests ([`telemetry`](crate::telemetry) does), or decides whether one has failed.
+//! Never: counts requests ([`telemetry`](crate::observe::telemetry) does), or decides whether one has failed.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use weft_proto::v1;
 
-use crate::access_log::line_queue::{LineDestination, LineQueue};
-use crate::telemetry::ServicePair;
+use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
+use crate::observe::telemetry::ServicePair;
 
 /// Number of failures that a shard records per second, of whichever services.
 const FAILURES_PER_SECOND: u32 = 20;
@@ -219,7 +219,7 @@ pub fn parse_line(line: &[u8]) -> Option<v1::ObservedRequest> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::TrafficDirection;
+    use crate::observe::telemetry::TrafficDirection;
 
     fn record() -> v1::ObservedRequest {
         v1::ObservedRequest {

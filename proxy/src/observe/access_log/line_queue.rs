@@ -10,6 +10,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use crate::control;
+
 /// Maximum size of the queue: what a loaded proxy logs in about a second without an agent.
 const BYTES_MAX: usize = 4 << 20;
 /// Size of the queue from which on records of requests are dropped, so that access logs have the rest while no agent is
@@ -48,7 +50,7 @@ pub enum LineDestination {
         /// Id of the proxy's registration.
         service: String,
     },
-    /// Records of failed requests and connections, see [`parse_line`](crate::observed::parse_line).
+    /// Records of failed requests and connections, see [`parse_line`](crate::observe::writer::parse_line).
     Observed,
     /// Names of `jwt-provider` entries whose newest keys are needed, because a token has an unknown key.
     TokenKeys,
@@ -205,4 +207,93 @@ fn part<'a>(
         parts.len() - 1
     });
     &mut parts[at].1
+}
+
+impl From<&LineDestination> for control::DestinationMessage {
+    fn from(sink: &LineDestination) -> Self {
+        match sink {
+            LineDestination::Stdout => Self::default(),
+            LineDestination::Stderr => Self {
+                stderr: true,
+                ..Self::default()
+            },
+            LineDestination::File(path) => Self {
+                file: path.clone(),
+                ..Self::default()
+            },
+            LineDestination::Traces { endpoint, service } => Self {
+                endpoint: endpoint.clone(),
+                service: service.clone(),
+                ..Self::default()
+            },
+            LineDestination::RequestedAddresses { service } => Self {
+                service: service.clone(),
+                wanted: true,
+                ..Self::default()
+            },
+            LineDestination::Observed => Self {
+                observed: true,
+                wanted: true,
+                ..Self::default()
+            },
+            LineDestination::TokenKeys => Self {
+                token_keys: true,
+                wanted: true,
+                ..Self::default()
+            },
+        }
+    }
+}
+
+impl From<LineBatch> for control::AccessLogLines {
+    fn from(batch: LineBatch) -> Self {
+        let parts = batch.parts.into_iter();
+        let parts = parts.map(|(sink, lines)| control::AccessLogPart {
+            sink: Some(control::DestinationMessage::from(&sink)),
+            lines,
+        });
+        Self {
+            parts: parts.collect(),
+            lines: batch.lines,
+            lost: batch.lost,
+        }
+    }
+}
+
+impl From<control::AccessLogLines> for LineBatch {
+    fn from(message: control::AccessLogLines) -> Self {
+        let parts = message.parts.into_iter();
+        Self {
+            parts: parts
+                .map(|part| (destination(part.sink), part.lines))
+                .collect(),
+            lines: message.lines,
+            lost: message.lost,
+        }
+    }
+}
+
+pub(crate) fn destination(message: Option<control::DestinationMessage>) -> LineDestination {
+    let message = message.unwrap_or_default();
+    if message.observed {
+        return LineDestination::Observed;
+    }
+    if message.token_keys {
+        return LineDestination::TokenKeys;
+    }
+    if message.wanted {
+        let service = message.service;
+        return LineDestination::RequestedAddresses { service };
+    }
+    if !message.endpoint.is_empty() {
+        return LineDestination::Traces {
+            endpoint: message.endpoint,
+            service: message.service,
+        };
+    }
+    match (message.file, message.stderr) {
+        (path, _) if !path.is_empty() => LineDestination::File(path),
+        (_, true) => LineDestination::Stderr,
+        (_, false) => LineDestination::Stdout,
+    }
 }

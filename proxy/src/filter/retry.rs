@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
 
+use crate::control;
+
 /// Maximum delay before the first retry.
 const PAUSE: Duration = Duration::from_millis(25);
 /// Maximum delay before any retry.
@@ -160,6 +162,39 @@ impl RouteRetryPolicy {
     #[must_use]
     pub fn budget(open: u32) -> u32 {
         (open / (100 / BUDGET_PERCENT)).max(BUDGET_MIN)
+    }
+}
+
+impl RouteRetryPolicy {
+    /// Reads its fields of a route's message. Unknown conditions of a later version cause no retries.
+    pub(crate) fn from_message(route: &control::RouteMessage) -> Self {
+        Self {
+            most: route.retries,
+            on: route
+                .retry_on
+                .iter()
+                .filter_map(|name| RetryCondition::parse(name))
+                .collect(),
+            statuses: route
+                .retry_statuses
+                .iter()
+                .filter_map(|status| u16::try_from(*status).ok())
+                .collect(),
+        }
+    }
+
+    /// Sets its fields of a route's message.
+    pub(crate) fn add_to(&self, route: control::RouteMessage) -> control::RouteMessage {
+        control::RouteMessage {
+            retries: self.most,
+            retry_on: self
+                .on
+                .iter()
+                .map(|condition| condition.word().to_owned())
+                .collect(),
+            retry_statuses: self.statuses.iter().copied().map(u32::from).collect(),
+            ..route
+        }
     }
 }
 

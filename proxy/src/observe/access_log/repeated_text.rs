@@ -6,7 +6,7 @@
 use std::sync::OnceLock;
 
 use super::AccessRecord;
-use crate::telemetry::ServicePair;
+use crate::observe::telemetry::ServicePair;
 
 /// Maximum number of outcomes whose texts are kept. Lines of others are formatted as a whole.
 const OUTCOMES_MAX: usize = 16;

@@ -1,0 +1,12 @@
+//! Compiles the messages between agent and proxy process, without protoc.
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo:rerun-if-changed=proto/control.proto");
+    let descriptors = protox::compile(["control.proto"], ["proto", "../proto/proto"])?;
+    prost_build::Config::new()
+        .extern_path(".weft.v1", "::weft_proto::v1")
+        .btree_map(["."])
+        .bytes([".weft.proxy.ApplyRequest.memo"])
+        .compile_fds(descriptors)?;
+    Ok(())
+}

@@ -1,0 +1,41 @@
+//! The messages between agent and proxy process, generated from `proto/control.proto`.
+//!
+//! Each conversion is beside the type that it makes, and builds its result with all fields, so that the compiler reports one
+//! that is forgotten. Invalid data is never repaired: errors name the value.
+
+use std::fmt::Display;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use weft_catalog::config_entry::routing::HttpMatch;
+use weft_identity::ca::SpiffeId;
+
+pub(crate) use self::generated::control_message::Kind as ControlMessageKind;
+pub(crate) use self::generated::control_request::Kind as ControlRequestKind;
+pub(crate) use self::generated::*;
+
+#[expect(unreachable_pub, clippy::large_enum_variant, reason = "generated code")]
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/weft.proxy.rs"));
+}
+
+pub(crate) fn socket(text: &str) -> io::Result<SocketAddr> {
+    text.parse().map_err(|why| invalid_value(text, &why))
+}
+
+pub(crate) fn spiffe(text: &str) -> io::Result<SpiffeId> {
+    SpiffeId::parse(text).map_err(|why| invalid_value(text, &why))
+}
+
+pub(crate) fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn condition(json: &str) -> io::Result<HttpMatch> {
+    HttpMatch::from_json(json).map_err(|why| invalid_value("conditions on requests", &why))
+}
+
+pub(crate) fn invalid_value(what: &str, why: &dyn Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {why}"))
+}

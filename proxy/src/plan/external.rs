@@ -1,0 +1,163 @@
+//! Services outside the mesh, as a terminating gateway calls them: their instances, and TLS towards them.
+//!
+//! Owns: the shape of this configuration, which the control plane sends.
+//! Never: resolves a host name or reads a file; the plan has the results.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weft_identity::Secret;
+
+use crate::control::{self, socket};
+use crate::plan::{ProxySnapshot, ServicePlan};
+
+/// A service outside the mesh that a terminating gateway of this node is linked to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalServicePlan {
+    /// Id of the gateway's registration.
+    pub gateway: Arc<str>,
+    /// Addresses of the gateway at which callers arrive. All its services share them; the server name (SNI) selects one.
+    pub ports: Vec<SocketAddr>,
+    pub instances: Vec<ExternalInstancePlan>,
+    /// `None`: bytes are forwarded as they arrive.
+    pub tls: Option<ExternalTlsPlan>,
+    /// Whether requests get the host name of the instance as their host.
+    pub rewrites_host: bool,
+}
+
+/// An instance of a service outside the mesh.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalInstancePlan {
+    pub address: SocketAddr,
+    /// Relative weight, usually 1; instances with 0 are never chosen.
+    pub weight: u32,
+    /// The host name that leads to the address; empty: the instance is registered with the address.
+    pub hostname: String,
+}
+
+/// TLS from a gateway to a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalTlsPlan {
+    /// Certificates of the trusted authorities, as PEM.
+    pub authorities: Arc<str>,
+    /// Certificate of the gateway for the service; `None`: the service gets none.
+    pub certificate: Option<ClientCertificatePlan>,
+    /// Name that the certificate of the service must have; empty: the host name of the instance, or its address.
+    pub server_name: String,
+}
+
+/// A client certificate with its private key, both PEM.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientCertificatePlan {
+    pub chain: String,
+    pub key: Secret<String>,
+}
+
+impl From<&ExternalServicePlan> for control::ExternalServiceMessage {
+    fn from(plan: &ExternalServicePlan) -> Self {
+        let instances = plan.instances.iter();
+        let instances = instances.map(|instance| control::ExternalInstanceMessage {
+            address: instance.address.to_string(),
+            weight: instance.weight,
+            hostname: instance.hostname.clone(),
+        });
+        Self {
+            gateway: plan.gateway.to_string(),
+            ports: plan.ports.iter().map(ToString::to_string).collect(),
+            instances: instances.collect(),
+            tls: plan.tls.as_ref().map(control::ExternalTlsMessage::from),
+            rewrites_host: plan.rewrites_host,
+        }
+    }
+}
+
+impl TryFrom<control::ExternalServiceMessage> for ExternalServicePlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::ExternalServiceMessage) -> io::Result<Self> {
+        let ports = message.ports.iter().map(|port| socket(port));
+        let instances = message.instances.into_iter().map(|instance| {
+            Ok::<_, io::Error>(ExternalInstancePlan {
+                address: socket(&instance.address)?,
+                weight: instance.weight,
+                hostname: instance.hostname,
+            })
+        });
+        Ok(Self {
+            gateway: message.gateway.into(),
+            ports: ports.collect::<io::Result<_>>()?,
+            instances: instances.collect::<io::Result<_>>()?,
+            tls: message.tls.map(ExternalTlsPlan::from),
+            rewrites_host: message.rewrites_host,
+        })
+    }
+}
+
+impl From<&ExternalTlsPlan> for control::ExternalTlsMessage {
+    fn from(plan: &ExternalTlsPlan) -> Self {
+        let own = plan.certificate.as_ref();
+        Self {
+            // See `list_authorities`.
+            authorities: 0,
+            chain: own.map(|own| own.chain.clone()).unwrap_or_default(),
+            key: own.map(|own| own.key.reveal().clone()).unwrap_or_default(),
+            server_name: plan.server_name.clone(),
+        }
+    }
+}
+
+impl From<control::ExternalTlsMessage> for ExternalTlsPlan {
+    fn from(message: control::ExternalTlsMessage) -> Self {
+        Self {
+            // See `set_authorities`.
+            authorities: Arc::default(),
+            certificate: (!message.chain.is_empty()).then(|| ClientCertificatePlan {
+                chain: message.chain,
+                key: Secret::new(message.key),
+            }),
+            server_name: message.server_name,
+        }
+    }
+}
+
+/// Lists the trusted authorities of all services once, and sets their indexes in the messages.
+pub(super) fn list_authorities(
+    snapshot: &ProxySnapshot,
+    messages: &mut [control::ServiceMessage],
+) -> Vec<String> {
+    let mut listed: Vec<Arc<str>> = Vec::new();
+    for (plan, message) in snapshot.services.iter().zip(messages) {
+        let plan = plan.inbound.as_ref().and_then(|one| one.external.as_ref());
+        let message = message.inbound.as_mut();
+        let message = message.and_then(|inbound| inbound.external.as_mut()?.tls.as_mut());
+        if let (Some(tls), Some(message)) = (plan.and_then(|plan| plan.tls.as_ref()), message) {
+            let known = listed.iter().position(|known| *known == tls.authorities);
+            let index = known.unwrap_or_else(|| {
+                listed.push(tls.authorities.clone());
+                listed.len() - 1
+            });
+            message.authorities = u32::try_from(index).unwrap_or(u32::MAX);
+        }
+    }
+    listed.iter().map(ToString::to_string).collect()
+}
+
+/// The trusted authorities of a service; `None`: it has none.
+pub(super) fn listed_authorities(
+    message: &control::ServiceMessage,
+    listed: &[Arc<str>],
+) -> Option<Arc<str>> {
+    let external = message.inbound.as_ref()?.external.as_ref()?;
+    let index = usize::try_from(external.tls.as_ref()?.authorities).ok()?;
+    listed.get(index).cloned()
+}
+
+/// Without authorities, the service cannot be called.
+pub(super) fn set_authorities(plan: &mut ServicePlan, authorities: Option<Arc<str>>) {
+    let inbound = plan.inbound.as_mut();
+    let tls = inbound.and_then(|inbound| inbound.external.as_mut()?.tls.as_mut());
+    if let (Some(tls), Some(authorities)) = (tls, authorities) {
+        tls.authorities = authorities;
+    }
+}

@@ -1,0 +1,252 @@
+//! The listeners of a gateway, as the control plane sends them: where requests from outside the mesh arrive, with which
+//! certificates, and which upstream answers for a host.
+//!
+//! Owns: the shape of this configuration. The routes themselves are those of the gateway's upstreams
+//! ([`UpstreamPlan`](crate::plan::UpstreamPlan)).
+//! Never: binds routes to listeners; `weft_catalog::gateway` does.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weft_identity::Secret;
+
+use crate::config::HttpSettings;
+use crate::control::{self, socket};
+use crate::jwt::JwtProviderPlan;
+
+/// A port at which a gateway accepts connections from outside the mesh.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GatewayPortPlan {
+    pub bind: SocketAddr,
+    pub acme: AcmeAnswersPlan,
+    /// Share the port and differ in their host names. With TLS, the server name (SNI) selects one.
+    pub listeners: Vec<GatewayListenerPlan>,
+    /// HTTP settings; `None`: connections are forwarded as TCP to the first host of the first listener.
+    pub http: Option<HttpSettings>,
+    pub client_addresses: ClientAddressPlan,
+    /// Maximum size of a request's head in bytes; zero: the default.
+    pub head_bytes_max: u32,
+    /// Issuers of the tokens that the gateway's routes require.
+    pub jwt_providers: Vec<JwtProviderPlan>,
+}
+
+/// A listener of a gateway's config entry.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GatewayListenerPlan {
+    /// Name in the config entry; for ingress gateways the port.
+    pub name: Arc<str>,
+    /// `*`, `*.example.com` or `api.example.com`.
+    pub hostname: String,
+    /// `None`: the listener accepts connections without TLS.
+    pub tls: Option<GatewayTlsPlan>,
+    /// From the most specific host name to the least specific one.
+    pub hosts: Vec<GatewayHostPlan>,
+    /// Requests are redirected to HTTPS (status 308) if a listener with TLS serves their host.
+    pub redirects_to_https: bool,
+}
+
+/// The upstream for the requests to a host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GatewayHostPlan {
+    /// `*`, `*.example.com` or `api.example.com`, without a port.
+    pub hostname: String,
+    /// Name of one of the gateway's upstreams.
+    pub upstream: Arc<str>,
+}
+
+/// TLS settings of a listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GatewayTlsPlan {
+    /// The server name selects one: an exact name, then the longest wildcard, then the first certificate.
+    pub certificates: Vec<GatewayCertificatePlan>,
+    /// Certificates of authorities, without a key: clients without a certificate of one of them are refused. `None`: clients
+    /// need no certificate.
+    pub client_authority: Option<GatewayCertificatePlan>,
+    /// Whether TLS 1.2 is accepted too.
+    pub accepts_tls12: bool,
+    /// Whether TLS 1.3 is accepted.
+    pub accepts_tls13: bool,
+    /// Accepted cipher suites by their names in Consul (`TLS_ECDHE_…`); empty: all that are safe.
+    pub cipher_suites: Vec<String>,
+}
+
+/// The content of a config entry with certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GatewayCertificatePlan {
+    /// Kind and name of the config entry, for messages.
+    pub source: String,
+    /// PEM: the certificate, then the intermediates.
+    pub chain: String,
+    /// PEM.
+    pub key: Secret<String>,
+}
+
+/// How the address of a client is found behind load balancers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientAddressPlan {
+    /// Networks (`10.0.0.0/8`) whose `x-forwarded-…` headers and PROXY protocol are believed.
+    pub trusted_proxies: Vec<String>,
+    /// Whether connections from these networks begin with the PROXY protocol (version 1 or 2).
+    pub has_proxy_protocol: bool,
+}
+
+/// How a gateway proves to certificate authorities that it serves a host. Both maps are by host name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AcmeAnswersPlan {
+    /// Checks over HTTP (RFC 8555 §8.3): the thumbprint of the account.
+    pub accounts: BTreeMap<String, String>,
+    /// Checks in the TLS handshake (RFC 8737): the SHA-256 of the answer.
+    pub tls_answers: BTreeMap<String, Vec<u8>>,
+}
+
+impl From<&GatewayPortPlan> for control::GatewayPortMessage {
+    fn from(plan: &GatewayPortPlan) -> Self {
+        Self {
+            bind: plan.bind.to_string(),
+            acme_accounts: plan.acme.accounts.clone(),
+            acme_tls_answers: plan.acme.tls_answers.clone(),
+            listeners: plan
+                .listeners
+                .iter()
+                .map(control::GatewayListenerMessage::from)
+                .collect(),
+            http: plan.http.map(control::HttpMessage::from),
+            trusted_proxies: plan.client_addresses.trusted_proxies.clone(),
+            has_proxy_protocol: plan.client_addresses.has_proxy_protocol,
+            head_bytes_max: plan.head_bytes_max,
+            jwt_providers: plan
+                .jwt_providers
+                .iter()
+                .map(control::JwtProviderMessage::from)
+                .collect(),
+        }
+    }
+}
+
+impl TryFrom<control::GatewayPortMessage> for GatewayPortPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::GatewayPortMessage) -> io::Result<Self> {
+        Ok(Self {
+            bind: socket(&message.bind)?,
+            acme: AcmeAnswersPlan {
+                accounts: message.acme_accounts,
+                tls_answers: message.acme_tls_answers,
+            },
+            listeners: message
+                .listeners
+                .into_iter()
+                .map(GatewayListenerPlan::from)
+                .collect(),
+            http: message.http.map(HttpSettings::from),
+            client_addresses: ClientAddressPlan {
+                trusted_proxies: message.trusted_proxies,
+                has_proxy_protocol: message.has_proxy_protocol,
+            },
+            head_bytes_max: message.head_bytes_max,
+            jwt_providers: message
+                .jwt_providers
+                .into_iter()
+                .map(JwtProviderPlan::from)
+                .collect(),
+        })
+    }
+}
+
+impl From<&GatewayListenerPlan> for control::GatewayListenerMessage {
+    fn from(plan: &GatewayListenerPlan) -> Self {
+        let hosts = plan.hosts.iter().map(|host| control::GatewayHostMessage {
+            hostname: host.hostname.clone(),
+            upstream: host.upstream.to_string(),
+        });
+        Self {
+            name: plan.name.to_string(),
+            hostname: plan.hostname.clone(),
+            tls: plan.tls.as_ref().map(control::GatewayTlsMessage::from),
+            hosts: hosts.collect(),
+            redirects_to_https: plan.redirects_to_https,
+        }
+    }
+}
+
+impl From<control::GatewayListenerMessage> for GatewayListenerPlan {
+    fn from(message: control::GatewayListenerMessage) -> Self {
+        let hosts = message.hosts.into_iter().map(|host| GatewayHostPlan {
+            hostname: host.hostname,
+            upstream: host.upstream.into(),
+        });
+        Self {
+            name: message.name.into(),
+            hostname: message.hostname,
+            tls: message.tls.map(GatewayTlsPlan::from),
+            hosts: hosts.collect(),
+            redirects_to_https: message.redirects_to_https,
+        }
+    }
+}
+
+impl From<&GatewayCertificatePlan> for control::GatewayCertificateMessage {
+    fn from(plan: &GatewayCertificatePlan) -> Self {
+        Self {
+            source: plan.source.clone(),
+            chain: plan.chain.clone(),
+            key: plan.key.reveal().clone(),
+        }
+    }
+}
+
+impl From<control::GatewayCertificateMessage> for GatewayCertificatePlan {
+    fn from(message: control::GatewayCertificateMessage) -> Self {
+        Self {
+            source: message.source,
+            chain: message.chain,
+            key: Secret::new(message.key),
+        }
+    }
+}
+
+impl From<&GatewayTlsPlan> for control::GatewayTlsMessage {
+    fn from(plan: &GatewayTlsPlan) -> Self {
+        let all = plan
+            .certificates
+            .iter()
+            .map(control::GatewayCertificateMessage::from)
+            .collect();
+        let (certificates, guarded_certificates) = match &plan.client_authority {
+            None => (all, Vec::new()),
+            Some(_) => (Vec::new(), all),
+        };
+        Self {
+            certificates,
+            client_authority: plan
+                .client_authority
+                .as_ref()
+                .map(control::GatewayCertificateMessage::from),
+            guarded_certificates,
+            accepts_tls12: plan.accepts_tls12,
+            accepts_tls13: plan.accepts_tls13,
+            cipher_suites: plan.cipher_suites.clone(),
+        }
+    }
+}
+
+impl From<control::GatewayTlsMessage> for GatewayTlsPlan {
+    fn from(message: control::GatewayTlsMessage) -> Self {
+        let certificates = match message.client_authority {
+            None => message.certificates,
+            Some(_) => message.guarded_certificates,
+        };
+        Self {
+            certificates: certificates
+                .into_iter()
+                .map(GatewayCertificatePlan::from)
+                .collect(),
+            client_authority: message.client_authority.map(GatewayCertificatePlan::from),
+            accepts_tls12: message.accepts_tls12,
+            accepts_tls13: message.accepts_tls13,
+            cipher_suites: message.cipher_suites,
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! Configuration that a control plane sends to the proxies: plain data that can be compared with the previous version.
+//!
+//! Owns: its shape. [`data_plane`](crate::data_plane) builds the running [`config`](crate::config) from it.
+//! Never: holds sockets, TLS state or counters. It can be sent to another process.
+
+pub mod external;
+pub mod gateway;
+pub mod passthrough;
+mod upstream;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_catalog::config_entry::ParsedConfigEntry;
+use weft_catalog::intention::DefaultPolicy;
+use weft_identity::Secret;
+use weft_identity::ca::{SpiffeId, TrustDomain};
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+
+use self::external::{list_authorities, listed_authorities, set_authorities};
+use crate::config::address;
+use crate::config::{DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress};
+use crate::control::{self, invalid_value, nanos, socket, spiffe};
+use crate::egress::EgressPlan;
+use crate::filter::rate::RateLimitPlan;
+use crate::jwt::JwtProviderPlan;
+use crate::observe::access_log::AccessLogPlan;
+use crate::observe::trace::TracePlan;
+use crate::plan::external::ExternalServicePlan;
+use crate::plan::gateway::GatewayPortPlan;
+use crate::plan::passthrough::PassthroughPlan;
+
+pub use self::upstream::{
+    BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,
+};
+pub use crate::filter::redirect::RouteResponse;
+pub use crate::http::route::{RoutePlan, SplitPlan};
+
+/// Configuration of all proxies on a node.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ProxySnapshot {
+    /// Highest catalog index among its parts.
+    pub index: u64,
+    /// CA roots; `None`: not known yet, and no service is started.
+    pub trust: Option<Arc<MeshTrust>>,
+    /// One per proxy registered on this node.
+    pub services: Vec<Arc<ServicePlan>>,
+    /// Select requests to record. A change of them affects no connection.
+    pub taps: Arc<[v1::RequestTap]>,
+    /// Policy for calls to hosts outside the mesh; `None`: no proxy needs it, or it is not known yet.
+    pub egress: Option<Arc<EgressPlan>>,
+    /// Peered clusters whose services are called, or that call services of this node.
+    pub peers: Vec<Arc<PeerTrustPlan>>,
+}
+
+/// Certificates that a peered cluster may vouch for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerTrustPlan {
+    /// What this cluster calls the peer.
+    pub name: Arc<str>,
+    /// Roots and trust domain of the peer's mesh.
+    pub trust: Arc<MeshTrust>,
+}
+
+/// Certificates that the proxies of a mesh trust.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MeshTrust {
+    /// The trust domain of the mesh that the roots belong to.
+    pub domain: TrustDomain,
+    /// Root certificates, as PEM.
+    pub roots: Vec<String>,
+    /// Revocations: certificates of the SPIFFE id that were issued before the time are refused.
+    pub cut_offs: Vec<(SpiffeId, UnixMillis)>,
+}
+
+/// A service of this node with its proxy.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ServicePlan {
+    /// Id of the proxy's registration.
+    pub id: String,
+    /// Name of the service, not of its proxy.
+    pub name: Arc<str>,
+    /// Leaf certificate; `None`: not issued yet, and the service is not started.
+    pub leaf: Option<LeafPlan>,
+    /// Listener for calls to the service; `None`: it only makes calls.
+    pub inbound: Option<InboundPlan>,
+    /// Upstreams of the service. One bound to port 0 has no listener: its connections arrive at `captured`, or its
+    /// requests at one of the `gateway_ports`.
+    pub upstreams: Vec<UpstreamPlan>,
+    /// Listener for captured connections; `None`: transparent capture is off.
+    pub captured: Option<SocketAddr>,
+    /// For gateways: the ports at which they accept connections from outside the mesh.
+    pub gateway_ports: Vec<GatewayPortPlan>,
+    /// The listener of a mesh gateway, which needs no leaf certificate and has nothing but this.
+    pub passthrough: Option<PassthroughPlan>,
+    /// Access log; `None`: disabled.
+    pub log: Option<AccessLogPlan>,
+    /// Tracing; `None`: disabled.
+    pub tracing: Option<TracePlan>,
+}
+
+impl ServicePlan {
+    /// Id of the registration that the plan belongs to: that of the gateway for a service outside the mesh.
+    #[must_use]
+    pub fn registration(&self) -> &str {
+        let external = self.inbound.as_ref();
+        let external = external.and_then(|inbound| inbound.external.as_ref());
+        external.map_or(self.id.as_str(), |external| &*external.gateway)
+    }
+
+    /// Whether it has the listeners of a gateway.
+    #[must_use]
+    pub fn is_gateway(&self) -> bool {
+        !self.gateway_ports.is_empty() || self.passthrough.is_some()
+    }
+}
+
+/// A leaf certificate and its private key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeafPlan {
+    /// SPIFFE id in the certificate.
+    pub spiffe: SpiffeId,
+    /// As hexadecimal bytes, `aa:bb:…`.
+    pub serial: String,
+    /// PEM: the leaf certificate, then the intermediates.
+    pub chain: String,
+    /// Private key, as PEM.
+    pub key: Secret<String>,
+}
+
+/// The listener for calls to a service, and the rules for them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct InboundPlan {
+    /// Public address of the proxy.
+    pub bind: SocketAddr,
+    /// Address on which the application listens.
+    pub application: TcpOrUnixAddress,
+    /// Named ports of the application; includes the default port if that has a name.
+    pub ports: BTreeMap<String, TcpOrUnixAddress>,
+    /// Timeout for connecting to the application.
+    pub connect_timeout: Duration,
+    /// Timeout for the caller's TLS handshake.
+    pub handshake_timeout: Duration,
+    /// Idle connections are closed after this time; zero: never.
+    pub idle_timeout: Duration,
+    pub max_connections: u32,
+    pub intentions: DestinationIntentions,
+    /// HTTP settings, for services with an HTTP protocol; `None`: connections are forwarded as TCP.
+    pub http: Option<HttpSettings>,
+    /// Request rate limits; the first one that matches a request applies.
+    pub rates: Vec<RateLimitPlan>,
+    /// Treatment of connections without a client certificate at the application's own port.
+    pub plaintext: PlaintextPolicy,
+    /// Issuers of the tokens that the intentions require.
+    pub jwt_providers: Vec<JwtProviderPlan>,
+    /// For services that are linked to a terminating gateway of this node: they are called in place of `application`, and
+    /// callers arrive at the gateway's ports in place of `bind`.
+    pub external: Option<ExternalServicePlan>,
+    /// Names of the peered clusters that may call: the service is exported to them.
+    pub peers: Vec<Arc<str>>,
+}
+
+impl From<&MeshTrust> for control::TrustMessage {
+    fn from(trust: &MeshTrust) -> Self {
+        let cut_offs = trust
+            .cut_offs
+            .iter()
+            .map(|(id, at)| control::RevocationMessage {
+                spiffe: id.to_string(),
+                at_millis: at.get(),
+            });
+        Self {
+            domain: trust.domain.to_string(),
+            roots: trust.roots.clone(),
+            revocations: cut_offs.collect(),
+        }
+    }
+}
+
+impl TryFrom<control::TrustMessage> for MeshTrust {
+    type Error = io::Error;
+
+    fn try_from(message: control::TrustMessage) -> io::Result<Self> {
+        let cut_offs = message.revocations.iter();
+        let cut_offs = cut_offs.map(|cut| Ok((spiffe(&cut.spiffe)?, UnixMillis(cut.at_millis))));
+        Ok(Self {
+            domain: TrustDomain::parse(&message.domain)
+                .map_err(|why| invalid_value("trust domain", &why))?,
+            roots: message.roots,
+            cut_offs: cut_offs.collect::<io::Result<_>>()?,
+        })
+    }
+}
+
+impl From<&PeerTrustPlan> for control::PeerTrustMessage {
+    fn from(peer: &PeerTrustPlan) -> Self {
+        Self {
+            name: peer.name.to_string(),
+            trust: Some(control::TrustMessage::from(&*peer.trust)),
+        }
+    }
+}
+
+impl TryFrom<control::PeerTrustMessage> for PeerTrustPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::PeerTrustMessage) -> io::Result<Self> {
+        Ok(Self {
+            name: message.name.into(),
+            trust: Arc::new(MeshTrust::try_from(message.trust.unwrap_or_default())?),
+        })
+    }
+}
+
+impl From<&ServicePlan> for control::ServiceMessage {
+    fn from(plan: &ServicePlan) -> Self {
+        Self {
+            id: plan.id.clone(),
+            name: plan.name.to_string(),
+            leaf: plan.leaf.as_ref().map(|leaf| control::LeafMessage {
+                spiffe: leaf.spiffe.to_string(),
+                serial: leaf.serial.clone(),
+                chain: leaf.chain.clone(),
+                key: leaf.key.reveal().clone(),
+            }),
+            inbound: plan.inbound.as_ref().map(control::InboundMessage::from),
+            upstreams: plan
+                .upstreams
+                .iter()
+                .map(control::UpstreamMessage::from)
+                .collect(),
+            log: plan.log.as_ref().map(control::AccessLogMessage::from),
+            tracing: plan.tracing.as_ref().map(control::TracingMessage::from),
+            captured: plan.captured.map(|at| at.to_string()).unwrap_or_default(),
+            gateway_ports: plan
+                .gateway_ports
+                .iter()
+                .map(control::GatewayPortMessage::from)
+                .collect(),
+            passthrough: plan
+                .passthrough
+                .as_ref()
+                .map(control::PassthroughMessage::from),
+        }
+    }
+}
+
+impl TryFrom<control::ServiceMessage> for ServicePlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::ServiceMessage) -> io::Result<Self> {
+        let leaf = message.leaf.map(|leaf| {
+            Ok::<_, io::Error>(LeafPlan {
+                spiffe: spiffe(&leaf.spiffe)?,
+                serial: leaf.serial,
+                chain: leaf.chain,
+                key: Secret::new(leaf.key),
+            })
+        });
+        let upstreams = message.upstreams.into_iter().map(UpstreamPlan::try_from);
+        Ok(Self {
+            id: message.id,
+            name: message.name.into(),
+            leaf: leaf.transpose()?,
+            inbound: message.inbound.map(InboundPlan::try_from).transpose()?,
+            upstreams: upstreams.collect::<io::Result<_>>()?,
+            log: message.log.map(AccessLogPlan::from),
+            tracing: message.tracing.map(TracePlan::from),
+            captured: match &*message.captured {
+                "" => None,
+                at => Some(socket(at)?),
+            },
+            gateway_ports: message
+                .gateway_ports
+                .into_iter()
+                .map(GatewayPortPlan::try_from)
+                .collect::<io::Result<_>>()?,
+            passthrough: message
+                .passthrough
+                .map(PassthroughPlan::try_from)
+                .transpose()?,
+        })
+    }
+}
+
+impl From<&InboundPlan> for control::InboundMessage {
+    fn from(plan: &InboundPlan) -> Self {
+        let entry =
+            |entry: &Option<Arc<ParsedConfigEntry>>| entry.as_ref().map(|entry| entry.row());
+        Self {
+            bind: plan.bind.to_string(),
+            application: Some((&plan.application).into()),
+            connect_timeout_nanos: nanos(plan.connect_timeout),
+            handshake_timeout_nanos: nanos(plan.handshake_timeout),
+            idle_timeout_nanos: nanos(plan.idle_timeout),
+            max_connections: plan.max_connections,
+            intentions: Some(control::IntentionsMessage {
+                exact: entry(&plan.intentions.exact),
+                any: entry(&plan.intentions.any),
+                allow_by_default: plan.intentions.default == DefaultPolicy::Allow,
+                index: plan.intentions.index,
+                audits_all: plan.intentions.audits_all,
+            }),
+            http: plan.http.map(control::HttpMessage::from),
+            rates: plan
+                .rates
+                .iter()
+                .map(control::RateLimitMessage::from)
+                .collect(),
+            plaintext: match plan.plaintext {
+                PlaintextPolicy::NotCaptured => 0,
+                PlaintextPolicy::Reject => 1,
+                PlaintextPolicy::Accept => 2,
+            },
+            ports: plan
+                .ports
+                .iter()
+                .map(|(name, address)| (name.clone(), address.into()))
+                .collect(),
+            jwt_providers: plan
+                .jwt_providers
+                .iter()
+                .map(control::JwtProviderMessage::from)
+                .collect(),
+            external: plan
+                .external
+                .as_ref()
+                .map(control::ExternalServiceMessage::from),
+            peers: plan.peers.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl TryFrom<control::InboundMessage> for InboundPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::InboundMessage) -> io::Result<Self> {
+        let intentions = message.intentions.unwrap_or_default();
+        Ok(Self {
+            bind: socket(&message.bind)?,
+            application: address(message.application)?,
+            connect_timeout: Duration::from_nanos(message.connect_timeout_nanos),
+            handshake_timeout: Duration::from_nanos(message.handshake_timeout_nanos),
+            idle_timeout: Duration::from_nanos(message.idle_timeout_nanos),
+            max_connections: message.max_connections,
+            intentions: DestinationIntentions {
+                exact: intentions.exact.map(entry).transpose()?,
+                any: intentions.any.map(entry).transpose()?,
+                default: match intentions.allow_by_default {
+                    true => DefaultPolicy::Allow,
+                    false => DefaultPolicy::Deny,
+                },
+                index: intentions.index,
+                audits_all: intentions.audits_all,
+            },
+            http: message.http.map(HttpSettings::from),
+            rates: message
+                .rates
+                .into_iter()
+                .map(RateLimitPlan::try_from)
+                .collect::<io::Result<_>>()?,
+            plaintext: match message.plaintext {
+                0 => PlaintextPolicy::NotCaptured,
+                2 => PlaintextPolicy::Accept,
+                _ => PlaintextPolicy::Reject,
+            },
+            ports: message
+                .ports
+                .into_iter()
+                .map(|(name, at)| Ok((name, address(Some(at))?)))
+                .collect::<io::Result<_>>()?,
+            jwt_providers: message
+                .jwt_providers
+                .into_iter()
+                .map(JwtProviderPlan::from)
+                .collect(),
+            external: message
+                .external
+                .map(ExternalServicePlan::try_from)
+                .transpose()?,
+            peers: message.peers.into_iter().map(Arc::from).collect(),
+        })
+    }
+}
+
+impl From<&ProxySnapshot> for control::SnapshotMessage {
+    fn from(snapshot: &ProxySnapshot) -> Self {
+        let services = snapshot.services.iter();
+        let mut services: Vec<_> = services
+            .map(|plan| control::ServiceMessage::from(&**plan))
+            .collect();
+        Self {
+            index: snapshot.index,
+            trust: snapshot.trust.as_deref().map(control::TrustMessage::from),
+            external_authorities: list_authorities(snapshot, &mut services),
+            services,
+            taps: snapshot.taps.to_vec(),
+            egress: snapshot.egress.as_deref().map(control::EgressMessage::from),
+            peers: snapshot
+                .peers
+                .iter()
+                .map(|peer| control::PeerTrustMessage::from(&**peer))
+                .collect(),
+        }
+    }
+}
+
+impl TryFrom<control::SnapshotMessage> for ProxySnapshot {
+    type Error = io::Error;
+
+    fn try_from(message: control::SnapshotMessage) -> io::Result<Self> {
+        let authorities = message.external_authorities.into_iter().map(Arc::from);
+        let authorities: Vec<Arc<str>> = authorities.collect();
+        let services = message.services.into_iter().map(|one| {
+            let listed = listed_authorities(&one, &authorities);
+            let mut plan = ServicePlan::try_from(one)?;
+            set_authorities(&mut plan, listed);
+            Ok(Arc::new(plan))
+        });
+        Ok(Self {
+            index: message.index,
+            trust: message
+                .trust
+                .map(MeshTrust::try_from)
+                .transpose()?
+                .map(Arc::new),
+            services: services.collect::<io::Result<_>>()?,
+            taps: message.taps.into(),
+            egress: message
+                .egress
+                .map(EgressPlan::try_from)
+                .transpose()?
+                .map(Arc::new),
+            peers: message
+                .peers
+                .into_iter()
+                .map(|peer| peer.try_into().map(Arc::new))
+                .collect::<io::Result<_>>()?,
+        })
+    }
+}
+
+/// Parses a stored entry, which was validated when it was written.
+fn entry(row: v1::ConfigEntry) -> io::Result<Arc<ParsedConfigEntry>> {
+    let value =
+        serde_json::from_str(&row.json).map_err(|why| invalid_value("config entry", &why))?;
+    let mut entry =
+        ParsedConfigEntry::parse(&value).map_err(|why| invalid_value("config entry", &why))?;
+    (entry.create_index, entry.modify_index) = (row.create_index, row.modify_index);
+    Ok(Arc::new(entry))
+}

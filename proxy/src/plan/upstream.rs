@@ -1,0 +1,325 @@
+//! The upstreams of a service: their branches, targets and endpoints.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls_pki_types::ServerName;
+use weft_identity::ca::SpiffeId;
+
+use crate::balance::{BalancingPolicy, OutlierDetection};
+use crate::config::address;
+use crate::config::{HttpSettings, TcpOrUnixAddress};
+use crate::control::{self, nanos, socket, spiffe};
+use crate::http::route::{RequestHashPolicy, RoutePlan};
+
+/// Separates the service's name from a number if a registration has several upstreams to one service.
+const NUMBER: char = '#';
+
+/// An upstream: a service that a local application calls.
+#[derive(Clone, Debug, PartialEq)]
+pub struct UpstreamPlan {
+    /// Unique within its service; see [`UpstreamPlan::numbered`].
+    pub name: Arc<str>,
+    /// Address at which the local application reaches the upstream.
+    pub bind: TcpOrUnixAddress,
+    /// Sets of targets. Connections use the first, and so do requests unless a route selects another.
+    pub branches: Vec<BranchPlan>,
+    /// HTTP routes; the first that matches a request applies. Empty: all requests use the first branch.
+    pub routes: Vec<RoutePlan>,
+    /// Idle connections are closed after this time; zero: never.
+    pub idle_timeout: Duration,
+    /// Limit of concurrent connections, or of requests with HTTP.
+    pub max_connections: u32,
+    /// Limit of requests that wait for a connection.
+    pub max_pending: u32,
+    /// HTTP settings; `None`: the service does not use HTTP.
+    pub http: Option<HttpSettings>,
+}
+
+impl UpstreamPlan {
+    /// Name of the `nth` upstream to `service`, from 2 on.
+    #[must_use]
+    pub fn numbered(service: &str, nth: usize) -> Arc<str> {
+        format!("{service}{NUMBER}{nth}").into()
+    }
+
+    /// Name of the called service, without the number.
+    #[must_use]
+    pub fn service(&self) -> Arc<str> {
+        match self.name.rsplit_once(NUMBER) {
+            Some((service, nth)) if nth.parse::<usize>().is_ok() => service.into(),
+            _ => self.name.clone(),
+        }
+    }
+}
+
+/// Targets of a service in failover order.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct BranchPlan {
+    /// In order of preference.
+    pub targets: Vec<TargetPlan>,
+    /// Timeout for connecting to one endpoint, TLS handshake included.
+    pub connect_timeout: Duration,
+    /// Parts of a request that are hashed to choose an endpoint, with [`BalancingPolicy::Hash`].
+    pub hash: Vec<RequestHashPolicy>,
+    /// Time in which the share of a new endpoint grows; zero: it has its whole share at once.
+    pub slow_start: Duration,
+    /// For gateways, where each branch may be another service.
+    pub limits: BranchLimits,
+}
+
+/// Limits for the requests to one service of an upstream, in addition to those of the upstream. Branches with the same
+/// first target share them. Zero: none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BranchLimits {
+    /// Maximum number of concurrent requests.
+    pub max_requests: u32,
+    /// Maximum number of requests that wait for a connection.
+    pub max_pending: u32,
+}
+
+/// A set of endpoints of one service.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TargetPlan {
+    pub service: Arc<str>,
+    /// Named port to connect to; `None`: the default port.
+    pub port: Option<String>,
+    /// SNI of the TLS handshake: `[subset.]service.namespace.dc.internal.trust-domain`, and for a peer's service
+    /// `service.namespace.partition.peer.external.trust-domain`.
+    pub server_name: String,
+    /// SPIFFE ids of which an endpoint must present one.
+    pub expected: Vec<SpiffeId>,
+    pub endpoints: Vec<EndpointPlan>,
+    pub policy: BalancingPolicy,
+    pub outlier: OutlierDetection,
+    /// Whether the endpoints are terminating gateways.
+    pub is_outside_mesh: bool,
+    /// The peered cluster that the service belongs to: its roots verify the endpoints, and no others. `None`: this one.
+    pub peer: Option<Arc<str>>,
+}
+
+/// Whether a TLS handshake can request a server by this name. A [`TargetPlan`] with another one makes the whole plan of the
+/// service invalid.
+#[must_use]
+pub fn is_server_name(name: &str) -> bool {
+    ServerName::try_from(name).is_ok()
+}
+
+/// An instance of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndpointPlan {
+    /// Address of the instance's proxy, or of the instance itself if it needs none.
+    pub address: SocketAddr,
+    /// Relative weight, usually 1; endpoints with 0 are never chosen.
+    pub weight: u32,
+    /// Id of the proxy registration, if the endpoint is on this node.
+    pub local_proxy_id: Option<Arc<str>>,
+    /// For an instance behind a mesh gateway, whose address this is then: its label, by which the gateway is asked for
+    /// it. `None`: the endpoint is the instance itself.
+    pub instance: Option<Arc<str>>,
+}
+
+const POLICIES: [(&str, BalancingPolicy); 5] = [
+    ("", BalancingPolicy::LeastLoad),
+    ("round_robin", BalancingPolicy::RoundRobin),
+    ("least_request", BalancingPolicy::LeastConnections),
+    ("random", BalancingPolicy::Random),
+    ("ring_hash", BalancingPolicy::Hash),
+];
+
+impl From<&UpstreamPlan> for control::UpstreamMessage {
+    fn from(plan: &UpstreamPlan) -> Self {
+        Self {
+            name: plan.name.to_string(),
+            bind: Some((&plan.bind).into()),
+            branches: plan
+                .branches
+                .iter()
+                .map(control::BranchMessage::from)
+                .collect(),
+            routes: plan
+                .routes
+                .iter()
+                .map(control::RouteMessage::from)
+                .collect(),
+            idle_timeout_nanos: nanos(plan.idle_timeout),
+            max_connections: plan.max_connections,
+            max_pending: plan.max_pending,
+            http: plan.http.map(control::HttpMessage::from),
+        }
+    }
+}
+
+impl TryFrom<control::UpstreamMessage> for UpstreamPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::UpstreamMessage) -> io::Result<Self> {
+        let branches = message.branches.into_iter().map(BranchPlan::try_from);
+        let routes = message.routes.into_iter().map(RoutePlan::try_from);
+        Ok(Self {
+            name: message.name.into(),
+            bind: address(message.bind)?,
+            branches: branches.collect::<io::Result<_>>()?,
+            routes: routes.collect::<io::Result<_>>()?,
+            idle_timeout: Duration::from_nanos(message.idle_timeout_nanos),
+            max_connections: message.max_connections,
+            max_pending: message.max_pending,
+            http: message.http.map(HttpSettings::from),
+        })
+    }
+}
+
+impl From<&BranchPlan> for control::BranchMessage {
+    fn from(plan: &BranchPlan) -> Self {
+        Self {
+            targets: plan
+                .targets
+                .iter()
+                .map(control::TargetMessage::from)
+                .collect(),
+            connect_timeout_nanos: nanos(plan.connect_timeout),
+            hash: plan
+                .hash
+                .iter()
+                .map(control::HashPolicyMessage::from)
+                .collect(),
+            slow_start_nanos: nanos(plan.slow_start),
+            max_requests: plan.limits.max_requests,
+            max_pending: plan.limits.max_pending,
+        }
+    }
+}
+
+impl TryFrom<control::BranchMessage> for BranchPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::BranchMessage) -> io::Result<Self> {
+        let targets = message.targets.into_iter().map(TargetPlan::try_from);
+        Ok(Self {
+            targets: targets.collect::<io::Result<_>>()?,
+            connect_timeout: Duration::from_nanos(message.connect_timeout_nanos),
+            hash: message
+                .hash
+                .into_iter()
+                .map(RequestHashPolicy::from)
+                .collect(),
+            slow_start: Duration::from_nanos(message.slow_start_nanos),
+            limits: BranchLimits {
+                max_requests: message.max_requests,
+                max_pending: message.max_pending,
+            },
+        })
+    }
+}
+
+impl From<&TargetPlan> for control::TargetMessage {
+    fn from(plan: &TargetPlan) -> Self {
+        let policy = POLICIES.iter().find(|(_, policy)| *policy == plan.policy);
+        let endpoints = plan
+            .endpoints
+            .iter()
+            .map(|endpoint| control::EndpointMessage {
+                address: endpoint.address.to_string(),
+                weight: endpoint.weight,
+                local_proxy_id: endpoint.local_proxy_id.as_deref().map(str::to_owned),
+                instance: endpoint.instance.as_deref().map(str::to_owned),
+            });
+        let endpoints: Vec<_> = endpoints.collect();
+        let (endpoints, named_port) = match plan.port.clone() {
+            None => (endpoints, None),
+            Some(name) => (Vec::new(), Some(control::NamedPort { name, endpoints })),
+        };
+        Self {
+            service: plan.service.to_string(),
+            server_name: plan.server_name.clone(),
+            expected: plan.expected.iter().map(ToString::to_string).collect(),
+            endpoints,
+            named_port,
+            policy: policy.map_or("", |(word, _)| word).to_owned(),
+            max_failures: plan.outlier.max_failures,
+            enforced_percent: Some(plan.outlier.enforced_percent),
+            max_gateway_failures: plan.outlier.max_gateway_failures,
+            enforced_gateway_percent: plan.outlier.enforced_gateway_percent,
+            base_ejection_nanos: nanos(plan.outlier.base_ejection),
+            max_ejection_nanos: nanos(plan.outlier.max_ejection),
+            max_ejected_percent: plan.outlier.max_percent,
+            outlier_interval_nanos: nanos(plan.outlier.interval),
+            is_outside_mesh: plan.is_outside_mesh,
+            peer: plan.peer.as_deref().map(str::to_owned),
+        }
+    }
+}
+
+impl TryFrom<control::TargetMessage> for TargetPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::TargetMessage) -> io::Result<Self> {
+        let policy = POLICIES.iter().find(|(word, _)| *word == message.policy);
+        let (port, endpoints) = match message.named_port {
+            None => (None, message.endpoints),
+            Some(named) => (Some(named.name), named.endpoints),
+        };
+        let endpoints = endpoints.into_iter().map(|endpoint| {
+            Ok::<_, io::Error>(EndpointPlan {
+                address: socket(&endpoint.address)?,
+                weight: endpoint.weight,
+                local_proxy_id: endpoint.local_proxy_id.map(Arc::from),
+                instance: endpoint.instance.map(Arc::from),
+            })
+        });
+        Ok(Self {
+            service: message.service.into(),
+            port,
+            server_name: message.server_name,
+            expected: message
+                .expected
+                .iter()
+                .map(|id| spiffe(id))
+                .collect::<io::Result<_>>()?,
+            endpoints: endpoints.collect::<io::Result<_>>()?,
+            // Unknown policies of a later version are replaced by the default.
+            policy: policy.map_or(BalancingPolicy::LeastLoad, |(_, policy)| *policy),
+            outlier: OutlierDetection {
+                max_failures: message.max_failures,
+                enforced_percent: message.enforced_percent.unwrap_or(100),
+                max_gateway_failures: message.max_gateway_failures,
+                enforced_gateway_percent: message.enforced_gateway_percent,
+                base_ejection: Duration::from_nanos(message.base_ejection_nanos),
+                max_ejection: Duration::from_nanos(message.max_ejection_nanos),
+                max_percent: message.max_ejected_percent,
+                interval: Duration::from_nanos(message.outlier_interval_nanos),
+            },
+            is_outside_mesh: message.is_outside_mesh,
+            peer: message.peer.map(Arc::from),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn several_upstreams_to_one_service_have_its_name_in_metrics() {
+        let bind = TcpOrUnixAddress::Unix("app.sock".into(), None);
+        let upstream = |name: Arc<str>| UpstreamPlan {
+            name,
+            bind: bind.clone(),
+            branches: Vec::new(),
+            routes: Vec::new(),
+            idle_timeout: Duration::ZERO,
+            max_connections: 0,
+            max_pending: 0,
+            http: None,
+        };
+        for (name, service) in [
+            ("app".into(), "app"),
+            (UpstreamPlan::numbered("app", 2), "app"),
+            ("a#b".into(), "a#b"),
+        ] {
+            assert_eq!(&*upstream(name).service(), service);
+        }
+    }
+}
