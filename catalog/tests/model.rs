@@ -36,9 +36,8 @@ fn every_answer(state: &CatalogState) -> Answers {
     type R<'a, 'b> = &'a weft_catalog::StateReader<'b>;
     ask!("nodes", |r: R<'_, '_>| r.nodes().map_rows());
     ask!("services", |r: R<'_, '_>| r.services().map_rows());
-    ask!("services_on", |r: R<'_, '_>| r
-        .services_on(|node| node.address == "10.0.0.1")
-        .map_rows());
+    let is_n1 = |node: &v1::Node| node.address == "10.0.0.1";
+    ask!("on n1", |r: R<'_, '_>| r.services_on(is_n1).map_rows());
     ask!("all_instances", |r: R<'_, '_>| r.all_instances().map_rows());
     ask!("sessions", |r: R<'_, '_>| r.sessions().map_rows());
     for kind in [Kind::ServiceDefaults, Kind::Mesh] {

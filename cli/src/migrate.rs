@@ -277,42 +277,7 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
             "weft runs them itself: remove `consul connect envoy`, keep the registrations",
         );
     }
-    for (path, what, how) in [
-        (KEYS, "keys", "consul kv export, then weft kv import"),
-        ("/v1/acl/policies", "policies", "weft migrate acls"),
-        ("/v1/acl/roles", "roles", "weft migrate acls"),
-        (
-            "/v1/acl/tokens",
-            "tokens",
-            "weft migrate acls; they keep their secrets",
-        ),
-        ("/v1/acl/auth-methods", "auth methods", "weft migrate acls"),
-        (
-            "/v1/acl/binding-rules",
-            "binding rules",
-            "weft migrate acls",
-        ),
-        (
-            "/v1/catalog/services",
-            "services",
-            "each agent registers its own services again",
-        ),
-        (
-            "/v1/catalog/nodes",
-            "nodes",
-            "one agent after the other; see \"Move from Consul\" in the guide",
-        ),
-        (
-            "/v1/connect/intentions",
-            "intentions",
-            "read /v1/connect/intentions, post each to weft's",
-        ),
-        (
-            "/v1/query",
-            "prepared queries",
-            "read /v1/query, post each to weft's",
-        ),
-    ] {
+    for (path, what, how) in MOVED_DATA {
         if count(path) > 0 {
             say(
                 MigrationEffect::Same,
@@ -324,6 +289,44 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
     found.sort_by_key(|one| one.effect);
     found
 }
+
+/// Path of each list that can be moved, its name, and how to move it.
+const MOVED_DATA: [(&str, &str, &str); 10] = [
+    (KEYS, "keys", "consul kv export, then weft kv import"),
+    ("/v1/acl/policies", "policies", "weft migrate acls"),
+    ("/v1/acl/roles", "roles", "weft migrate acls"),
+    (
+        "/v1/acl/tokens",
+        "tokens",
+        "weft migrate acls; they keep their secrets",
+    ),
+    ("/v1/acl/auth-methods", "auth methods", "weft migrate acls"),
+    (
+        "/v1/acl/binding-rules",
+        "binding rules",
+        "weft migrate acls",
+    ),
+    (
+        "/v1/catalog/services",
+        "services",
+        "each agent registers its own services again",
+    ),
+    (
+        "/v1/catalog/nodes",
+        "nodes",
+        "one agent after the other; see \"Move from Consul\" in the guide",
+    ),
+    (
+        "/v1/connect/intentions",
+        "intentions",
+        "read /v1/connect/intentions, post each to weft's",
+    ),
+    (
+        "/v1/query",
+        "prepared queries",
+        "read /v1/query, post each to weft's",
+    ),
+];
 
 /// Checks the config entries with the code that would import them.
 fn entries(answers: &ConsulResponses, say: &mut impl FnMut(MigrationEffect, String, &str)) {

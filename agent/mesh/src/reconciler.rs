@@ -400,42 +400,7 @@ impl MeshReconciler {
     ) -> CompiledMesh {
         let mut made = CompiledMesh::default();
         made.snapshot.taps = requests.taps.lock().clone();
-        let mut read = Vec::new();
-        let mut doubtful = BTreeSet::new();
-        proxies.retain(|id, service| {
-            self.inputs.catalog.take_unconfirmed();
-            let merged = self
-                .inputs
-                .with_requested_upstreams(service, &requests.virtual_addresses);
-            let is_doubtful = self.inputs.catalog.take_unconfirmed();
-            match ProxyRegistration::from_service(&merged) {
-                Ok(registration) => {
-                    let default = self.inputs.config.builtin_proxy;
-                    let elsewhere =
-                        requests
-                            .claims
-                            .external_proxy(id, &registration.config, default);
-                    if let Some(elsewhere) = elsewhere {
-                        // Only an Envoy that this agent configures needs a plan.
-                        let has_plan = matches!(elsewhere, ExternalProxy::Envoy(_));
-                        let other = (registration.destination_name.clone(), elsewhere);
-                        made.external_proxies.insert((*id).to_owned(), other);
-                        if !has_plan {
-                            return false;
-                        }
-                    }
-                    if is_doubtful {
-                        doubtful.insert((*id).to_owned());
-                    }
-                    read.push((merged, registration));
-                }
-                Err(why) => {
-                    let problem = ProxyProblem::new("proxy.registration", why.to_string());
-                    made.problems.insert((*id).to_owned(), vec![problem]);
-                }
-            }
-            true
-        });
+        let (read, doubtful) = self.read_registrations(&mut proxies, requests, &mut made);
         let proxies = &proxies;
         let has_entry = |kind: &str| gateway::entry_kind(kind).is_some();
         let gateways = self.merged_gateways(services, requests, &mut made, has_entry);
@@ -514,17 +479,7 @@ impl MeshReconciler {
                 made.snapshot.services.push(plan);
             }
         }
-        // If the data of a proxy cannot be read now, its previous plan stays in force.
-        for id in proxies.keys() {
-            let is_there = made.snapshot.services.iter().any(|plan| plan.id == *id);
-            let before = self.applied.as_ref();
-            let before =
-                before.and_then(|(was, _)| was.snapshot.services.iter().find(|p| p.id == *id));
-            let is_external = made.external_proxies.contains_key(*id);
-            if let (false, false, Some(plan)) = (is_there, is_external, before) {
-                made.snapshot.services.push(plan.clone());
-            }
-        }
+        self.keep_previous_plans(proxies, &mut made);
         self.compile_mesh_gateways(services, requests, &seen, &mut made);
         for gateway in &gateways {
             let registered = services.get(&gateway.id).map(|local| &local.service);
@@ -538,6 +493,67 @@ impl MeshReconciler {
         }
         self.trust_peers(&mut made);
         made
+    }
+
+    /// The registrations that need a plan, each merged with its config entries, and the ids of those that depend on
+    /// unconfirmed data. Removes from `proxies` those that other programs configure.
+    fn read_registrations(
+        &self,
+        proxies: &mut BTreeMap<&str, &v1::Service>,
+        requests: &ProxyRequests,
+        made: &mut CompiledMesh,
+    ) -> (Vec<(v1::Service, ProxyRegistration)>, BTreeSet<String>) {
+        let mut read = Vec::new();
+        let mut doubtful = BTreeSet::new();
+        proxies.retain(|id, service| {
+            self.inputs.catalog.take_unconfirmed();
+            let merged = self
+                .inputs
+                .with_requested_upstreams(service, &requests.virtual_addresses);
+            let is_doubtful = self.inputs.catalog.take_unconfirmed();
+            match ProxyRegistration::from_service(&merged) {
+                Ok(registration) => {
+                    let default = self.inputs.config.builtin_proxy;
+                    let elsewhere =
+                        requests
+                            .claims
+                            .external_proxy(id, &registration.config, default);
+                    if let Some(elsewhere) = elsewhere {
+                        // Only an Envoy that this agent configures needs a plan.
+                        let has_plan = matches!(elsewhere, ExternalProxy::Envoy(_));
+                        let other = (registration.destination_name.clone(), elsewhere);
+                        made.external_proxies.insert((*id).to_owned(), other);
+                        if !has_plan {
+                            return false;
+                        }
+                    }
+                    if is_doubtful {
+                        doubtful.insert((*id).to_owned());
+                    }
+                    read.push((merged, registration));
+                }
+                Err(why) => {
+                    let problem = ProxyProblem::new("proxy.registration", why.to_string());
+                    made.problems.insert((*id).to_owned(), vec![problem]);
+                }
+            }
+            true
+        });
+        (read, doubtful)
+    }
+
+    /// If the data of a proxy cannot be read now, its previous plan stays in force.
+    fn keep_previous_plans(&self, proxies: &BTreeMap<&str, &v1::Service>, made: &mut CompiledMesh) {
+        for id in proxies.keys() {
+            let is_there = made.snapshot.services.iter().any(|plan| plan.id == *id);
+            let before = self.applied.as_ref();
+            let before =
+                before.and_then(|(was, _)| was.snapshot.services.iter().find(|p| p.id == *id));
+            let is_external = made.external_proxies.contains_key(*id);
+            if let (false, false, Some(plan)) = (is_there, is_external, before) {
+                made.snapshot.services.push(plan.clone());
+            }
+        }
     }
 
     /// Registrations of the gateways of some kinds that this agent runs, merged with config entries.

@@ -93,7 +93,7 @@ fn reason(result: &Result<VerifiedTokens, TokenRefusal>) -> &'static str {
 }
 
 #[test]
-fn every_token_gets_its_answer() {
+fn a_token_needs_the_providers_signature_and_valid_standard_claims() {
     let (key, other) = (TestKey::new("k1", "ES256"), TestKey::new("k1", "ES256"));
     let unknown = TestKey::new("k2", "ES256");
     let verifier = RequestTokenVerifier::new(&[corp(&[&key])]);
@@ -198,6 +198,17 @@ fn every_token_gets_its_answer() {
             sign(json!({"role": "seller"})),
             "jwt.claims",
         ),
+    ] {
+        assert_token(&verifier, what, &token, expected);
+    }
+}
+
+#[test]
+fn a_token_needs_the_claims_of_the_intention() {
+    let key = TestKey::new("k1", "ES256");
+    let verifier = RequestTokenVerifier::new(&[corp(&[&key])]);
+    let sign = |changes: Value| key.sign(&claims(&changes));
+    for (what, token, expected) in [
         ("without a role", sign(json!({"role": null})), "jwt.claims"),
         (
             "with several roles",
@@ -215,15 +226,20 @@ fn every_token_gets_its_answer() {
             "jwt.claims",
         ),
     ] {
-        let providers =
-            json!([{"Name": "corp", "VerifyClaims": [{"Path": ["role"], "Value": "buyer"}]}]);
-        let lines = format!("authorization: Bearer {token}");
-        let mut cache = VerifiedTokenCache::default();
-        // The second time, valid tokens are known.
-        for _ in 0..2 {
-            let result = verify(&verifier, providers.clone(), &mut cache, (&lines, "", NOW));
-            assert_eq!(reason(&result), expected, "{what}: {result:?}");
-        }
+        assert_token(&verifier, what, &token, expected);
+    }
+}
+
+/// `expected`: the reason of the refusal; empty: the token is accepted.
+fn assert_token(verifier: &RequestTokenVerifier, what: &str, token: &str, expected: &str) {
+    let providers =
+        json!([{"Name": "corp", "VerifyClaims": [{"Path": ["role"], "Value": "buyer"}]}]);
+    let lines = format!("authorization: Bearer {token}");
+    let mut cache = VerifiedTokenCache::default();
+    // The second time, valid tokens are known.
+    for _ in 0..2 {
+        let result = verify(verifier, providers.clone(), &mut cache, (&lines, "", NOW));
+        assert_eq!(reason(&result), expected, "{what}: {result:?}");
     }
 }
 

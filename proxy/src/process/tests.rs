@@ -59,57 +59,6 @@ fn snapshot() -> ProxySnapshot {
         r#"{"Kind":"service-intentions","Name":"db","Sources":[{"Name":"web","Action":"allow"}]}"#;
     let mut entry = ParsedConfigEntry::parse(&serde_json::from_str(json).unwrap()).unwrap();
     (entry.create_index, entry.modify_index) = (3, 9);
-    let target = |policy, here: Option<&str>| TargetPlan {
-        service: "db".into(),
-        port: here.map(|_| "admin".to_owned()),
-        server_name: "db.default.dc1.internal.1.consul".to_owned(),
-        expected: vec![db.clone()],
-        endpoints: vec![EndpointPlan {
-            address: "[::1]:21000".parse().unwrap(),
-            weight: 0,
-            local_proxy_id: here.map(Arc::from),
-            instance: here.map(|_| "0123456789abcdef".into()),
-        }],
-        policy,
-        outlier: OutlierDetection {
-            max_failures: 2,
-            enforced_percent: 3,
-            max_gateway_failures: 4,
-            enforced_gateway_percent: 5,
-            base_ejection: Duration::from_nanos(1),
-            max_ejection: Duration::from_secs(7),
-            max_percent: 50,
-            interval: Duration::from_millis(3),
-        },
-        is_outside_mesh: here.is_some(),
-        peer: here.map(|_| "east".into()),
-    };
-    let upstream = |bind, targets| UpstreamPlan {
-        name: "db".into(),
-        bind,
-        branches: vec![BranchPlan {
-            targets,
-            connect_timeout: Duration::from_millis(1),
-            hash: hashes(),
-            slow_start: Duration::from_millis(2),
-            limits: BranchLimits {
-                max_requests: 3,
-                max_pending: 4,
-            },
-        }],
-        routes: vec![
-            RoutePlan::default(),
-            route(),
-            RoutePlan {
-                response: Some(RouteResponse::NotFound),
-                ..RoutePlan::default()
-            },
-        ],
-        idle_timeout: Duration::ZERO,
-        max_connections: 5,
-        max_pending: 6,
-        http: Some(http(EscapedSlashes::Reject)),
-    };
     let service = ServicePlan {
         captured: None,
         gateway_ports: Vec::new(),
@@ -223,12 +172,82 @@ fn snapshot() -> ProxySnapshot {
     }
 }
 
+fn target(policy: BalancingPolicy, here: Option<&str>) -> TargetPlan {
+    let db = SpiffeId::service(&TrustDomain::parse("1.consul").unwrap(), "dc1", "db").unwrap();
+    TargetPlan {
+        service: "db".into(),
+        port: here.map(|_| "admin".to_owned()),
+        server_name: "db.default.dc1.internal.1.consul".to_owned(),
+        expected: vec![db],
+        endpoints: vec![EndpointPlan {
+            address: "[::1]:21000".parse().unwrap(),
+            weight: 0,
+            local_proxy_id: here.map(Arc::from),
+            instance: here.map(|_| "0123456789abcdef".into()),
+        }],
+        policy,
+        outlier: OutlierDetection {
+            max_failures: 2,
+            enforced_percent: 3,
+            max_gateway_failures: 4,
+            enforced_gateway_percent: 5,
+            base_ejection: Duration::from_nanos(1),
+            max_ejection: Duration::from_secs(7),
+            max_percent: 50,
+            interval: Duration::from_millis(3),
+        },
+        is_outside_mesh: here.is_some(),
+        peer: here.map(|_| "east".into()),
+    }
+}
+
+fn upstream(bind: TcpOrUnixAddress, targets: Vec<TargetPlan>) -> UpstreamPlan {
+    UpstreamPlan {
+        name: "db".into(),
+        bind,
+        branches: vec![BranchPlan {
+            targets,
+            connect_timeout: Duration::from_millis(1),
+            hash: hashes(),
+            slow_start: Duration::from_millis(2),
+            limits: BranchLimits {
+                max_requests: 3,
+                max_pending: 4,
+            },
+        }],
+        routes: vec![
+            RoutePlan::default(),
+            route(),
+            RoutePlan {
+                response: Some(RouteResponse::NotFound),
+                ..RoutePlan::default()
+            },
+        ],
+        idle_timeout: Duration::ZERO,
+        max_connections: 5,
+        max_pending: 6,
+        http: Some(http(EscapedSlashes::Reject)),
+    }
+}
+
 #[test]
 fn a_snapshot_arrives_as_it_was() {
     for sent in [ProxySnapshot::default(), snapshot()] {
         let arrived = ProxySnapshot::try_from(control::SnapshotMessage::from(&sent)).unwrap();
         assert_eq!(arrived, sent);
     }
+}
+
+/// Agent and proxy process of different versions exchange these bytes. The file has the tags of format 4.
+#[test]
+fn a_snapshot_of_a_released_version_is_read_whole() {
+    let released = <control::SnapshotMessage as prost::Message>::decode(
+        &include_bytes!("tests/snapshot.bin")[..],
+    );
+    assert_eq!(
+        ProxySnapshot::try_from(released.unwrap()).unwrap(),
+        snapshot()
+    );
 }
 
 #[test]

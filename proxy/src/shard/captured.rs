@@ -15,9 +15,10 @@ use rustix::net::sockopt::{ip_original_dst, ipv6_original_dst};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::drain::OutgoingHandle;
+use super::context::ShardContext;
 use super::inbound::dial;
-use super::observability::ConnectionAddresses;
+use super::open_connections::OutgoingHandle;
+use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::config::{
@@ -28,7 +29,7 @@ use crate::egress::is_virtual;
 use crate::observe::access_log::line_queue::LineDestination;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
-use crate::wire::ResetReason;
+use crate::shard::recorder::ShardRecorder;
 
 /// Time for the agent to look up an address and to configure an upstream for it, or a route for a server name.
 const UPSTREAM_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,7 +84,7 @@ impl ProxyShard {
             (Some(to), local) => self.call_virtual(service, &captured, local, to).await,
             (None, local) => {
                 let cause = RefusalCause::new("proxy.not_captured");
-                self.refuse_captured(&service, &local, None, &cause);
+                refuse_captured(&self.recorder, &service, &local, None, &cause);
             }
         }
     }
@@ -96,121 +97,20 @@ impl ProxyShard {
         local: AppSocket,
         to: SocketAddr,
     ) {
-        let policy = self.config.borrow().egress.clone();
+        let policy = self.context.config().egress.clone();
         let serving = policy.map_or(Ok(to.ip()), |policy| policy.virtual_address(to));
         let found = match serving {
-            Ok(address) => self.outbound_of(&service.id, captured, address).await,
+            Ok(address) => {
+                self.captured
+                    .outbound_of(&self.context, &service.id, captured, address)
+                    .await
+            }
             Err(why) => Err(RefusalCause::with("egress.port", &why)),
         };
         match found {
             Ok((service, outbound)) => self.call(service, outbound, local).await,
-            Err(cause) => self.refuse_captured(&service, &local, Some(to), &cause),
+            Err(cause) => refuse_captured(&self.recorder, &service, &local, Some(to), &cause),
         }
-    }
-
-    fn refuse_captured(
-        &self,
-        service: &MeshService,
-        local: &AppSocket,
-        to: Option<SocketAddr>,
-        cause: &RefusalCause,
-    ) {
-        let pair = ServicePair {
-            direction: TrafficDirection::Outbound,
-            source: service.name.clone(),
-            destination: UNKNOWN_DESTINATION.into(),
-            instance: service.id.clone(),
-        };
-        let caller = local.peer();
-        let ends = ConnectionAddresses {
-            remote: caller.as_ref().map(|address| address as _),
-            upstream: to.as_ref().map(|address| address as _),
-            local: None,
-        };
-        local.abort_on_close();
-        self.refused(service, &pair, cause, ends);
-    }
-
-    /// The upstream for a virtual address. Waits for a configuration that contains it.
-    async fn outbound_of(
-        &self,
-        id: &str,
-        captured: &CaptureListener,
-        address: IpAddr,
-    ) -> Result<(Arc<MeshService>, Arc<OutboundListener>), RefusalCause> {
-        let bind = TcpOrUnixAddress::Tcp(SocketAddr::new(address, 0));
-        let find = || {
-            let service = self.config.borrow().service(id).cloned()?;
-            let outbound = service.outbounds.iter().find(|o| o.bind == bind).cloned()?;
-            Some((service, outbound))
-        };
-        let request = || {
-            let sink = LineDestination::RequestedAddresses {
-                service: id.to_owned(),
-            };
-            captured.address_requests.push(&sink, |line| {
-                // Writing to a vector cannot fail.
-                let _ = writeln!(line, "{address}");
-            });
-        };
-        let found = self.find_or_request(&self.captured, find, request).await?;
-        found.ok_or_else(|| {
-            let detail = format!("no service of the mesh was found at {address}");
-            RefusalCause::with("proxy.no_upstream", &detail)
-        })
-    }
-
-    /// What `find` returns for the configuration. If that is nothing, `request` asks the agent for it, and this waits for
-    /// a new configuration. `None`: none with it has come in time. `waiting`: number of connections that wait so.
-    pub(super) async fn find_or_request<T>(
-        &self,
-        waiting: &Cell<u32>,
-        find: impl Fn() -> Option<T>,
-        request: impl FnOnce(),
-    ) -> Result<Option<T>, RefusalCause> {
-        if let Some(found) = find() {
-            return Ok(Some(found));
-        }
-        if waiting.get() >= WAITING_MAX {
-            return Err(RefusalCause::new("proxy.limit"));
-        }
-        request();
-        waiting.set(waiting.get() + 1);
-        let coming = timeout(UPSTREAM_LOOKUP_TIMEOUT, async {
-            loop {
-                let changed = self.config_changed.notified();
-                if let Some(found) = find() {
-                    return found;
-                }
-                changed.await;
-            }
-        });
-        let found = coming.await;
-        waiting.set(waiting.get() - 1);
-        Ok(found.ok())
-    }
-
-    /// Ends connections without a client certificate that are not allowed any more.
-    pub(super) fn end_denied_plaintext(&self) {
-        let config = self.config.borrow();
-        self.plaintext_connections
-            .borrow_mut()
-            .retain(|(id, life)| {
-                let Some(life) = life.upgrade() else {
-                    return false;
-                };
-                // Connections to a removed service may continue for the drain period.
-                let Some(service) = config.service(id) else {
-                    return true;
-                };
-                let inbound = service.inbound.as_ref();
-                let is_welcome =
-                    inbound.is_some_and(|inbound| inbound.plaintext == PlaintextPolicy::Accept);
-                if !is_welcome {
-                    life.stop(ResetReason::Denied);
-                }
-                is_welcome
-            });
     }
 
     /// Serves a connection to one of the application's own ports, which has no client certificate, or refuses it.
@@ -228,7 +128,7 @@ impl ProxyShard {
                 caller.unwrap_or_default()
             );
             let cause = RefusalCause::with("proxy.unproven", &detail);
-            return self.turn_away(service, &cause, None);
+            return self.recorder.turn_away(service, &cause, None);
         }
         let pair = ServicePair {
             direction: TrafficDirection::Inbound,
@@ -241,7 +141,7 @@ impl ProxyShard {
             local: Some(&inbound.bind),
             upstream: Some(application),
         };
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let admitted = async {
             let permit = inbound
                 .gate
@@ -252,15 +152,94 @@ impl ProxyShard {
         };
         let (_permit, application) = match admitted.await {
             Ok(admitted) => admitted,
-            Err(cause) => return self.refused(service, &pair, &cause, ends),
+            Err(cause) => return self.recorder.refused(service, &pair, &cause, ends),
         };
-        self.telemetry.borrow_mut().opened(&pair);
-        let life = RelayHandle::new(self.tick.clone());
+        self.recorder.metrics().opened(&pair);
+        let life = RelayHandle::new(self.context.tick.clone());
         let relay = OutgoingHandle::Relay(Rc::downgrade(&life), inbound.idle_timeout);
-        self.watch_call(service, None, relay);
-        let guest = (service.id.clone(), Rc::downgrade(&life));
-        self.plaintext_connections.borrow_mut().push(guest);
+        self.connections.watch_call(service, None, relay);
+        self.connections.watch_plaintext(service, &life);
         let outcome = ConnectionRelay::new(application, AppSocket::from(stream), life).await;
-        self.closed(service, &pair, &outcome, began, ends);
+        self.recorder.closed(service, &pair, &outcome, began, ends);
+    }
+}
+
+fn refuse_captured(
+    recorder: &ShardRecorder,
+    service: &MeshService,
+    local: &AppSocket,
+    to: Option<SocketAddr>,
+    cause: &RefusalCause,
+) {
+    let pair = ServicePair {
+        direction: TrafficDirection::Outbound,
+        source: service.name.clone(),
+        destination: UNKNOWN_DESTINATION.into(),
+        instance: service.id.clone(),
+    };
+    let caller = local.peer();
+    let ends = ConnectionAddresses {
+        remote: caller.as_ref().map(|address| address as _),
+        upstream: to.as_ref().map(|address| address as _),
+        local: None,
+    };
+    local.abort_on_close();
+    recorder.refused(service, &pair, cause, ends);
+}
+
+/// Number of connections that wait for the agent to look up their destination.
+#[derive(Default)]
+pub(super) struct PendingLookups(Cell<u32>);
+
+impl PendingLookups {
+    /// The upstream for a virtual address. Waits for a configuration that contains it.
+    async fn outbound_of(
+        &self,
+        context: &ShardContext,
+        id: &str,
+        captured: &CaptureListener,
+        address: IpAddr,
+    ) -> Result<(Arc<MeshService>, Arc<OutboundListener>), RefusalCause> {
+        let bind = TcpOrUnixAddress::Tcp(SocketAddr::new(address, 0));
+        let find = || {
+            let service = context.config().service(id).cloned()?;
+            let outbound = service.outbounds.iter().find(|o| o.bind == bind).cloned()?;
+            Some((service, outbound))
+        };
+        let request = || {
+            let sink = LineDestination::RequestedAddresses {
+                service: id.to_owned(),
+            };
+            captured.address_requests.push(&sink, |line| {
+                // Writing to a vector cannot fail.
+                let _ = writeln!(line, "{address}");
+            });
+        };
+        let found = self.find_or_request(context, find, request).await?;
+        found.ok_or_else(|| {
+            let detail = format!("no service of the mesh was found at {address}");
+            RefusalCause::with("proxy.no_upstream", &detail)
+        })
+    }
+
+    /// What `find` returns for the configuration. If that is nothing, `request` asks the agent for it, and this waits for
+    /// a new configuration. `None`: none with it has come in time.
+    pub(super) async fn find_or_request<T>(
+        &self,
+        context: &ShardContext,
+        find: impl Fn() -> Option<T>,
+        request: impl FnOnce(),
+    ) -> Result<Option<T>, RefusalCause> {
+        if let Some(found) = find() {
+            return Ok(Some(found));
+        }
+        if self.0.get() >= WAITING_MAX {
+            return Err(RefusalCause::new("proxy.limit"));
+        }
+        request();
+        self.0.set(self.0.get() + 1);
+        let found = timeout(UPSTREAM_LOOKUP_TIMEOUT, context.wait_for(find)).await;
+        self.0.set(self.0.get() - 1);
+        Ok(found.ok())
     }
 }

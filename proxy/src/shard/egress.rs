@@ -14,8 +14,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::drain::OutgoingHandle;
-use super::observability::ConnectionAddresses;
+use super::open_connections::OutgoingHandle;
+use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::config::{CaptureListener, MeshService, TcpOrUnixAddress};
@@ -43,7 +43,7 @@ impl ProxyShard {
         mut stream: TcpStream,
         to: SocketAddr,
     ) {
-        let policy = self.config.borrow().egress.clone();
+        let policy = self.context.config().egress.clone();
         let here = stream.local_addr().map(|here| here.port());
         let is_observed = here.is_ok_and(|port| port == observed_port(captured.bind).port());
         let denies_others = policy.as_ref().is_none_or(|one| one.plan.denies_others);
@@ -109,7 +109,7 @@ impl ProxyShard {
             passed: cause.is_none().into(),
             denied: cause.is_some().into(),
         };
-        self.telemetry.borrow_mut().outside.add(&called, counts);
+        self.recorder.metrics().outside.add(&called, counts);
         let ends = ConnectionAddresses {
             remote: caller.as_ref().map(|address| address as _),
             upstream: Some(&to),
@@ -118,7 +118,8 @@ impl ProxyShard {
         match cause {
             Some(cause) => {
                 local.abort_on_close();
-                self.refused(&service, &outside(&service), &cause, ends);
+                self.recorder
+                    .refused(&service, &outside(&service), &cause, ends);
             }
             None => self.pass(&service, &captured, local, (to, ends)).await,
         }
@@ -132,7 +133,7 @@ impl ProxyShard {
         local: AppSocket,
         (to, ends): (SocketAddr, ConnectionAddresses<'_>),
     ) {
-        let (pair, began) = (outside(service), self.clock.monotonic());
+        let (pair, began) = (outside(service), self.context.clock.monotonic());
         let dialed = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await;
         let dialed = dialed.unwrap_or_else(|late| Err(late.into()));
         let connected = dialed.and_then(|stream| Ok((stream.local_addr()?, stream)));
@@ -142,17 +143,17 @@ impl ProxyShard {
                 let to = TcpOrUnixAddress::Tcp(to);
                 let cause = RefusalCause::unreachable("proxy.connect", &to, &error);
                 local.abort_on_close();
-                return self.refused(service, &pair, &cause, ends);
+                return self.recorder.refused(service, &pair, &cause, ends);
             }
         };
         let _open = captured.outside_calls.insert(address);
-        self.telemetry.borrow_mut().opened(&pair);
-        let life = RelayHandle::new(self.tick.clone());
+        self.recorder.metrics().opened(&pair);
+        let life = RelayHandle::new(self.context.tick.clone());
         // The application and the host decide when an idle connection ends, as without a proxy.
         let relay = OutgoingHandle::Relay(Rc::downgrade(&life), Duration::ZERO);
-        self.watch_call(service, None, relay);
+        self.connections.watch_call(service, None, relay);
         let outcome = ConnectionRelay::new(local, AppSocket::from(stream), life).await;
-        self.closed(service, &pair, &outcome, began, ends);
+        self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::pool::TunnelKey;
+use super::pools::tunnels::TunnelKey;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::balance::{ActiveConnection, Endpoint, EndpointFailure, EndpointKey};
@@ -36,19 +36,6 @@ pub(super) struct ExternalConnection {
 }
 
 impl ProxyShard {
-    /// Chooses an instance that is not in `tried`. `name`: that of the service.
-    pub(super) fn pick_instance(
-        &self,
-        (name, external): (&Arc<str>, &ExternalService),
-        tried: &[EndpointKey],
-    ) -> Option<Endpoint> {
-        let (now, balancer) = (self.clock.monotonic(), &external.balancer);
-        let mut cursors = self.cursors.borrow_mut();
-        let cursor = cursors.entry(name.clone()).or_default();
-        let picked = balancer.pick(cursor, tried, now, None, &mut *self.rng.borrow_mut());
-        picked.or_else(|| balancer.last_resort(tried)).cloned()
-    }
-
     /// Connects to `first`, or else to another instance of the service. `limit`: timeout for each, TLS handshake included.
     pub(super) async fn dial_external(
         &self,
@@ -61,16 +48,16 @@ impl ProxyShard {
         let mut last = None;
         for _ in 0..TRIES {
             let picked = next.take();
-            let picked = picked.or_else(|| self.pick_instance((name, external), &tried));
+            let picked = picked.or_else(|| self.picker.pick_instance((name, external), &tried));
             let Some(instance) = picked else { break };
             let address = instance.address;
             tried.push(instance.key());
             let active = instance.state.begin();
-            let began = self.clock.monotonic();
+            let began = self.context.clock.monotonic();
             let connecting = timeout(limit, connect(external, address));
             let late = |_| Err(io::Error::from(ErrorKind::TimedOut));
             let result = connecting.await.unwrap_or_else(late);
-            let now = self.clock.monotonic();
+            let now = self.context.clock.monotonic();
             match result {
                 Ok(socket) => {
                     let took = now.saturating_sub(began);
@@ -89,7 +76,8 @@ impl ProxyShard {
                         tried.extend(same.map(EndpointKey::from));
                     }
                     let is_ejected = {
-                        let (balancer, mut rng) = (&external.balancer, self.rng.borrow_mut());
+                        let (balancer, mut rng) =
+                            (&external.balancer, self.context.rng.borrow_mut());
                         let failure = EndpointFailure::Gateway;
                         balancer.record_failure(&instance, failure, now, &mut *rng)
                     };

@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::captured::UNKNOWN_DESTINATION;
-use super::inbound::CLOSED_WITHOUT_HELLO;
-use super::observability::ConnectionAddresses;
+use super::handshakes::CLOSED_WITHOUT_HELLO;
+use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause, acme_check};
 use crate::app_socket::AppSocket;
 use crate::config::{GatewayPort, MeshService};
@@ -49,7 +49,9 @@ impl ProxyShard {
         stream: TcpStream,
     ) {
         let Some(_permit) = port.connections.try_acquire() else {
-            return self.turn_client_away(&service.name, &RefusalCause::new("proxy.limit"));
+            return self
+                .recorder
+                .turn_client_away(&service.name, &RefusalCause::new("proxy.limit"));
         };
         let accepted = match port.handshakes.try_acquire() {
             Some(_permit) => {
@@ -61,7 +63,7 @@ impl ProxyShard {
         };
         let (client, local, received) = match accepted {
             Ok(accepted) => accepted,
-            Err(cause) => return self.turn_client_away(&service.name, &cause),
+            Err(cause) => return self.recorder.turn_client_away(&service.name, &cause),
         };
         if port.http.is_some() {
             return self
@@ -86,19 +88,10 @@ impl ProxyShard {
             None => {
                 local.abort_on_close();
                 let cause = RefusalCause::new("gateway.no_route");
-                self.refused(&service, &unknown_destination(&service), &cause, ends);
+                self.recorder
+                    .refused(&service, &unknown_destination(&service), &cause, ends);
             }
         }
-    }
-
-    /// Counts a connection that `gateway` has not accepted. On the internet there are many, so they cause no warning.
-    pub(super) fn turn_client_away(&self, gateway: &Arc<str>, cause: &RefusalCause) {
-        if cause.reason == CLOSED_WITHOUT_HELLO {
-            return;
-        }
-        let mut telemetry = self.telemetry.borrow_mut();
-        telemetry.handshake_failed(gateway, cause.reason);
-        tracing::debug!(service.name = %gateway, reason = cause.reason, detail = %cause.detail, "client of a gateway turned away");
     }
 }
 

@@ -3,10 +3,10 @@
 //! Owns: reading requests from a connection, the proxy's own responses, and idle connections that are kept for further
 //! requests. [`inbound`] handles requests to local services, [`outbound`] those of local applications:
 //! [`request_retries`] routes and retries a request, [`request_attempt`] sends it to one endpoint, and [`request_copy`]
-//! mirrors it. [`gateway`] handles requests from outside the mesh, and [`external`] connects to services outside it.
+//! mirrors it. [`gateway`] handles requests from outside the mesh, and [`application`] connects to applications.
 //! Never: parses messages; [`crate::http`] does.
 
-mod external;
+mod application;
 mod forwarded_headers;
 mod gateway;
 #[cfg(test)]
@@ -24,6 +24,7 @@ mod request_attempt;
 mod request_copy;
 mod request_retries;
 mod request_tokens;
+mod resend;
 #[cfg(test)]
 mod retry_tests;
 #[cfg(test)]
@@ -36,10 +37,7 @@ mod transport;
 mod wrong_protocol;
 
 use std::borrow::Cow;
-use std::cell::RefCell;
-use std::collections::HashMap;
 use std::future::poll_fn;
-use std::hash::Hash;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -59,16 +57,15 @@ use crate::http::exchange::{ExchangeError, HttpConnection};
 use crate::http::head::{
     BodyLength, HeaderLine, KnownHeader, MessageRefusal, RequestHead, RequestSummary,
 };
-use crate::http::http2::{Http2Connection, PREFACE};
+use crate::http::http2::PREFACE;
 use crate::http::path::{self, PathNormalization};
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::http::{connection_timer, forward};
 use crate::observe::access_log::LoggedRequest;
 use crate::relay::RelayStream;
 
-pub(super) use inbound::APPLICATION_IDLE_SECONDS;
-pub(super) use request_attempt::UPSTREAM_IDLE_SECONDS;
 pub(super) use request_copy::COPIES_MAX;
+pub(super) use request_tokens::RequestTokens;
 pub(super) use transport::HttpTransport;
 
 /// Header with the reason id of a response that a proxy has created. Removed from responses of applications.
@@ -84,8 +81,6 @@ const UNPROCESSED_REASONS: [&str; 5] = [
 ];
 /// Reason id: the upstream accepts no new requests.
 const DRAINED: &str = "proxy.drained";
-/// Maximum number of connections tried at one endpoint or application for a request that it has not processed.
-const CONNECTIONS_TRIED: u32 = 3;
 /// Header with the time that the caller's proxy waits for a response, in milliseconds.
 const EXPECTED: &str = "x-envoy-expected-rq-timeout-ms";
 /// Time for which a connection is read after its last response. Closing it while the client still sends would reset it,
@@ -97,8 +92,6 @@ const FIRST_LINE_MAX: usize = 512;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a client to accept a response that the proxy has created.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of idle connections per application or endpoint.
-const WAITING_MAX: usize = 256;
 
 /// A request with a parsed head.
 #[derive(Default)]
@@ -628,77 +621,8 @@ async fn within<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elap
     }
 }
 
-/// HTTP/2 connections by destination.
-pub(super) type Http2Pool<K> = RefCell<HashMap<K, Vec<Http2Connection>>>;
-
-/// A connection that accepts another request immediately.
-async fn find_open<K: Eq + Hash>(known: &Http2Pool<K>, key: &K) -> Option<Http2Connection> {
-    let all = known.borrow().get(key).cloned().unwrap_or_default();
-    let mut found = None;
-    let mut is_gone = false;
-    for application in all {
-        if !application.is_open().await {
-            is_gone = true;
-        } else if found.is_none() && application.has_room() {
-            found = Some(application);
-        }
-    }
-    if is_gone && let Some(all) = known.borrow_mut().get_mut(key) {
-        all.retain(|application| !application.is_over());
-    }
-    found
-}
-
 impl From<MessageRefusal> for ErrorResponse {
     fn from(refusal: MessageRefusal) -> Self {
         Self::new(refusal.status, refusal.reason, refusal.detail)
-    }
-}
-
-/// Idle HTTP/1 connections by destination. The most recently used one is taken first.
-pub(super) struct IdleConnections<K> {
-    by_key: HashMap<K, Vec<(HttpConnection<HttpTransport>, u32)>>,
-}
-
-impl<K> Default for IdleConnections<K> {
-    fn default() -> Self {
-        Self {
-            by_key: HashMap::new(),
-        }
-    }
-}
-
-impl<K: Eq + Hash + Clone> IdleConnections<K> {
-    /// Takes a connection that seems to be open still.
-    async fn take(waiting: &RefCell<Self>, key: &K) -> Option<HttpConnection<HttpTransport>> {
-        loop {
-            let (mut peer, _) = waiting.borrow_mut().by_key.get_mut(key)?.pop()?;
-            // Unexpected data, a closed connection, or a closing tunnel: it cannot be reused.
-            let is_quiet = poll_fn(|cx| Poll::Ready(peer.poll_more(cx).is_pending())).await;
-            if is_quiet && peer.io.is_reusable() {
-                return Some(peer);
-            }
-        }
-    }
-
-    fn put(&mut self, key: &K, peer: HttpConnection<HttpTransport>, now: u32) {
-        let connections = match self.by_key.get_mut(key) {
-            Some(connections) => connections,
-            None => self.by_key.entry(key.clone()).or_default(),
-        };
-        if connections.len() < WAITING_MAX && peer.input.is_empty() {
-            connections.push((peer, now));
-        }
-    }
-
-    /// Closes connections that were idle for `idle_max` seconds or cannot be reused, and all whose key is not
-    /// `is_current`.
-    pub(super) fn sweep(&mut self, now: u32, idle_max: u32, is_current: impl Fn(&K) -> bool) {
-        self.by_key.retain(|key, connections| {
-            connections.retain(|(peer, since)| {
-                now.saturating_sub(*since) < idle_max && peer.io.is_reusable()
-            });
-            !connections.is_empty() && is_current(key)
-        });
     }
 }

@@ -13,17 +13,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
-use weft_identity::ca::{PeerRole as PeerSide, SpiffeId};
 
-use super::drain::OutgoingHandle;
-use super::observability::ConnectionAddresses;
+use super::handshakes::{AuthenticatedConnection, CLOSED_WITHOUT_HELLO};
+use super::open_connections::OutgoingHandle;
+use super::recorder::ConnectionAddresses;
 use super::{
-    AuthenticatedCaller, HANDSHAKES_MAX, IncomingHandle, ProxyShard, RefusalCause,
-    TUNNELS_OF_A_CALLER_MAX, captured,
+    AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause, TUNNELS_OF_A_CALLER_MAX,
+    captured,
 };
 use crate::app_socket::AppSocket;
 use crate::balance::ActiveConnection;
@@ -32,25 +30,15 @@ use crate::config::{
     ConcurrencyPermit, InboundListener, MeshService, OutboundListener, PlaintextPolicy,
     TcpOrUnixAddress,
 };
-use crate::http::client_cert;
 use crate::http::exchange::HttpConnection;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
 use crate::task::spawn_boxed;
 use crate::tls::DirectTlsStream;
-use crate::tls::handshake::{self, AuthenticatedStream};
+use crate::tls::handshake::AuthenticatedStream;
 use crate::tunnel::{AcceptStream, ConnectionOutcome, Tunnel, TunnelSide};
 use crate::wire::ResetReason;
 
-/// Reason id: the peer closed the connection before it sent a ClientHello. TCP health checks do, so it is neither
-/// counted nor logged.
-pub(super) const CLOSED_WITHOUT_HELLO: &str = "tls.no_word";
-
-/// Reason id: the caller belongs to a peered cluster to which the service is not exported.
-const NOT_EXPORTED: &str = "proxy.not_exported";
-
-/// A caller with a proven identity, and its connection.
-type AuthenticatedConnection = (AuthenticatedCaller, AuthenticatedStream<TcpStream>);
 /// What an admitted connection holds until it ends: a permit of the connection limit, and its part in the load of an
 /// instance outside the mesh.
 type AdmissionPermits = (ConcurrencyPermit, Option<ActiveConnection>);
@@ -70,8 +58,11 @@ impl ProxyShard {
                 .await;
         }
         let address = stream.peer_addr().ok();
-        let proving = self.authenticate(&service, stream);
-        let proven = self.in_time(inbound.handshake_timeout, proving).await;
+        let proving = self.handshakes.authenticate(&service, stream);
+        let proven = self
+            .handshakes
+            .in_time(inbound.handshake_timeout, proving)
+            .await;
         self.serve_proven(&service, proven, address).await;
     }
 
@@ -83,7 +74,7 @@ impl ProxyShard {
         address: Option<SocketAddr>,
     ) {
         let proven = proven.and_then(|(caller, stream)| {
-            match self.tunnels_of(service, &caller) >= TUNNELS_OF_A_CALLER_MAX {
+            match self.connections.tunnels_of(service, &caller) >= TUNNELS_OF_A_CALLER_MAX {
                 true => Err(RefusalCause::new("proxy.tunnels")),
                 false => Ok((caller, stream)),
             }
@@ -91,84 +82,22 @@ impl ProxyShard {
         let (caller, stream) = match proven {
             Ok(proven) => proven,
             Err(cause) if cause.reason == CLOSED_WITHOUT_HELLO => return,
-            Err(cause) => return self.turn_away(service, &cause, address),
+            Err(cause) => return self.recorder.turn_away(service, &cause, address),
         };
         let caller = Rc::new(AuthenticatedCaller { address, ..caller });
         match stream {
             AuthenticatedStream::Tunnel(records, _) => {
                 let accept = self.streams_of(service, &caller);
                 let side = TunnelSide::Acceptor(accept);
-                let (tunnel, driver) = Tunnel::new(*records, side, self.tick.clone());
-                self.watch(service, &caller, IncomingHandle::Tunnel(tunnel));
+                let (tunnel, driver) = Tunnel::new(*records, side, self.context.tick.clone());
+                self.connections
+                    .watch(service, &caller, IncomingHandle::Tunnel(tunnel));
                 driver.await;
             }
             AuthenticatedStream::Plain(stream) => {
                 self.answer_plain(service, &caller, *stream).await
             }
         }
-    }
-
-    /// Runs a handshake within the limits of time and number.
-    pub(super) async fn in_time<T>(
-        &self,
-        limit: Duration,
-        handshaking: impl Future<Output = Result<T, RefusalCause>>,
-    ) -> Result<T, RefusalCause> {
-        if self.handshakes.get() >= HANDSHAKES_MAX {
-            return Err(RefusalCause::new("proxy.handshakes"));
-        }
-        self.handshakes.set(self.handshakes.get() + 1);
-        let proven = timeout(limit, handshaking).await;
-        self.handshakes.set(self.handshakes.get() - 1);
-        proven.unwrap_or_else(|_| Err(RefusalCause::new("tls.handshake_timeout")))
-    }
-
-    async fn authenticate(
-        &self,
-        service: &MeshService,
-        mut stream: TcpStream,
-    ) -> Result<AuthenticatedConnection, RefusalCause> {
-        let hello = handshake::read_client_hello(&mut stream).await;
-        let hello = hello.map_err(|error| RefusalCause::of_client_hello(&error))?;
-        self.complete_handshake(service, stream, hello).await
-    }
-
-    /// Performs the rest of a handshake as `service`. The third parameter: the bytes received so far, and whether the caller
-    /// supports tunnels.
-    pub(super) async fn complete_handshake(
-        &self,
-        service: &MeshService,
-        stream: TcpStream,
-        (received, knows_tunnel): (BytesMut, bool),
-    ) -> Result<AuthenticatedConnection, RefusalCause> {
-        let config = match knows_tunnel {
-            true => &service.identity.tunnel_server,
-            false => &service.identity.plain_server,
-        };
-        let handshake = handshake::accept(config.clone(), stream, received).await;
-        let (stream, chain) = handshake.map_err(|error| RefusalCause::of_tls(&error))?;
-        let proven = self.clock.wall();
-        let peer = self
-            .verifier
-            .verify_peer(&chain, PeerSide::Client, proven)
-            .map_err(|refusal| RefusalCause::with(refusal.reason.id(), &refusal))?;
-        if let Some(name) = peer.peer.as_deref() {
-            let inbound = service.inbound.as_ref();
-            if !inbound.is_some_and(|inbound| inbound.is_exported_to(name)) {
-                let detail = format!("{} is not exported to peer {name}", service.name);
-                return Err(RefusalCause::with(NOT_EXPORTED, &detail));
-            }
-        }
-        let caller = AuthenticatedCaller {
-            forwarded: forwarded(service, &chain, &peer.id),
-            id: peer.id,
-            peer: peer.peer,
-            chain,
-            proven,
-            not_after: peer.not_after,
-            address: None,
-        };
-        Ok((caller, stream))
     }
 
     async fn answer_plain(
@@ -184,11 +113,11 @@ impl ProxyShard {
             return self.serve_direct_http(service, caller, stream).await;
         }
         let pair = pair(service, caller);
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let (_permit, application) = match self.admit((service, inbound), None, caller).await {
             Ok(admitted) => admitted,
             Err(cause) => {
-                self.refused(
+                self.recorder.refused(
                     service,
                     &pair,
                     &cause,
@@ -197,12 +126,13 @@ impl ProxyShard {
                 return;
             }
         };
-        self.telemetry.borrow_mut().opened(&pair);
-        let life = RelayHandle::new(self.tick.clone());
-        self.watch(service, caller, IncomingHandle::Relay(Rc::downgrade(&life)));
+        self.recorder.metrics().opened(&pair);
+        let life = RelayHandle::new(self.context.tick.clone());
+        self.connections
+            .watch(service, caller, IncomingHandle::Relay(Rc::downgrade(&life)));
         let outcome = ConnectionRelay::new(application, stream, life).await;
         let ends = ConnectionAddresses::inbound(service, caller);
-        self.closed(service, &pair, &outcome, began, ends);
+        self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 
     /// Callback that serves the streams of a tunnel.
@@ -219,11 +149,11 @@ impl ProxyShard {
             };
             // Use the current configuration. If the service was removed, streams that were opened at that moment use
             // its last one.
-            let now = shard.config.borrow().service(&last.borrow().id).cloned();
+            let now = shard.context.config().service(&last.borrow().id).cloned();
             let service = now.unwrap_or_else(|| last.borrow().clone());
             last.replace(service.clone());
             let (tunnel, caller) = (tunnel.clone(), caller.clone());
-            let open = shard.connections.clone();
+            let open = shard.connections.count_connection();
             spawn_boxed(async move {
                 shard.serve_stream(&service, &caller, tunnel, stream).await;
                 drop(open);
@@ -250,11 +180,11 @@ impl ProxyShard {
                 .await;
         }
         let pair = pair(service, caller);
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let (_permit, application) = match self.admit((service, inbound), port, caller).await {
             Ok(admitted) => admitted,
             Err(cause) => {
-                self.refused(
+                self.recorder.refused(
                     service,
                     &pair,
                     &cause,
@@ -266,10 +196,10 @@ impl ProxyShard {
         if tunnel.is_given_up(stream) {
             return tunnel.refuse(stream, ResetReason::Reset);
         }
-        self.telemetry.borrow_mut().opened(&pair);
+        self.recorder.metrics().opened(&pair);
         let outcome = tunnel.serve(stream, application).await;
         let ends = ConnectionAddresses::inbound(service, caller);
-        self.closed(service, &pair, &outcome, began, ends);
+        self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 
     /// Connects a local service to another one on the same node, without TLS but with the same authorization. Returns
@@ -297,20 +227,22 @@ impl ProxyShard {
         };
         let caller = Rc::new(AuthenticatedCaller::here(from.identity.spiffe.clone()));
         let pair = pair(to, &caller);
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let (_permit, application) = match self.admit((to, inbound), port, &caller).await {
             Ok(admitted) => admitted,
             Err(cause) => {
-                self.refused(to, &pair, &cause, ConnectionAddresses::inbound(to, &caller));
+                self.recorder
+                    .refused(to, &pair, &cause, ConnectionAddresses::inbound(to, &caller));
                 return refused(local, cause.reset_reason());
             }
         };
-        self.telemetry.borrow_mut().opened(&pair);
-        let life = RelayHandle::new(self.tick.clone());
-        self.watch(to, &caller, IncomingHandle::Relay(Rc::downgrade(&life)));
+        self.recorder.metrics().opened(&pair);
+        let life = RelayHandle::new(self.context.tick.clone());
+        self.connections
+            .watch(to, &caller, IncomingHandle::Relay(Rc::downgrade(&life)));
         // The called side enforces the idle timeout.
         let relay = OutgoingHandle::Relay(Rc::downgrade(&life), Duration::ZERO);
-        self.watch_call(from, Some(outbound), relay);
+        self.connections.watch_call(from, Some(outbound), relay);
         let outcome = ConnectionRelay::new(local, application, life).await;
         // From the called side's point of view, sent and received are reversed.
         let seen = ConnectionOutcome {
@@ -318,7 +250,7 @@ impl ProxyShard {
             received: outcome.sent,
             reset: outcome.reset,
         };
-        self.closed(
+        self.recorder.closed(
             to,
             &pair,
             &seen,
@@ -335,14 +267,15 @@ impl ProxyShard {
         port: Option<&str>,
         caller: &AuthenticatedCaller,
     ) -> Result<(AdmissionPermits, AppSocket), RefusalCause> {
-        let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-        if now > caller.not_after || self.is_cut_off(caller) {
+        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
+        if now > caller.not_after || self.connections.is_cut_off(caller) {
             let detail = "the caller's certificate has expired or was revoked";
             return Err(RefusalCause::with("proxy.identity", &detail));
         }
         let decision = inbound.intentions.decide(caller.service());
         if inbound.intentions.is_audited(&decision) {
-            self.audit_connection(&pair(service, caller), &decision);
+            self.recorder
+                .audit_connection(&pair(service, caller), &decision);
         } else if !decision.allowed {
             return Err(RefusalCause::denied(decision));
         }
@@ -393,12 +326,6 @@ pub(super) async fn dial(
         Ok(Err(error)) => Err(failed(&error)),
         Err(_) => Err(failed(&format_args!("no connection within {limit:?}"))),
     }
-}
-
-/// Value of `x-forwarded-client-cert` for the application; `None` without HTTP.
-fn forwarded(service: &MeshService, chain: &[CertificateDer<'_>], id: &SpiffeId) -> Option<String> {
-    service.inbound.as_ref()?.http?;
-    Some(client_cert::element(&service.identity.spiffe, chain, id))
 }
 
 /// The calling service in metrics and logs.

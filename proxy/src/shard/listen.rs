@@ -277,8 +277,8 @@ impl ProxyShard {
     /// Serves an accepted connection according to the current configuration.
     fn accepted(self: &Rc<Self>, role: &ListenerRole, local: AppSocket) {
         let shard = self.clone();
-        let open = self.connections.clone();
-        let config = self.config.borrow();
+        let open = self.connections.count_connection();
+        let config = self.context.config();
         match role {
             ListenerRole::Inbound(id) => {
                 let Some(service) = config.service(id).cloned() else {

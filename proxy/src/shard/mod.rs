@@ -1,35 +1,31 @@
-//! A shard: one worker thread with its own listeners, tunnels, metrics and random number generator.
+//! A shard: one worker thread with its own listeners, connections, metrics and random number generator.
 //!
-//! A new configuration applies to open connections, too. If the intentions now deny a caller, or its certificate was
-//! revoked, its connections are reset at once. With HTTP a connection stays open while any request of the caller could
-//! be allowed, since each request is authorized. A connection whose service or upstream was removed may continue for
-//! the drain period (`drain`).
+//! `ProxyShard` leads connections and requests through their steps. The state is in its parts, which keep it to themselves.
+//! Each connection is a task of its own; a panic in it ends only that connection.
 //!
-//! Owns: the listening sockets, open connections, and their end when the configuration changes.
-//! Never: shares state with other shards, except the configuration and the load of endpoints in it. Each connection is
-//! a task of its own; a panic in it ends only that connection.
+//! Never: shares state with other shards, except the configuration and the load of endpoints in it.
 
 mod acme_check;
 mod captured;
-mod drain;
+mod context;
 mod egress;
 mod external;
 mod gateway;
+mod handshakes;
 mod http;
 mod inbound;
 mod listen;
-mod observability;
+mod open_connections;
 mod outbound;
 mod passthrough;
-mod pool;
+mod picker;
+mod pools;
 mod ports;
-mod records;
+mod recorder;
 mod terminating;
 #[cfg(test)]
 mod tests;
 
-use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -38,47 +34,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::SeedableRng as _;
-use rand::rngs::SmallRng;
 use rustls_pki_types::CertificateDer;
-use tokio::sync::{Notify, mpsc, oneshot};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{mpsc, oneshot};
 use weft_catalog::intention::{CallingService, IntentionDecision};
-use weft_identity::ca::{MeshVerifier, PeerRole as PeerSide, RefusalReason, SpiffeId};
+use weft_identity::ca::SpiffeId;
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
-use self::drain::{DRAIN_SECONDS, DrainPeriod, OutgoingConnection};
+use self::captured::PendingLookups;
+use self::context::ShardContext;
+use self::handshakes::CallerHandshakes;
+use self::http::RequestTokens;
 pub use self::listen::ListenerFailure;
 use self::listen::ShardListeners;
-use self::pool::{SharedTunnelPool, TunnelKey, TunnelPool};
+use self::open_connections::{DRAIN_SECONDS, IncomingHandle, OpenConnections};
+use self::picker::EndpointPicker;
+use self::pools::ConnectionPools;
 pub(crate) use self::ports::SharedPorts;
-use crate::balance::{Endpoint, RoundRobinCursor};
-use crate::config::{
-    ConcurrencyLimit, MeshService, NO_INTENTIONS, RunningConfig, TcpOrUnixAddress,
-};
-use crate::jwt::VerifiedTokenCache;
+use self::recorder::ShardRecorder;
+use crate::config::{ConcurrencyLimit, NO_INTENTIONS, RunningConfig, TcpOrUnixAddress};
 use crate::observe::access_log::line_queue::LineQueue;
-use crate::observe::telemetry::{ProxyMetrics, ServicePair};
-use crate::observe::writer::ObservationWriter;
-use crate::relay::RelayHandle;
+use crate::observe::telemetry::ProxyMetrics;
 use crate::task::spawn_runtime;
 use crate::tls::ProxyTls;
-use crate::tunnel::{ShardClock, Tunnel};
 use crate::wire::ResetReason;
 
 /// Interval at which idle connections and closed tunnels are looked for.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Maximum number of refusals logged per second; all are counted.
-const REFUSALS_LOGGED_PER_SECOND: u32 = 20;
-/// Maximum number of concurrent TLS handshakes of a shard.
-const HANDSHAKES_MAX: u32 = 1_024;
 /// Maximum number of tunnels from one calling service to one service of a shard.
 const TUNNELS_OF_A_CALLER_MAX: usize = 256;
 /// Reason id: the called application has no port of that name, or its proxy does not support named ports.
 const NO_PORT: &str = "proxy.no_port";
-/// Maximum number of requests of a shard that wait for new keys to verify their tokens.
-const WAITING_FOR_KEYS_MAX: u32 = 256;
 /// Maximum number of queued orders for a shard.
 const ORDERS_MAX: usize = 64;
 
@@ -112,7 +98,7 @@ impl RefusalCause {
     fn denied(decision: IntentionDecision) -> Self {
         Self {
             reason: decision.reason,
-            detail: records::denial(&decision),
+            detail: recorder::records::denial(&decision),
             decision: Some(Box::new(decision)),
         }
     }
@@ -159,7 +145,7 @@ enum ShardCommand {
     /// Returns the shard's metrics.
     Count(oneshot::Sender<ProxyMetrics>),
     /// Stops listening, and ends with the last open connection, at the latest after this time. Requests in progress
-    /// have [`DRAIN_SECONDS`](drain::DRAIN_SECONDS) in any case.
+    /// have [`DRAIN_SECONDS`](open_connections::DRAIN_SECONDS) in any case.
     Drain(Duration),
     /// Returns handles of the listening sockets.
     Lend(oneshot::Sender<Vec<PassedListener>>),
@@ -181,38 +167,6 @@ pub struct ShardHandle {
     thread: std::thread::JoinHandle<()>,
     /// Last known metrics; final once the thread has ended.
     last: Arc<Mutex<ProxyMetrics>>,
-}
-
-/// An incoming connection that a configuration change may end.
-enum IncomingHandle {
-    Tunnel(Tunnel),
-    Relay(Weak<RelayHandle>),
-    /// An HTTP connection; the task that reads its requests enforces the idle timeout.
-    Requests(Weak<RelayHandle>),
-}
-
-impl IncomingHandle {
-    /// Ends the connection at the end of the drain period.
-    fn expire(&self) {
-        match self {
-            Self::Tunnel(tunnel) => tunnel.expire(),
-            Self::Relay(life) | Self::Requests(life) => {
-                if let Some(life) = life.upgrade() {
-                    life.stop(ResetReason::Drained);
-                }
-            }
-        }
-    }
-}
-
-/// An open connection to a service of this node.
-struct IncomingConnection {
-    /// Id of the proxy's registration.
-    service: Arc<str>,
-    caller: Rc<AuthenticatedCaller>,
-    what: IncomingHandle,
-    /// How long the called service has been missing from the configuration.
-    absence: DrainPeriod,
 }
 
 /// An authenticated caller.
@@ -258,51 +212,19 @@ impl AuthenticatedCaller {
 struct ProxyShard {
     /// For tasks that continue after the connection that has started them.
     itself: Weak<Self>,
-    clock: Arc<dyn Clock>,
-    verifier: MeshVerifier,
-    config: RefCell<Arc<RunningConfig>>,
-    pool: SharedTunnelPool,
-    tick: ShardClock,
-    rng: RefCell<SmallRng>,
-    cursors: RefCell<HashMap<Arc<str>, RoundRobinCursor>>,
-    telemetry: RefCell<ProxyMetrics>,
-    /// Keys of all endpoints in the current configuration; tunnels with other keys are closed.
-    current: RefCell<HashSet<TunnelKey>>,
-    handshakes: Cell<u32>,
-    /// Open connections to services of this node, which a new configuration may end.
-    watched: RefCell<Vec<IncomingConnection>>,
-    /// Open connections of local applications to their upstreams.
-    calls: RefCell<Vec<OutgoingConnection>>,
-    refusals_logged: Cell<(u32, u32)>,
-    observed: ObservationWriter,
-    /// Open connections without a client certificate (permissive mode), by service.
-    plaintext_connections: RefCell<Vec<(Arc<str>, Weak<RelayHandle>)>>,
-    /// Number of captured connections that wait for an upstream.
-    captured: Cell<u32>,
-    /// Number of connections to mesh gateways that wait for a route. Anyone can open these, so they have a limit of their
-    /// own.
-    unrouted: Cell<u32>,
-    /// Tokens of requests that were verified.
-    tokens: RefCell<VerifiedTokenCache>,
-    /// Limit of requests that wait for the keys of their tokens.
-    waiting_for_keys: ConcurrencyLimit,
-    /// Notified when the configuration changes.
-    config_changed: Notify,
-    /// Cancelled when the shard drains: clients should close their connections.
-    leaving: CancellationToken,
-    /// Cloned by the task of each connection; the count shows when all have ended.
-    connections: Rc<()>,
-    /// Cloned while a request is processed.
-    requests_in_progress: Rc<()>,
+    context: Rc<ShardContext>,
+    handshakes: CallerHandshakes,
+    connections: OpenConnections,
+    picker: EndpointPicker,
+    pools: ConnectionPools,
+    tokens: RequestTokens,
+    recorder: ShardRecorder,
+    /// Captured connections that wait for an upstream.
+    captured: PendingLookups,
+    /// Connections to mesh gateways that wait for a route. Anyone can open these, so they have a limit of their own.
+    unrouted: PendingLookups,
     /// Limit of requests that are copied to another service.
     copies: ConcurrencyLimit,
-    /// Idle connections to applications and to other proxies, for further requests.
-    local_h1_pool: RefCell<http::IdleConnections<TcpOrUnixAddress>>,
-    local_h2_pool: http::Http2Pool<TcpOrUnixAddress>,
-    /// Applications that have answered an HTTP/1 request.
-    answering: RefCell<HashSet<TcpOrUnixAddress>>,
-    upstream_h1_pool: RefCell<http::IdleConnections<TunnelKey>>,
-    upstream_h2_pool: http::Http2Pool<TunnelKey>,
 }
 
 impl ShardHandle {
@@ -340,47 +262,29 @@ impl ShardHandle {
         outbox: Option<Arc<LineQueue>>,
     ) -> std::io::Result<Self> {
         let (orders, inbox) = mpsc::channel(ORDERS_MAX);
-        let verifier = tls.callers();
+        let verifiers = (tls.callers(), tls.callers());
         let last = Arc::new(Mutex::default());
         let its_last = last.clone();
         let thread = spawn_runtime(format!("proxy-{number}"), move |runtime| {
+            let context = Rc::new(ShardContext::new(clock, seed ^ number as u64));
             let shard = Rc::new_cyclic(|itself| ProxyShard {
                 itself: itself.clone(),
-                clock,
-                verifier,
-                config: RefCell::default(),
-                pool: Rc::new(RefCell::new(TunnelPool::default())),
-                tick: Rc::new(Cell::new(0)),
-                rng: RefCell::new(SmallRng::seed_from_u64(seed ^ number as u64)),
-                cursors: RefCell::default(),
-                telemetry: RefCell::default(),
-                current: RefCell::default(),
-                handshakes: Cell::default(),
-                watched: RefCell::default(),
-                calls: RefCell::default(),
-                refusals_logged: Cell::default(),
-                observed: ObservationWriter::new(outbox),
-                plaintext_connections: RefCell::default(),
-                captured: Cell::default(),
-                unrouted: Cell::default(),
-                tokens: RefCell::default(),
-                waiting_for_keys: ConcurrencyLimit::new(WAITING_FOR_KEYS_MAX),
-                config_changed: Notify::new(),
-                leaving: CancellationToken::new(),
-                connections: Rc::default(),
-                requests_in_progress: Rc::default(),
+                handshakes: CallerHandshakes::new(context.clone(), verifiers.0),
+                connections: OpenConnections::new(context.clone(), verifiers.1),
+                picker: EndpointPicker::new(context.clone()),
+                pools: ConnectionPools::new(context.clone()),
+                tokens: RequestTokens::new(context.clone(), outbox.clone()),
+                recorder: ShardRecorder::new(context.clone(), outbox),
+                captured: PendingLookups::default(),
+                unrouted: PendingLookups::default(),
                 copies: ConcurrencyLimit::new(http::COPIES_MAX),
-                local_h1_pool: RefCell::default(),
-                local_h2_pool: RefCell::default(),
-                answering: RefCell::default(),
-                upstream_h1_pool: RefCell::default(),
-                upstream_h2_pool: RefCell::default(),
+                context,
             });
             let running = shard.clone().run(number == 0, (ports, given), inbox);
             runtime.block_on(running);
             // This ends the remaining connections, which are counted then.
             drop(runtime);
-            *its_last.lock() = shard.telemetry.take();
+            *its_last.lock() = std::mem::take(&mut *shard.recorder.metrics());
         })?;
         Ok(Self {
             orders,
@@ -465,7 +369,7 @@ impl ProxyShard {
         (ports, given): (SharedPorts, Vec<PassedListener>),
         mut inbox: mpsc::Receiver<ShardCommand>,
     ) {
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let mut listeners = ShardListeners::new(self.clone(), listens_at_paths, ports, given);
         let mut looking = tokio::time::interval(LOOK_EVERY);
         looking.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
@@ -490,12 +394,13 @@ impl ProxyShard {
                         let _ = answer.send(failures);
                     }
                     Some(ShardCommand::Count(answer)) => {
-                        let _ = answer.send(self.telemetry.borrow().clone());
+                        let _ = answer.send(self.recorder.metrics().clone());
                     }
                     Some(ShardCommand::Drain(within)) => {
                         listeners.close();
-                        self.drain();
-                        let now = self.clock.monotonic();
+                        self.pools.drain();
+                        self.connections.drain();
+                        let now = self.context.clock.monotonic();
                         let for_answers = Duration::from_secs(u64::from(DRAIN_SECONDS));
                         until = Some((now + within, now + within.max(for_answers)));
                         idle_until = Some(now + LOOK_EVERY);
@@ -505,7 +410,8 @@ impl ProxyShard {
                     }
                     Some(ShardCommand::Retire) => {
                         listeners.leave();
-                        self.drain();
+                        self.pools.drain();
+                        self.connections.drain();
                         until = Some((Duration::MAX, Duration::MAX));
                     }
                     // The handle was dropped; open connections may still end regularly.
@@ -513,17 +419,18 @@ impl ProxyShard {
                     None => return,
                 },
                 _ = looking.tick() => {
-                    let now = self.clock.monotonic();
+                    let now = self.context.clock.monotonic();
                     let seconds = now.saturating_sub(began).as_secs();
-                    self.tick.set(u32::try_from(seconds).unwrap_or(u32::MAX));
-                    listeners.retry(&self.config.borrow());
-                    self.look();
+                    self.context.tick.set(u32::try_from(seconds).unwrap_or(u32::MAX));
+                    listeners.retry(&self.context.config());
+                    self.connections.check_timeouts();
+                    self.pools.check_timeouts();
                     if idle_until.is_some_and(|end| now >= end) {
-                        self.end_idle_requests();
+                        self.connections.end_idle_requests();
                     }
                     let is_over = until.is_some_and(|(until, last)| {
-                        let is_answering = Rc::strong_count(&self.requests_in_progress) > 1;
-                        self.is_quiet() || now >= if is_answering { last } else { until }
+                        let is_answering = self.connections.has_requests();
+                        self.connections.is_quiet() || now >= if is_answering { last } else { until }
                     });
                     if is_over {
                         return;
@@ -535,218 +442,12 @@ impl ProxyShard {
 
     /// Applies a configuration to open connections, and ends those that it does not allow.
     fn apply_config(&self, config: Arc<RunningConfig>) {
-        if Arc::ptr_eq(&self.config.borrow(), &config) {
-            // The same configuration is applied again to retry failed listeners.
-            return;
+        // The same configuration is applied again to retry failed listeners.
+        if !Arc::ptr_eq(&self.context.config(), &config) {
+            self.context.set_config(config);
+            self.pools.follow_config();
+            self.connections.follow_config();
         }
-        *self.current.borrow_mut() = current(&config);
-        *self.config.borrow_mut() = config;
-        self.config_changed.notify_waiters();
-        self.update_drain_periods();
-        self.end_denied_plaintext();
-        self.sweep();
-        for entry in self.watched.borrow().iter() {
-            self.enforce(entry);
-        }
-    }
-
-    /// Ends the connection if the current configuration does not allow it, for example because an intention has
-    /// changed.
-    fn enforce(&self, entry: &IncomingConnection) {
-        let config = self.config.borrow();
-        let service = config.service(&entry.service);
-        let service = service.filter(|service| service.inbound.is_some());
-        entry.absence.note(service.is_some(), self.tick.get());
-        let Some(service) = service else {
-            // Connections to a removed service may continue for the drain period.
-            if let IncomingHandle::Tunnel(tunnel) = &entry.what {
-                tunnel.drain(ResetReason::Drained);
-            }
-            return;
-        };
-        match (self.denial_reason(service, &entry.caller), &entry.what) {
-            (None, _) => {}
-            (Some(ResetReason::Identity), IncomingHandle::Tunnel(tunnel)) => {
-                tunnel.end(ResetReason::Identity)
-            }
-            (Some(reason), IncomingHandle::Tunnel(tunnel)) => tunnel.reset_streams(reason),
-            (Some(reason), IncomingHandle::Relay(life) | IncomingHandle::Requests(life)) => {
-                if let Some(life) = life.upgrade() {
-                    life.stop(reason);
-                }
-            }
-        }
-    }
-
-    fn denial_reason(
-        &self,
-        service: &MeshService,
-        caller: &AuthenticatedCaller,
-    ) -> Option<ResetReason> {
-        if self.is_cut_off(caller) {
-            return Some(ResetReason::Identity);
-        }
-        let inbound = service.inbound.as_ref()?;
-        let mut peer = caller.peer.iter();
-        if peer.any(|peer| !inbound.is_exported_to(peer)) {
-            // The whole tunnel has to end: only handshakes check exports, and new streams would be accepted.
-            return Some(ResetReason::Identity);
-        }
-        (!inbound.may_connect(caller.service())).then_some(ResetReason::Denied)
-    }
-
-    /// Whether the caller's certificate was revoked after the handshake, or its trust domain no longer belongs to its peer,
-    /// whose name another cluster may have by now. A retired root or an expired certificate ends no open connection: the
-    /// former prevents new handshakes, the latter also new streams and HTTP requests (see
-    /// [`AuthenticatedCaller::not_after`]).
-    fn is_cut_off(&self, caller: &AuthenticatedCaller) -> bool {
-        if caller.chain.is_empty() {
-            return false;
-        }
-        let proof = self
-            .verifier
-            .verify_peer(&caller.chain, PeerSide::Client, caller.proven);
-        match proof {
-            Ok(verified) => verified.peer != caller.peer,
-            Err(refusal) if refusal.reason == RefusalReason::ForeignDomain => caller.peer.is_some(),
-            Err(refusal) => refusal.reason == RefusalReason::Revoked,
-        }
-    }
-
-    fn sweep(&self) -> Vec<Tunnel> {
-        let current = self.current.borrow();
-        self.pool.borrow_mut().sweep(|key| current.contains(key))
-    }
-
-    /// Checks timeouts, and removes connections and tunnels that have ended.
-    fn look(&self) {
-        let config = self.config.borrow().clone();
-        self.check_outgoing_timeouts();
-        for tunnel in self.sweep() {
-            tunnel.check_timeouts(0);
-        }
-        self.watched.borrow_mut().retain(|entry| {
-            let inbound = config
-                .service(&entry.service)
-                .and_then(|s| s.inbound.as_ref());
-            let idle_max = inbound.map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
-            if entry.absence.has_lasted(self.tick.get()) {
-                entry.what.expire();
-            }
-            match &entry.what {
-                IncomingHandle::Tunnel(tunnel) => {
-                    tunnel.check_timeouts(seconds(idle_max));
-                    tunnel.ended().is_none()
-                }
-                IncomingHandle::Requests(life) => life.strong_count() > 0,
-                IncomingHandle::Relay(life) => life.upgrade().is_some_and(|life| {
-                    end_if_idle(&life, idle_max);
-                    true
-                }),
-            }
-        });
-        let now = self.tick.get();
-        let mut applications = self.local_h1_pool.borrow_mut();
-        applications.sweep(now, http::APPLICATION_IDLE_SECONDS, |_| true);
-        let current = self.current.borrow();
-        let mut ways = self.upstream_h1_pool.borrow_mut();
-        ways.sweep(now, http::UPSTREAM_IDLE_SECONDS, |key| {
-            current.contains(key)
-        });
-        self.upstream_h2_pool
-            .borrow_mut()
-            .retain(|key, _| current.contains(key));
-    }
-
-    fn drain(&self) {
-        self.leaving.cancel();
-        for tunnel in self.pool.borrow().tunnels() {
-            tunnel.drain(ResetReason::Drained);
-        }
-        for entry in self.watched.borrow().iter() {
-            if let IncomingHandle::Tunnel(tunnel) = &entry.what {
-                tunnel.drain(ResetReason::Drained);
-            }
-        }
-    }
-
-    /// Whether no connection is open. Tunnels opened by this side need no check: they are idle without connections.
-    fn is_quiet(&self) -> bool {
-        Rc::strong_count(&self.connections) == 1
-    }
-
-    /// Registers a connection that configuration changes may end. A change during the handshake takes effect
-    /// immediately.
-    fn watch(&self, service: &MeshService, caller: &Rc<AuthenticatedCaller>, what: IncomingHandle) {
-        let entry = IncomingConnection {
-            service: service.id.clone(),
-            caller: caller.clone(),
-            what,
-            absence: DrainPeriod::default(),
-        };
-        self.enforce(&entry);
-        self.watched.borrow_mut().push(entry);
-    }
-
-    /// Number of open tunnels from the caller to the service.
-    fn tunnels_of(&self, service: &MeshService, caller: &AuthenticatedCaller) -> usize {
-        let watched = self.watched.borrow();
-        let of = |entry: &&IncomingConnection| {
-            matches!(entry.what, IncomingHandle::Tunnel(_))
-                && entry.service == service.id
-                && entry.caller.id == caller.id
-        };
-        watched.iter().filter(of).count()
-    }
-
-    /// The service of this node at an endpoint; `None`: it is on another node.
-    fn service_here(&self, endpoint: &Endpoint) -> Option<Arc<MeshService>> {
-        let id = endpoint.local_proxy_id.as_deref()?;
-        self.config.borrow().service(id).cloned()
-    }
-
-    fn log_refusal(&self, pair: &ServicePair, cause: &RefusalCause) {
-        if self.may_log_refusal() {
-            tracing::warn!(service.source = %pair.source, service.destination = %pair.destination, reason = cause.reason, detail = %cause.detail, "connection refused");
-        }
-    }
-
-    fn log_failed_handshake(&self, service: &str, cause: &RefusalCause) {
-        if self.may_log_refusal() {
-            tracing::warn!(service.destination = %service, reason = cause.reason, detail = %cause.detail, "caller turned away");
-        }
-    }
-
-    fn may_log_refusal(&self) -> bool {
-        let now = self.tick.get();
-        let (second, logged) = self.refusals_logged.get();
-        let logged = if second == now { logged } else { 0 };
-        self.refusals_logged.set((now, logged + 1));
-        logged < REFUSALS_LOGGED_PER_SECOND
-    }
-}
-
-/// Pool keys of all endpoints in the configuration.
-#[expect(clippy::mutable_key_type, reason = "a key is compared by address")]
-fn current(config: &RunningConfig) -> HashSet<TunnelKey> {
-    let outbounds = config.services.iter().flat_map(|s| &s.outbounds);
-    let targets = outbounds.flat_map(|outbound| outbound.targets());
-    let keys = targets.flat_map(|target| {
-        let endpoints = target.balancer.endpoints().iter();
-        endpoints.map(|endpoint| TunnelKey::new(target, endpoint))
-    });
-    let inbound = config.services.iter().filter_map(|s| s.inbound.as_ref());
-    let external = inbound.filter_map(|inbound| inbound.external.as_ref());
-    let outside_mesh = external.flat_map(|external| {
-        let instances = external.balancer.endpoints().iter();
-        instances.filter_map(|instance| external::tls_key(external, instance.address))
-    });
-    keys.chain(outside_mesh).collect()
-}
-
-fn end_if_idle(life: &RelayHandle, idle_max: Duration) {
-    if !idle_max.is_zero() && life.idle_seconds() >= seconds(idle_max) {
-        life.stop(ResetReason::Idle);
     }
 }
 

@@ -3,45 +3,27 @@
 //! Owns: connecting to an endpoint, and trying another one while no application has received a byte.
 //! Never: reads HTTP; `http::outbound` handles the requests of upstreams with an HTTP protocol.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 use weft_identity::ca::MeshVerifier;
 
-use super::drain::OutgoingHandle;
-use super::observability::ConnectionAddresses;
-use super::pool::TunnelKey;
-use super::{NO_PORT, ProxyShard, RefusalCause};
+use super::open_connections::OutgoingHandle;
+use super::pools::{UpstreamConnection, WAITED};
+use super::recorder::ConnectionAddresses;
+use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
-use crate::balance::{Endpoint, EndpointFailure, EndpointKey, EndpointState};
-use crate::config::{
-    MeshService, OutboundListener, TcpOrUnixAddress, UpstreamBranch, UpstreamTarget,
-};
+use crate::balance::{Endpoint, EndpointKey};
+use crate::config::{MeshService, OutboundListener};
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
-use crate::tls::DirectTlsStream;
-use crate::tls::handshake::{self, AuthenticatedStream};
-use crate::tunnel::{ConnectionOutcome, Tunnel, TunnelSide};
+use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
 
 /// Maximum number of endpoints tried for one connection.
 const TRIES: usize = 3;
-/// Reason id: timeout while another task performed the handshake.
-const WAITED: &str = "proxy.connect_waited";
 /// Reason id: the service is outside the mesh, and none of its terminating gateways can be reached.
 pub(super) const NO_GATEWAY: &str = "egress.no_gateway";
-
-/// A connection to an endpoint.
-pub(super) enum UpstreamConnection {
-    Tunnel(Tunnel),
-    Direct(Box<DirectTlsStream<TcpStream>>),
-    /// A service of the same node.
-    Here(Arc<MeshService>),
-}
 
 impl ProxyShard {
     /// Forwards a connection of `service` to an endpoint of `outbound`.
@@ -79,10 +61,10 @@ impl ProxyShard {
         ends: ConnectionAddresses<'_>,
         mut local: AppSocket,
     ) {
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let refuse = |local: AppSocket, cause: &RefusalCause| {
             local.abort_on_close();
-            self.refused(service, pair, cause, ends);
+            self.recorder.refused(service, pair, cause, ends);
         };
         let Some(_permit) = outbound.gate.try_acquire() else {
             return refuse(local, &RefusalCause::new("proxy.limit"));
@@ -94,7 +76,7 @@ impl ProxyShard {
             let reached = self.reach(service, outbound, &mut tried).await;
             let (connection, port, endpoint) = match (reached, refusal.take()) {
                 (Ok(found), None) => {
-                    self.telemetry.borrow_mut().opened(pair);
+                    self.recorder.metrics().opened(pair);
                     found
                 }
                 (Ok(found), Some(_)) => found,
@@ -109,7 +91,7 @@ impl ProxyShard {
             let (outcome, refused) = self.carry(service, outbound, connection, local).await;
             match outcome.reset {
                 Some(reason @ (ResetReason::NoApplication | ResetReason::NoPort)) => {
-                    self.note_failure(outbound, &endpoint.state, reason);
+                    self.picker.record_reset(outbound, &endpoint.state, reason);
                 }
                 None => endpoint.state.record_success(),
                 Some(_) => {}
@@ -125,7 +107,7 @@ impl ProxyShard {
             upstream: Some(&endpoint.address),
             ..ends
         };
-        self.closed(service, pair, &outcome, began, ends);
+        self.recorder.closed(service, pair, &outcome, began, ends);
     }
 
     /// Forwards a connection to one endpoint until it ends. Returns `local` if the endpoint refused it before its
@@ -141,7 +123,8 @@ impl ProxyShard {
             UpstreamConnection::Tunnel(tunnel) => match tunnel.open(local) {
                 Ok(mut stream) => {
                     let carried = OutgoingHandle::Stream(tunnel, stream.id());
-                    self.watch_call(service, Some(outbound), carried);
+                    self.connections
+                        .watch_call(service, Some(outbound), carried);
                     let outcome = (&mut stream).await;
                     (outcome, stream.take_refused())
                 }
@@ -155,9 +138,9 @@ impl ProxyShard {
                 }
             },
             UpstreamConnection::Direct(stream) => {
-                let life = RelayHandle::new(self.tick.clone());
+                let life = RelayHandle::new(self.context.tick.clone());
                 let relay = OutgoingHandle::Relay(Rc::downgrade(&life), outbound.idle_timeout);
-                self.watch_call(service, Some(outbound), relay);
+                self.connections.watch_call(service, Some(outbound), relay);
                 (ConnectionRelay::new(local, *stream, life).await, None)
             }
             UpstreamConnection::Here(target) => {
@@ -180,16 +163,17 @@ impl ProxyShard {
             .first()
             .ok_or(RefusalCause::new("proxy.no_endpoint"))?;
         while tried.len() < TRIES {
-            let now = self.clock.monotonic();
-            let Some((target, endpoint)) = self.pick(branch, tried, now, None) else {
+            let now = self.context.clock.monotonic();
+            let Some((target, endpoint)) = self.picker.pick(branch, tried, now, None) else {
                 break;
             };
             tried.push(endpoint.key());
             let reaching =
-                self.connect_endpoint(service, target, &endpoint, branch.connect_timeout);
+                self.pools
+                    .connect_endpoint(service, target, &endpoint, branch.connect_timeout);
             match reaching.await {
                 Ok(connection) => {
-                    let now_after = self.clock.monotonic();
+                    let now_after = self.context.clock.monotonic();
                     if matches!(connection, UpstreamConnection::Direct(_)) {
                         let took = now_after.saturating_sub(now);
                         endpoint.state.record_connection(took, now_after);
@@ -199,7 +183,7 @@ impl ProxyShard {
                 // The task that performed the handshake has counted the failure.
                 Err(cause) if cause.reason == WAITED => last = Some(cause),
                 Err(cause) => {
-                    if self.record_failure(target, &endpoint) {
+                    if self.picker.record_failure(target, &endpoint) {
                         tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = cause.reason, "endpoint ejected");
                     }
                     last = Some(cause);
@@ -220,157 +204,6 @@ impl ProxyShard {
             }
         })
     }
-
-    /// Chooses an endpoint that is not in `tried`. `hashed`: hash of the request, for
-    /// [`BalancingPolicy::Hash`](crate::balance::BalancingPolicy::Hash).
-    pub(super) fn pick<'a>(
-        &self,
-        branch: &'a UpstreamBranch,
-        tried: &[EndpointKey],
-        now: Duration,
-        hashed: Option<u64>,
-    ) -> Option<(&'a UpstreamTarget, Endpoint)> {
-        let mut rng = self.rng.borrow_mut();
-        let mut cursors = self.cursors.borrow_mut();
-        let targets = || branch.targets.iter();
-        let well = targets().find_map(|target| {
-            let cursor = cursors.entry(target.service.clone()).or_default();
-            let picked = target.balancer.pick(cursor, tried, now, hashed, &mut *rng);
-            let endpoint = picked?;
-            Some((target, endpoint.clone()))
-        });
-        well.or_else(|| {
-            targets().find_map(|target| {
-                let endpoint = target.balancer.last_resort(tried)?;
-                Some((target, endpoint.clone()))
-            })
-        })
-    }
-
-    pub(super) async fn connect_endpoint(
-        &self,
-        service: &MeshService,
-        target: &UpstreamTarget,
-        endpoint: &Endpoint,
-        limit: Duration,
-    ) -> Result<UpstreamConnection, RefusalCause> {
-        if let Some(here) = self.service_here(endpoint) {
-            return Ok(UpstreamConnection::Here(here));
-        }
-        let key = TunnelKey::new(target, endpoint);
-        if let Some(tunnel) = self.pool.borrow().get(&key) {
-            return Ok(UpstreamConnection::Tunnel(tunnel));
-        }
-        let turn = self.pool.borrow_mut().handshake_semaphore(&key);
-        let (dials, is_reached) = (Cell::new(false), Cell::new(false));
-        let dialing = async {
-            let permit = match turn {
-                // The semaphore is never closed.
-                Some(turn) => turn.acquire_owned().await.ok(),
-                None => None,
-            };
-            // The previous holder of the permit may have opened a tunnel.
-            if permit.is_some()
-                && let Some(tunnel) = self.pool.borrow().get(&key)
-            {
-                return Ok(UpstreamConnection::Tunnel(tunnel));
-            }
-            dials.set(true);
-            let begun = self.clock.monotonic();
-            if let Some(hop) = &endpoint.behind {
-                hop.begin_connection(begun);
-            }
-            let connection = handshake(target, endpoint, &is_reached).await?;
-            let now = self.clock.monotonic();
-            endpoint
-                .state
-                .record_connection(now.saturating_sub(begun), now);
-            if target.port.is_some() && !matches!(connection, AuthenticatedStream::Tunnel(_, true))
-            {
-                // The peer would connect the stream to the default port.
-                let detail = "the instance's proxy does not support named ports: upgrade it, or call the default port";
-                return Err(RefusalCause::with(NO_PORT, &detail));
-            }
-            let records = match connection {
-                AuthenticatedStream::Tunnel(records, _) => *records,
-                AuthenticatedStream::Plain(stream) => {
-                    self.pool.borrow_mut().store_result(&key, None, permit);
-                    return Ok(UpstreamConnection::Direct(stream));
-                }
-            };
-            let (tunnel, driver) = Tunnel::new(records, TunnelSide::Opener, self.tick.clone());
-            if let Some(port) = &target.port {
-                tunnel.call_port(port.clone());
-            }
-            tokio::task::spawn_local(driver);
-            tracing::debug!(service.name = %service.name, service.target = %target.service, peer.addr = %endpoint.address, "tunnel opened");
-            self.pool
-                .borrow_mut()
-                .store_result(&key, Some(tunnel.clone()), permit);
-            Ok(UpstreamConnection::Tunnel(tunnel))
-        };
-        let dialed = timeout(limit, dialing).await;
-        if let Some(hop) = endpoint.behind.as_ref().filter(|_| dials.get()) {
-            let now = self.clock.monotonic();
-            match (&dialed, is_reached.get()) {
-                (Ok(Ok(_)), _) => hop.record_reached(),
-                (_, true) => hop.record_unanswered(now),
-                (_, false) => hop.record_unreachable(now),
-            }
-        }
-        dialed.unwrap_or_else(|_| {
-            Err(RefusalCause::new(if dials.get() {
-                "proxy.connect_timeout"
-            } else {
-                WAITED
-            }))
-        })
-    }
-
-    /// Records a connection that an endpoint did not serve. Returns whether the endpoint is ejected now.
-    fn record_failure(&self, target: &UpstreamTarget, endpoint: &Endpoint) -> bool {
-        let (now, mut rng) = (self.clock.monotonic(), self.rng.borrow_mut());
-        let failure = EndpointFailure::Gateway;
-        target
-            .balancer
-            .record_failure(endpoint, failure, now, &mut *rng)
-    }
-
-    fn note_failure(
-        &self,
-        outbound: &OutboundListener,
-        state: &Arc<EndpointState>,
-        reason: ResetReason,
-    ) {
-        for target in outbound.targets() {
-            let endpoints = target.balancer.endpoints().iter();
-            for endpoint in endpoints.filter(|e| Arc::ptr_eq(&e.state, state)) {
-                if self.record_failure(target, endpoint) {
-                    tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = reason.id(), "endpoint ejected");
-                }
-            }
-        }
-    }
-}
-
-/// `is_reached` is set once the address has accepted the connection.
-async fn handshake(
-    target: &UpstreamTarget,
-    endpoint: &Endpoint,
-    is_reached: &Cell<bool>,
-) -> Result<AuthenticatedStream<TcpStream>, RefusalCause> {
-    let address = endpoint.address;
-    let stream = TcpStream::connect(address).await;
-    let stream = stream.map_err(|error| {
-        RefusalCause::unreachable("proxy.connect", &TcpOrUnixAddress::Tcp(address), &error)
-    })?;
-    is_reached.set(true);
-    let _ = stream.set_nodelay(true);
-    let name = target.server_name_of(endpoint);
-    let connecting = handshake::connect(target.client.clone(), name, stream);
-    connecting
-        .await
-        .map_err(|error| RefusalCause::of_tls(&error))
 }
 
 impl RefusalCause {

@@ -12,8 +12,8 @@ use bytes::BytesMut;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::drain::OutgoingHandle;
 use super::external::ExternalConnection;
+use super::open_connections::OutgoingHandle;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::balance::Endpoint;
@@ -42,10 +42,14 @@ impl ProxyShard {
         mut stream: TcpStream,
     ) {
         let Some(_permit) = gateway.connections.try_acquire() else {
-            return self.turn_client_away(&gateway.name, &RefusalCause::new("proxy.limit"));
+            return self
+                .recorder
+                .turn_client_away(&gateway.name, &RefusalCause::new("proxy.limit"));
         };
         let Some(waiting) = gateway.hellos.try_acquire() else {
-            return self.turn_client_away(&gateway.name, &RefusalCause::new("proxy.handshakes"));
+            return self
+                .recorder
+                .turn_client_away(&gateway.name, &RefusalCause::new("proxy.handshakes"));
         };
         let mut received = BytesMut::new();
         let reading = async {
@@ -61,7 +65,7 @@ impl ProxyShard {
         let late = |_| Err(RefusalCause::new("tls.handshake_timeout"));
         let server_name = match read.unwrap_or_else(late) {
             Ok(name) => name,
-            Err(cause) => return self.turn_client_away(&gateway.name, &cause),
+            Err(cause) => return self.recorder.turn_client_away(&gateway.name, &cause),
         };
         let (instance, name) = split_instance(&server_name);
         match self.passthrough_route(&gateway, name).await {
@@ -70,7 +74,7 @@ impl ProxyShard {
                 let caller = AppSocket::from(stream).replay(received);
                 self.forward_unopened(&gateway, &route, first, caller).await;
             }
-            Err(cause) => self.turn_client_away(&gateway.name, &cause),
+            Err(cause) => self.recorder.turn_client_away(&gateway.name, &cause),
         }
     }
 
@@ -88,7 +92,7 @@ impl ProxyShard {
             return Err(unknown());
         }
         let find = || {
-            let config = self.config.borrow();
+            let config = self.context.config();
             config.passthrough(&gateway.id)?.route(name).cloned()
         };
         let report_use = || {
@@ -101,10 +105,11 @@ impl ProxyShard {
             });
         };
         let found = self
-            .find_or_request(&self.unrouted, find, report_use)
+            .unrouted
+            .find_or_request(&self.context, find, report_use)
             .await?;
         let route = found.ok_or_else(unknown)?;
-        if route.take_report_due(self.clock.monotonic()) {
+        if route.take_report_due(self.context.clock.monotonic()) {
             report_use();
         }
         match route.targets.balancer.endpoints().is_empty() {
@@ -127,7 +132,7 @@ impl ProxyShard {
             destination: route.destination.clone(),
             instance: gateway.id.clone(),
         };
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let targets = (&route.destination, &route.targets);
         let connected = self.dial_external(targets, first, CONNECT_TIMEOUT).await;
         let ExternalConnection {
@@ -138,18 +143,18 @@ impl ProxyShard {
             Ok(connected) => connected,
             Err(cause) => {
                 caller.abort_on_close();
-                self.telemetry.borrow_mut().refused(&pair, cause.reason);
+                self.recorder.metrics().refused(&pair, cause.reason);
                 tracing::debug!(service.source = %pair.source, service.destination = %pair.destination, reason = cause.reason, detail = %cause.detail, "connection refused");
                 return;
             }
         };
-        self.telemetry.borrow_mut().opened(&pair);
-        let life = RelayHandle::new(self.tick.clone());
+        self.recorder.metrics().opened(&pair);
+        let life = RelayHandle::new(self.context.tick.clone());
         let relay = OutgoingHandle::Relay(Rc::downgrade(&life), IDLE_TIMEOUT);
-        self.watch_mesh_gateway(&gateway.id, relay);
+        self.connections.watch_mesh_gateway(&gateway.id, relay);
         let outcome = ConnectionRelay::new(caller, socket, life).await;
-        let took = self.clock.monotonic().saturating_sub(began);
-        let mut telemetry = self.telemetry.borrow_mut();
+        let took = self.context.clock.monotonic().saturating_sub(began);
+        let mut telemetry = self.recorder.metrics();
         telemetry.closed(&pair, &outcome, took);
         let reason = outcome.reset.map_or("", ResetReason::id);
         tracing::debug!(service.source = %pair.source, service.destination = %pair.destination, peer.addr = %instance, duration_seconds = took.as_secs_f64(), reason, "connection closed");

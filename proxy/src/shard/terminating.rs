@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::net::TcpStream;
 
-use super::inbound::CLOSED_WITHOUT_HELLO;
+use super::handshakes::CLOSED_WITHOUT_HELLO;
 use super::{ProxyShard, RefusalCause};
 use crate::config::{MeshService, RunningConfig};
 use crate::tls::handshake;
@@ -40,23 +40,27 @@ impl ProxyShard {
             let (knows_tunnel, name) = hello
                 .await
                 .map_err(|error| RefusalCause::of_client_hello(&error))?;
-            let service = linked_service(&self.config.borrow(), &gateway, &name);
+            let service = linked_service(&self.context.config(), &gateway, &name);
             let service = service.ok_or_else(|| {
                 let detail = format!("it is not linked to the service of the server name {name:?}");
                 RefusalCause::with(NOT_LINKED, &detail)
             })?;
             let service = called.get_or_init(|| service);
-            self.complete_handshake(service, stream, (received, knows_tunnel))
+            self.handshakes
+                .complete_handshake(service, stream, (received, knows_tunnel))
                 .await
         };
-        let proven = self.in_time(HANDSHAKE_TIMEOUT, handshaking).await;
+        let proven = self
+            .handshakes
+            .in_time(HANDSHAKE_TIMEOUT, handshaking)
+            .await;
         match (called.get(), proven) {
             (Some(service), proven) => self.serve_proven(service, proven, address).await,
             (None, Err(cause)) if cause.reason != CLOSED_WITHOUT_HELLO => {
-                let mut telemetry = self.telemetry.borrow_mut();
+                let mut telemetry = self.recorder.metrics();
                 telemetry.handshake_failed(&gateway, cause.reason);
                 drop(telemetry);
-                self.log_failed_handshake(&gateway, &cause);
+                self.recorder.log_failed_handshake(&gateway, &cause);
             }
             (None, _) => {}
         }

@@ -18,6 +18,7 @@ pub(super) use self::node::Node;
 use self::node::intentions;
 use super::*;
 use crate::balance::{BalancingPolicy, Endpoint, EndpointBalancer, OutlierDetection};
+use crate::config::MeshService;
 use crate::config::{
     CaptureListener, ConcurrencyLimit, InboundListener, OutboundListener, PlaintextPolicy,
     TcpOrUnixAddress, UpstreamTarget,

@@ -41,75 +41,23 @@ const NOTIMP: Option<u8> = Some(4);
 const REFUSED: Option<u8> = Some(5);
 const SILENCE: Option<u8> = None;
 
-#[test]
-fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
-    let w = World::servers(1).clients(1).start();
-    let (at, server) = (w.at(11), w.address(11));
-    let web = r#"{"Node":"n1","Address":"10.0.0.1","Service":{"Service":"web","Port":80}}"#;
-    at.put("/v1/catalog/register", web).unwrap().ok();
-    // Until a client agent knows the other datacenters, `web.consul` could be one.
-    w.until("the datacenters to be known", || {
-        (dns::udp(&server, "web.consul", A, None).rcode == 3).then_some(())
-    });
-    let below = |first: &[&[u8]]| labels(&[first, &[b"consul"]].concat());
-    let ask = |name: Vec<u8>| packet([1, 0, 0, 0], &name, A, 1, b"");
-    let web = below(&[b"web", b"service"]);
-    let typed = |kind, class| packet([1, 0, 0, 0], &web, kind, class, b"");
-    let with_opt = |opt: &[u8]| packet([1, 0, 0, 1], &web, A, 1, opt);
-    let coded = |flags: u8| {
-        let mut packet = ask(web.clone());
-        packet[2] = flags;
-        packet
-    };
-    let long = below(&[&[b'a'; 60][..]; 4]);
-    let reverse = |labels_before: &[&[u8]]| {
-        let name = labels(&[labels_before, &[b"in-addr", b"arpa"]].concat());
-        packet([1, 0, 0, 0], &name, PTR, 1, b"")
-    };
-    let cases: Vec<(&str, Vec<u8>, Option<u8>, &str)> = vec![
-        // Names.
-        (
-            "a label of 64",
-            ask([&[64][..], &[b'a'; 64], &web].concat()),
-            FORMERR,
-            "dns.unreadable",
-        ),
-        (
-            "a label of a reserved kind",
-            ask([&[0x80, b'a'][..], &web].concat()),
-            FORMERR,
-            "dns.unreadable",
-        ),
-        (
-            "a pointer to itself",
-            ask(vec![0xc0, 12]),
-            FORMERR,
-            "dns.unreadable",
-        ),
-        (
-            "a pointer ahead",
-            ask(vec![0xc0, 40]),
-            FORMERR,
-            "dns.unreadable",
-        ),
-        (
-            "a name that goes round",
-            ask(vec![1, b'a', 0xc0, 12]),
-            FORMERR,
-            "dns.unreadable",
-        ),
-        (
-            "a name without an end",
-            ask(vec![9, b'a']),
-            FORMERR,
-            "dns.unreadable",
-        ),
-        (
-            "a name of 256",
-            ask([&[60][..], &[b'a'; 60], &long].concat()),
-            FORMERR,
-            "dns.unreadable",
-        ),
+/// What is wrong, the packet, the code of the response, and the reason that is counted.
+type Case = (&'static str, Vec<u8>, Option<u8>, &'static str);
+
+fn below(first: &[&[u8]]) -> Vec<u8> {
+    labels(&[first, &[b"consul"]].concat())
+}
+
+fn web() -> Vec<u8> {
+    below(&[b"web", b"service"])
+}
+
+fn ask(name: Vec<u8>) -> Vec<u8> {
+    packet([1, 0, 0, 0], &name, A, 1, b"")
+}
+
+fn unknown_names() -> Vec<Case> {
+    vec![
         (
             "a long name",
             ask(labels(&[&[b'a'; 60], &[b'b'; 63], b"service", b"consul"])),
@@ -202,6 +150,58 @@ fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
             "dns.not_in_mesh",
         ),
         ("the root", ask(vec![0]), REFUSED, "dns.foreign_name"),
+    ]
+}
+
+fn invalid_names() -> Vec<Case> {
+    let long = below(&[&[b'a'; 60][..]; 4]);
+    let reverse = |labels_before: &[&[u8]]| {
+        let name = labels(&[labels_before, &[b"in-addr", b"arpa"]].concat());
+        packet([1, 0, 0, 0], &name, PTR, 1, b"")
+    };
+    vec![
+        (
+            "a label of 64",
+            ask([&[64][..], &[b'a'; 64], &web()].concat()),
+            FORMERR,
+            "dns.unreadable",
+        ),
+        (
+            "a label of a reserved kind",
+            ask([&[0x80, b'a'][..], &web()].concat()),
+            FORMERR,
+            "dns.unreadable",
+        ),
+        (
+            "a pointer to itself",
+            ask(vec![0xc0, 12]),
+            FORMERR,
+            "dns.unreadable",
+        ),
+        (
+            "a pointer ahead",
+            ask(vec![0xc0, 40]),
+            FORMERR,
+            "dns.unreadable",
+        ),
+        (
+            "a name that goes round",
+            ask(vec![1, b'a', 0xc0, 12]),
+            FORMERR,
+            "dns.unreadable",
+        ),
+        (
+            "a name without an end",
+            ask(vec![9, b'a']),
+            FORMERR,
+            "dns.unreadable",
+        ),
+        (
+            "a name of 256",
+            ask([&[60][..], &[b'a'; 60], &long].concat()),
+            FORMERR,
+            "dns.unreadable",
+        ),
         (
             "an octet of 256",
             reverse(&[b"256", b"0", b"0", b"10"]),
@@ -220,7 +220,17 @@ fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
             NXDOMAIN,
             "dns.unknown_address",
         ),
-        // Types, classes, opcodes.
+    ]
+}
+
+fn unsupported_questions() -> Vec<Case> {
+    let typed = |kind, class| packet([1, 0, 0, 0], &web(), kind, class, b"");
+    let coded = |flags: u8| {
+        let mut packet = ask(web());
+        packet[2] = flags;
+        packet
+    };
+    vec![
         (
             "a type without records",
             typed(15, 1),
@@ -242,7 +252,12 @@ fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
         ("UPDATE", coded(0x29), NOTIMP, "dns.opcode"),
         ("an opcode unheard of", coded(0x79), NOTIMP, "dns.opcode"),
         ("an answer", coded(0x81), SILENCE, "dns.not_a_question"),
-        // Messages.
+    ]
+}
+
+fn malformed_messages() -> Vec<Case> {
+    let with_opt = |opt: &[u8]| packet([1, 0, 0, 1], &web(), A, 1, opt);
+    vec![
         ("nothing", Vec::new(), SILENCE, "dns.short_packet"),
         (
             "half a header",
@@ -267,13 +282,13 @@ fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
         ),
         (
             "a question cut off",
-            ask(web.clone())[..24].to_vec(),
+            ask(web())[..24].to_vec(),
             FORMERR,
             "dns.unreadable",
         ),
         (
             "records that are not there",
-            packet([1, 9, 0, 0], &web, A, 1, b""),
+            packet([1, 9, 0, 0], &web(), A, 1, b""),
             FORMERR,
             "dns.unreadable",
         ),
@@ -293,7 +308,7 @@ fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
             "EDNS twice",
             packet(
                 [1, 0, 0, 2],
-                &web,
+                &web(),
                 A,
                 1,
                 &[opt(0, b""), opt(0, b"")].concat(),
@@ -301,7 +316,26 @@ fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
             FORMERR,
             "dns.unreadable",
         ),
-    ];
+    ]
+}
+
+#[test]
+fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
+    let w = World::servers(1).clients(1).start();
+    let (at, server) = (w.at(11), w.address(11));
+    let web = r#"{"Node":"n1","Address":"10.0.0.1","Service":{"Service":"web","Port":80}}"#;
+    at.put("/v1/catalog/register", web).unwrap().ok();
+    // Until a client agent knows the other datacenters, `web.consul` could be one.
+    w.until("the datacenters to be known", || {
+        (dns::udp(&server, "web.consul", A, None).rcode == 3).then_some(())
+    });
+    let cases = [
+        unknown_names(),
+        invalid_names(),
+        unsupported_questions(),
+        malformed_messages(),
+    ]
+    .concat();
     let counted = |reason: &str| {
         let metrics = at.get("/v1/agent/metrics?format=prometheus").unwrap().ok();
         let label = format!("{{reason=\"{reason}\"}} ");

@@ -73,139 +73,142 @@ fn a_wrong_flag_is_named_as_the_user_wrote_it() {
     );
 }
 
+/// Files, each with a part of its error.
+const INVALID_VALUES: &[(&str, &str)] = &[
+    (
+        "bootstrap_expect = 3",
+        "bootstrap_expect requires server = true",
+    ),
+    (
+        "server = true bootstrap = true bootstrap_expect = 3",
+        "mutually exclusive",
+    ),
+    (
+        "ports { http = 70000 }",
+        "ports.http is 70000; it must be between -1 and 65535",
+    ),
+    (
+        "ports { serf_lan = -1 }",
+        "ports.serf_lan cannot be switched off",
+    ),
+    (
+        "ports { http = 8600 }",
+        "ports.http and ports.dns both use 127.0.0.1:8600",
+    ),
+    (
+        "datacenter = \"a b\"",
+        "datacenter \"a b\" may only have letters",
+    ),
+    (
+        "bind_addr = \"10.0.0.1 10.0.0.2\"",
+        "bind_addr must be exactly one address",
+    ),
+    (
+        "bind_addr = \"{{ GetIt }}\"",
+        "bind_addr: GetIt is not a function",
+    ),
+    (
+        "advertise_addr = \"0.0.0.0\"",
+        "must not be the unspecified address",
+    ),
+    (
+        "client_addr = \"here\"",
+        "client_addr \"here\" is neither an IP address nor unix:///path",
+    ),
+    (
+        "addresses { dns = \"unix:///x\" }",
+        "DNS cannot listen on a Unix socket",
+    ),
+    ("encrypt = \"aGk=\"", "weft keygen"),
+    (
+        "connect { ca_provider = \"vault\" }",
+        "connect.ca_provider \"vault\" is not supported",
+    ),
+    (
+        "log_level = \"loud\"",
+        "log_level \"loud\" is none of: TRACE, DEBUG, INFO, WARN, ERR, ERROR",
+    ),
+    ("node_id = \"x\"", "node_id is not a UUID"),
+    (
+        "locality { zone = \"a\" }",
+        "locality.zone cannot be set without locality.region",
+    ),
+    (
+        "node_meta { consul-x = \"y\" }",
+        "the prefix \"consul-\" is reserved",
+    ),
+    (
+        "performance { raft_multiplier = 11 }",
+        "performance.raft_multiplier is 11; it must be between 1 and 10",
+    ),
+    (
+        "raft_logstore { backend = \"files\" }",
+        "raft_logstore.backend \"files\" is none of: wal, sled, default",
+    ),
+    (
+        "reconnect_timeout = \"1h\"",
+        "reconnect_timeout is 1h0m0s; it must be at least 8h",
+    ),
+    (
+        "retry_join = [\"provider=aws tag_key=a\"]",
+        "retry_join: provider=aws needs tag_key and tag_value",
+    ),
+    (
+        "retry_join = [\"exec=list-servers\"]",
+        "commands that print addresses are not supported",
+    ),
+    (
+        "tls { defaults { verify_incoming = true } }",
+        "verify_incoming is set, but there is no ca_file",
+    ),
+    (
+        "tls { https { cert_file = \"a\" } }",
+        "tls.https has only one of cert_file and key_file",
+    ),
+    (
+        "service { name = \"a\" check { script = \"x\" interval = \"5s\" } }",
+        "script is no longer run, because a shell read it",
+    ),
+    (
+        "check { name = \"a\" alias_service = \"b\" ttl = \"5s\" }",
+        "TTL must be not be set for Alias checks",
+    ),
+    (
+        "service { name = \"a\" connect { sidecar_service { id = \"b\" } } }",
+        "A SidecarService cannot specify an ID",
+    ),
+    (
+        "service { name = \"a\" connect { sidecar_service { prot = 1 } } }",
+        "1:50 unknown key \"service.connect.sidecar_service.prot\"",
+    ),
+    (
+        "ports { sidecar_min_port = 9 sidecar_max_port = 8 }",
+        "ports.sidecar_min_port 9 is above ports.sidecar_max_port 8",
+    ),
+    (
+        "unix_sockets { mode = \"rw\" }",
+        "unix_sockets.mode \"rw\" is not an octal mode",
+    ),
+    (
+        "ui_config { content_path = \"/v1/ui\" }",
+        "ui_config.content_path must not begin with /v1",
+    ),
+    (
+        "ui_config { dashboard_url_templates { service = \"javascript:alert(1)\" } }",
+        "must begin with https:// or http://",
+    ),
+    ("service { port = 80 }", "service: "),
+    ("check { ttl = \"5s\" }", "check: Missing check name"),
+    (
+        "default_query_time = \"20m\"",
+        "default_query_time 20m0s is above max_query_time 10m0s",
+    ),
+    ("a = [", "expected a value, found the end of the text"),
+];
+
 #[test]
 fn values_are_checked() {
-    for (text, expected) in [
-        (
-            "bootstrap_expect = 3",
-            "bootstrap_expect requires server = true",
-        ),
-        (
-            "server = true bootstrap = true bootstrap_expect = 3",
-            "mutually exclusive",
-        ),
-        (
-            "ports { http = 70000 }",
-            "ports.http is 70000; it must be between -1 and 65535",
-        ),
-        (
-            "ports { serf_lan = -1 }",
-            "ports.serf_lan cannot be switched off",
-        ),
-        (
-            "ports { http = 8600 }",
-            "ports.http and ports.dns both use 127.0.0.1:8600",
-        ),
-        (
-            "datacenter = \"a b\"",
-            "datacenter \"a b\" may only have letters",
-        ),
-        (
-            "bind_addr = \"10.0.0.1 10.0.0.2\"",
-            "bind_addr must be exactly one address",
-        ),
-        (
-            "bind_addr = \"{{ GetIt }}\"",
-            "bind_addr: GetIt is not a function",
-        ),
-        (
-            "advertise_addr = \"0.0.0.0\"",
-            "must not be the unspecified address",
-        ),
-        (
-            "client_addr = \"here\"",
-            "client_addr \"here\" is neither an IP address nor unix:///path",
-        ),
-        (
-            "addresses { dns = \"unix:///x\" }",
-            "DNS cannot listen on a Unix socket",
-        ),
-        ("encrypt = \"aGk=\"", "weft keygen"),
-        (
-            "connect { ca_provider = \"vault\" }",
-            "connect.ca_provider \"vault\" is not supported",
-        ),
-        (
-            "log_level = \"loud\"",
-            "log_level \"loud\" is none of: TRACE, DEBUG, INFO, WARN, ERR, ERROR",
-        ),
-        ("node_id = \"x\"", "node_id is not a UUID"),
-        (
-            "locality { zone = \"a\" }",
-            "locality.zone cannot be set without locality.region",
-        ),
-        (
-            "node_meta { consul-x = \"y\" }",
-            "the prefix \"consul-\" is reserved",
-        ),
-        (
-            "performance { raft_multiplier = 11 }",
-            "performance.raft_multiplier is 11; it must be between 1 and 10",
-        ),
-        (
-            "raft_logstore { backend = \"files\" }",
-            "raft_logstore.backend \"files\" is none of: wal, sled, default",
-        ),
-        (
-            "reconnect_timeout = \"1h\"",
-            "reconnect_timeout is 1h0m0s; it must be at least 8h",
-        ),
-        (
-            "retry_join = [\"provider=aws tag_key=a\"]",
-            "retry_join: provider=aws needs tag_key and tag_value",
-        ),
-        (
-            "retry_join = [\"exec=list-servers\"]",
-            "commands that print addresses are not supported",
-        ),
-        (
-            "tls { defaults { verify_incoming = true } }",
-            "verify_incoming is set, but there is no ca_file",
-        ),
-        (
-            "tls { https { cert_file = \"a\" } }",
-            "tls.https has only one of cert_file and key_file",
-        ),
-        (
-            "service { name = \"a\" check { script = \"x\" interval = \"5s\" } }",
-            "script is no longer run, because a shell read it",
-        ),
-        (
-            "check { name = \"a\" alias_service = \"b\" ttl = \"5s\" }",
-            "TTL must be not be set for Alias checks",
-        ),
-        (
-            "service { name = \"a\" connect { sidecar_service { id = \"b\" } } }",
-            "A SidecarService cannot specify an ID",
-        ),
-        (
-            "service { name = \"a\" connect { sidecar_service { prot = 1 } } }",
-            "1:50 unknown key \"service.connect.sidecar_service.prot\"",
-        ),
-        (
-            "ports { sidecar_min_port = 9 sidecar_max_port = 8 }",
-            "ports.sidecar_min_port 9 is above ports.sidecar_max_port 8",
-        ),
-        (
-            "unix_sockets { mode = \"rw\" }",
-            "unix_sockets.mode \"rw\" is not an octal mode",
-        ),
-        (
-            "ui_config { content_path = \"/v1/ui\" }",
-            "ui_config.content_path must not begin with /v1",
-        ),
-        (
-            "ui_config { dashboard_url_templates { service = \"javascript:alert(1)\" } }",
-            "must begin with https:// or http://",
-        ),
-        ("service { port = 80 }", "service: "),
-        ("check { ttl = \"5s\" }", "check: Missing check name"),
-        (
-            "default_query_time = \"20m\"",
-            "default_query_time 20m0s is above max_query_time 10m0s",
-        ),
-        ("a = [", "expected a value, found the end of the text"),
-    ] {
+    for (text, expected) in INVALID_VALUES {
         check_error(text, expected);
     }
     let (result, _) = load_files(&[], &[]);

@@ -551,6 +551,12 @@ async fn why_names_the_cause_of_common_confusions() {
         assert_eq!(world.ask(ROOT, &other, &Value::Null).await.json(), answer);
         assert_eq!(world.ask(&secret, &other, &Value::Null).await.status, 403);
     }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn why_names_a_missing_expired_or_unknown_token() {
+    let world = AclWorld::start().await;
     let expired = v1::AclToken {
         accessor_id: "44444444-4444-4444-8444-444444444444".to_owned(),
         secret_hash: secret_hash("x").to_vec().into(),

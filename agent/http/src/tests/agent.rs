@@ -184,24 +184,14 @@ async fn services_are_registered_shown_and_removed() {
         (200, "passing")
     );
     assert_eq!(health.json()["AggregatedStatus"], "passing");
-    assert_eq!(
-        world.ask("PUT /v1/agent/check/pass/none", "").await.status,
-        404
-    );
-    assert_eq!(
-        world
+    let unknown = world.ask("PUT /v1/agent/check/pass/none", "").await;
+    assert_eq!(unknown.status, 404);
+    for expected in [200, 404] {
+        let removed = world
             .ask("PUT /v1/agent/service/deregister/web-1", "")
-            .await
-            .status,
-        200
-    );
-    assert_eq!(
-        world
-            .ask("PUT /v1/agent/service/deregister/web-1", "")
-            .await
-            .status,
-        404
-    );
+            .await;
+        assert_eq!(removed.status, expected);
+    }
     world
         .check(&[
             ("GET /v1/agent/services", "", 200, "{}"),

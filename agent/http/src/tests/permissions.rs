@@ -39,128 +39,130 @@ fn registration(service: &str) -> String {
     format!(r#"{{"Node":"n2","Address":"10.0.0.2","Service":{{"Service":"{service}"}}}}"#)
 }
 
+/// Requests with their bodies, and the rule that allows each.
+const REQUIRED_RULES: &[(&str, &str, &str)] = &[
+    ("GET /v1/kv/a", "", r#"key "a" { policy = "read" }"#),
+    ("PUT /v1/kv/a", "1", r#"key "a" { policy = "write" }"#),
+    (
+        "DELETE /v1/kv/a?recurse",
+        "",
+        r#"key_prefix "a" { policy = "write" }"#,
+    ),
+    (
+        "PUT /v1/session/create",
+        r#"{"Node":"n1"}"#,
+        r#"session "n1" { policy = "write" }"#,
+    ),
+    (
+        "GET /v1/agent/self",
+        "",
+        r#"agent "n1" { policy = "read" }"#,
+    ),
+    (
+        "GET /v1/agent/metrics",
+        "",
+        r#"agent "n1" { policy = "read" }"#,
+    ),
+    (
+        "PUT /v1/agent/reload",
+        "",
+        r#"agent "n1" { policy = "write" }"#,
+    ),
+    (
+        "PUT /v1/agent/maintenance?enable=false",
+        "",
+        r#"node "n1" { policy = "write" }"#,
+    ),
+    ("PUT /v1/agent/force-leave/n9", "", r#"operator = "write""#),
+    (
+        "PUT /v1/agent/service/register",
+        r#"{"Name":"web"}"#,
+        r#"service "web" { policy = "write" }"#,
+    ),
+    (
+        "GET /v1/agent/health/service/name/web",
+        "",
+        r#"service "web" { policy = "read" }"#,
+    ),
+    (
+        "PUT /v1/agent/service/deregister/web",
+        "",
+        r#"service "web" { policy = "write" }"#,
+    ),
+    (
+        "PUT /v1/agent/check/register",
+        r#"{"Name":"mem","TTL":"30s"}"#,
+        r#"node "n1" { policy = "write" }"#,
+    ),
+    (
+        "PUT /v1/catalog/register",
+        r#"{"Node":"ext","Address":"10.0.0.9"}"#,
+        r#"node "ext" { policy = "write" }"#,
+    ),
+    (
+        "PUT /v1/catalog/deregister",
+        r#"{"Node":"ext"}"#,
+        r#"node "ext" { policy = "write" }"#,
+    ),
+    (
+        "PUT /v1/config",
+        r#"{"Kind":"service-defaults","Name":"web"}"#,
+        r#"service "web" { policy = "write" }"#,
+    ),
+    (
+        "PUT /v1/config",
+        r#"{"Kind":"proxy-defaults"}"#,
+        r#"mesh = "write""#,
+    ),
+    (
+        "PUT /v1/connect/intentions/exact?source=a&destination=web",
+        r#"{"Action":"allow"}"#,
+        r#"service "web" { policy = "read" intentions = "write" }"#,
+    ),
+    (
+        "GET /v1/connect/intentions/check?source=a&destination=web",
+        "",
+        r#"service "web" { policy = "read" }"#,
+    ),
+    (
+        "GET /v1/connect/intentions/match?by=destination&name=web",
+        "",
+        r#"service "web" { policy = "read" }"#,
+    ),
+    (
+        "POST /v1/query",
+        r#"{"Name":"q","Service":{"Service":"db"}}"#,
+        r#"query "q" { policy = "write" }"#,
+    ),
+    (
+        "GET /v1/coordinate/node/n1",
+        "",
+        r#"node "n1" { policy = "read" }"#,
+    ),
+    (
+        "PUT /v1/event/fire/deploy",
+        "",
+        r#"event "deploy" { policy = "write" }"#,
+    ),
+    (
+        "GET /v1/operator/raft/configuration",
+        "",
+        r#"operator = "read""#,
+    ),
+    ("GET /v1/operator/keyring", "", r#"keyring = "read""#),
+    (
+        "GET /v1/internal/ui/catalog-overview",
+        "",
+        r#"operator = "read""#,
+    ),
+    ("GET /v1/snapshot", "", r#"acl = "write""#),
+];
+
 #[tokio::test]
 async fn every_family_needs_one_permission_and_no_other() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("none", "");
-    let named = r#"{"Name":"web"}"#;
-    for (request, body, rules) in [
-        ("GET /v1/kv/a", "", r#"key "a" { policy = "read" }"#),
-        ("PUT /v1/kv/a", "1", r#"key "a" { policy = "write" }"#),
-        (
-            "DELETE /v1/kv/a?recurse",
-            "",
-            r#"key_prefix "a" { policy = "write" }"#,
-        ),
-        (
-            "PUT /v1/session/create",
-            r#"{"Node":"n1"}"#,
-            r#"session "n1" { policy = "write" }"#,
-        ),
-        (
-            "GET /v1/agent/self",
-            "",
-            r#"agent "n1" { policy = "read" }"#,
-        ),
-        (
-            "GET /v1/agent/metrics",
-            "",
-            r#"agent "n1" { policy = "read" }"#,
-        ),
-        (
-            "PUT /v1/agent/reload",
-            "",
-            r#"agent "n1" { policy = "write" }"#,
-        ),
-        (
-            "PUT /v1/agent/maintenance?enable=false",
-            "",
-            r#"node "n1" { policy = "write" }"#,
-        ),
-        ("PUT /v1/agent/force-leave/n9", "", r#"operator = "write""#),
-        (
-            "PUT /v1/agent/service/register",
-            named,
-            r#"service "web" { policy = "write" }"#,
-        ),
-        (
-            "GET /v1/agent/health/service/name/web",
-            "",
-            r#"service "web" { policy = "read" }"#,
-        ),
-        (
-            "PUT /v1/agent/service/deregister/web",
-            "",
-            r#"service "web" { policy = "write" }"#,
-        ),
-        (
-            "PUT /v1/agent/check/register",
-            r#"{"Name":"mem","TTL":"30s"}"#,
-            r#"node "n1" { policy = "write" }"#,
-        ),
-        (
-            "PUT /v1/catalog/register",
-            r#"{"Node":"ext","Address":"10.0.0.9"}"#,
-            r#"node "ext" { policy = "write" }"#,
-        ),
-        (
-            "PUT /v1/catalog/deregister",
-            r#"{"Node":"ext"}"#,
-            r#"node "ext" { policy = "write" }"#,
-        ),
-        (
-            "PUT /v1/config",
-            r#"{"Kind":"service-defaults","Name":"web"}"#,
-            r#"service "web" { policy = "write" }"#,
-        ),
-        (
-            "PUT /v1/config",
-            r#"{"Kind":"proxy-defaults"}"#,
-            r#"mesh = "write""#,
-        ),
-        (
-            "PUT /v1/connect/intentions/exact?source=a&destination=web",
-            r#"{"Action":"allow"}"#,
-            r#"service "web" { policy = "read" intentions = "write" }"#,
-        ),
-        (
-            "GET /v1/connect/intentions/check?source=a&destination=web",
-            "",
-            r#"service "web" { policy = "read" }"#,
-        ),
-        (
-            "GET /v1/connect/intentions/match?by=destination&name=web",
-            "",
-            r#"service "web" { policy = "read" }"#,
-        ),
-        (
-            "POST /v1/query",
-            r#"{"Name":"q","Service":{"Service":"db"}}"#,
-            r#"query "q" { policy = "write" }"#,
-        ),
-        (
-            "GET /v1/coordinate/node/n1",
-            "",
-            r#"node "n1" { policy = "read" }"#,
-        ),
-        (
-            "PUT /v1/event/fire/deploy",
-            "",
-            r#"event "deploy" { policy = "write" }"#,
-        ),
-        (
-            "GET /v1/operator/raft/configuration",
-            "",
-            r#"operator = "read""#,
-        ),
-        ("GET /v1/operator/keyring", "", r#"keyring = "read""#),
-        (
-            "GET /v1/internal/ui/catalog-overview",
-            "",
-            r#"operator = "read""#,
-        ),
-        ("GET /v1/snapshot", "", r#"acl = "write""#),
-    ] {
+    for (request, body, rules) in REQUIRED_RULES {
         let refused = world.ask_as("none", request, body).await;
         let start =
             "Permission denied: token with AccessorID 'accessor-of-none' lacks permission '";

@@ -401,7 +401,7 @@ fn intentions_are_judged() {
 }
 
 #[test]
-fn gateways_routes_and_the_mesh_are_judged() {
+fn invalid_gateways_and_routes_are_refused() {
     let many_rules = format!(
         r#"{{"Kind":"http-route","Name":"r","Hostnames":["a.example"{}],"Rules":[{}{{}}]}}"#,
         r#","b.example""#.repeat(100),
@@ -513,6 +513,12 @@ fn gateways_routes_and_the_mesh_are_judged() {
             "Invert",
         ),
         (&many_rules, "together at most 10000 are allowed"),
+    ]);
+}
+
+#[test]
+fn other_invalid_routes_and_mesh_entries_are_refused() {
+    refused(&[
         (
             r#"{"Kind":"tcp-route","Name":"r","Services":[{"Name":"a"},{"Name":"b"}]}"#,
             "only supports one service",

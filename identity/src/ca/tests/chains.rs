@@ -29,7 +29,7 @@ fn middle(
 }
 
 #[test]
-fn whatever_is_wrong_with_a_chain_is_refused_with_its_own_reason() {
+fn a_malformed_or_forged_chain_is_refused_with_its_reason() {
     let (_, pems) = root();
     let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
     let check = |case: &str, chain: &[CertificateDer<'_>], reason: &str| {
@@ -111,7 +111,16 @@ fn whatever_is_wrong_with_a_chain_is_refused_with_its_own_reason() {
         leaf_params().self_signed(&key).unwrap().der().clone()
     };
     check("signed by itself", &[own], "identity.issuer.unknown");
+}
 
+#[test]
+fn an_unfit_intermediate_or_key_is_refused_with_its_reason() {
+    let (_, pems) = root();
+    let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
+    let check = |case: &str, chain: &[CertificateDer<'_>], reason: &str| {
+        let refused = verify(&bundle, chain, PeerRole::Server, NOW).expect_err(case);
+        assert_eq!(refused.reason.id(), reason, "{case}: {refused}");
+    };
     let cases: [(&str, Change, &str); 7] = [
         (
             "a middle that is no CA",

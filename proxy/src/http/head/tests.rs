@@ -55,9 +55,8 @@ fn targets_have_one_meaning() {
 }
 
 #[test]
-fn what_could_be_read_in_two_ways_is_refused() {
+fn an_ambiguous_request_line_or_header_is_refused() {
     let malformed = (400, "http.malformed");
-    let framing = (400, "http.framing");
     let cases: &[(&str, (u16, &str))] = &[
         // the first line
         ("GET / HTTP/1.1", malformed),
@@ -115,7 +114,16 @@ fn what_could_be_read_in_two_ways_is_refused() {
             "GET / HTTP/1.1|Host: a|Expect: 200-ok|Content-Length: 1",
             (417, "http.expect"),
         ),
-        // how long the body is
+    ];
+    for (lines, expected) in cases {
+        assert_eq!(refused(lines), *expected, "{lines:?}");
+    }
+}
+
+#[test]
+fn an_ambiguous_body_length_is_refused() {
+    let framing = (400, "http.framing");
+    let cases: &[(&str, (u16, &str))] = &[
         (
             "POST / HTTP/1.1|Host: a|Content-Length: 1|Transfer-Encoding: chunked",
             framing,
@@ -165,11 +173,11 @@ fn what_could_be_read_in_two_ways_is_refused() {
         ("POST / HTTP/1.1|Host: a|Transfer-Encoding:", framing),
         (
             "POST / HTTP/1.1|Host: a|Transfer-Encoding: \u{b}chunked",
-            malformed,
+            (400, "http.malformed"),
         ),
         (
             "POST / HTTP/1.1|Host: a|Transfer-Encoding : chunked",
-            malformed,
+            (400, "http.malformed"),
         ),
         (
             "POST / HTTP/1.1|Host: a|Transfer-Encoding: gzip, chunked",
@@ -181,7 +189,7 @@ fn what_could_be_read_in_two_ways_is_refused() {
         ),
         (
             "GET / HTTP/1.1|Host: a|Connection: content-length|Content-Length: 3",
-            malformed,
+            (400, "http.malformed"),
         ),
     ];
     for (lines, expected) in cases {

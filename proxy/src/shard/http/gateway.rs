@@ -11,11 +11,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::super::drain::OutgoingHandle;
 use super::super::gateway::{OutsideClient, unknown_destination};
-use super::super::observability::is_well;
-use super::super::records::FinishedRequest;
 use super::super::{ProxyShard, seconds};
+use super::inbound::record_refusal;
 use super::outbound::DownstreamClient;
 use super::{ConnectionReuse, ErrorResponse, ParsedRequest, finish, is_http2, refuse};
 use crate::app_socket::AppSocket;
@@ -29,7 +27,12 @@ use crate::http::http2;
 use crate::http::spoken_protocol::WRONG_PROTOCOL;
 use crate::observe::access_log::AccessRecord;
 use crate::relay::{RelayHandle, RelayStream};
+use crate::shard::open_connections::OutgoingHandle;
+use crate::shard::recorder::ShardRecorder;
+use crate::shard::recorder::is_well;
+use crate::shard::recorder::records::FinishedRequest;
 use crate::task::spawn_boxed;
+use crate::tunnel::ShardClock;
 
 /// Time for the first request to begin.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,9 +70,10 @@ impl ProxyShard {
         client: OutsideClient,
         (mut local, received): (AppSocket, BytesMut),
     ) {
-        let life = RelayHandle::new(self.tick.clone());
+        let life = RelayHandle::new(self.context.tick.clone());
         let requests = OutgoingHandle::Requests(Rc::downgrade(&life));
-        self.watch_gateway_client(&service, port.bind, requests);
+        self.connections
+            .watch_gateway_client(&service, port.bind, requests);
         let connection = OutsideConnection {
             client: DownstreamClient {
                 pair: unknown_destination(&service),
@@ -80,7 +84,7 @@ impl ProxyShard {
             first: (service, port),
             peer: client.address,
             server_name: client.server_name,
-            used: Cell::new(self.tick.get()),
+            used: Cell::new(self.context.tick.get()),
         };
         let downstream = HttpConnection::with_input(&mut local, received);
         tokio::select! {
@@ -112,32 +116,19 @@ impl ProxyShard {
             spawn_boxed(async move {
                 let downstream = HttpConnection::new(between);
                 shard.serve_in_turn(&connection, downstream).await;
-                connection.used.set(shard.tick.get());
+                connection.used.set(shard.context.tick.get());
             });
         };
         let (service, port) = &connection.first;
         let departure = async {
             tokio::select! {
-                () = self.drain_requested(|config| served(config, &service.id, port.bind).is_some()) => {}
-                () = self.idle(&connection, IDLE_TIMEOUT) => {}
+                () = self.connections.drain_requested(|config| served(config, &service.id, port.bind).is_some()) => {}
+                () = until_idle(&self.context.tick, &connection, IDLE_TIMEOUT) => {}
             }
         };
         tokio::select! {
             () = http2::serve_limited(downstream, STREAMS_MAX, 0, open, departure) => {}
-            () = self.idle(&connection, IDLE_TIMEOUT + CLOSE_TIMEOUT) => {}
-        }
-    }
-
-    /// Completes when an HTTP/2 connection had no stream for this time.
-    async fn idle(&self, connection: &Rc<OutsideConnection>, time: Duration) {
-        loop {
-            let unused = self.tick.get().saturating_sub(connection.used.get());
-            let is_used = Rc::strong_count(connection) > 1;
-            if !is_used && unused >= seconds(time) {
-                return;
-            }
-            let left = if is_used { 0 } else { unused };
-            tokio::time::sleep(time.saturating_sub(Duration::from_secs(left.into()))).await;
+            () = until_idle(&self.context.tick, &connection, IDLE_TIMEOUT + CLOSE_TIMEOUT) => {}
         }
     }
 
@@ -157,10 +148,10 @@ impl ProxyShard {
                 // The connection may have been idle for long: the current configuration applies.
                 Ok(true) => {
                     let bind = last.1.bind;
-                    let now = served(&self.config.borrow(), &last.0.id, bind);
+                    let now = served(&self.context.config(), &last.0.id, bind);
                     // If the port was removed or another process takes over, the client has to open a new connection for
                     // further requests.
-                    request.head.keeps_alive &= now.is_some() && !self.leaving.is_cancelled();
+                    request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
                     last = now.unwrap_or(last);
                     let current = last.1.http.unwrap_or_default();
                     let canonical = match current == http {
@@ -174,7 +165,7 @@ impl ProxyShard {
             let (service, port) = &last;
             if let Err(refusal) = read {
                 let refused = unreadable(refusal);
-                self.record_refusal(service, &connection.client.pair, &refused);
+                record_refusal(&self.recorder, service, &connection.client.pair, &refused);
                 refuse(&mut downstream, &refused, None).await;
                 break;
             }
@@ -216,43 +207,10 @@ impl ProxyShard {
                     .await
             }
             Err(refused) => {
-                self.record_unrouted(service, client, request, &refused);
+                record_unrouted(&self.recorder, service, client, request, &refused);
                 refuse(downstream, &refused, Some(request)).await
             }
         }
-    }
-
-    /// Records a request that belongs to no upstream.
-    fn record_unrouted(
-        &self,
-        service: &MeshService,
-        client: &DownstreamClient,
-        request: &ParsedRequest,
-        refused: &ErrorResponse,
-    ) {
-        let (pair, status, reason) = (&client.pair, refused.status, refused.failure());
-        let took = Duration::ZERO;
-        let notes = self.notes(pair, request);
-        let finished = FinishedRequest {
-            request,
-            trace: self.trace_context(service, request),
-            notes: &notes,
-        };
-        let mut telemetry = self.telemetry.borrow_mut();
-        telemetry.answered(pair, status, reason, took, (0, 0));
-        drop(telemetry);
-        let ended = (took, is_well(status, reason));
-        self.write_request(service, pair, Some(finished), ended, |record| {
-            AccessRecord {
-                protocol: client.protocol,
-                status,
-                reason: reason.unwrap_or_default(),
-                detail: &refused.detail,
-                remote: client.address.as_ref().map(|address| address as _),
-                local: client.gateway.as_ref().map(|port| port as _),
-                ..record
-            }
-        });
     }
 }
 
@@ -344,5 +302,51 @@ impl ErrorResponse {
                 no_route(&format!("for {} {path}", request.method()))
             }
         }
+    }
+}
+
+/// Records a request that belongs to no upstream.
+fn record_unrouted(
+    recorder: &ShardRecorder,
+    service: &MeshService,
+    client: &DownstreamClient,
+    request: &ParsedRequest,
+    refused: &ErrorResponse,
+) {
+    let (pair, status, reason) = (&client.pair, refused.status, refused.failure());
+    let took = Duration::ZERO;
+    let notes = recorder.notes(pair, request);
+    let finished = FinishedRequest {
+        request,
+        trace: recorder.trace_context(service, request),
+        notes: &notes,
+    };
+    let mut telemetry = recorder.metrics();
+    telemetry.answered(pair, status, reason, took, (0, 0));
+    drop(telemetry);
+    let ended = (took, is_well(status, reason));
+    recorder.write_request(service, pair, Some(finished), ended, |record| {
+        AccessRecord {
+            protocol: client.protocol,
+            status,
+            reason: reason.unwrap_or_default(),
+            detail: &refused.detail,
+            remote: client.address.as_ref().map(|address| address as _),
+            local: client.gateway.as_ref().map(|port| port as _),
+            ..record
+        }
+    });
+}
+
+/// Completes when an HTTP/2 connection had no stream for this time.
+async fn until_idle(tick: &ShardClock, connection: &Rc<OutsideConnection>, time: Duration) {
+    loop {
+        let unused = tick.get().saturating_sub(connection.used.get());
+        let is_used = Rc::strong_count(connection) > 1;
+        if !is_used && unused >= seconds(time) {
+            return;
+        }
+        let left = if is_used { 0 } else { unused };
+        tokio::time::sleep(time.saturating_sub(Duration::from_secs(left.into()))).await;
     }
 }

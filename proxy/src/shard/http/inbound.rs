@@ -4,28 +4,24 @@
 //! and forwarding it to the application.
 //! Never: chooses another instance; the calling proxy retries.
 
-use std::fmt::Display;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tokio::time::timeout;
+use weft_proto::clock::Clock;
 
-use super::super::inbound::{dial, pair};
-use super::super::observability::{ConnectionAddresses, is_well};
-use super::super::records::{self, FinishedRequest, RequestNotes};
+use super::super::inbound::pair;
 use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause};
-use super::wrong_protocol::other_protocol;
+use super::application::CalledInstance;
+use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{
-    CONNECTIONS_TRIED, ConnectionReuse, DRAINED, EXPECTED, ErrorReasons, ErrorResponse,
-    ExchangeFailure, HttpTransport, IdleConnections, ParsedRequest, REASON, find_open, finish,
-    is_http2, refuse,
+    ConnectionReuse, DRAINED, EXPECTED, ErrorReasons, ErrorResponse, ExchangeFailure,
+    HttpTransport, ParsedRequest, REASON, finish, is_http2, refuse,
 };
 use crate::config::{
     AUDITED, ConcurrencyPermit, HttpSettings, InboundListener, MeshService, RunningConfig,
-    TcpOrUnixAddress,
 };
 use crate::filter::retry::AttemptFailure;
 use crate::http::exchange::{
@@ -33,7 +29,7 @@ use crate::http::exchange::{
     ResponseTimeouts, exchange,
 };
 use crate::http::forward::{self, HeaderOverrides};
-use crate::http::http2::{self, Http2Connection};
+use crate::http::http2::{self};
 use crate::http::parsed_heads::ForwardedResponse;
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::jwt::VerifiedTokens;
@@ -41,10 +37,13 @@ use crate::observe::access_log::AccessRecord;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::{TRACESTATE, TraceContext};
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
+use crate::shard::pools::{PoolKey, PooledConnection};
+use crate::shard::recorder::ShardRecorder;
+use crate::shard::recorder::records;
+use crate::shard::recorder::records::{FinishedRequest, RequestNotes};
+use crate::shard::recorder::{ConnectionAddresses, is_well};
 use crate::task::spawn_boxed;
 
-/// Seconds for which idle connections to applications are kept: less than the idle timeout of any common server.
-pub(in super::super) const APPLICATION_IDLE_SECONDS: u32 = 4;
 /// Header with the caller's identity for the application.
 const CLIENT_CERT: &str = "x-forwarded-client-cert";
 
@@ -88,6 +87,129 @@ pub(super) struct InboundRequest<'a> {
     pub(super) declines: &'a mut dyn FnMut(&ReceivedResponse<'_>) -> bool,
 }
 
+/// Who sends an inbound request to whom, and what is recorded about it.
+struct InboundCall<'a> {
+    service: &'a Arc<MeshService>,
+    caller: &'a Rc<AuthenticatedCaller>,
+    pair: &'a ServicePair,
+    trace: Option<TraceContext>,
+    notes: &'a RequestNotes,
+}
+
+impl<'a> InboundCall<'a> {
+    /// The headers that this proxy sets, and the names of those that the application must not get.
+    fn header_changes(
+        &self,
+        inbound: &'a InboundListener,
+        traced: &'a [(&'static str, String)],
+        tokens: &'a VerifiedTokens,
+    ) -> (Vec<(&'a str, &'a str)>, Vec<&'a str>) {
+        let hides_caller = inbound.http.is_some_and(|http| http.hides_caller);
+        let certificate = self.caller.forwarded.as_deref().filter(|_| !hides_caller);
+        let mut removed: Vec<&str> = dropped(self.trace).to_vec();
+        removed.extend(inbound.tokens.payload_headers());
+        removed.extend(tokens.removed.iter().map(String::as_str));
+        let mut set = Vec::from_iter(certificate.map(|certificate| (CLIENT_CERT, certificate)));
+        set.extend(traced.iter().map(|(name, value)| (*name, value.as_str())));
+        set.extend(
+            tokens
+                .set
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_str())),
+        );
+        (set, removed)
+    }
+}
+
+/// The head of the application's response; zero if there was none.
+#[derive(Default)]
+struct ResponseStart {
+    status: u16,
+    began: Duration,
+}
+
+impl InboundRequest<'_> {
+    /// Sends the request on one connection, and forwards the response unless the caller declines it.
+    async fn send<A: RelayStream>(
+        &mut self,
+        downstream: &mut HttpConnection<A>,
+        application: &mut PooledConnection,
+        headers: HeaderOverrides<'_>,
+        clock: &dyn Clock,
+    ) -> (Result<ExchangeOutcome, ExchangeError>, ResponseStart) {
+        let request = self.request;
+        let (head, bytes, target) = (&request.head, &request.bytes, request.target());
+        let transport = &mut application.connection.io;
+        self.flow.restart(match transport {
+            HttpTransport::Http2(requests) => {
+                requests.begin(
+                    http2::forwarded_request(head, bytes, target, headers),
+                    head.length,
+                );
+                BytesMut::new()
+            }
+            _ => forward::request(head, bytes, target, headers),
+        });
+        // HTTP/2 reports that a request was not processed, so that it can be sent again.
+        let may_resend = matches!(transport, HttpTransport::Http2(_))
+            || application.was_idle && request.is_idempotent();
+        self.flow.keep(self.may_go_again || may_resend);
+        let (summary, mut start) = (request.asked(), ResponseStart::default());
+        let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
+            start = ResponseStart {
+                status: response.head.status,
+                began: clock.monotonic(),
+            };
+            if (self.declines)(&response) {
+                return false;
+            }
+            let headers = HeaderOverrides {
+                removed: &[REASON],
+                ..self.back
+            };
+            http2::forwarded_response(response.on(head.keeps_alive), summary.chunks, headers, out);
+            true
+        };
+        let outcome = exchange(
+            downstream,
+            &mut application.connection,
+            self.flow,
+            summary,
+            self.timeouts,
+            forward_response,
+        )
+        .await;
+        (outcome, start)
+    }
+}
+
+impl ApplicationOutcome {
+    fn not_admitted(refused: ErrorResponse) -> Self {
+        let failure = match refused.status {
+            429 => AttemptFailure::RateLimited,
+            status => AttemptFailure::Status(status, None),
+        };
+        Self::Refused(refused, failure)
+    }
+
+    fn unreachable(reason: &'static str, detail: String) -> Self {
+        Self::Refused(
+            ErrorResponse::new(503, reason, detail),
+            AttemptFailure::Connect,
+        )
+    }
+}
+
+impl From<ExchangeFailure> for ApplicationOutcome {
+    fn from(failure: ExchangeFailure) -> Self {
+        match failure {
+            ExchangeFailure::Refused(refused, failure) => Self::Refused(refused, failure),
+            ExchangeFailure::Cut => Self::Cut,
+            ExchangeFailure::Gone => Self::Gone,
+        }
+    }
+}
+
 impl ProxyShard {
     /// Serves HTTP/1 or HTTP/2 on a connection from a proxy without tunnel support.
     pub(in super::super) async fn serve_direct_http<A: RelayStream>(
@@ -96,8 +218,8 @@ impl ProxyShard {
         caller: &Rc<AuthenticatedCaller>,
         io: A,
     ) {
-        let life = RelayHandle::new(self.tick.clone());
-        self.watch(
+        let life = RelayHandle::new(self.context.tick.clone());
+        self.connections.watch(
             service,
             caller,
             IncomingHandle::Requests(Rc::downgrade(&life)),
@@ -118,7 +240,9 @@ impl ProxyShard {
                     answering.await;
                 });
             };
-            let departure = self.drain_requested(|config| http_of(config, &service.id).is_some());
+            let departure = self
+                .connections
+                .drain_requested(|config| http_of(config, &service.id).is_some());
             let http = service.inbound.as_ref().and_then(|inbound| inbound.http);
             let head_bytes_max = http.map_or(0, |http| http.head_bytes_max);
             http2::serve(downstream, head_bytes_max, open, departure).await;
@@ -145,7 +269,7 @@ impl ProxyShard {
         let mut last = (service.clone(), http);
         let mut request = ParsedRequest::default();
         loop {
-            self.refresh(&mut last);
+            refresh(&self.context.config(), &mut last);
             let pair = pair(&last.0, caller);
             let idle = last.0.inbound.as_ref().map(|inbound| inbound.idle_timeout);
             let read = request.read(&mut downstream, last.1, idle.unwrap_or_default());
@@ -154,8 +278,8 @@ impl ProxyShard {
                 // The connection may have been idle for long: the current configuration applies.
                 Ok(true) => {
                     let normalised_for = last.1;
-                    let is_there = self.refresh(&mut last);
-                    request.head.keeps_alive &= is_there && !self.leaving.is_cancelled();
+                    let is_there = refresh(&self.context.config(), &mut last);
+                    request.head.keeps_alive &= is_there && !self.connections.is_draining();
                     match last.1 == normalised_for {
                         true => Ok(()),
                         false => request.normalise(last.1),
@@ -166,7 +290,7 @@ impl ProxyShard {
             let service = &last.0;
             if let Err(refusal) = read {
                 let refused = ErrorResponse::unreadable(refusal, &pair);
-                self.note_refusal(service, &pair, &refused);
+                note_refusal(&self.recorder, service, &pair, &refused);
                 refuse(&mut downstream, &refused, None).await;
                 break;
             }
@@ -196,17 +320,6 @@ impl ProxyShard {
         finish(&mut downstream).await;
     }
 
-    /// Updates `last` to the current configuration. `false`: the service was removed or no longer uses HTTP, and `last`
-    /// is unchanged.
-    fn refresh(&self, last: &mut (Arc<MeshService>, HttpSettings)) -> bool {
-        let now = http_of(&self.config.borrow(), &last.0.id);
-        let is_there = now.is_some();
-        if let Some(now) = now {
-            *last = now;
-        }
-        is_there
-    }
-
     /// Handles one request with a parsed head. If the result is `Refused`, the caller has to send the response.
     pub(super) async fn answer_request<A: RelayStream>(
         &self,
@@ -216,19 +329,23 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         passing: InboundRequest<'_>,
     ) -> InboundOutcome {
-        let _under_way = self.requests_in_progress.clone();
-        let began = self.clock.monotonic();
+        let _under_way = self.connections.count_request();
+        let began = self.context.clock.monotonic();
         let request = passing.request;
-        let trace = self.trace_context(service, request);
-        let notes = self.notes(pair, request);
-        let passing = (passing, trace, &notes);
-        let answer = self
-            .ask_application(service, caller, pair, downstream, passing)
-            .await;
+        let trace = self.recorder.trace_context(service, request);
+        let notes = self.recorder.notes(pair, request);
+        let call = InboundCall {
+            service,
+            caller,
+            pair,
+            trace,
+            notes: &notes,
+        };
+        let answer = self.call_application(&call, downstream, passing).await;
         let over = match &answer {
             // The request ends with the upgrade; what follows is counted as a connection.
             ApplicationOutcome::Done(done, heard) if done.upgraded => *heard,
-            _ => self.clock.monotonic(),
+            _ => self.context.clock.monotonic(),
         };
         let took = over.saturating_sub(began);
         let (status, reason) = match &answer {
@@ -245,7 +362,7 @@ impl ProxyShard {
             }
             _ => (None, (0, 0)),
         };
-        let mut telemetry = self.telemetry.borrow_mut();
+        let mut telemetry = self.recorder.metrics();
         let counts = telemetry.answered(pair, status, reason, took, bytes);
         let is_denied = matches!(status, 401 | 403) && reason.is_some();
         if !is_denied {
@@ -265,20 +382,21 @@ impl ProxyShard {
             notes: &notes,
         };
         let ended = (took, is_well(status, reason));
-        self.write_request(service, pair, Some(finished), ended, |record| {
-            AccessRecord {
-                protocol: protocol(service),
-                status,
-                reason: reason.unwrap_or_default(),
-                detail,
-                bytes,
-                waited,
-                upstream: ends.upstream,
-                local: ends.local,
-                remote: ends.remote,
-                ..record
-            }
-        });
+        self.recorder
+            .write_request(service, pair, Some(finished), ended, |record| {
+                AccessRecord {
+                    protocol: protocol(service),
+                    status,
+                    reason: reason.unwrap_or_default(),
+                    detail,
+                    bytes,
+                    waited,
+                    upstream: ends.upstream,
+                    local: ends.local,
+                    remote: ends.remote,
+                    ..record
+                }
+            });
         match answer {
             ApplicationOutcome::Done(done, _) => {
                 let after = if done.downstream_reusable {
@@ -290,7 +408,8 @@ impl ProxyShard {
             }
             ApplicationOutcome::Declined(_) => InboundOutcome::Declined,
             ApplicationOutcome::Refused(refused, failure) => {
-                self.log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
+                self.recorder
+                    .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 InboundOutcome::Refused(refused, failure)
             }
             ApplicationOutcome::Cut | ApplicationOutcome::Gone => {
@@ -299,240 +418,148 @@ impl ProxyShard {
         }
     }
 
-    async fn ask_application<A: RelayStream>(
+    /// Admits the request, and sends it to the application.
+    async fn call_application<A: RelayStream>(
         &self,
-        service: &Arc<MeshService>,
-        caller: &Rc<AuthenticatedCaller>,
-        pair: &ServicePair,
+        call: &InboundCall<'_>,
         downstream: &mut HttpConnection<A>,
-        (passing, trace, notes): (InboundRequest<'_>, Option<TraceContext>, &RequestNotes),
+        mut passing: InboundRequest<'_>,
     ) -> ApplicationOutcome {
+        let (service, request) = (call.service, passing.request);
         let Some(inbound) = &service.inbound else {
             return ApplicationOutcome::Cut;
         };
-        let InboundRequest {
-            request,
-            port,
-            timeouts: caller_timeouts,
-            flow,
-            may_go_again,
-            back,
-            declines,
-        } = passing;
-        let authorized = self.authorize_request(service, inbound, caller, (request, notes));
-        let admitted = authorized.await.and_then(|tokens| {
-            let permit = self.admit_request(service, inbound, request)?;
+        let admitted = self.authorize_request(call, inbound, request).await;
+        let admitted = admitted.and_then(|tokens| {
+            let permit = apply_limits(self.context.clock.monotonic(), service, inbound, request)?;
             Ok((tokens, permit))
         });
         let (tokens, _permit) = match admitted {
             Ok(admitted) => admitted,
-            Err(refused) => {
-                let failure = match refused.status {
-                    429 => AttemptFailure::RateLimited,
-                    status => AttemptFailure::Status(status, None),
-                };
-                return ApplicationOutcome::Refused(refused, failure);
-            }
+            Err(refused) => return ApplicationOutcome::not_admitted(refused),
         };
-        let Some(address) = inbound.application_at(port) else {
-            let cause = RefusalCause::no_port(port);
-            let refused = ErrorResponse::new(503, cause.reason, cause.detail);
-            return ApplicationOutcome::Refused(refused, AttemptFailure::Connect);
+        let Some(address) = inbound.application_at(passing.port) else {
+            let cause = RefusalCause::no_port(passing.port);
+            return ApplicationOutcome::unreachable(cause.reason, cause.detail);
         };
         if inbound.external.is_none() {
-            notes.note(|| format!("application {address}"));
+            call.notes.note(|| format!("application {address}"));
         }
-        let timeouts = ResponseTimeouts {
-            beginning: response_head_timeout(inbound, request),
-            ..caller_timeouts
-        };
-        let hides = inbound.http.is_some_and(|http| http.hides_caller);
-        let certificate = caller.forwarded.as_deref().filter(|_| !hides);
-        let traced = trace.map(|trace| trace.fields()).unwrap_or_default();
-        let mut set: Vec<(&str, &str)> = Vec::new();
-        set.extend(certificate.map(|certificate| (CLIENT_CERT, certificate)));
-        set.extend(traced.iter().map(|(name, value)| (*name, value.as_str())));
-        let payloads = tokens.set.iter();
-        set.extend(payloads.map(|(name, value)| (name.as_str(), value.as_str())));
-        let mut removed: Vec<&str> = dropped(trace).to_vec();
-        removed.extend(inbound.tokens.payload_headers());
-        removed.extend(tokens.removed.iter().map(String::as_str));
-        let mut fresh_only = false;
-        let mut refusals = 0;
+        passing.timeouts.beginning = response_head_timeout(inbound, request);
+        let traced = call.trace.map(|trace| trace.fields()).unwrap_or_default();
+        let (set, removed) = call.header_changes(inbound, &traced, &tokens);
+        let mut attempts = ConnectionAttempts::default();
         loop {
-            let found = match &inbound.external {
-                Some(external) => {
-                    let called = (&**inbound, external);
-                    let found = self.external_application(service, called, fresh_only);
-                    let found = found.await;
-                    found.map(|(connection, was_used, at)| (connection, was_used, Some(at)))
-                }
-                None => {
-                    let found = self.application(inbound, address, fresh_only).await;
-                    found.map(|(connection, was_used)| (connection, was_used, None))
-                }
-            };
-            let (mut application, was_used, instance) = match found {
+            let connecting =
+                self.connect_application(service, inbound, address, attempts.needs_new);
+            let (mut application, instance) = match connecting.await {
                 Ok(found) => found,
                 Err(cause) => {
                     let detail = format!(
                         "cannot connect to the application of {}: {}",
                         service.name, cause.detail
                     );
-                    let refused = ErrorResponse::new(503, cause.reason, detail);
-                    return ApplicationOutcome::Refused(refused, AttemptFailure::Connect);
+                    return ApplicationOutcome::unreachable(cause.reason, detail);
                 }
             };
             let address = instance
                 .as_ref()
                 .map_or(address, |instance| &instance.address);
             if instance.is_some() {
-                notes.note(|| format!("instance outside the mesh {address}"));
+                call.notes
+                    .note(|| format!("instance outside the mesh {address}"));
             }
             let host = instance
                 .as_ref()
                 .and_then(|instance| instance.host.as_deref());
-            let sent = HeaderOverrides {
+            let headers = HeaderOverrides {
                 set: &set,
                 removed: &removed,
                 host,
                 ..HeaderOverrides::default()
             };
-            let (head, bytes, target) = (&request.head, &request.bytes, request.target());
-            flow.restart(match &mut application.io {
-                HttpTransport::Http2(requests) => {
-                    let forwarded = http2::forwarded_request(head, bytes, target, sent);
-                    requests.begin(forwarded, head.length);
-                    BytesMut::new()
-                }
-                _ => forward::request(head, bytes, target, sent),
-            });
-            let is_new = !was_used && matches!(application.io, HttpTransport::Local(_));
-            let since = is_new.then(|| self.clock.monotonic());
-            let is_retried = was_used && request.is_idempotent();
-            let says_unseen = matches!(application.io, HttpTransport::Http2(_));
-            flow.keep(may_go_again || is_retried || says_unseen);
-            let summary = request.asked();
-            let mut declined = 0;
-            let mut began = Duration::ZERO;
-            let answer = |answered: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
-                began = self.clock.monotonic();
-                if declines(&answered) {
-                    declined = answered.head.status;
-                    return false;
-                }
-                let sent = HeaderOverrides {
-                    removed: &[REASON],
-                    ..back
-                };
-                let answered = answered.on(request.head.keeps_alive);
-                http2::forwarded_response(answered, summary.chunks, sent, out);
-                true
-            };
-            let outcome = exchange(
-                downstream,
-                &mut application,
-                flow,
-                summary,
-                timeouts,
-                answer,
-            )
-            .await;
-            let other = outcome.as_ref().err().filter(|_| !was_used);
-            let other = other.and_then(|error| other_protocol(error, &application));
-            let is_sure = other.is_some_and(|other| other != SpokenProtocol::Nothing);
-            let is_unanswered =
-                matches!(outcome, Err(ExchangeError::Upstream { begun: false, .. }));
-            if is_unanswered && !is_sure && flow.can_restart() {
-                if application.io.was_unprocessed() {
-                    refusals += 1;
-                    fresh_only = true;
-                    if refusals < CONNECTIONS_TRIED {
-                        continue;
-                    }
-                    let refused = ErrorResponse::unprocessed(DRAINED, &service.name);
-                    return ApplicationOutcome::Refused(refused, AttemptFailure::Connect);
-                }
-                // The application closed an idle connection while the request was sent.
-                if is_retried && application.io.may_have_been_closed() {
-                    fresh_only = true;
-                    continue;
-                }
-            }
-            let is_http2 = matches!(application.io, HttpTransport::Http2(_));
-            if let Some(other) = other
-                && (is_sure || is_http2 || self.may_be_silent(address, since))
-            {
-                let refused = ErrorResponse::wrong_protocol(&service.name, is_http2, other);
-                return ApplicationOutcome::Refused(refused, AttemptFailure::Reset);
-            }
-            if is_new && outcome.is_ok() {
-                self.note_answering(address);
-            }
-            return match outcome {
-                Ok(done) if done.upgraded => {
-                    let relaying =
-                        self.relay_upgraded(service, caller, pair, downstream, application);
-                    relaying.await;
-                    ApplicationOutcome::Done(done, began)
-                }
+            let is_http2 = matches!(application.connection.io, HttpTransport::Http2(_));
+            let sent_at =
+                (!application.was_idle && !is_http2).then(|| self.context.clock.monotonic());
+            let (outcome, response) = passing
+                .send(downstream, &mut application, headers, &*self.context.clock)
+                .await;
+            let error = match outcome {
                 Ok(done) => {
-                    if done.upstream_reusable {
-                        self.keep_connection(address, instance.as_ref(), application);
+                    if sent_at.is_some() {
+                        self.pools.note_answering(address);
                     }
-                    ApplicationOutcome::Done(done, began)
+                    if done.upgraded {
+                        self.relay_upgraded(call, downstream, application.connection)
+                            .await;
+                    } else if done.upstream_reusable {
+                        let key = instance
+                            .as_ref()
+                            .map_or(PoolKey::Application(address), CalledInstance::pool_key);
+                        self.pools.keep(key, application.connection);
+                    }
+                    return ApplicationOutcome::Done(done, response.began);
                 }
-                Err(ExchangeError::Declined) => ApplicationOutcome::Declined(declined),
-                Err(broken) => match ErrorReasons::APPLICATION.evaluate(broken, &service.name) {
-                    ExchangeFailure::Refused(refused, failure) => {
-                        ApplicationOutcome::Refused(refused, failure)
-                    }
-                    ExchangeFailure::Cut => ApplicationOutcome::Cut,
-                    ExchangeFailure::Gone => ApplicationOutcome::Gone,
-                },
+                Err(ExchangeError::Declined) => {
+                    return ApplicationOutcome::Declined(response.status);
+                }
+                Err(error) => error,
             };
-        }
-    }
-
-    /// Applies the limits. Returns a permit for the duration of the request.
-    fn admit_request(
-        &self,
-        service: &MeshService,
-        inbound: &InboundListener,
-        request: &ParsedRequest,
-    ) -> Result<ConcurrencyPermit, ErrorResponse> {
-        let mut rates = inbound.rates.iter();
-        let rate = rates.find(|rate| request.with_view(|seen| rate.applies_to(seen)));
-        if let Some(Err(early)) = rate.map(|rate| rate.take(self.clock.monotonic())) {
-            let detail = format!("{} has reached its rate limit", service.name);
-            let mut refused = ErrorResponse::new(429, "proxy.rate", detail);
-            refused.again_in = early;
-            return Err(refused);
-        }
-        inbound.gate.try_acquire().ok_or_else(|| {
-            let detail = format!(
-                "{} has reached its limit of concurrent requests",
-                service.name
+            let spoken = match attempts.classify(FailedExchange::of(
+                &error,
+                &application,
+                passing.flow,
+                request.is_idempotent(),
+            )) {
+                ExchangeVerdict::Resend => continue,
+                ExchangeVerdict::Draining => {
+                    return ApplicationOutcome::Refused(
+                        ErrorResponse::unprocessed(DRAINED, &service.name),
+                        AttemptFailure::Connect,
+                    );
+                }
+                ExchangeVerdict::WrongProtocol(spoken) => spoken,
+                ExchangeVerdict::Silent
+                    if is_http2 || self.pools.may_be_silent(address, sent_at) =>
+                {
+                    SpokenProtocol::Nothing
+                }
+                ExchangeVerdict::Silent | ExchangeVerdict::Failed => {
+                    return ErrorReasons::APPLICATION
+                        .evaluate(error, &service.name)
+                        .into();
+                }
+            };
+            return ApplicationOutcome::Refused(
+                ErrorResponse::wrong_protocol(&service.name, is_http2, spoken),
+                AttemptFailure::Reset,
             );
-            ErrorResponse::new(503, "proxy.limit", detail)
-        })
+        }
     }
 
     /// Applies the intentions. Returns what follows from the tokens that they require.
     async fn authorize_request(
         &self,
-        service: &MeshService,
+        call: &InboundCall<'_>,
         inbound: &InboundListener,
-        caller: &AuthenticatedCaller,
-        (request, notes): (&ParsedRequest, &RequestNotes),
+        request: &ParsedRequest,
     ) -> Result<VerifiedTokens, ErrorResponse> {
-        let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
+        let InboundCall {
+            service,
+            caller,
+            notes,
+            ..
+        } = *call;
+        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         if now > caller.not_after {
             let detail = "the caller's certificate has expired";
             return Err(ErrorResponse::new(403, "proxy.identity", detail));
         }
         let name = caller.service();
-        let (decision, tokens) = self.judge_request(service, inbound, name, request).await;
+        let (decision, tokens) = self
+            .tokens
+            .judge_request(service, inbound, name, request)
+            .await;
         let is_audited = inbound.intentions.is_audited(&decision);
         let result = match (decision.allowed || is_audited, tokens) {
             (true, tokens) => Ok(tokens.unwrap_or_default()),
@@ -548,101 +575,26 @@ impl ProxyShard {
         result
     }
 
-    /// A connection to the application, and whether it was used before.
-    async fn application(
+    async fn relay_upgraded<A: RelayStream>(
         &self,
-        inbound: &InboundListener,
-        address: &TcpOrUnixAddress,
-        fresh_only: bool,
-    ) -> Result<(HttpConnection<HttpTransport>, bool), RefusalCause> {
-        if !fresh_only && let Some(peer) = IdleConnections::take(&self.local_h1_pool, address).await
-        {
-            return Ok((peer, true));
-        }
-        if inbound.http.is_some_and(|http| http.uses_http2) {
-            // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
-            let application = Box::pin(self.http2_application(inbound, address)).await?;
-            return Ok((
-                HttpConnection::new(HttpTransport::Http2(application.connection())),
-                false,
-            ));
-        }
-        let local = dial(address, inbound.connect_timeout).await?;
-        Ok((HttpConnection::new(HttpTransport::Local(local)), false))
-    }
-
-    /// An HTTP/2 connection to the application that accepts another request.
-    async fn http2_application(
-        &self,
-        inbound: &InboundListener,
-        key: &TcpOrUnixAddress,
-    ) -> Result<Http2Connection, RefusalCause> {
-        if let Some(application) = find_open(&self.local_h2_pool, key).await {
-            return Ok(application);
-        }
-        let local = dial(key, inbound.connect_timeout).await?;
-        let handshake = timeout(inbound.connect_timeout, Http2Connection::new(local)).await;
-        let failed =
-            |why: &dyn Display| RefusalCause::unreachable("proxy.no_application", key, why);
-        let application = handshake.map_err(|_| failed(&"no HTTP/2 handshake in time"))?;
-        let application = application.map_err(|cause| failed(&cause))?;
-        let mut applications = self.local_h2_pool.borrow_mut();
-        applications
-            .entry(key.clone())
-            .or_default()
-            .push(application.clone());
-        Ok(application)
-    }
-
-    pub(super) async fn relay_upgraded<A: RelayStream, B: RelayStream>(
-        &self,
-        service: &Arc<MeshService>,
-        caller: &Rc<AuthenticatedCaller>,
-        pair: &ServicePair,
+        call: &InboundCall<'_>,
         downstream: &mut HttpConnection<A>,
-        upstream: HttpConnection<B>,
+        upstream: HttpConnection<HttpTransport>,
     ) {
-        let began = self.clock.monotonic();
-        self.telemetry.borrow_mut().opened(pair);
-        let life = RelayHandle::new(self.tick.clone());
-        self.watch(service, caller, IncomingHandle::Relay(Rc::downgrade(&life)));
-        let outcome = ConnectionRelay::new(upstream, downstream, life).await;
-        let took = self.clock.monotonic().saturating_sub(began);
-        self.telemetry.borrow_mut().closed(pair, &outcome, took);
-    }
-
-    /// Records and logs a malformed request, which was not forwarded.
-    pub(super) fn note_refusal(
-        &self,
-        service: &MeshService,
-        pair: &ServicePair,
-        refused: &ErrorResponse,
-    ) {
-        self.record_refusal(service, pair, refused);
-        self.log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
-    }
-
-    /// Records a malformed request, which was not forwarded.
-    pub(super) fn record_refusal(
-        &self,
-        service: &MeshService,
-        pair: &ServicePair,
-        refused: &ErrorResponse,
-    ) {
-        let took = Duration::ZERO;
-        self.write_request(service, pair, None, (took, false), |record| AccessRecord {
-            status: refused.status,
-            reason: refused.reason,
-            detail: &refused.detail,
-            ..record
-        });
-        self.telemetry.borrow_mut().answered(
+        let InboundCall {
+            service,
+            caller,
             pair,
-            refused.status,
-            Some(refused.reason),
-            took,
-            (0, 0),
-        );
+            ..
+        } = *call;
+        let began = self.context.clock.monotonic();
+        self.recorder.metrics().opened(pair);
+        let life = RelayHandle::new(self.context.tick.clone());
+        self.connections
+            .watch(service, caller, IncomingHandle::Relay(Rc::downgrade(&life)));
+        let outcome = ConnectionRelay::new(upstream, downstream, life).await;
+        let took = self.context.clock.monotonic().saturating_sub(began);
+        self.recorder.metrics().closed(pair, &outcome, took);
     }
 }
 
@@ -684,4 +636,69 @@ fn response_head_timeout(inbound: &InboundListener, request: &ParsedRequest) -> 
         Some(caller_timeout) => own.min(caller_timeout),
         None => own,
     }
+}
+
+/// Records and logs a malformed request, which was not forwarded.
+pub(super) fn note_refusal(
+    recorder: &ShardRecorder,
+    service: &MeshService,
+    pair: &ServicePair,
+    refused: &ErrorResponse,
+) {
+    record_refusal(recorder, service, pair, refused);
+    recorder.log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
+}
+
+/// Records a malformed request, which was not forwarded.
+pub(super) fn record_refusal(
+    recorder: &ShardRecorder,
+    service: &MeshService,
+    pair: &ServicePair,
+    refused: &ErrorResponse,
+) {
+    let took = Duration::ZERO;
+    recorder.write_request(service, pair, None, (took, false), |record| AccessRecord {
+        status: refused.status,
+        reason: refused.reason,
+        detail: &refused.detail,
+        ..record
+    });
+    recorder
+        .metrics()
+        .answered(pair, refused.status, Some(refused.reason), took, (0, 0));
+}
+
+/// Updates `last` to the current configuration. `false`: the service was removed or no longer uses HTTP, and `last`
+/// is unchanged.
+fn refresh(config: &RunningConfig, last: &mut (Arc<MeshService>, HttpSettings)) -> bool {
+    let now = http_of(config, &last.0.id);
+    let is_there = now.is_some();
+    if let Some(now) = now {
+        *last = now;
+    }
+    is_there
+}
+
+/// Applies the limits. Returns a permit for the duration of the request.
+fn apply_limits(
+    now: Duration,
+    service: &MeshService,
+    inbound: &InboundListener,
+    request: &ParsedRequest,
+) -> Result<ConcurrencyPermit, ErrorResponse> {
+    let mut rates = inbound.rates.iter();
+    let rate = rates.find(|rate| request.with_view(|seen| rate.applies_to(seen)));
+    if let Some(Err(early)) = rate.map(|rate| rate.take(now)) {
+        let detail = format!("{} has reached its rate limit", service.name);
+        let mut refused = ErrorResponse::new(429, "proxy.rate", detail);
+        refused.again_in = early;
+        return Err(refused);
+    }
+    inbound.gate.try_acquire().ok_or_else(|| {
+        let detail = format!(
+            "{} has reached its limit of concurrent requests",
+            service.name
+        );
+        ErrorResponse::new(503, "proxy.limit", detail)
+    })
 }

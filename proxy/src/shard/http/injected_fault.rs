@@ -6,52 +6,13 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::super::ProxyShard;
 use super::ErrorResponse;
 use super::request_retries::{RequestOutcome, RoutedRequest};
 use crate::filter::fault::{FAULT_ABORT, FAULT_DELAY};
 use crate::http::exchange::HttpConnection;
 use crate::relay::RelayStream;
-
-impl ProxyShard {
-    /// Applies the faults for a request. Returns its outcome if it is over with that. A delay counts towards the
-    /// request's timeout, as that of a slow application would.
-    pub(super) async fn inject_fault<A: RelayStream>(
-        &self,
-        call: &RoutedRequest<'_>,
-        downstream: &mut HttpConnection<A>,
-    ) -> Option<RequestOutcome> {
-        let delay = call.fault.delay;
-        let service = &call.outbound.destination;
-        if !delay.is_zero() {
-            let took = self.clock.monotonic().saturating_sub(call.began);
-            let most = match call.limit.is_zero() {
-                true => delay,
-                false => delay.min(call.limit.saturating_sub(took)),
-            };
-            if !wait(downstream, most).await {
-                return Some(RequestOutcome::Gone);
-            }
-            if call.is_late(self.clock.monotonic()) {
-                let detail = format!(
-                    "the Fault of this route in service-router {service} delays requests by {delay:?}, which is longer than their timeout"
-                );
-                let refused = ErrorResponse::new(504, FAULT_DELAY, detail);
-                return Some(RequestOutcome::Refused(refused));
-            }
-            let mut telemetry = self.telemetry.borrow_mut();
-            telemetry.refused(call.pair, FAULT_DELAY);
-            call.notes.note(|| format!("fault: delayed by {delay:?}"));
-        }
-        let abort = call.fault.abort?;
-        let detail = format!(
-            "the Fault of this route in service-router {service} answers this request with an error"
-        );
-        let mut refused = ErrorResponse::new(abort.status, FAULT_ABORT, detail);
-        refused.grpc_status = abort.grpc_status;
-        Some(RequestOutcome::Refused(refused))
-    }
-}
+use crate::shard::context::ShardContext;
+use crate::shard::recorder::ShardRecorder;
 
 /// Waits for `time`; `false`: the client has closed the connection in the meantime.
 async fn wait<A: RelayStream>(downstream: &mut HttpConnection<A>, time: Duration) -> bool {
@@ -70,4 +31,43 @@ async fn wait<A: RelayStream>(downstream: &mut HttpConnection<A>, time: Duration
         () = closed => false,
         () = tokio::time::sleep(time) => true,
     }
+}
+
+/// Applies the faults for a request. Returns its outcome if it is over with that. A delay counts towards the
+/// request's timeout, as that of a slow application would.
+pub(super) async fn inject_fault<A: RelayStream>(
+    context: &ShardContext,
+    recorder: &ShardRecorder,
+    call: &RoutedRequest<'_>,
+    downstream: &mut HttpConnection<A>,
+) -> Option<RequestOutcome> {
+    let delay = call.fault.delay;
+    let service = &call.outbound.destination;
+    if !delay.is_zero() {
+        let took = context.clock.monotonic().saturating_sub(call.began);
+        let most = match call.limit.is_zero() {
+            true => delay,
+            false => delay.min(call.limit.saturating_sub(took)),
+        };
+        if !wait(downstream, most).await {
+            return Some(RequestOutcome::Gone);
+        }
+        if call.is_late(context.clock.monotonic()) {
+            let detail = format!(
+                "the Fault of this route in service-router {service} delays requests by {delay:?}, which is longer than their timeout"
+            );
+            let refused = ErrorResponse::new(504, FAULT_DELAY, detail);
+            return Some(RequestOutcome::Refused(refused));
+        }
+        let mut telemetry = recorder.metrics();
+        telemetry.refused(call.pair, FAULT_DELAY);
+        call.notes.note(|| format!("fault: delayed by {delay:?}"));
+    }
+    let abort = call.fault.abort?;
+    let detail = format!(
+        "the Fault of this route in service-router {service} answers this request with an error"
+    );
+    let mut refused = ErrorResponse::new(abort.status, FAULT_ABORT, detail);
+    refused.grpc_status = abort.grpc_status;
+    Some(RequestOutcome::Refused(refused))
 }

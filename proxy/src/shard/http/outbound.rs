@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::super::ProxyShard;
-use super::super::drain::OutgoingHandle;
+use super::inbound::note_refusal;
 use super::{ConnectionReuse, ErrorResponse, ParsedRequest, finish, is_http2, refuse};
 use crate::app_socket::AppSocket;
 use crate::config::{HttpSettings, MeshService, OutboundListener, RunningConfig};
@@ -17,6 +17,7 @@ use crate::http::exchange::HttpConnection;
 use crate::http::http2;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{RelayHandle, RelayStream};
+use crate::shard::open_connections::OutgoingHandle;
 use crate::task::spawn_boxed;
 
 /// The client of a connection.
@@ -41,9 +42,10 @@ impl ProxyShard {
         http: HttpSettings,
         mut local: AppSocket,
     ) {
-        let life = RelayHandle::new(self.tick.clone());
+        let life = RelayHandle::new(self.context.tick.clone());
         let requests = OutgoingHandle::Requests(Rc::downgrade(&life));
-        self.watch_call(&service, Some(&outbound), requests);
+        self.connections
+            .watch_call(&service, Some(&outbound), requests);
         {
             // Pinned first, because `select!` would copy this large future.
             let calling = pin!(self.call_one_by_one(service, outbound, http, &mut local));
@@ -94,7 +96,9 @@ impl ProxyShard {
             });
         };
         let (id, name) = (&service.id, &outbound.name);
-        let departure = self.drain_requested(|config| upstream(config, id, name).is_some());
+        let departure = self
+            .connections
+            .drain_requested(|config| upstream(config, id, name).is_some());
         http2::serve(downstream, http.head_bytes_max, open, departure).await;
     }
 
@@ -121,16 +125,16 @@ impl ProxyShard {
                 Ok(false) => break,
                 Err(refusal) => {
                     let refused = ErrorResponse::unreadable(refusal, &client.pair);
-                    self.note_refusal(&service, &client.pair, &refused);
+                    note_refusal(&self.recorder, &service, &client.pair, &refused);
                     refuse(&mut downstream, &refused, None).await;
                     break;
                 }
             }
             // Use the current configuration, not that of the connection's beginning.
-            let now = upstream(&self.config.borrow(), &service.id, &outbound.name);
+            let now = upstream(&self.context.config(), &service.id, &outbound.name);
             // If the upstream was removed or another process takes over, the client has to open a new connection for
             // further requests.
-            request.head.keeps_alive &= now.is_some() && !self.leaving.is_cancelled();
+            request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
             let (service, outbound) = now.unwrap_or_else(|| (service.clone(), outbound.clone()));
             let destination = (&service, &*outbound);
             let calling = self.call_request(destination, http, client, &mut downstream, &request);

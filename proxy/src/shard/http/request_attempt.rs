@@ -14,15 +14,13 @@ use bytes::BytesMut;
 use tokio::time::timeout;
 
 use super::super::inbound::pair;
-use super::super::outbound::UpstreamConnection;
-use super::super::pool::TunnelKey;
 use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause};
 use super::inbound::{InboundOutcome, InboundRequest, dropped};
 use super::request_retries::{AttemptOutcome, RequestOutcome, RoutedRequest};
-use super::wrong_protocol::other_protocol;
+use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{
-    CONNECTIONS_TRIED, DRAINED, EXPECTED, ErrorReasons, ErrorResponse, ExchangeFailure,
-    HttpTransport, IdleConnections, ParsedRequest, REASON, UNPROCESSED_REASONS, find_open,
+    DRAINED, EXPECTED, ErrorReasons, ErrorResponse, ExchangeFailure, HttpTransport, ParsedRequest,
+    REASON, UNPROCESSED_REASONS,
 };
 use crate::balance::Endpoint;
 use crate::config::{MeshService, UpstreamTarget};
@@ -33,13 +31,14 @@ use crate::http::exchange::{
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::http2::{self, Http2Connection};
 use crate::http::parsed_heads::ForwardedResponse;
-use crate::http::spoken_protocol::{SpokenProtocol, WRONG_PROTOCOL};
+use crate::http::spoken_protocol::WRONG_PROTOCOL;
 use crate::http::{client_cert, deadline};
 use crate::observe::telemetry::static_reason;
 use crate::relay::{RelayHandle, RelayStream};
+use crate::shard::pools::UpstreamConnection;
+use crate::shard::pools::tunnels::TunnelKey;
+use crate::shard::pools::{PoolKey, PooledConnection};
 
-/// Seconds for which idle connections to other proxies are kept.
-pub(in super::super) const UPSTREAM_IDLE_SECONDS: u32 = 30;
 /// Header with the original path, if a route has rewritten it.
 const ORIGINAL_PATH: &str = "x-envoy-original-path";
 
@@ -56,18 +55,24 @@ impl ProxyShard {
         let status = Cell::new(0);
         // Whether to reject this response and to retry the request.
         let declines = |answered: &ReceivedResponse<'_>, word: Option<&str>| {
-            call.heard.set(Some(self.clock.monotonic()));
+            call.heard.set(Some(self.context.clock.monotonic()));
             if call.route.retries.most == 0 {
                 return false;
             }
             status.set(answered.head.status);
             let failure = failure_of(answered, word);
-            let retry = self.retry_permit(call, failure, again, answered.can_go_again);
+            let retry = call.retry_permit(
+                self.context.clock.monotonic(),
+                &self.recorder,
+                failure,
+                again,
+                answered.can_go_again,
+            );
             let declines = retry.is_some();
             permit.set(retry);
             declines
         };
-        let result = match self.service_here(endpoint) {
+        let result = match self.context.service_here(endpoint) {
             Some(here) => {
                 let at = (&here, target.port.as_deref());
                 let asking = self.request_local_service(call, at, downstream, flow, declines);
@@ -100,17 +105,20 @@ impl ProxyShard {
         caller.forwarded = Some(client_cert::element(&to.identity.spiffe, &[], own));
         let caller = Rc::new(caller);
         let pair = pair(to, &caller);
-        let life = RelayHandle::new(self.tick.clone());
-        self.watch(to, &caller, IncomingHandle::Requests(Rc::downgrade(&life)));
+        let life = RelayHandle::new(self.context.tick.clone());
+        self.connections
+            .watch(to, &caller, IncomingHandle::Requests(Rc::downgrade(&life)));
         // The called service has its own HTTP settings, which apply to the forwarded head.
         let http = to.inbound.as_ref().and_then(|inbound| inbound.http);
-        let mut request =
-            match ParsedRequest::of(self.forwarded_head(call, true), http.unwrap_or_default()) {
-                Ok(request) => request,
-                Err(refusal) => {
-                    return AttemptOutcome::Over(RequestOutcome::Refused(refusal.into()));
-                }
-            };
+        let mut request = match ParsedRequest::of(
+            call.forwarded_head(self.context.clock.monotonic(), true),
+            http.unwrap_or_default(),
+        ) {
+            Ok(request) => request,
+            Err(refusal) => {
+                return AttemptOutcome::Over(RequestOutcome::Refused(refusal.into()));
+            }
+        };
         // The response goes directly to the client, which may use HTTP/1.0.
         request.head.is_1_1 = call.request.head.is_1_1;
         request.head.keeps_alive = call.request.head.keeps_alive;
@@ -118,7 +126,7 @@ impl ProxyShard {
         let passing = InboundRequest {
             request: &request,
             port,
-            timeouts: call.timeouts(self.clock.monotonic()),
+            timeouts: call.timeouts(self.context.clock.monotonic()),
             flow,
             back: HeaderOverrides {
                 add: &cookies,
@@ -149,52 +157,7 @@ impl ProxyShard {
         }
     }
 
-    /// The head of the forwarded request. `is_for_proxy`: it goes to another proxy, not directly to an application.
-    pub(super) fn forwarded_head(&self, call: &RoutedRequest<'_>, is_for_proxy: bool) -> BytesMut {
-        let request = call.request;
-        let took = self.clock.monotonic().saturating_sub(call.began);
-        let left = (!call.limit.is_zero()).then(|| call.limit.saturating_sub(took));
-        let try_timeout = Some(call.route.try_timeout).filter(|time| !time.is_zero());
-        let left = left.into_iter().chain(try_timeout).min();
-        let mut digits = itoa::Buffer::new();
-        let millis = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-        let millis = millis.map(|millis| digits.format(millis.max(1)));
-        let grpc = left.filter(|_| request.has(deadline::GRPC_TIMEOUT));
-        let grpc = grpc.map(deadline::text);
-        let original = matches!(call.target, Cow::Owned(_)).then(|| request.target());
-        let fields = [
-            ("x-request-id", call.id.as_deref()),
-            (EXPECTED, millis),
-            (deadline::GRPC_TIMEOUT, grpc.as_deref()),
-            (ORIGINAL_PATH, original),
-        ];
-        let traced = call.place.map(|trace| trace.fields()).unwrap_or_default();
-        let traced = traced.iter().map(|(name, value)| (*name, value.as_str()));
-        let present = fields.into_iter();
-        let present = present.filter_map(|(name, value)| Some((name, value?)));
-        let changes = call.fill(&call.split.request);
-        let forwarded = request.forwarded.fields(&request.bytes);
-        let forwarded = forwarded.filter(|(name, _)| !changes.replaces(name));
-        let mut set: Vec<(&str, &str)> = present.chain(traced).chain(forwarded).collect();
-        let payloads = call.tokens.set.iter();
-        let payloads = payloads.map(|(name, value)| (name.as_str(), value.as_str()));
-        set.extend(payloads.filter(|(name, _)| !changes.replaces(&name.to_ascii_lowercase())));
-        let mut removed = Cow::Borrowed(dropped(call.place));
-        if !call.tokens.removed.is_empty() {
-            let of_tokens = call.tokens.removed.iter().map(String::as_str);
-            removed.to_mut().extend(of_tokens);
-        }
-        let fields = HeaderOverrides {
-            set: &set,
-            add: &[],
-            removed: &removed,
-            changes: &changes,
-            host: None,
-            is_for_proxy,
-        };
-        forward::request(&request.head, &request.bytes, &call.target, fields)
-    }
-
+    /// Sends the request to another proxy, or to a service with mutual TLS of its own.
     async fn request_endpoint<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
@@ -203,162 +166,122 @@ impl ProxyShard {
         flow: &mut MessageTransfer,
         mut declines: impl FnMut(&ReceivedResponse<'_>, Option<&str>) -> bool,
     ) -> AttemptOutcome {
-        let key = TunnelKey::new(target, endpoint);
-        let name = &call.pair.destination;
-        let mut fresh_only = false;
-        let mut refusals = 0;
+        let (key, name) = (TunnelKey::new(target, endpoint), &call.pair.destination);
+        let is_idempotent = call.request.is_idempotent();
+        let mut attempts = ConnectionAttempts::default();
         loop {
-            let found = self.upstream(call, (target, endpoint), &key, fresh_only);
-            let found = found.await.map_err(|cause| match target.is_outside_mesh {
-                true => cause.of_gateway(name),
-                false => cause,
-            });
-            let (mut upstream, was_used) = match found {
-                Ok(found) => found,
-                Err(_) if call.is_late(self.clock.monotonic()) => {
-                    let detail = format!("{name} could not be reached in time");
-                    return AttemptOutcome::Failed(
-                        ErrorResponse::new(504, "proxy.timeout", detail),
-                        AttemptFailure::Late,
-                    );
-                }
+            let mut upstream = match self
+                .connect_upstream(call, (target, endpoint), &key, attempts.needs_new)
+                .await
+            {
+                Ok(upstream) => upstream,
                 Err(cause) => {
-                    let detail = format!("{name} cannot be reached: {}", cause.detail);
-                    let refused = ErrorResponse::new(503, cause.reason, detail);
-                    return match cause.reason {
-                        // Another endpoint would not help.
-                        "proxy.pending" => AttemptOutcome::Over(RequestOutcome::Refused(refused)),
-                        _ => AttemptOutcome::Unprocessed(refused),
-                    };
+                    return call.unreachable(target, cause, self.context.clock.monotonic());
                 }
             };
             // Other connections lead directly to an application, whose headers have no meaning here.
-            let is_proxys_word = matches!(upstream.io, HttpTransport::Pipe(_));
-            flow.restart(self.forwarded_head(call, is_proxys_word));
-            let summary = call.request.asked();
-            let is_retried = was_used && call.request.is_idempotent();
+            let is_proxy = matches!(upstream.connection.io, HttpTransport::Pipe(_));
+            let is_http2 = matches!(upstream.connection.io, HttpTransport::Http2(_));
+            flow.restart(call.forwarded_head(self.context.clock.monotonic(), is_proxy));
             // weft's tunnels and HTTP/2 report that a request was not processed, so that it can be sent again.
-            let says_unseen = is_proxys_word || matches!(upstream.io, HttpTransport::Http2(_));
-            flow.keep(says_unseen || is_retried || call.route.retries.most > 0);
-            let mut unseen = None;
-            // An error response of the other proxy that is not forwarded, because the client is outside the mesh.
-            let mut hidden = None;
-            let answer = |answered: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
-                let word = match is_proxys_word {
-                    true => proxy_reason(&answered),
-                    false => None,
-                };
-                unseen = UNPROCESSED_REASONS
+            flow.keep(
+                is_proxy
+                    || is_http2
+                    || upstream.was_idle && is_idempotent
+                    || call.route.retries.most > 0,
+            );
+            let summary = call.request.asked();
+            // What follows from a response of the other proxy that is not forwarded.
+            let mut withheld = None;
+            let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
+                let reason = is_proxy.then(|| proxy_reason(&response)).flatten();
+                let unprocessed = UNPROCESSED_REASONS
                     .into_iter()
-                    .find(|reason| word == Some(*reason));
-                if unseen.is_some() && answered.can_go_again || declines(&answered, word) {
+                    .find(|known| reason == Some(*known));
+                let is_declined =
+                    unprocessed.is_some() && response.can_go_again || declines(&response, reason);
+                // A client outside the mesh gets no text of another proxy.
+                let hidden = reason.filter(|_| {
+                    !is_declined && call.is_from_outside && response.head.status >= 400
+                });
+                if is_declined || hidden.is_some() {
+                    withheld = match (unprocessed, hidden) {
+                        (Some(reason), _) => Some(AttemptOutcome::Unprocessed(
+                            ErrorResponse::unprocessed(reason, name),
+                        )),
+                        (None, hidden) => hidden.map(|reason| {
+                            AttemptOutcome::Failed(
+                                proxy_error(&response, reason),
+                                AttemptFailure::Status(response.head.status, None),
+                            )
+                        }),
+                    }
+                    .map(Box::new);
                     return false;
                 }
-                if let Some(word) = word
-                    && call.is_from_outside
-                    && answered.head.status >= 400
-                {
-                    hidden = Some(proxy_error(&answered, word));
-                    return false;
-                }
-                let (cookies, changes) = (call.cookies(), call.fill(&call.split.response));
-                let back = HeaderOverrides {
-                    add: &cookies,
-                    removed: match (is_proxys_word, call.is_from_outside) {
-                        (false, _) => &[REASON],
-                        (true, false) => &[],
-                        // gRPC clients receive the other proxy's text in this header.
-                        (true, true) if word.is_some() => &["grpc-message"],
-                        (true, true) => &[],
-                    },
-                    changes: &changes,
-                    ..HeaderOverrides::default()
-                };
-                let answered = answered.on(call.request.head.keeps_alive);
-                http2::forwarded_response(answered, summary.chunks, back, out);
+                call.forward_response(response, is_proxy, reason.is_some(), summary.chunks, out);
                 true
             };
-            let timeouts = call.timeouts(self.clock.monotonic());
-            let outcome =
-                exchange(downstream, &mut upstream, flow, summary, timeouts, answer).await;
-            if let (Err(ExchangeError::Declined), Some(reason)) = (&outcome, unseen) {
-                return AttemptOutcome::Unprocessed(ErrorResponse::unprocessed(reason, name));
-            }
-            if matches!(outcome, Err(ExchangeError::Declined))
-                && let Some(refused) = hidden
-            {
-                let failure = AttemptFailure::Status(refused.status, None);
-                return AttemptOutcome::Failed(refused, failure);
-            }
-            let other = outcome.as_ref().err().filter(|_| !was_used);
-            let other = other.and_then(|error| other_protocol(error, &upstream));
-            // Only the called side can judge an upstream without any answer.
-            if let Some(other) = other.filter(|other| *other != SpokenProtocol::Nothing) {
-                let is_http2 = matches!(upstream.io, HttpTransport::Http2(_));
-                let refused = ErrorResponse::wrong_protocol(name, is_http2, other);
-                return AttemptOutcome::Failed(refused, AttemptFailure::Reset);
-            }
-            let is_unanswered =
-                matches!(outcome, Err(ExchangeError::Upstream { begun: false, .. }));
-            if is_unanswered && flow.can_restart() {
-                if upstream.io.was_unprocessed() {
-                    refusals += 1;
-                    fresh_only = true;
-                    if refusals < CONNECTIONS_TRIED {
-                        continue;
-                    }
-                    return AttemptOutcome::Unprocessed(ErrorResponse::unprocessed(DRAINED, name));
+            let timeouts = call.timeouts(self.context.clock.monotonic());
+            let outcome = exchange(
+                downstream,
+                &mut upstream.connection,
+                flow,
+                summary,
+                timeouts,
+                forward_response,
+            )
+            .await;
+            let error = match (outcome, withheld) {
+                (Ok(done), _) if done.upgraded => {
+                    return AttemptOutcome::Over(RequestOutcome::Upgraded(upstream.connection));
                 }
-                if is_retried && upstream.io.may_have_been_closed() {
-                    fresh_only = true;
-                    continue;
-                }
-            }
-            return match outcome {
-                Ok(done) if done.upgraded => {
-                    AttemptOutcome::Over(RequestOutcome::Upgraded(upstream))
-                }
-                Ok(done) => {
+                (Ok(done), _) => {
                     if done.upstream_reusable {
-                        let now = self.tick.get();
-                        self.upstream_h1_pool.borrow_mut().put(&key, upstream, now);
+                        self.pools
+                            .keep(PoolKey::Upstream(&key), upstream.connection);
                     }
-                    AttemptOutcome::Over(RequestOutcome::Done(done))
+                    return AttemptOutcome::Over(RequestOutcome::Done(done));
                 }
-                Err(broken) => {
-                    let reasons = ErrorReasons {
-                        late: call.late_failure(self.clock.monotonic()),
-                        ..ErrorReasons::UPSTREAM
-                    };
-                    match reasons.evaluate(broken, name) {
-                        ExchangeFailure::Refused(refused, failure) => {
-                            AttemptOutcome::Failed(refused, failure)
-                        }
-                        ExchangeFailure::Cut => AttemptOutcome::Over(RequestOutcome::Cut),
-                        ExchangeFailure::Gone => AttemptOutcome::Over(RequestOutcome::Gone),
-                    }
+                (Err(ExchangeError::Declined), Some(outcome)) => return *outcome,
+                (Err(error), _) => error,
+            };
+            return match attempts.classify(FailedExchange::of(
+                &error,
+                &upstream,
+                flow,
+                is_idempotent,
+            )) {
+                ExchangeVerdict::Resend => continue,
+                ExchangeVerdict::Draining => {
+                    AttemptOutcome::Unprocessed(ErrorResponse::unprocessed(DRAINED, name))
+                }
+                ExchangeVerdict::WrongProtocol(spoken) => AttemptOutcome::Failed(
+                    ErrorResponse::wrong_protocol(name, is_http2, spoken),
+                    AttemptFailure::Reset,
+                ),
+                // Only the called side can judge an upstream without any answer.
+                ExchangeVerdict::Silent | ExchangeVerdict::Failed => {
+                    call.failed(error, self.context.clock.monotonic())
                 }
             };
         }
     }
 
-    /// A connection for the request, and whether it was used before.
-    async fn upstream(
+    /// A connection to the endpoint for the request.
+    async fn connect_upstream(
         &self,
         call: &RoutedRequest<'_>,
         (target, endpoint): (&UpstreamTarget, &Endpoint),
         key: &TunnelKey,
-        fresh_only: bool,
-    ) -> Result<(HttpConnection<HttpTransport>, bool), RefusalCause> {
-        if !fresh_only && let Some(peer) = IdleConnections::take(&self.upstream_h1_pool, key).await
+        needs_new: bool,
+    ) -> Result<PooledConnection, RefusalCause> {
+        if let Some(open) = self
+            .pools
+            .take(PoolKey::Upstream(key), needs_new, call.http.uses_http2)
+            .await
         {
-            return Ok((peer, true));
-        }
-        if let Some(two) = find_open(&self.upstream_h2_pool, key).await {
-            return Ok((
-                HttpConnection::new(HttpTransport::Http2(two.connection())),
-                false,
-            ));
+            return Ok(open);
         }
         let of_upstream = &call.outbound.pending;
         let pending = of_upstream.try_acquire_with(call.branch.pending.as_ref());
@@ -368,10 +291,14 @@ impl ProxyShard {
             return Err(RefusalCause::with("proxy.pending", &detail));
         }
         let _pending = pending.filter(|_| !call.is_copy);
-        let left = call.timeouts(self.clock.monotonic()).whole;
+        let left = call.timeouts(self.context.clock.monotonic()).whole;
         let limit = deadline::sooner(call.branch.connect_timeout, left);
         // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
-        let connecting = Box::pin(self.connect_endpoint(call.service, target, endpoint, limit));
+        let connecting =
+            Box::pin(
+                self.pools
+                    .connect_endpoint(call.service, target, endpoint, limit),
+            );
         let connection = connecting.await?;
         let upstream = match connection {
             UpstreamConnection::Tunnel(tunnel) => {
@@ -381,17 +308,15 @@ impl ProxyShard {
             UpstreamConnection::Direct(stream) if call.http.uses_http2 => {
                 let handshake = timeout(limit, Box::pin(Http2Connection::new(*stream))).await;
                 let late = |_| RefusalCause::new("proxy.connect_timeout");
-                let two = handshake.map_err(late)?;
-                let two = two.map_err(|cause| RefusalCause::with("proxy.connect", &cause))?;
-                let mut known = self.upstream_h2_pool.borrow_mut();
-                known.entry(key.clone()).or_default().push(two.clone());
-                HttpTransport::Http2(two.connection())
+                let open = handshake.map_err(late)?;
+                let open = open.map_err(|cause| RefusalCause::with("proxy.connect", &cause))?;
+                return Ok(self.pools.share_http2(PoolKey::Upstream(key), open));
             }
             UpstreamConnection::Direct(stream) => HttpTransport::Direct(stream),
             // Services of this node are called without a connection.
             UpstreamConnection::Here(_) => return Err(RefusalCause::new("proxy.no_endpoint")),
         };
-        Ok((HttpConnection::new(upstream), false))
+        Ok(upstream.into())
     }
 }
 
@@ -429,5 +354,129 @@ fn failure_of(answered: &ReceivedResponse<'_>, word: Option<&str>) -> AttemptFai
         Some(word) if word.starts_with("http.") => AttemptFailure::BadRequest,
         Some(_) if grpc == Some(forward::grpc_status(403)) => AttemptFailure::Status(403, grpc),
         _ => AttemptFailure::Status(head.status, grpc),
+    }
+}
+
+impl RoutedRequest<'_> {
+    /// Writes the head of the response for the client. `is_proxy`: it comes through another proxy; `is_refusal`: that one has
+    /// made it.
+    fn forward_response(
+        &self,
+        response: ReceivedResponse<'_>,
+        is_proxy: bool,
+        is_refusal: bool,
+        chunks: bool,
+        out: &mut ForwardedResponse,
+    ) {
+        let (cookies, changes) = (self.cookies(), self.fill(&self.split.response));
+        let removed: &[&str] = match (is_proxy, is_refusal && self.is_from_outside) {
+            (false, _) => &[REASON],
+            // gRPC clients receive the other proxy's text in this header.
+            (true, true) => &["grpc-message"],
+            (true, false) => &[],
+        };
+        let headers = HeaderOverrides {
+            add: &cookies,
+            removed,
+            changes: &changes,
+            ..HeaderOverrides::default()
+        };
+        http2::forwarded_response(
+            response.on(self.request.head.keeps_alive),
+            chunks,
+            headers,
+            out,
+        );
+    }
+
+    /// The result of an attempt that got no connection.
+    fn unreachable(
+        &self,
+        target: &UpstreamTarget,
+        cause: RefusalCause,
+        now: Duration,
+    ) -> AttemptOutcome {
+        let name = &self.pair.destination;
+        if self.is_late(now) {
+            let detail = format!("{name} could not be reached in time");
+            return AttemptOutcome::Failed(
+                ErrorResponse::new(504, "proxy.timeout", detail),
+                AttemptFailure::Late,
+            );
+        }
+        let cause = if target.is_outside_mesh {
+            cause.of_gateway(name)
+        } else {
+            cause
+        };
+        let refused = ErrorResponse::new(
+            503,
+            cause.reason,
+            format!("{name} cannot be reached: {}", cause.detail),
+        );
+        match cause.reason {
+            // Another endpoint would not help.
+            "proxy.pending" => AttemptOutcome::Over(RequestOutcome::Refused(refused)),
+            _ => AttemptOutcome::Unprocessed(refused),
+        }
+    }
+
+    /// The result of an attempt that ended with `error`.
+    fn failed(&self, error: ExchangeError, now: Duration) -> AttemptOutcome {
+        let reasons = ErrorReasons {
+            late: self.late_failure(now),
+            ..ErrorReasons::UPSTREAM
+        };
+        match reasons.evaluate(error, &self.pair.destination) {
+            ExchangeFailure::Refused(refused, failure) => AttemptOutcome::Failed(refused, failure),
+            ExchangeFailure::Cut => AttemptOutcome::Over(RequestOutcome::Cut),
+            ExchangeFailure::Gone => AttemptOutcome::Over(RequestOutcome::Gone),
+        }
+    }
+
+    /// The head of the forwarded request. `is_for_proxy`: it goes to another proxy, not directly to an application.
+    pub(super) fn forwarded_head(&self, now: Duration, is_for_proxy: bool) -> BytesMut {
+        let request = self.request;
+        let took = now.saturating_sub(self.began);
+        let left = (!self.limit.is_zero()).then(|| self.limit.saturating_sub(took));
+        let try_timeout = Some(self.route.try_timeout).filter(|time| !time.is_zero());
+        let left = left.into_iter().chain(try_timeout).min();
+        let mut digits = itoa::Buffer::new();
+        let millis = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+        let millis = millis.map(|millis| digits.format(millis.max(1)));
+        let grpc = left.filter(|_| request.has(deadline::GRPC_TIMEOUT));
+        let grpc = grpc.map(deadline::text);
+        let original = matches!(self.target, Cow::Owned(_)).then(|| request.target());
+        let fields = [
+            ("x-request-id", self.id.as_deref()),
+            (EXPECTED, millis),
+            (deadline::GRPC_TIMEOUT, grpc.as_deref()),
+            (ORIGINAL_PATH, original),
+        ];
+        let traced = self.place.map(|trace| trace.fields()).unwrap_or_default();
+        let traced = traced.iter().map(|(name, value)| (*name, value.as_str()));
+        let present = fields.into_iter();
+        let present = present.filter_map(|(name, value)| Some((name, value?)));
+        let changes = self.fill(&self.split.request);
+        let forwarded = request.forwarded.fields(&request.bytes);
+        let forwarded = forwarded.filter(|(name, _)| !changes.replaces(name));
+        let mut set: Vec<(&str, &str)> = present.chain(traced).chain(forwarded).collect();
+        let payloads = self.tokens.set.iter();
+        let payloads = payloads.map(|(name, value)| (name.as_str(), value.as_str()));
+        set.extend(payloads.filter(|(name, _)| !changes.replaces(&name.to_ascii_lowercase())));
+        let mut removed = Cow::Borrowed(dropped(self.place));
+        if !self.tokens.removed.is_empty() {
+            let of_tokens = self.tokens.removed.iter().map(String::as_str);
+            removed.to_mut().extend(of_tokens);
+        }
+        let fields = HeaderOverrides {
+            set: &set,
+            add: &[],
+            removed: &removed,
+            changes: &changes,
+            host: None,
+            is_for_proxy,
+        };
+        forward::request(&request.head, &request.bytes, &self.target, fields)
     }
 }

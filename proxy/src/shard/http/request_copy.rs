@@ -20,9 +20,9 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::super::ProxyShard;
-use super::super::records::RequestNotes;
 use super::ParsedRequest;
 use super::request_retries::{DEFAULT_ROUTE, RoutedRequest};
+use crate::config::ConcurrencyLimit;
 use crate::config::{ConcurrencyPermit, HttpSettings, MeshService};
 use crate::filter::fault::InjectedFault;
 use crate::filter::mirror::{MirrorPlan, shadow_head};
@@ -30,6 +30,8 @@ use crate::http::exchange::HttpConnection;
 use crate::jwt::VerifiedTokens;
 use crate::observe::telemetry::ServicePair;
 use crate::relay::RelayStream;
+use crate::shard::recorder::ShardRecorder;
+use crate::shard::recorder::records::RequestNotes;
 
 /// Maximum number of requests of a shard that are copied at once, from the beginning of the original on. Further ones
 /// are not mirrored.
@@ -71,24 +73,27 @@ struct RequestCopy {
     permit: ConcurrencyPermit,
 }
 
-impl ProxyShard {
+impl MirrorPermit {
     /// Permission to copy a request; `None`: there are too many copies already.
-    pub(super) fn mirror_permit(
-        &self,
+    pub(super) fn acquire(
+        copies: &ConcurrencyLimit,
+        recorder: &ShardRecorder,
         pair: &ServicePair,
         plan: &MirrorPlan,
-    ) -> Option<MirrorPermit> {
-        let permit = self.copies.try_acquire();
+    ) -> Option<Self> {
+        let permit = copies.try_acquire();
         if permit.is_none() {
-            self.telemetry.borrow_mut().mirrors(pair).skipped += 1;
+            recorder.metrics().mirrors(pair).skipped += 1;
         }
-        Some(MirrorPermit {
+        Some(Self {
             branch: plan.branch,
             body: RefCell::default(),
             permit: permit?,
         })
     }
+}
 
+impl ProxyShard {
     /// Starts sending the copy of a request that has ended with `status`.
     pub(super) fn send_copy(&self, call: &RoutedRequest<'_>, mirror: MirrorPermit, status: u16) {
         let body = match mirror.body.into_inner() {
@@ -97,11 +102,11 @@ impl ProxyShard {
             MirroredBody::Copied(body) => Some(body),
         };
         // The original was parsed, so its copy is valid unless the changes of a route have made it too large.
-        let head = shadow_head(&self.forwarded_head(call, false));
+        let head = shadow_head(&call.forwarded_head(self.context.clock.monotonic(), false));
         let request = ParsedRequest::of(head, call.http).ok();
         let (Some(body), Some(request), Some(shard)) = (body, request, self.itself.upgrade())
         else {
-            self.telemetry.borrow_mut().mirrors(call.pair).skipped += 1;
+            self.recorder.metrics().mirrors(call.pair).skipped += 1;
             return;
         };
         let copy = RequestCopy {
@@ -145,7 +150,7 @@ impl ProxyShard {
             tokens: VerifiedTokens::default(),
             id: None,
             target: Cow::Borrowed(copy.request.target()),
-            began: self.clock.monotonic(),
+            began: self.context.clock.monotonic(),
             limit: COPY_TIMEOUT,
             fault: InjectedFault::default(),
             mirror: None,
@@ -159,7 +164,7 @@ impl ProxyShard {
         let mut downstream = HttpConnection::with_input(DiscardedResponse, copy.body);
         let outcome = timeout(COPY_TIMEOUT, self.try_endpoints(&call, &mut downstream)).await;
         let status = outcome.map_or(0, |outcome| outcome.result().0);
-        let mut telemetry = self.telemetry.borrow_mut();
+        let mut telemetry = self.recorder.metrics();
         let mirrors = telemetry.mirrors(&copy.pair);
         match status / 100 == copy.status / 100 {
             true => mirrors.equal += 1,

@@ -3,7 +3,7 @@
 //! There are two reasons to send a request to another endpoint:
 //!
 //! * No application has received it: up to [`TRIES`] endpoints are tried, whatever the route's settings are.
-//! * It failed, and the route's retry conditions cover the failure ([`ProxyShard::retry_permit`]), within the number of
+//! * It failed, and the route's retry conditions cover the failure ([`RoutedRequest::retry_permit`]), within the number of
 //!   retries, the retry budget and the timeout of the request.
 //!
 //! In both cases the body is sent again from its beginning. [`MessageTransfer`] keeps up to 64 KiB of it for that; once
@@ -24,11 +24,9 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use weft_proto::ids;
 
-use super::super::drain::OutgoingHandle;
-use super::super::observability::is_well;
 use super::super::outbound::NO_GATEWAY;
-use super::super::records::{FinishedRequest, RequestNotes};
 use super::super::{ProxyShard, RefusalCause};
+use super::injected_fault::inject_fault;
 use super::outbound::DownstreamClient;
 use super::request_copy::{MirrorPermit, MirroredBody};
 use super::{ConnectionReuse, ErrorResponse, HttpTransport, ParsedRequest, refuse};
@@ -49,6 +47,11 @@ use crate::observe::access_log::AccessRecord;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::TraceContext;
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
+use crate::shard::context::ShardContext;
+use crate::shard::open_connections::OutgoingHandle;
+use crate::shard::recorder::ShardRecorder;
+use crate::shard::recorder::is_well;
+use crate::shard::recorder::records::{FinishedRequest, RequestNotes};
 
 /// Maximum number of endpoints tried for a request that none of them has received.
 const TRIES: usize = 3;
@@ -246,11 +249,11 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         request: &ParsedRequest,
     ) -> ConnectionReuse {
-        let _under_way = self.requests_in_progress.clone();
-        let began = self.clock.monotonic();
+        let _under_way = self.connections.count_request();
+        let began = self.context.clock.monotonic();
         let mut call = self.route((service, outbound), http, client, request, began);
         let pair = call.pair;
-        let refusal = match self.verify_route_tokens(&call, client).await {
+        let refusal = match self.tokens.verify_route_tokens(&call, client).await {
             Ok(tokens) => {
                 call.tokens = tokens;
                 None
@@ -262,7 +265,22 @@ impl ProxyShard {
         } else if let Some(response) = &call.route.response {
             RequestOutcome::Refused(ErrorResponse::of_route(response, request))
         } else if let Some(_permits) = outbound.gate.try_acquire_with(call.branch.gate.as_ref()) {
-            match self.answer_call(&call, downstream).await {
+            let injected = if call.fault == InjectedFault::default() {
+                None
+            } else {
+                Box::pin(inject_fault(
+                    &self.context,
+                    &self.recorder,
+                    &call,
+                    downstream,
+                ))
+                .await
+            };
+            let outcome = match injected {
+                Some(outcome) => outcome,
+                None => self.try_endpoints(&call, downstream).await,
+            };
+            match outcome {
                 // The permit is held as long as the upgraded connection is open.
                 RequestOutcome::Upgraded(upstream) => {
                     let relaying = self.relay_out((service, outbound), pair, downstream, upstream);
@@ -276,7 +294,7 @@ impl ProxyShard {
             let detail = format!("the limit of concurrent requests to {service} is reached");
             RequestOutcome::Refused(ErrorResponse::new(503, "proxy.limit", detail))
         };
-        let now = self.clock.monotonic();
+        let now = self.context.clock.monotonic();
         // The request ends with the upgrade; what follows is counted as a connection.
         let over = match &answer {
             RequestOutcome::Over(_, 101, _) => call.heard.get().unwrap_or(now),
@@ -290,10 +308,17 @@ impl ProxyShard {
         } else {
             answer.bytes()
         };
-        self.telemetry
-            .borrow_mut()
+        self.recorder
+            .metrics()
             .answered(pair, status, reason, took, counted);
-        self.write_call(&call, client, &answer, (status, reason), took);
+        write_call(
+            &self.recorder,
+            &call,
+            client,
+            &answer,
+            (status, reason),
+            took,
+        );
         if let Some(mirror) = call.mirror.take().filter(|_| status != 0) {
             self.send_copy(&call, mirror, status);
         }
@@ -306,7 +331,8 @@ impl ProxyShard {
                 let is_usual = call.route.response.is_some()
                     || client.gateway.is_some() && refused.status == 401;
                 if refused.is_failure && !is_usual {
-                    self.log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
+                    self.recorder
+                        .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 }
                 let refused = match client.gateway {
                     Some(_) => refused.for_outside_client(),
@@ -320,67 +346,6 @@ impl ProxyShard {
         }
     }
 
-    /// Applies the faults of the route, and sends the request unless it is over then.
-    async fn answer_call<A: RelayStream>(
-        &self,
-        call: &RoutedRequest<'_>,
-        downstream: &mut HttpConnection<A>,
-    ) -> RequestOutcome {
-        if call.fault != InjectedFault::default()
-            && let Some(outcome) = Box::pin(self.inject_fault(call, downstream)).await
-        {
-            return outcome;
-        }
-        self.try_endpoints(call, downstream).await
-    }
-
-    fn write_call(
-        &self,
-        call: &RoutedRequest<'_>,
-        client: &DownstreamClient,
-        answer: &RequestOutcome,
-        (status, reason): (u16, Option<&'static str>),
-        took: Duration,
-    ) {
-        let detail = match answer {
-            RequestOutcome::Refused(refused) => refused.detail.as_str(),
-            _ => "",
-        };
-        let (upstream, tries) = call.asked.get();
-        let heard = call.heard.get();
-        // A delayed request is marked, although it may have succeeded.
-        let mark = match call.fault.delay.is_zero() {
-            true => "",
-            false => FAULT_DELAY,
-        };
-        let (service, pair) = (call.service, call.pair);
-        let finished = FinishedRequest {
-            request: call.request,
-            trace: call.place,
-            notes: &call.notes,
-        };
-        let ended = (took, is_well(status, reason));
-        self.write_request(service, pair, Some(finished), ended, |record| {
-            AccessRecord {
-                protocol: client.protocol,
-                status,
-                reason: reason.unwrap_or(mark),
-                detail,
-                bytes: answer.bytes(),
-                waited: heard.map(|at| at.saturating_sub(call.began)),
-                upstream: upstream.as_ref().map(|address| address as _),
-                local: match &client.gateway {
-                    Some(port) => Some(port),
-                    None => Some(&call.outbound.bind),
-                },
-                remote: client.address.as_ref().map(|address| address as _),
-                tries,
-                request_id: call.id.as_deref().unwrap_or_default(),
-                ..record
-            }
-        });
-    }
-
     fn route<'a>(
         &self,
         (service, outbound): (&'a Arc<MeshService>, &'a OutboundListener),
@@ -390,8 +355,8 @@ impl ProxyShard {
         began: Duration,
     ) -> RoutedRequest<'a> {
         let source = client.address.map(|address| address.ip());
-        let trace = self.trace_context(service, request);
-        let mut rng = self.rng.borrow_mut();
+        let trace = self.recorder.trace_context(service, request);
+        let mut rng = self.context.rng.borrow_mut();
         let (straight, all, nowhere) = &*DEFAULT_ROUTE;
         let routes = &outbound.routes;
         let found = match routes.is_empty() {
@@ -412,15 +377,16 @@ impl ProxyShard {
             None => outbound.branch_pairs.get(split.branch),
         };
         let pair = pair.unwrap_or(&client.pair);
-        let notes = self.notes(pair, request);
+        let notes = self.recorder.notes(pair, request);
         if notes.may_be_tapped() {
             note_route(&notes, outbound, found, split);
         }
         let branch = outbound.branches.get(split.branch).unwrap_or(nowhere);
         let hashed = hash(&branch.hash, &mut rng);
         let fault = route.fault.as_ref();
-        let fault = fault
-            .map(|fault| request.with_view(|seen| fault.draw(seen, self.clock.wall(), &mut *rng)));
+        let fault = fault.map(|fault| {
+            request.with_view(|seen| fault.draw(seen, self.context.clock.wall(), &mut *rng))
+        });
         let mirror = route
             .mirror
             .as_ref()
@@ -450,7 +416,8 @@ impl ProxyShard {
             began,
             limit: deadline::sooner(route.timeout, client_timeout.unwrap_or_default()),
             fault: fault.unwrap_or_default(),
-            mirror: mirror.and_then(|plan| self.mirror_permit(pair, plan)),
+            mirror: mirror
+                .and_then(|plan| MirrorPermit::acquire(&self.copies, &self.recorder, pair, plan)),
             is_copy: false,
             place: trace,
             asked: Cell::new((None, 0)),
@@ -494,20 +461,24 @@ impl ProxyShard {
         // Why the last attempt is repeated, if a tap can select the request.
         let mut cause: Option<String> = None;
         loop {
-            let now = self.clock.monotonic();
-            let mut picked = self.pick(call.branch, &tried, now, call.hashed);
+            let now = self.context.clock.monotonic();
+            let mut picked = self.picker.pick(call.branch, &tried, now, call.hashed);
             if picked.is_none() && again > 0 {
                 // All endpoints were tried; one of them may have recovered.
                 tried.clear();
-                picked = self.pick(call.branch, &tried, now, call.hashed);
+                picked = self.picker.pick(call.branch, &tried, now, call.hashed);
             }
             let Some((target, endpoint)) = picked else {
                 // No endpoint is left, and none has received the request.
                 let permit = match unseen {
                     0 => None,
-                    _ => {
-                        self.retry_permit(call, AttemptFailure::Connect, again, flow.can_restart())
-                    }
+                    _ => call.retry_permit(
+                        self.context.clock.monotonic(),
+                        &self.recorder,
+                        AttemptFailure::Connect,
+                        again,
+                        flow.can_restart(),
+                    ),
                 };
                 let Some(permit) = permit else {
                     return RequestOutcome::Refused(last.unwrap_or_else(|| {
@@ -522,7 +493,7 @@ impl ProxyShard {
                 _permit = permit;
                 tried.clear();
                 again += 1;
-                self.pause(again).await;
+                pause_before_retry(&self.context, again).await;
                 continue;
             };
             tried.push(endpoint.key());
@@ -537,7 +508,8 @@ impl ProxyShard {
                 .await;
             cause = call.notes.may_be_tapped().then(|| retry_cause(&result));
             if let Some(verdict) = result.verdict().filter(|_| !call.is_copy) {
-                self.note(target, &endpoint, verdict.err());
+                self.picker
+                    .record_response(target, &endpoint, verdict.err());
             }
             drop(active);
             let (refused, failure) = match result {
@@ -554,57 +526,23 @@ impl ProxyShard {
                 AttemptOutcome::Declined(permit, _) => {
                     _permit = permit;
                     again += 1;
-                    self.pause(again).await;
+                    pause_before_retry(&self.context, again).await;
                     continue;
                 }
             };
-            match self.retry_permit(call, failure, again, flow.can_restart()) {
+            match call.retry_permit(
+                self.context.clock.monotonic(),
+                &self.recorder,
+                failure,
+                again,
+                flow.can_restart(),
+            ) {
                 Some(permit) => _permit = permit,
                 None => return RequestOutcome::Refused(refused),
             }
             last = Some(refused);
             again += 1;
-            self.pause(again).await;
-        }
-    }
-
-    async fn pause(&self, again: u32) {
-        let pause = RouteRetryPolicy::pause(again, &mut *self.rng.borrow_mut());
-        tokio::time::sleep(pause).await;
-    }
-
-    /// A permit for another attempt after `failure`; `None`: the request is not retried. `again`: number of retries so
-    /// far. `can_go_again`: whether the request's body can be sent again.
-    pub(super) fn retry_permit(
-        &self,
-        call: &RoutedRequest<'_>,
-        failure: AttemptFailure,
-        again: u32,
-        can_go_again: bool,
-    ) -> Option<ConcurrencyPermit> {
-        let retries = &call.route.retries;
-        if !can_go_again || again >= retries.most || !call.covers(failure) {
-            return None;
-        }
-        if call.is_late(self.clock.monotonic()) {
-            return None;
-        }
-        let outbound = call.outbound;
-        // The permit of the present retry is released when the new one is stored.
-        let permit = outbound.retrying.try_acquire_below(
-            RouteRetryPolicy::budget(outbound.gate.in_use()) + u32::from(again > 0),
-        );
-        let mut telemetry = self.telemetry.borrow_mut();
-        telemetry.retried(call.pair, permit.is_some());
-        permit
-    }
-
-    /// Records the result for outlier detection.
-    fn note(&self, target: &UpstreamTarget, endpoint: &Endpoint, failure: Option<EndpointFailure>) {
-        let now = self.clock.monotonic();
-        let (balancer, mut rng) = (&target.balancer, self.rng.borrow_mut());
-        if balancer.record_response(endpoint, failure, now, &mut *rng) {
-            tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = "proxy.outlier", "endpoint ejected");
+            pause_before_retry(&self.context, again).await;
         }
     }
 
@@ -615,19 +553,46 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         upstream: HttpConnection<HttpTransport>,
     ) -> (u64, u64) {
-        let began = self.clock.monotonic();
-        self.telemetry.borrow_mut().opened(pair);
-        let life = RelayHandle::new(self.tick.clone());
+        let began = self.context.clock.monotonic();
+        self.recorder.metrics().opened(pair);
+        let life = RelayHandle::new(self.context.tick.clone());
         let relay = OutgoingHandle::Relay(Rc::downgrade(&life), outbound.idle_timeout);
-        self.watch_call(service, Some(outbound), relay);
+        self.connections.watch_call(service, Some(outbound), relay);
         let outcome = ConnectionRelay::new(downstream, upstream, life).await;
-        let took = self.clock.monotonic().saturating_sub(began);
-        self.telemetry.borrow_mut().closed(pair, &outcome, took);
+        let took = self.context.clock.monotonic().saturating_sub(began);
+        self.recorder.metrics().closed(pair, &outcome, took);
         pair.direction.bytes(&outcome)
     }
 }
 
 impl RoutedRequest<'_> {
+    /// A permit for another attempt after `failure`; `None`: the request is not retried. `again`: number of retries so
+    /// far. `can_go_again`: whether the request's body can be sent again.
+    pub(super) fn retry_permit(
+        &self,
+        now: Duration,
+        recorder: &ShardRecorder,
+        failure: AttemptFailure,
+        again: u32,
+        can_go_again: bool,
+    ) -> Option<ConcurrencyPermit> {
+        let retries = &self.route.retries;
+        if !can_go_again || again >= retries.most || !self.covers(failure) {
+            return None;
+        }
+        if self.is_late(now) {
+            return None;
+        }
+        let outbound = self.outbound;
+        // The permit of the present retry is released when the new one is stored.
+        let permit = outbound.retrying.try_acquire_below(
+            RouteRetryPolicy::budget(outbound.gate.in_use()) + u32::from(again > 0),
+        );
+        let mut telemetry = recorder.metrics();
+        telemetry.retried(self.pair, permit.is_some());
+        permit
+    }
+
     /// Whether the route's settings permit a retry after `failure`.
     fn covers(&self, failure: AttemptFailure) -> bool {
         let retries = &self.route.retries;
@@ -701,4 +666,56 @@ impl RoutedRequest<'_> {
             idle: self.route.idle_timeout,
         }
     }
+}
+
+fn write_call(
+    recorder: &ShardRecorder,
+    call: &RoutedRequest<'_>,
+    client: &DownstreamClient,
+    answer: &RequestOutcome,
+    (status, reason): (u16, Option<&'static str>),
+    took: Duration,
+) {
+    let detail = match answer {
+        RequestOutcome::Refused(refused) => refused.detail.as_str(),
+        _ => "",
+    };
+    let (upstream, tries) = call.asked.get();
+    let heard = call.heard.get();
+    // A delayed request is marked, although it may have succeeded.
+    let mark = match call.fault.delay.is_zero() {
+        true => "",
+        false => FAULT_DELAY,
+    };
+    let (service, pair) = (call.service, call.pair);
+    let finished = FinishedRequest {
+        request: call.request,
+        trace: call.place,
+        notes: &call.notes,
+    };
+    let ended = (took, is_well(status, reason));
+    recorder.write_request(service, pair, Some(finished), ended, |record| {
+        AccessRecord {
+            protocol: client.protocol,
+            status,
+            reason: reason.unwrap_or(mark),
+            detail,
+            bytes: answer.bytes(),
+            waited: heard.map(|at| at.saturating_sub(call.began)),
+            upstream: upstream.as_ref().map(|address| address as _),
+            local: match &client.gateway {
+                Some(port) => Some(port),
+                None => Some(&call.outbound.bind),
+            },
+            remote: client.address.as_ref().map(|address| address as _),
+            tries,
+            request_id: call.id.as_deref().unwrap_or_default(),
+            ..record
+        }
+    });
+}
+
+async fn pause_before_retry(context: &ShardContext, retry: u32) {
+    let pause = RouteRetryPolicy::pause(retry, &mut *context.rng.borrow_mut());
+    tokio::time::sleep(pause).await;
 }

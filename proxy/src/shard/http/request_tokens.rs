@@ -4,6 +4,9 @@
 //! request that is refused then would be refused wrongly.
 //! Never: verifies a token ([`crate::jwt`] does), or fetches keys (the agent does, when it is asked here).
 
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -11,12 +14,16 @@ use weft_catalog::config_entry::intentions::JwtRequirement;
 use weft_catalog::intention::{CallingService, IntentionDecision};
 use weft_proto::ids::UnixMillis;
 
-use super::super::ProxyShard;
 use super::outbound::DownstreamClient;
 use super::request_retries::RoutedRequest;
 use super::{ErrorResponse, ParsedRequest};
+use crate::config::ConcurrencyLimit;
 use crate::config::{InboundListener, MeshService};
+use crate::jwt::VerifiedTokenCache;
 use crate::jwt::{RequestTokenVerifier, TokenRefusal, VerifiedTokens};
+use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::writer::ObservationWriter;
+use crate::shard::context::ShardContext;
 
 /// Longest time that a request waits for new keys.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,7 +33,29 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The decision about a request, and the result of verifying the tokens that it needs.
 type JudgedRequest = (IntentionDecision, Result<VerifiedTokens, TokenRefusal>);
 
-impl ProxyShard {
+/// Maximum number of requests of a shard that wait for new keys to verify their tokens.
+const WAITING_FOR_KEYS_MAX: u32 = 256;
+
+/// Verifies the tokens of a shard's requests.
+pub(in crate::shard) struct RequestTokens {
+    context: Rc<ShardContext>,
+    verified: RefCell<VerifiedTokenCache>,
+    /// Limit of requests that wait for the keys of their tokens.
+    waiting_for_keys: ConcurrencyLimit,
+    /// Asks the agent for keys.
+    agent: ObservationWriter,
+}
+
+impl RequestTokens {
+    pub(in crate::shard) fn new(context: Rc<ShardContext>, outbox: Option<Arc<LineQueue>>) -> Self {
+        Self {
+            context,
+            verified: RefCell::default(),
+            waiting_for_keys: ConcurrencyLimit::new(WAITING_FOR_KEYS_MAX),
+            agent: ObservationWriter::new(outbox),
+        }
+    }
+
     /// Decides about a request by the intentions and its tokens.
     pub(super) async fn judge_request(
         &self,
@@ -35,14 +64,14 @@ impl ProxyShard {
         caller: CallingService<'_>,
         request: &ParsedRequest,
     ) -> JudgedRequest {
-        let arrived = self.clock.wall();
+        let arrived = self.context.clock.wall();
         let judged = self.judge_now(inbound, caller, request, arrived);
         // In audit mode the request passes anyway.
         if inbound.intentions.is_audited(&judged.0) {
             return judged;
         }
         let again = || {
-            let newest = self.config.borrow().service(&service.id).cloned();
+            let newest = self.context.config().service(&service.id).cloned();
             let inbound = newest.and_then(|service| service.inbound.clone())?;
             Some(self.judge_now(&inbound, caller, request, arrived))
         };
@@ -59,13 +88,13 @@ impl ProxyShard {
         let Some(bind) = client.gateway else {
             return Ok(VerifiedTokens::default());
         };
-        let arrived = self.clock.wall();
+        let arrived = self.context.clock.wall();
         let verify = |service: &MeshService| {
             let tokens = service.gateway_port(bind).map(|port| port.tokens.clone());
             self.verify_now(&tokens.unwrap_or_default(), call, arrived)
         };
         let again = || {
-            let newest = self.config.borrow().service(&call.service.id).cloned();
+            let newest = self.context.config().service(&call.service.id).cloned();
             newest.map(|service| verify(&service))
         };
         self.with_new_keys(verify(call.service), awaited_provider, again)
@@ -82,7 +111,7 @@ impl ProxyShard {
             [] => VerifiedTokens::default(),
             tokens => {
                 let tokens: Vec<&JwtRequirement> = tokens.iter().collect();
-                let cache = &mut self.tokens.borrow_mut();
+                let cache = &mut self.verified.borrow_mut();
                 let request = call.request;
                 request.with_view(|seen| verifier.verify(seen, &tokens, cache, arrived))?
             }
@@ -104,21 +133,13 @@ impl ProxyShard {
             return judged;
         };
         let permit = self.waiting_for_keys.try_acquire();
-        if permit.is_none() || !self.observed.request_token_keys(provider) {
+        if permit.is_none() || !self.agent.request_token_keys(provider) {
             return judged;
         }
-        let with_new_keys = timeout(KEYS_TIMEOUT, async {
-            loop {
-                let changed = self.config_changed.notified();
-                if let Some(newest) = again()
-                    && awaited(&newest).is_none()
-                {
-                    return newest;
-                }
-                changed.await;
-            }
-        });
-        with_new_keys.await.unwrap_or(judged)
+        let newest = self
+            .context
+            .wait_for(|| again().filter(|newest| awaited(newest).is_none()));
+        timeout(KEYS_TIMEOUT, newest).await.unwrap_or(judged)
     }
 
     /// `arrived`: when the request arrived.
@@ -134,7 +155,7 @@ impl ProxyShard {
             if verdict.tokens.is_empty() {
                 return (verdict.decision, Ok(VerifiedTokens::default()));
             }
-            let cache = &mut self.tokens.borrow_mut();
+            let cache = &mut self.verified.borrow_mut();
             let verified = inbound.tokens.verify(seen, &verdict.tokens, cache, arrived);
             let mut decision = verdict.decision;
             if let Err(refusal) = &verified {

@@ -50,7 +50,7 @@ impl HttpTransport {
     }
 
     /// Whether another request can be sent: the underlying connection is not closing, and the peer responds.
-    pub(super) fn is_reusable(&self) -> bool {
+    pub(in crate::shard) fn is_reusable(&self) -> bool {
         match self {
             Self::Pipe(pipe) => pipe.may_go_on(),
             Self::Http2(requests) => requests.may_go_on(),

@@ -2,20 +2,11 @@
 //!
 //! Owns: when a failure has this cause, and the text for the user. Never: retries a request.
 
-use std::time::Duration;
-
-use super::super::ProxyShard;
 use super::{ErrorResponse, HttpTransport};
-use crate::config::TcpOrUnixAddress;
 use crate::http::exchange::{ExchangeError, HttpConnection};
 use crate::http::head::MessageRefusal;
 use crate::http::spoken_protocol::{SpokenProtocol, WRONG_PROTOCOL};
 use crate::observe::telemetry::ServicePair;
-
-/// Maximum number of applications that are known to answer in HTTP.
-const ANSWERING_MAX: usize = 1_024;
-/// An application that closes a connection within this time has not worked on the request.
-const AT_ONCE: Duration = Duration::from_secs(1);
 
 /// The protocol of a peer that has failed because it speaks another one than expected. `None`: the failure has another
 /// cause, or a part of the response was forwarded.
@@ -39,30 +30,6 @@ pub(super) fn other_protocol(
         _ => return None,
     };
     (found != expected).then_some(found)
-}
-
-impl ProxyShard {
-    /// Notes that an application has answered an HTTP/1 request.
-    pub(super) fn note_answering(&self, application: &TcpOrUnixAddress) {
-        let mut answering = self.answering.borrow_mut();
-        if !answering.contains(application) {
-            if answering.len() >= ANSWERING_MAX {
-                answering.clear();
-            }
-            answering.insert(application.clone());
-        }
-    }
-
-    /// Whether the protocol may be the reason why an application has closed a connection without an answer. `since`:
-    /// time at which the request was sent, if the connection was new.
-    pub(super) fn may_be_silent(
-        &self,
-        application: &TcpOrUnixAddress,
-        since: Option<Duration>,
-    ) -> bool {
-        let took = since.map(|since| self.clock.monotonic().saturating_sub(since));
-        took.is_some_and(|took| took < AT_ONCE) && !self.answering.borrow().contains(application)
-    }
 }
 
 impl ErrorResponse {

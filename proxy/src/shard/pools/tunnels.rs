@@ -4,7 +4,6 @@
 //! Never: connects. A tunnel is shared only for the same identity, target and endpoint: the whole key is compared.
 
 use std::collections::HashMap;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -17,13 +16,13 @@ use crate::wire::ResetReason;
 
 /// Identifies tunnels that may be shared.
 #[derive(Clone, Debug)]
-pub(super) struct TunnelKey {
+pub(in crate::shard) struct TunnelKey {
     /// Represents both the identity and the target: it is created for one leaf certificate, one set of roots and the
     /// accepted SPIFFE ids. Compared by address.
-    pub(super) client: Arc<ClientConfig>,
-    pub(super) endpoint: EndpointKey,
+    pub(in crate::shard) client: Arc<ClientConfig>,
+    pub(in crate::shard) endpoint: EndpointKey,
     /// Named port that is called; `None`: the default port.
-    pub(super) port: Option<Arc<str>>,
+    pub(in crate::shard) port: Option<Arc<str>>,
 }
 
 impl PartialEq for TunnelKey {
@@ -38,7 +37,7 @@ impl Eq for TunnelKey {}
 
 impl TunnelKey {
     /// The key of an endpoint of `target`.
-    pub(super) fn new(target: &UpstreamTarget, endpoint: &Endpoint) -> Self {
+    pub(in crate::shard) fn new(target: &UpstreamTarget, endpoint: &Endpoint) -> Self {
         Self {
             client: target.client.clone(),
             endpoint: endpoint.key(),
@@ -65,26 +64,29 @@ struct PooledTunnels {
 
 /// Tunnels of a shard.
 #[derive(Default)]
-pub(super) struct TunnelPool {
+pub(in crate::shard) struct TunnelPool {
     by_key: HashMap<TunnelKey, PooledTunnels>,
 }
 
 impl TunnelPool {
     /// A tunnel that accepts another stream.
-    pub(super) fn get(&self, key: &TunnelKey) -> Option<Tunnel> {
+    pub(in crate::shard) fn get(&self, key: &TunnelKey) -> Option<Tunnel> {
         let entry = self.by_key.get(key)?;
         entry.tunnels.iter().find(|t| t.has_room()).cloned()
     }
 
     /// Semaphore for the handshake, so that waiting connections can share its tunnel; `None`: the peer does not support
     /// tunnels, and each connection needs a handshake of its own.
-    pub(super) fn handshake_semaphore(&mut self, key: &TunnelKey) -> Option<Arc<Semaphore>> {
+    pub(in crate::shard) fn handshake_semaphore(
+        &mut self,
+        key: &TunnelKey,
+    ) -> Option<Arc<Semaphore>> {
         let entry = self.place(key);
         (!entry.is_plain).then(|| entry.turn.clone())
     }
 
     /// Stores the result of a handshake; `tunnel`: `None` if the peer does not support tunnels.
-    pub(super) fn store_result(
+    pub(in crate::shard) fn store_result(
         &mut self,
         key: &TunnelKey,
         tunnel: Option<Tunnel>,
@@ -108,7 +110,10 @@ impl TunnelPool {
     }
 
     /// Drains tunnels that are not in the current configuration, and removes those that have ended. Returns the others.
-    pub(super) fn sweep(&mut self, is_current: impl Fn(&TunnelKey) -> bool) -> Vec<Tunnel> {
+    pub(in crate::shard) fn sweep(
+        &mut self,
+        is_current: impl Fn(&TunnelKey) -> bool,
+    ) -> Vec<Tunnel> {
         let mut live = Vec::new();
         self.by_key.retain(|key, entry| {
             entry.tunnels.retain(|tunnel| tunnel.ended().is_none());
@@ -125,10 +130,7 @@ impl TunnelPool {
         live
     }
 
-    pub(super) fn tunnels(&self) -> impl Iterator<Item = &Tunnel> {
+    pub(in crate::shard) fn tunnels(&self) -> impl Iterator<Item = &Tunnel> {
         self.by_key.values().flat_map(|entry| &entry.tunnels)
     }
 }
-
-/// The pool, shared by the tasks of one thread.
-pub(super) type SharedTunnelPool = Rc<std::cell::RefCell<TunnelPool>>;

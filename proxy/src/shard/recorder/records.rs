@@ -10,14 +10,15 @@ use std::time::Duration;
 use weft_catalog::intention::IntentionDecision;
 use weft_proto::v1;
 
-use super::http::ParsedRequest;
-use super::{ProxyShard, RefusalCause};
+use super::ShardRecorder;
 use crate::config::{AUDITED, MeshService, NO_INTENTIONS};
 use crate::observe::access_log::AccessRecord;
 use crate::observe::request_tap::CandidateTaps;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::observe::trace;
 use crate::observe::trace::TraceContext;
+use crate::shard::RefusalCause;
+use crate::shard::http::ParsedRequest;
 use crate::wire::ResetReason;
 
 /// Maximum number of decisions in a trail.
@@ -25,11 +26,11 @@ const TRAIL_MAX: usize = 32;
 
 /// Facts about a request that only its record needs.
 #[derive(Default)]
-pub(super) struct RequestNotes {
+pub(in crate::shard) struct RequestNotes {
     /// Decision of the intentions; `None`: the caller's proxy does not check them.
-    pub(super) decision: RefCell<Option<IntentionDecision>>,
+    pub(in crate::shard) decision: RefCell<Option<IntentionDecision>>,
     /// Whether the decision is a denial that has no effect, because of audit mode.
-    pub(super) is_audited: Cell<bool>,
+    pub(in crate::shard) is_audited: Cell<bool>,
     /// `None`: no tap can select the request.
     taps: Option<CandidateTaps>,
     trail: RefCell<Vec<String>>,
@@ -37,17 +38,17 @@ pub(super) struct RequestNotes {
 
 impl RequestNotes {
     /// Whether a tap can select the request.
-    pub(super) const fn may_be_tapped(&self) -> bool {
+    pub(in crate::shard) const fn may_be_tapped(&self) -> bool {
         self.taps.is_some()
     }
 
     /// Whether the request may need a record although it has succeeded.
-    pub(super) fn need_record(&self) -> bool {
+    pub(in crate::shard) fn need_record(&self) -> bool {
         self.may_be_tapped() || self.is_audited.get()
     }
 
     /// Adds a decision of this proxy to the trail, if a tap can select the request.
-    pub(super) fn note(&self, decision: impl FnOnce() -> String) {
+    pub(in crate::shard) fn note(&self, decision: impl FnOnce() -> String) {
         if self.may_be_tapped() && self.trail.borrow().len() < TRAIL_MAX {
             self.trail.borrow_mut().push(decision());
         }
@@ -56,17 +57,21 @@ impl RequestNotes {
 
 /// A finished request.
 #[derive(Clone, Copy)]
-pub(super) struct FinishedRequest<'a> {
-    pub(super) request: &'a ParsedRequest,
+pub(in crate::shard) struct FinishedRequest<'a> {
+    pub(in crate::shard) request: &'a ParsedRequest,
     /// `None`: tracing is disabled.
-    pub(super) trace: Option<TraceContext>,
-    pub(super) notes: &'a RequestNotes,
+    pub(in crate::shard) trace: Option<TraceContext>,
+    pub(in crate::shard) notes: &'a RequestNotes,
 }
 
-impl ProxyShard {
+impl ShardRecorder {
     /// Notes about a request that has begun.
-    pub(super) fn notes(&self, pair: &ServicePair, request: &ParsedRequest) -> RequestNotes {
-        let config = self.config.borrow();
+    pub(in crate::shard) fn notes(
+        &self,
+        pair: &ServicePair,
+        request: &ParsedRequest,
+    ) -> RequestNotes {
+        let config = self.context.config();
         if config.taps.is_empty() {
             return RequestNotes::default();
         }
@@ -77,8 +82,8 @@ impl ProxyShard {
     }
 
     /// The taps that can select a connection.
-    pub(super) fn connection_taps(&self, pair: &ServicePair) -> Option<CandidateTaps> {
-        let config = self.config.borrow();
+    pub(in crate::shard) fn connection_taps(&self, pair: &ServicePair) -> Option<CandidateTaps> {
+        let config = self.context.config();
         match config.taps.is_empty() {
             true => None,
             false => CandidateTaps::of(&config.taps, pair, None),
@@ -87,7 +92,7 @@ impl ProxyShard {
 
     /// Records a request, unless it `is_well`, the intentions allow it, and no tap selects it. `finished`: `None` if it
     /// could not be parsed.
-    pub(super) fn observe_request(
+    pub(in crate::shard) fn observe_request(
         &self,
         record: &AccessRecord<'_>,
         is_well: bool,
@@ -108,7 +113,7 @@ impl ProxyShard {
 
     /// Records a connection, unless it `is_well` and no tap selects it. `decision`: of the intentions, if they have
     /// refused it.
-    pub(super) fn observe_connection(
+    pub(in crate::shard) fn observe_connection(
         &self,
         record: &AccessRecord<'_>,
         is_well: bool,
@@ -125,16 +130,20 @@ impl ProxyShard {
     }
 
     /// Counts and records a connection that the intentions deny, but audit mode lets pass.
-    pub(super) fn audit_connection(&self, pair: &ServicePair, decision: &IntentionDecision) {
+    pub(in crate::shard) fn audit_connection(
+        &self,
+        pair: &ServicePair,
+        decision: &IntentionDecision,
+    ) {
         self.telemetry.borrow_mut().refused(pair, AUDITED);
         self.observe_failure(pair, || {
-            let record = AccessRecord::new(pair, self.clock.wall(), Duration::ZERO);
+            let record = AccessRecord::new(pair, self.context.clock.wall(), Duration::ZERO);
             with_decision(observed(&record), Some(decision), true)
         });
     }
 
     /// Counts, logs and records a caller that has not proven its identity.
-    pub(super) fn turn_away(
+    pub(in crate::shard) fn turn_away(
         &self,
         service: &MeshService,
         cause: &RefusalCause,
@@ -156,14 +165,14 @@ impl ProxyShard {
             let record = AccessRecord {
                 reason: cause.reason,
                 detail: &detail,
-                ..AccessRecord::new(&pair, self.clock.wall(), Duration::ZERO)
+                ..AccessRecord::new(&pair, self.context.clock.wall(), Duration::ZERO)
             };
             with_decision(observed(&record), None, false)
         });
     }
 
     fn observe_failure(&self, pair: &ServicePair, record: impl FnOnce() -> v1::ObservedRequest) {
-        let now = u64::from(self.tick.get());
+        let now = u64::from(self.context.tick.get());
         self.observed.write_failure(now, pair, record);
     }
 
@@ -173,7 +182,7 @@ impl ProxyShard {
         outcome: (u16, bool),
         record: impl Fn() -> v1::ObservedRequest,
     ) {
-        for (tap, skipped) in taps.select(outcome, self.clock.monotonic().as_secs()) {
+        for (tap, skipped) in taps.select(outcome, self.context.clock.monotonic().as_secs()) {
             self.observed.write(&v1::ObservedRequest {
                 tap: tap.to_owned(),
                 skipped,
@@ -285,7 +294,7 @@ fn rule(decision: &IntentionDecision) -> String {
 }
 
 /// The intentions' decision for a trail.
-pub(super) fn verdict(decision: &IntentionDecision, is_audited: bool) -> String {
+pub(in crate::shard) fn verdict(decision: &IntentionDecision, is_audited: bool) -> String {
     let verdict = match (decision.allowed, is_audited) {
         (true, _) => "allows",
         (false, false) => "denies",
@@ -298,7 +307,7 @@ pub(super) fn verdict(decision: &IntentionDecision, is_audited: bool) -> String 
 }
 
 /// Why the intentions deny a connection or request, for the user.
-pub(super) fn denial(decision: &IntentionDecision) -> String {
+pub(in crate::shard) fn denial(decision: &IntentionDecision) -> String {
     match (decision.reason, &decision.matched) {
         (NO_INTENTIONS, _) => "the intentions are not known yet".to_owned(),
         ("intention.caller", _) => "the caller's certificate contains no service name".to_owned(),
@@ -317,7 +326,7 @@ pub(super) fn denial(decision: &IntentionDecision) -> String {
 }
 
 /// Why an open connection has failed; `None`: it ended regularly, or after a timeout that the user has set.
-pub(super) fn failure_detail(reason: ResetReason, pair: &ServicePair) -> Option<String> {
+pub(in crate::shard) fn failure_detail(reason: ResetReason, pair: &ServicePair) -> Option<String> {
     let (source, destination) = (&pair.source, &pair.destination);
     Some(match reason {
         ResetReason::Idle | ResetReason::Drained => return None,

@@ -3,9 +3,9 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::super::tests::{CLUSTER, Node, TestMesh, application, free, talk};
 use super::*;
 use crate::config::TcpOrUnixAddress;
+use crate::shard::tests::{CLUSTER, Node, TestMesh, application, free, talk};
 use crate::testing::run;
 
 const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;

@@ -2,19 +2,29 @@
 //!
 //! Owns: that all of them agree. Never: influences a connection.
 
+pub(super) mod records;
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::intention::IntentionDecision;
 use weft_proto::ids::UnixMillis;
 
+use self::records::FinishedRequest;
+use super::context::ShardContext;
+use super::handshakes::CLOSED_WITHOUT_HELLO;
 use super::http::ParsedRequest;
-use super::records::{self, FinishedRequest};
-use super::{AuthenticatedCaller, ProxyShard, RefusalCause};
+use super::{AuthenticatedCaller, RefusalCause};
 use crate::config::MeshService;
 use crate::observe::access_log::AccessRecord;
+use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::access_log::logged_value::LoggedAddress;
+use crate::observe::telemetry::ProxyMetrics;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::TraceContext;
+use crate::observe::writer::ObservationWriter;
 use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
 
@@ -43,7 +53,62 @@ impl<'a> ConnectionAddresses<'a> {
     }
 }
 
-impl ProxyShard {
+/// Maximum number of refusals logged per second; all are counted.
+const REFUSALS_LOGGED_PER_SECOND: u32 = 20;
+
+/// Writes all that a shard records.
+pub(super) struct ShardRecorder {
+    context: Rc<ShardContext>,
+    telemetry: RefCell<ProxyMetrics>,
+    observed: ObservationWriter,
+    /// The current second, and the refusals in it.
+    refusals_logged: Cell<(u32, u32)>,
+}
+
+impl ShardRecorder {
+    /// Records of failures are sent to `outbox`; `None`: there are none.
+    pub(super) fn new(context: Rc<ShardContext>, outbox: Option<Arc<LineQueue>>) -> Self {
+        Self {
+            context,
+            telemetry: RefCell::default(),
+            observed: ObservationWriter::new(outbox),
+            refusals_logged: Cell::default(),
+        }
+    }
+
+    /// The shard's metrics. Release them before any other call of the recorder.
+    pub(super) fn metrics(&self) -> RefMut<'_, ProxyMetrics> {
+        self.telemetry.borrow_mut()
+    }
+
+    pub(super) fn log_refusal(&self, pair: &ServicePair, cause: &RefusalCause) {
+        if self.may_log_refusal() {
+            tracing::warn!(service.source = %pair.source, service.destination = %pair.destination, reason = cause.reason, detail = %cause.detail, "connection refused");
+        }
+    }
+
+    pub(super) fn log_failed_handshake(&self, service: &str, cause: &RefusalCause) {
+        if self.may_log_refusal() {
+            tracing::warn!(service.destination = %service, reason = cause.reason, detail = %cause.detail, "caller turned away");
+        }
+    }
+
+    fn may_log_refusal(&self) -> bool {
+        let now = self.context.tick.get();
+        let (second, logged) = self.refusals_logged.get();
+        let logged = if second == now { logged } else { 0 };
+        self.refusals_logged.set((now, logged + 1));
+        logged < REFUSALS_LOGGED_PER_SECOND
+    }
+    /// Counts a connection that `gateway` has not accepted. On the internet there are many, so they cause no warning.
+    pub(super) fn turn_client_away(&self, gateway: &Arc<str>, cause: &RefusalCause) {
+        if cause.reason == CLOSED_WITHOUT_HELLO {
+            return;
+        }
+        let mut telemetry = self.telemetry.borrow_mut();
+        telemetry.handshake_failed(gateway, cause.reason);
+        tracing::debug!(service.name = %gateway, reason = cause.reason, detail = %cause.detail, "client of a gateway turned away");
+    }
     /// Counts and logs a connection that has ended. `began`: start of the connection on the shard's clock.
     pub(super) fn closed(
         &self,
@@ -53,7 +118,7 @@ impl ProxyShard {
         began: Duration,
         ends: ConnectionAddresses<'_>,
     ) {
-        let took = self.clock.monotonic().saturating_sub(began);
+        let took = self.context.clock.monotonic().saturating_sub(began);
         self.telemetry.borrow_mut().closed(pair, outcome, took);
         let (request_bytes, response_bytes) = pair.direction.bytes(outcome);
         let reason = outcome.reset.map_or("", ResetReason::id);
@@ -120,7 +185,10 @@ impl ProxyShard {
         let record = with(AccessRecord::new(pair, self.before(took), took));
         self.observe_connection(&record, !has_failed, decision, taps.as_ref());
         let Some(log) = &service.log else { return };
-        if log.wants(record.reason.is_empty(), &mut *self.rng.borrow_mut()) {
+        if log.wants(
+            record.reason.is_empty(),
+            &mut *self.context.rng.borrow_mut(),
+        ) {
             log.write(&record, None);
         }
     }
@@ -152,7 +220,7 @@ impl ProxyShard {
             request.with_view(|seen| tracer.end(context, &record, seen));
         }
         let Some(log) = &service.log else { return };
-        if !log.wants(is_well, &mut *self.rng.borrow_mut()) {
+        if !log.wants(is_well, &mut *self.context.rng.borrow_mut()) {
             return;
         }
         match finished {
@@ -170,13 +238,13 @@ impl ProxyShard {
         request: &ParsedRequest,
     ) -> Option<TraceContext> {
         let tracer = service.tracer.as_ref()?;
-        let mut rng = self.rng.borrow_mut();
+        let mut rng = self.context.rng.borrow_mut();
         Some(request.with_view(|seen| tracer.begin(seen, &mut *rng)))
     }
 
     fn before(&self, took: Duration) -> UnixMillis {
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        UnixMillis(self.clock.wall().get().saturating_sub(millis))
+        UnixMillis(self.context.clock.wall().get().saturating_sub(millis))
     }
 }
 

@@ -1,0 +1,699 @@
+//! Starts the components of an agent, each after those that it needs.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::Context;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use weft_acl::AccessControl;
+use weft_audit::AuditLog;
+use weft_client::views::CatalogViews;
+use weft_cluster::AuditSink;
+use weft_config::RuntimeConfig;
+use weft_config::runtime::BootstrapSetting;
+use weft_dns::{DnsDeps, DnsListen, DnsMetrics, DnsServer, HostnameLookup};
+use weft_gossip::Gossip;
+use weft_http::{HttpDependencies, HttpServer, InProcessApi, ProcessControl};
+use weft_identity::SecretFile;
+use weft_identity::{SealingKey, ServerKey};
+use weft_local::events::UserEvents;
+use weft_local::{LocalState, LocalStateTasks};
+use weft_login::LoginVerifier;
+use weft_mesh::leaf_certificates::{LeafCertificates, LeafDeps};
+use weft_mesh::{MeshDeps, NodeMesh};
+use weft_proto::clock::Clock;
+use weft_server::{Server, ServerConfig};
+use weft_xds::XdsDependencies;
+
+use crate::activation::ActivatedSockets;
+use crate::authority_transport::AuthorityTransport;
+use crate::cloud_join::JoinAddresses;
+use crate::datacenters::{DatacenterLinks, LinkDependencies};
+use crate::enrolment::server_certificate::{self, ServerCertificateRenewal};
+use crate::enrolment::{self, EnrolmentService};
+use crate::hostnames::DnsHostnameResolver;
+use crate::node::{self};
+use crate::observation_reporter::{ObservationReporter, ReporterMetrics};
+use crate::own_facts::OwnFacts;
+use crate::replication::{PrimaryFollower, PrimaryServers};
+use crate::role::AgentRole;
+use crate::service_manager::ServiceManager;
+use crate::settings::acl::access_settings;
+use crate::settings::dns::{dns_listen, dns_options};
+use crate::settings::gossip::gossip_config;
+use crate::settings::http::{agent_info, http_config};
+use crate::settings::local::{local_config, registration_tokens};
+use crate::settings::mesh::mesh_config;
+use crate::settings::sealing::{report_clear_text, sealing_key};
+use crate::settings::server::server_config;
+use crate::settings::views::views_config;
+use crate::tls::ConfiguredTls;
+use crate::watch::{WatchManager, WatchMetrics};
+use crate::{
+    client_role, coordinate_reporter, envoy_ports, gossip_metrics, health_thread, join, leadership,
+    proxy_process, server_backend,
+};
+
+use super::{RunningAgent, join_errors_text};
+use crate::role::AgentBackends;
+
+/// What every component is started with.
+struct AgentBase {
+    config: RuntimeConfig,
+    /// The node's id.
+    id: String,
+    seed: u64,
+    clock: Arc<dyn Clock>,
+    sealing: SealingKey,
+    tls: ConfiguredTls,
+    registry: Arc<Mutex<Registry>>,
+    stop: CancellationToken,
+}
+
+/// The components that make this agent a member of its cluster.
+struct ClusterParts {
+    role: AgentRole,
+    gossip: Arc<Gossip>,
+    backends: AgentBackends,
+    local: LocalState,
+    access: AccessControl,
+    audit: Option<Arc<AuditLog>>,
+    events: UserEvents,
+    datacenters: DatacenterLinks,
+}
+
+impl RunningAgent {
+    /// Starts the server or client role, gossip, local registrations, HTTP and DNS. `health`: runtime of
+    /// [`health_thread`].
+    ///
+    /// Errors: which component failed, and the remedy.
+    pub(crate) async fn start(
+        config: RuntimeConfig,
+        clock: Arc<dyn Clock>,
+        control: Arc<dyn ProcessControl>,
+        manager: &ServiceManager,
+        mut sockets: ActivatedSockets,
+        health: &tokio::runtime::Handle,
+    ) -> anyhow::Result<Self> {
+        let data_dir = node::lock_data_dir(config.data_dir.as_deref())?;
+        let sealing = sealing_key(&config)?;
+        let id = node::node_id(&config)?;
+        server_certificate::renew_before_start(&config, clock.wall());
+        let tls = ConfiguredTls::load(&config, &sealing, clock.clone())?;
+        let seed = seed_of(&id, clock.as_ref());
+        let base = AgentBase {
+            config,
+            id,
+            seed,
+            clock,
+            sealing,
+            tls,
+            registry: Arc::default(),
+            stop: CancellationToken::new(),
+        };
+        let join_addresses = JoinAddresses::new(&base.config.join, base.clock.clone());
+        let (parts, running, storing) = start_cluster_parts(&base, &join_addresses, health).await?;
+        let (dns_metrics, watch_metrics) = (DnsMetrics::default(), WatchMetrics::default());
+        {
+            let mut registry = base.registry.lock();
+            parts.register_metrics(&mut registry);
+            join_addresses.register_metrics(&mut registry);
+            dns_metrics.register(&mut registry);
+            watch_metrics.register(&mut registry);
+            registry.register_collector(Box::new(base.tls.clone()));
+            manager.register_metrics(&mut registry);
+            sockets.register_metrics(&mut registry);
+        }
+        let listen = dns_listen(&base.config, &mut sockets);
+        let hostnames =
+            HostnameLookup::new(dns_options(&base.config).recursors, dns_metrics.clone())?;
+        let dns_deps = DnsDeps {
+            view: parts.backends.view.clone(),
+            datacenters: Some(Arc::new(parts.datacenters.remote.clone())),
+            access: parts.access.clone(),
+            metrics: dns_metrics,
+            clock: base.clock.clone(),
+        };
+        let dns = start_dns(listen, &base.config, &dns_deps, seed, &base.stop).await?;
+        let leaves = start_leaves(&base, &parts);
+        report_clear_text(
+            base.config.data_dir.as_deref(),
+            &base.sealing,
+            &mut base.registry.lock(),
+        );
+        let (mesh, mesh_task) = start_mesh(&base, &parts, &leaves, &hostnames).await?;
+        let primary = PrimaryServers::of(&base.config, &parts.datacenters.remote);
+        let deps = http_dependencies(&base, &parts, leaves, &mesh, primary.clone(), control);
+        let settings = http_config(&base.config, &base.tls, &sockets, seed)?;
+        let http = HttpServer::start(settings, deps, base.stop.clone()).await?;
+        parts.role.attach_api(http.in_process());
+        start_reporter(&base, &parts, &mesh, http.in_process());
+        let viewing = start_role_tasks(&base, &parts, primary);
+        let watches =
+            WatchManager::new(http.in_process(), parts.access.clone(), watch_metrics, seed);
+        watches.replace(&base.config.watches);
+        let (joined, join_failed) = start_joining(&base, &parts, join_addresses);
+        Ok(Self {
+            config: ArcSwap::from_pointee(base.config),
+            role: parts.role,
+            access: parts.access,
+            audit: parts.audit,
+            gossip: parts.gossip,
+            datacenters: parts.datacenters,
+            leaving: AtomicBool::new(false),
+            local: parts.local,
+            running: Mutex::new(Some(running)),
+            cache_tasks: Mutex::new(viewing.into_iter().chain(storing).collect()),
+            sealing: base.sealing,
+            mesh_task: Mutex::new(Some(mesh_task)),
+            mesh,
+            in_process_api: http.in_process(),
+            http: Mutex::new(Some(http)),
+            dns,
+            hostnames,
+            watches,
+            tls: base.tls,
+            stop: base.stop,
+            join_failed: tokio::sync::Mutex::new(join_failed),
+            joined,
+            _data_dir: data_dir,
+        })
+    }
+}
+
+/// Also returns the tasks of the local state, and the one that stores the permissions of tokens.
+async fn start_cluster_parts(
+    base: &AgentBase,
+    join_addresses: &JoinAddresses,
+    health: &tokio::runtime::Handle,
+) -> anyhow::Result<(ClusterParts, LocalStateTasks, Option<JoinHandle<()>>)> {
+    let AgentBase {
+        config,
+        id,
+        clock,
+        sealing,
+        tls,
+        stop,
+        ..
+    } = base;
+    let seed = base.seed;
+    // Checked before the server contacts other Raft members: a copied data directory must not count as the original
+    // server.
+    weft_gossip::refuse_duplicate_id(
+        &gossip_config(config, id, None, sealing)?,
+        &config.join.retry_join,
+    )
+    .await?;
+    let audit = open_audit_log(config, clock)?;
+    let role = if config.server {
+        let mut settings = server_config(config, id, seed);
+        settings.join = join_addresses.known();
+        let server = start_server(config, settings, tls, sealing, clock.clone()).await?;
+        if let Some(audit) = &audit {
+            server.attach_audit(audit.clone());
+        }
+        let enrolment = EnrolmentService::new(config, tls, server.clone(), clock.clone());
+        AgentRole::Server(server, Arc::new(enrolment))
+    } else {
+        AgentRole::Client(client_role::create_client_role(
+            config,
+            id,
+            tls,
+            seed,
+            clock.clone(),
+        ))
+    };
+    let gossip = gossip_config(config, id, role.raft_id().as_deref(), sealing)?;
+    let gossip = Arc::new(health_thread::start_gossip(health, gossip, clock.clone()).await?);
+    role.attach_gossip(&gossip, &config.datacenter);
+    let settings = local_config(config, tls, sealing, id, seed);
+    let local = LocalState::open(settings, clock.clone())?;
+    local
+        .replace_files(config.services.clone(), config.node_checks.clone())
+        .await
+        .map_err(|causes| anyhow::anyhow!(join_errors_text(&causes)))?;
+    let backends = role.backends(&config.node.name, config.acl.enabled, || {
+        CatalogViews::open(
+            views_config(config, gossip.local().cluster(), seed),
+            clock.clone(),
+        )
+    });
+    let settings = access_settings(config, sealing);
+    let access = AccessControl::open(settings, backends.tokens.clone(), clock.clone());
+
+    let stored_tokens = config
+        .data_dir
+        .as_ref()
+        .filter(|_| !config.server)
+        .map(|dir| SecretFile::new(dir.join("acl-cache"), sealing));
+    let storing = stored_tokens.map(|file| {
+        access.load_cache(&file);
+        tokio::spawn(
+            access
+                .clone()
+                .store_cache(file, stop.clone().cancelled_owned()),
+        )
+    });
+    role.attach_access(&access);
+    local.probe_on(health.clone());
+    let running = local.start(backends.backend.clone(), registration_tokens(&access));
+    let events = UserEvents::new(local.clone());
+    tokio::spawn(coordinate_reporter::report_coordinates(
+        gossip.clone(),
+        backends.backend.clone(),
+        config.node.name.clone(),
+    ));
+    tokio::spawn(server_backend::forward_user_events(
+        gossip.clone(),
+        events.clone(),
+    ));
+
+    let datacenters = DatacenterLinks::start(LinkDependencies {
+        config: config,
+        node_id: id,
+        tls: tls,
+        role: &role,
+        lan: gossip.clone(),
+        local: local.clone(),
+        health,
+        sealing: sealing,
+        access: access.clone(),
+        clock: clock.clone(),
+        seed,
+        stop: stop.clone(),
+    })
+    .await?;
+    Ok((
+        ClusterParts {
+            role,
+            gossip,
+            backends,
+            local,
+            access,
+            audit,
+            events,
+            datacenters,
+        },
+        running,
+        storing,
+    ))
+}
+
+impl ClusterParts {
+    fn register_metrics(&self, registry: &mut Registry) {
+        self.role.register_metrics(registry);
+        self.access.register_metrics(registry);
+        if let Some(audit) = &self.audit {
+            audit.register_metrics(registry);
+        }
+        self.local.metrics().register(registry, &self.local);
+        if let Some(views) = &self.backends.views {
+            views.register_metrics(registry);
+        }
+        self.events.register(registry);
+        gossip_metrics::register(registry, self.gossip.clone());
+        if let Some(pool) = self.datacenters.pool() {
+            gossip_metrics::register_wan(registry, pool.clone());
+        }
+        self.datacenters.register_metrics(registry);
+    }
+}
+
+fn start_leaves(base: &AgentBase, parts: &ClusterParts) -> LeafCertificates {
+    let AgentBase {
+        config,
+        clock,
+        sealing,
+        registry,
+        stop,
+        ..
+    } = base;
+    let ClusterParts {
+        backends,
+        local,
+        access,
+        ..
+    } = parts;
+    let leaves = LeafCertificates::open(
+        LeafDeps {
+            operator: backends.operator.clone(),
+            relay: backends.relay.clone(),
+            backend: backends.backend.clone(),
+            views: backends.views.clone(),
+            local: local.clone(),
+            access: access.clone(),
+            node_name: config.node.name.clone(),
+            dns_domains: [Some(&config.domain), config.alt_domain.as_ref()]
+                .into_iter()
+                .flatten()
+                .cloned()
+                .collect(),
+            dir: config
+                .data_dir
+                .as_ref()
+                .map(|dir| (dir.join("leaves"), sealing.clone())),
+            seed: base.seed,
+        },
+        clock.clone(),
+    );
+    leaves.register_metrics(&mut registry.lock());
+    tokio::spawn(leaves.clone().run(stop.clone()));
+    leaves
+}
+
+/// Starts the task that configures the proxies, and the ports for Envoys.
+async fn start_mesh(
+    base: &AgentBase,
+    parts: &ClusterParts,
+    leaves: &LeafCertificates,
+    hostnames: &HostnameLookup,
+) -> anyhow::Result<(NodeMesh, JoinHandle<()>)> {
+    let AgentBase {
+        config,
+        clock,
+        tls,
+        registry,
+        stop,
+        ..
+    } = base;
+    let ClusterParts {
+        role,
+        backends,
+        local,
+        access,
+        datacenters,
+        ..
+    } = parts;
+    let mesh = NodeMesh::new();
+    mesh.register_metrics(&mut registry.lock());
+    let task = tokio::spawn(mesh.clone().run(
+        mesh_config(config, base.seed, proxy_process::settings(config)?),
+        MeshDeps {
+            local: local.clone(),
+            leaf_certificates: leaves.clone(),
+            backend: backends.backend.clone(),
+            views: backends.views.clone(),
+            datacenters: Some(datacenters.remote.clone()),
+            hostnames: Arc::new(DnsHostnameResolver(hostnames.clone())),
+            clock: clock.clone(),
+        },
+        stop.clone(),
+    ));
+    let envoys = XdsDependencies {
+        mesh: mesh.clone(),
+        local: local.clone(),
+        access: access.clone(),
+    };
+    let server = role.server();
+    envoy_ports::start(config, tls, server, envoys, registry, stop.clone()).await?;
+    Ok((mesh, task))
+}
+
+fn http_dependencies(
+    base: &AgentBase,
+    parts: &ClusterParts,
+    leaves: LeafCertificates,
+    mesh: &NodeMesh,
+    primary: Option<PrimaryServers>,
+    control: Arc<dyn ProcessControl>,
+) -> HttpDependencies {
+    let AgentBase {
+        config,
+        id,
+        clock,
+        registry,
+        ..
+    } = base;
+    let ClusterParts {
+        gossip,
+        backends,
+        local,
+        access,
+        audit,
+        events,
+        datacenters,
+        ..
+    } = parts;
+    HttpDependencies {
+        primary: primary.map(|servers| Arc::new(servers) as _),
+        leaves,
+        mesh: mesh.clone(),
+        backend: backends.backend.clone(),
+        relay: backends.relay.clone(),
+        views: backends.views.clone(),
+        operator: backends.operator.clone(),
+        observer: backends.observer.clone(),
+        peerings: backends.peerings.clone(),
+        membership: Arc::new(server_backend::GossipMembership(gossip.clone())),
+        wan: datacenters.membership(),
+        datacenters: Some(datacenters.remote.clone()),
+        local: Arc::new(local.clone()),
+        events: events.clone(),
+        control,
+        access: access.clone(),
+        audit: audit.clone().map(|log| log as Arc<dyn AuditSink>),
+        login: LoginVerifier::new(clock.clone()),
+        clock: clock.clone(),
+        registry: registry.clone(),
+        info: Arc::new(agent_info(config, id)),
+    }
+}
+
+fn start_reporter(base: &AgentBase, parts: &ClusterParts, mesh: &NodeMesh, api: InProcessApi) {
+    let AgentBase {
+        config,
+        clock,
+        registry,
+        stop,
+        ..
+    } = base;
+    let reporter = ObservationReporter {
+        node_name: config.node.name.clone(),
+        sink: parts.backends.observations.clone(),
+        mesh: mesh.clone(),
+        facts: Arc::new(OwnFacts {
+            api,
+            access: parts.access.clone(),
+        }),
+        clock: clock.clone(),
+        metrics: ReporterMetrics::default(),
+    };
+    reporter.metrics.register(&mut registry.lock());
+    tokio::spawn(reporter.run(stop.clone()));
+}
+
+/// Starts what only a server or only a client agent does. Returns the task of a client agent's views.
+fn start_role_tasks(
+    base: &AgentBase,
+    parts: &ClusterParts,
+    primary: Option<PrimaryServers>,
+) -> Option<JoinHandle<()>> {
+    let AgentBase {
+        config,
+        clock,
+        sealing,
+        tls,
+        registry,
+        stop,
+        ..
+    } = base;
+    let ClusterParts {
+        role,
+        gossip,
+        backends,
+        local,
+        access,
+        ..
+    } = parts;
+    if let (AgentRole::Server(server, _), Some(primary)) = (role, primary) {
+        let source = (primary, access.clone());
+        let follower = PrimaryFollower::new(server.clone(), config, source, clock.clone());
+        follower.register_metrics(&mut registry.lock());
+        tokio::spawn(follower.run(stop.clone()));
+    }
+    if let AgentRole::Server(server, _) = role {
+        tokio::spawn(leadership::log_leaders(server.clone(), stop.clone()));
+        let node = config.node.name.clone();
+        tokio::spawn(leadership::log_synced(server.clone(), node, stop.clone()));
+    }
+    if let AgentRole::Client(client) = role {
+        tokio::spawn(client.clone().run(stop.clone()));
+        tokio::spawn(client_role::follow_cluster(
+            gossip.clone(),
+            local.clone(),
+            access.clone(),
+        ));
+    }
+    if let (Some(server), Some(file)) = (role.server(), server_certificate::renewed_file(config)) {
+        let renewal = ServerCertificateRenewal {
+            file,
+            tls: tls.clone(),
+            server: server.clone(),
+            gossip: gossip.clone(),
+            clock: clock.clone(),
+        };
+        tokio::spawn(renewal.run(stop.clone()));
+    }
+    if let Some(renewal) = enrolment::CertificateRenewal::new(
+        config,
+        sealing,
+        tls,
+        (gossip, access),
+        clock.clone(),
+        base.seed,
+    ) {
+        renewal.register_metrics(&mut registry.lock());
+        tokio::spawn(renewal.run(stop.clone()));
+    }
+    backends
+        .views
+        .clone()
+        .zip(role.client())
+        .map(|(views, client)| {
+            let streams = client_role::ViewStreams {
+                client: client.clone(),
+                access: access.clone(),
+                local: local.clone(),
+            };
+            tokio::spawn(views.run(Arc::new(streams), stop.clone()))
+        })
+}
+
+/// Returns whether the LAN pool was joined, and why joining was given up.
+fn start_joining(
+    base: &AgentBase,
+    parts: &ClusterParts,
+    join_addresses: JoinAddresses,
+) -> (
+    tokio::sync::watch::Receiver<bool>,
+    tokio::sync::mpsc::Receiver<String>,
+) {
+    let (
+        config,
+        ClusterParts {
+            gossip,
+            datacenters,
+            ..
+        },
+    ) = (&base.config, parts);
+    let wan_addresses = JoinAddresses::new(&config.join_wan, base.clock.clone());
+    let (give_up, given_up) = tokio::sync::mpsc::channel(1);
+    if let Some(pool) = datacenters.pool() {
+        let (pool, join) = (pool.clone(), config.join_wan.clone());
+        tokio::spawn(async move {
+            let joining = join::retry_join(pool, join, "WAN", &wan_addresses, true);
+            // The agent runs on: its own cluster needs no other one.
+            if let Err(cause) = joining.await {
+                tracing::error!(reason = "gossip.wan_join", error = %cause, "this server joins no other datacenter any more; `weft join -wan` tries again");
+            }
+        });
+    }
+    let (set_joined, joined) = tokio::sync::watch::channel(false);
+    tokio::spawn({
+        let (gossip, join) = (gossip.clone(), config.join.clone());
+        let forms_alone = config.bootstrap == BootstrapSetting::SingleServer;
+        let client_of = (!config.server).then(|| config.datacenter.clone());
+        async move {
+            match join::retry_join(
+                gossip.clone(),
+                join.clone(),
+                "LAN",
+                &join_addresses,
+                forms_alone,
+            )
+            .await
+            {
+                Ok(()) => {
+                    set_joined.send_replace(true);
+                    if let Some(datacenter) = client_of {
+                        join::rejoin_without_servers(&gossip, &join, &join_addresses, &datacenter)
+                            .await;
+                    }
+                }
+                Err(cause) => {
+                    let _ = give_up.send(cause.to_string()).await;
+                }
+            }
+        }
+    });
+    (joined, given_up)
+}
+
+/// A seed that differs by node and start. Not for cryptographic use.
+fn seed_of(node_id: &str, clock: &dyn Clock) -> u64 {
+    let start = clock.wall().get();
+    node_id
+        .bytes()
+        .fold(start.wrapping_mul(0x9e37_79b9_7f4a_7c15), |seed, byte| {
+            (seed ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        })
+}
+
+async fn start_server(
+    config: &RuntimeConfig,
+    settings: ServerConfig,
+    tls: &ConfiguredTls,
+    sealing: &SealingKey,
+    clock: Arc<dyn Clock>,
+) -> anyhow::Result<Server> {
+    let (key, public_key) = match &config.data_dir {
+        Some(dir) => {
+            let key = ServerKey::load_or_create(dir, sealing).context("the server's own key")?;
+            let public_key = Bytes::copy_from_slice(key.public_key());
+            (key, public_key)
+        }
+        // Without a data directory, the key is lost with the process, so nothing is bound to it.
+        None => (
+            ServerKey::ephemeral().context("the server's own key")?,
+            Bytes::new(),
+        ),
+    };
+    let recovery_key = crate::settings::sealing::recovery_key(config)?;
+    let server = Server::start(settings, tls.rpc(), public_key, clock).await?;
+    if let Some(key) = recovery_key {
+        server.attach_recovery_key(key);
+    }
+    server.attach_ca(Arc::new(key), config.mesh_ca.as_ref())?;
+    server.attach_acme(Arc::new(AuthorityTransport::default()));
+    Ok(server)
+}
+
+/// Opens the audit log, if it is enabled.
+fn open_audit_log(
+    config: &RuntimeConfig,
+    clock: &Arc<dyn Clock>,
+) -> anyhow::Result<Option<Arc<AuditLog>>> {
+    let Some(settings) = config.audit.clone().filter(|audit| audit.enabled) else {
+        return Ok(None);
+    };
+    let log = AuditLog::open(settings, clock.clone()).context("audit")?;
+    Ok(Some(Arc::new(log.with_node(&config.node.name))))
+}
+
+async fn start_dns(
+    listen: Vec<DnsListen>,
+    config: &RuntimeConfig,
+    deps: &DnsDeps,
+    seed: u64,
+    stop: &CancellationToken,
+) -> anyhow::Result<Vec<DnsServer>> {
+    let mut servers = Vec::new();
+    for at in listen {
+        let server = DnsServer::start(
+            at,
+            dns_options(config),
+            deps.clone(),
+            seed.wrapping_add(servers.len() as u64),
+            stop.clone(),
+        )
+        .await?;
+        tracing::info!(dns.addr = %server.local_addr(), "DNS is up");
+        servers.push(server);
+    }
+    Ok(servers)
+}

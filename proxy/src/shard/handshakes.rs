@@ -1,0 +1,116 @@
+//! TLS handshakes with callers, within limits of time and number.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use rustls_pki_types::CertificateDer;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use weft_identity::ca::{MeshVerifier, PeerRole, SpiffeId};
+
+use super::context::ShardContext;
+use super::{AuthenticatedCaller, RefusalCause};
+use crate::config::MeshService;
+use crate::http::client_cert;
+use crate::tls::handshake::{self, AuthenticatedStream};
+
+/// Maximum number of concurrent TLS handshakes of a shard.
+const HANDSHAKES_MAX: u32 = 1_024;
+
+/// Reason id: the peer closed the connection before it sent a ClientHello. TCP health checks do, so it is neither
+/// counted nor logged.
+pub(super) const CLOSED_WITHOUT_HELLO: &str = "tls.no_word";
+
+/// Reason id: the caller belongs to a peered cluster to which the service is not exported.
+const NOT_EXPORTED: &str = "proxy.not_exported";
+
+/// A caller with a proven identity, and its connection.
+pub(super) type AuthenticatedConnection = (AuthenticatedCaller, AuthenticatedStream<TcpStream>);
+
+/// Finds out who calls a service of this node.
+pub(super) struct CallerHandshakes {
+    context: Rc<ShardContext>,
+    verifier: MeshVerifier,
+    in_progress: Cell<u32>,
+}
+
+impl CallerHandshakes {
+    pub(super) const fn new(context: Rc<ShardContext>, verifier: MeshVerifier) -> Self {
+        Self {
+            context,
+            verifier,
+            in_progress: Cell::new(0),
+        }
+    }
+
+    /// Runs a handshake within the limits of time and number.
+    pub(super) async fn in_time<T>(
+        &self,
+        limit: Duration,
+        handshaking: impl Future<Output = Result<T, RefusalCause>>,
+    ) -> Result<T, RefusalCause> {
+        if self.in_progress.get() >= HANDSHAKES_MAX {
+            return Err(RefusalCause::new("proxy.handshakes"));
+        }
+        self.in_progress.set(self.in_progress.get() + 1);
+        let proven = timeout(limit, handshaking).await;
+        self.in_progress.set(self.in_progress.get() - 1);
+        proven.unwrap_or_else(|_| Err(RefusalCause::new("tls.handshake_timeout")))
+    }
+
+    pub(super) async fn authenticate(
+        &self,
+        service: &MeshService,
+        mut stream: TcpStream,
+    ) -> Result<AuthenticatedConnection, RefusalCause> {
+        let hello = handshake::read_client_hello(&mut stream).await;
+        let hello = hello.map_err(|error| RefusalCause::of_client_hello(&error))?;
+        self.complete_handshake(service, stream, hello).await
+    }
+
+    /// Performs the rest of a handshake as `service`. The third parameter: the bytes received so far, and whether the caller
+    /// supports tunnels.
+    pub(super) async fn complete_handshake(
+        &self,
+        service: &MeshService,
+        stream: TcpStream,
+        (received, knows_tunnel): (BytesMut, bool),
+    ) -> Result<AuthenticatedConnection, RefusalCause> {
+        let config = match knows_tunnel {
+            true => &service.identity.tunnel_server,
+            false => &service.identity.plain_server,
+        };
+        let handshake = handshake::accept(config.clone(), stream, received).await;
+        let (stream, chain) = handshake.map_err(|error| RefusalCause::of_tls(&error))?;
+        let proven = self.context.clock.wall();
+        let peer = self
+            .verifier
+            .verify_peer(&chain, PeerRole::Client, proven)
+            .map_err(|refusal| RefusalCause::with(refusal.reason.id(), &refusal))?;
+        if let Some(name) = peer.peer.as_deref() {
+            let inbound = service.inbound.as_ref();
+            if !inbound.is_some_and(|inbound| inbound.is_exported_to(name)) {
+                let detail = format!("{} is not exported to peer {name}", service.name);
+                return Err(RefusalCause::with(NOT_EXPORTED, &detail));
+            }
+        }
+        let caller = AuthenticatedCaller {
+            forwarded: forwarded(service, &chain, &peer.id),
+            id: peer.id,
+            peer: peer.peer,
+            chain,
+            proven,
+            not_after: peer.not_after,
+            address: None,
+        };
+        Ok((caller, stream))
+    }
+}
+
+/// Value of `x-forwarded-client-cert` for the application; `None` without HTTP.
+fn forwarded(service: &MeshService, chain: &[CertificateDer<'_>], id: &SpiffeId) -> Option<String> {
+    service.inbound.as_ref()?.http?;
+    Some(client_cert::element(&service.identity.spiffe, chain, id))
+}

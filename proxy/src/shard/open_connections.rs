@@ -1,0 +1,463 @@
+//! The open connections of a shard, and their end by a timeout or a new configuration.
+//!
+//! If the intentions now deny a caller, or its certificate was revoked, its connections are reset at once. With HTTP a
+//! connection stays open while any request of the caller could be allowed, since each request is authorized. A connection
+//! whose service or upstream was removed may continue for the drain period.
+
+use std::cell::Cell;
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use weft_identity::ca::{MeshVerifier, PeerRole, RefusalReason};
+
+use super::context::ShardContext;
+use super::{AuthenticatedCaller, seconds};
+use crate::config::PlaintextPolicy;
+use crate::config::{MeshService, OutboundListener, RunningConfig, TcpOrUnixAddress};
+use crate::relay::RelayHandle;
+use crate::tunnel::Tunnel;
+use crate::wire::ResetReason;
+
+/// Length of the drain period in seconds. An agent that stops gives its proxies the same time.
+pub(super) const DRAIN_SECONDS: u32 = 30;
+
+/// Time since which a connection's service or upstream has been missing from the configuration.
+#[derive(Debug, Default)]
+pub(super) struct DrainPeriod(Cell<Option<u32>>);
+
+impl DrainPeriod {
+    /// Updates the state for a new configuration. `now`: seconds on the shard's clock.
+    pub(super) fn note(&self, is_there: bool, now: u32) {
+        self.0.set(match is_there {
+            true => None,
+            false => Some(self.0.get().unwrap_or(now)),
+        });
+    }
+
+    /// Whether the drain period has passed.
+    pub(super) fn has_lasted(&self, now: u32) -> bool {
+        let since = self.0.get();
+        since.is_some_and(|since| now.saturating_sub(since) >= DRAIN_SECONDS)
+    }
+}
+
+/// An open connection from a local application or from a client of a gateway, and the part of the configuration that it
+/// needs.
+pub(super) struct OutgoingConnection {
+    /// Id of the proxy's registration.
+    service: Arc<str>,
+    needs: ConfiguredPart,
+    what: OutgoingHandle,
+    absence: DrainPeriod,
+}
+
+/// The part of a service's configuration that a connection needs.
+enum ConfiguredPart {
+    Service,
+    Upstream(Arc<str>),
+    /// Port of a gateway, by its address.
+    GatewayPort(SocketAddr),
+    MeshGateway,
+}
+
+/// Handle to end a [`OutgoingConnection`].
+pub(super) enum OutgoingHandle {
+    /// A relay and its idle timeout.
+    Relay(Weak<RelayHandle>, Duration),
+    /// An HTTP connection; the task that reads its requests enforces the idle timeout.
+    Requests(Weak<RelayHandle>),
+    /// A stream of a tunnel; the other side enforces the idle timeout.
+    Stream(Tunnel, u32),
+}
+
+impl OutgoingConnection {
+    fn is_configured(&self, config: &RunningConfig) -> bool {
+        if matches!(self.needs, ConfiguredPart::MeshGateway) {
+            return config.passthrough(&self.service).is_some();
+        }
+        let Some(service) = config.service(&self.service) else {
+            return false;
+        };
+        match &self.needs {
+            ConfiguredPart::Service | ConfiguredPart::MeshGateway => true,
+            ConfiguredPart::Upstream(name) => service.outbounds.iter().any(|o| o.name == *name),
+            ConfiguredPart::GatewayPort(bind) => service.gateway_port(*bind).is_some(),
+        }
+    }
+
+    /// Whether the connection is still open. Ends it if a timeout has passed.
+    fn check_timeouts(&self, now: u32) -> bool {
+        let is_late = self.absence.has_lasted(now);
+        match &self.what {
+            OutgoingHandle::Stream(tunnel, stream) => {
+                if is_late {
+                    tunnel.expire_stream(*stream);
+                }
+                tunnel.has_stream(*stream)
+            }
+            OutgoingHandle::Relay(life, _) | OutgoingHandle::Requests(life) => {
+                let Some(life) = life.upgrade() else {
+                    return false;
+                };
+                if is_late {
+                    life.stop(ResetReason::Drained);
+                } else if let OutgoingHandle::Relay(_, idle_max) = self.what {
+                    end_if_idle(&life, idle_max);
+                }
+                true
+            }
+        }
+    }
+}
+
+/// An incoming connection that a configuration change may end.
+pub(super) enum IncomingHandle {
+    Tunnel(Tunnel),
+    Relay(Weak<RelayHandle>),
+    /// An HTTP connection; the task that reads its requests enforces the idle timeout.
+    Requests(Weak<RelayHandle>),
+}
+
+impl IncomingHandle {
+    /// Ends the connection at the end of the drain period.
+    fn expire(&self) {
+        match self {
+            Self::Tunnel(tunnel) => tunnel.expire(),
+            Self::Relay(life) | Self::Requests(life) => {
+                if let Some(life) = life.upgrade() {
+                    life.stop(ResetReason::Drained);
+                }
+            }
+        }
+    }
+}
+
+/// An open connection to a service of this node.
+struct IncomingConnection {
+    /// Id of the proxy's registration.
+    service: Arc<str>,
+    caller: Rc<AuthenticatedCaller>,
+    what: IncomingHandle,
+    /// How long the called service has been missing from the configuration.
+    absence: DrainPeriod,
+}
+
+fn end_if_idle(life: &RelayHandle, idle_max: Duration) {
+    if !idle_max.is_zero() && life.idle_seconds() >= seconds(idle_max) {
+        life.stop(ResetReason::Idle);
+    }
+}
+
+/// The connections of a shard.
+pub(super) struct OpenConnections {
+    context: Rc<ShardContext>,
+    verifier: MeshVerifier,
+    /// To services of this node.
+    incoming: RefCell<Vec<IncomingConnection>>,
+    /// From local applications, and from clients of gateways.
+    outgoing: RefCell<Vec<OutgoingConnection>>,
+    /// Without a client certificate (permissive mode), by service.
+    plaintext: RefCell<Vec<(Arc<str>, Weak<RelayHandle>)>>,
+    /// Cancelled when the shard drains: clients should close their connections.
+    draining: CancellationToken,
+    /// Cloned by the task of each connection; the count shows when all have ended.
+    tasks: Rc<()>,
+    /// Cloned while a request is processed.
+    requests: Rc<()>,
+}
+
+impl OpenConnections {
+    pub(super) fn new(context: Rc<ShardContext>, verifier: MeshVerifier) -> Self {
+        Self {
+            context,
+            verifier,
+            incoming: RefCell::default(),
+            outgoing: RefCell::default(),
+            plaintext: RefCell::default(),
+            draining: CancellationToken::new(),
+            tasks: Rc::default(),
+            requests: Rc::default(),
+        }
+    }
+
+    /// Counts a connection until the result is dropped.
+    pub(super) fn count_connection(&self) -> Rc<()> {
+        self.tasks.clone()
+    }
+
+    /// Counts a request until the result is dropped.
+    pub(super) fn count_request(&self) -> Rc<()> {
+        self.requests.clone()
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        Rc::strong_count(&self.requests) > 1
+    }
+
+    /// Registers a connection without a client certificate.
+    pub(super) fn watch_plaintext(&self, service: &MeshService, relay: &Rc<RelayHandle>) {
+        self.plaintext
+            .borrow_mut()
+            .push((service.id.clone(), Rc::downgrade(relay)));
+    }
+
+    /// Ends the connections that a new configuration does not allow, and starts the drain period of those that it lacks.
+    pub(super) fn follow_config(&self) {
+        self.update_drain_periods();
+        self.end_denied_plaintext();
+        for entry in self.incoming.borrow().iter() {
+            self.enforce(entry);
+        }
+    }
+
+    /// Enforces timeouts, and removes connections that have ended.
+    pub(super) fn check_timeouts(&self) {
+        let (config, now) = (self.context.config().clone(), self.context.tick.get());
+        self.outgoing
+            .borrow_mut()
+            .retain(|connection| connection.check_timeouts(now));
+        self.incoming.borrow_mut().retain(|entry| {
+            let inbound = config
+                .service(&entry.service)
+                .and_then(|s| s.inbound.as_ref());
+            let idle_max = inbound.map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
+            if entry.absence.has_lasted(now) {
+                entry.what.expire();
+            }
+            match &entry.what {
+                IncomingHandle::Tunnel(tunnel) => {
+                    tunnel.check_timeouts(seconds(idle_max));
+                    tunnel.ended().is_none()
+                }
+                IncomingHandle::Requests(life) => life.strong_count() > 0,
+                IncomingHandle::Relay(life) => life.upgrade().is_some_and(|life| {
+                    end_if_idle(&life, idle_max);
+                    true
+                }),
+            }
+        });
+    }
+
+    /// Asks all clients to close their connections.
+    pub(super) fn drain(&self) {
+        self.draining.cancel();
+        for entry in self.incoming.borrow().iter() {
+            if let IncomingHandle::Tunnel(tunnel) = &entry.what {
+                tunnel.drain(ResetReason::Drained);
+            }
+        }
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.draining.is_cancelled()
+    }
+
+    /// Completes when a connection should accept no more requests: the process stops, or the configuration no longer
+    /// satisfies `is_wanted`.
+    pub(super) async fn drain_requested(&self, is_wanted: impl Fn(&RunningConfig) -> bool) {
+        let unwanted = self
+            .context
+            .wait_for(|| (!is_wanted(&self.context.config())).then_some(()));
+        self.draining.run_until_cancelled(unwanted).await;
+    }
+
+    /// Registers a connection that configuration changes may end. A change during the handshake takes effect
+    /// immediately.
+    pub(super) fn watch(
+        &self,
+        service: &MeshService,
+        caller: &Rc<AuthenticatedCaller>,
+        what: IncomingHandle,
+    ) {
+        let entry = IncomingConnection {
+            service: service.id.clone(),
+            caller: caller.clone(),
+            what,
+            absence: DrainPeriod::default(),
+        };
+        self.enforce(&entry);
+        self.incoming.borrow_mut().push(entry);
+    }
+
+    /// Number of open tunnels from the caller to the service.
+    pub(super) fn tunnels_of(&self, service: &MeshService, caller: &AuthenticatedCaller) -> usize {
+        let watched = self.incoming.borrow();
+        let of = |entry: &&IncomingConnection| {
+            matches!(entry.what, IncomingHandle::Tunnel(_))
+                && entry.service == service.id
+                && entry.caller.id == caller.id
+        };
+        watched.iter().filter(of).count()
+    }
+
+    /// Ends the connection if the current configuration does not allow it, for example because an intention has
+    /// changed.
+    fn enforce(&self, entry: &IncomingConnection) {
+        let config = self.context.config();
+        let service = config.service(&entry.service);
+        let service = service.filter(|service| service.inbound.is_some());
+        entry
+            .absence
+            .note(service.is_some(), self.context.tick.get());
+        let Some(service) = service else {
+            // Connections to a removed service may continue for the drain period.
+            if let IncomingHandle::Tunnel(tunnel) = &entry.what {
+                tunnel.drain(ResetReason::Drained);
+            }
+            return;
+        };
+        match (self.denial_reason(service, &entry.caller), &entry.what) {
+            (None, _) => {}
+            (Some(ResetReason::Identity), IncomingHandle::Tunnel(tunnel)) => {
+                tunnel.end(ResetReason::Identity)
+            }
+            (Some(reason), IncomingHandle::Tunnel(tunnel)) => tunnel.reset_streams(reason),
+            (Some(reason), IncomingHandle::Relay(life) | IncomingHandle::Requests(life)) => {
+                if let Some(life) = life.upgrade() {
+                    life.stop(reason);
+                }
+            }
+        }
+    }
+
+    fn denial_reason(
+        &self,
+        service: &MeshService,
+        caller: &AuthenticatedCaller,
+    ) -> Option<ResetReason> {
+        if self.is_cut_off(caller) {
+            return Some(ResetReason::Identity);
+        }
+        let inbound = service.inbound.as_ref()?;
+        let mut peer = caller.peer.iter();
+        if peer.any(|peer| !inbound.is_exported_to(peer)) {
+            // The whole tunnel has to end: only handshakes check exports, and new streams would be accepted.
+            return Some(ResetReason::Identity);
+        }
+        (!inbound.may_connect(caller.service())).then_some(ResetReason::Denied)
+    }
+
+    /// Whether the caller's certificate was revoked after the handshake, or its trust domain no longer belongs to its peer,
+    /// whose name another cluster may have by now. A retired root or an expired certificate ends no open connection: the
+    /// former prevents new handshakes, the latter also new streams and HTTP requests (see
+    /// `AuthenticatedCaller::not_after`).
+    pub(super) fn is_cut_off(&self, caller: &AuthenticatedCaller) -> bool {
+        if caller.chain.is_empty() {
+            return false;
+        }
+        let proof = self
+            .verifier
+            .verify_peer(&caller.chain, PeerRole::Client, caller.proven);
+        match proof {
+            Ok(verified) => verified.peer != caller.peer,
+            Err(refusal) if refusal.reason == RefusalReason::ForeignDomain => caller.peer.is_some(),
+            Err(refusal) => refusal.reason == RefusalReason::Revoked,
+        }
+    }
+
+    /// Whether no connection is open. Tunnels opened by this side need no check: they are idle without connections.
+    pub(super) fn is_quiet(&self) -> bool {
+        Rc::strong_count(&self.tasks) == 1
+    }
+
+    /// Ends connections without a client certificate that are not allowed any more.
+    fn end_denied_plaintext(&self) {
+        let config = self.context.config();
+        self.plaintext.borrow_mut().retain(|(id, life)| {
+            let Some(life) = life.upgrade() else {
+                return false;
+            };
+            // Connections to a removed service may continue for the drain period.
+            let Some(service) = config.service(id) else {
+                return true;
+            };
+            let inbound = service.inbound.as_ref();
+            let is_welcome =
+                inbound.is_some_and(|inbound| inbound.plaintext == PlaintextPolicy::Accept);
+            if !is_welcome {
+                life.stop(ResetReason::Denied);
+            }
+            is_welcome
+        });
+    }
+
+    /// Updates all connections for a new configuration.
+    fn update_drain_periods(&self) {
+        let config = self.context.config();
+        for call in self.outgoing.borrow().iter() {
+            let is_there = call.is_configured(&config);
+            call.absence.note(is_there, self.context.tick.get());
+        }
+    }
+
+    /// Registers a connection through `outbound`; `None`: it depends only on the service.
+    pub(super) fn watch_call(
+        &self,
+        service: &MeshService,
+        outbound: Option<&OutboundListener>,
+        what: OutgoingHandle,
+    ) {
+        // Upstreams for virtual addresses have no listener, and are removed whenever the agent forgets the address.
+        let has_listener = |outbound: &&OutboundListener| !matches!(&outbound.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
+        let is_gateway = !service.gateway_ports.is_empty();
+        let needs = outbound.filter(|outbound| is_gateway || has_listener(outbound));
+        let needs = needs.map_or(ConfiguredPart::Service, |outbound| {
+            ConfiguredPart::Upstream(outbound.name.clone())
+        });
+        self.watch_needing(&service.id, needs, what);
+    }
+
+    /// Registers a connection of a client to the gateway `service`.
+    pub(super) fn watch_gateway_client(
+        &self,
+        service: &MeshService,
+        bind: SocketAddr,
+        what: OutgoingHandle,
+    ) {
+        self.watch_needing(&service.id, ConfiguredPart::GatewayPort(bind), what);
+    }
+
+    /// Registers a connection through the mesh gateway with this id.
+    pub(super) fn watch_mesh_gateway(&self, id: &Arc<str>, what: OutgoingHandle) {
+        self.watch_needing(id, ConfiguredPart::MeshGateway, what);
+    }
+
+    fn watch_needing(&self, id: &Arc<str>, needs: ConfiguredPart, what: OutgoingHandle) {
+        let call = OutgoingConnection {
+            service: id.clone(),
+            needs,
+            what,
+            absence: DrainPeriod::default(),
+        };
+        let is_there = call.is_configured(&self.context.config());
+        call.absence.note(is_there, self.context.tick.get());
+        self.outgoing.borrow_mut().push(call);
+    }
+
+    /// Ends HTTP connections that only wait for a further request. While any request is in progress, they stay, and
+    /// end after their next response.
+    pub(super) fn end_idle_requests(&self) {
+        if self.has_requests() {
+            return;
+        }
+        let (calls, accepted) = (self.outgoing.borrow(), self.incoming.borrow());
+        let calls = calls.iter().filter_map(|call| match &call.what {
+            OutgoingHandle::Requests(life) => life.upgrade(),
+            OutgoingHandle::Relay(..) | OutgoingHandle::Stream(..) => None,
+        });
+        let accepted = accepted.iter().filter_map(|entry| match &entry.what {
+            IncomingHandle::Requests(life) => life.upgrade(),
+            IncomingHandle::Relay(_) | IncomingHandle::Tunnel(_) => None,
+        });
+        for life in calls.chain(accepted) {
+            life.stop(ResetReason::Idle);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

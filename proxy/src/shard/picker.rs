@@ -1,0 +1,115 @@
+//! Chooses endpoints, and records their failures for outlier detection.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::context::ShardContext;
+use crate::balance::{Endpoint, EndpointFailure, EndpointKey, EndpointState, RoundRobinCursor};
+use crate::config::{ExternalService, OutboundListener, UpstreamBranch, UpstreamTarget};
+use crate::wire::ResetReason;
+
+/// This shard's part of load balancing. The load of an endpoint is in the configuration, which all shards share.
+pub(super) struct EndpointPicker {
+    context: Rc<ShardContext>,
+    /// By service.
+    cursors: RefCell<HashMap<Arc<str>, RoundRobinCursor>>,
+}
+
+impl EndpointPicker {
+    pub(super) fn new(context: Rc<ShardContext>) -> Self {
+        Self {
+            context,
+            cursors: RefCell::default(),
+        }
+    }
+
+    /// Chooses an endpoint that is not in `tried`. `hashed`: hash of the request, for
+    /// [`BalancingPolicy::Hash`](crate::balance::BalancingPolicy::Hash).
+    pub(super) fn pick<'a>(
+        &self,
+        branch: &'a UpstreamBranch,
+        tried: &[EndpointKey],
+        now: Duration,
+        hashed: Option<u64>,
+    ) -> Option<(&'a UpstreamTarget, Endpoint)> {
+        let mut rng = self.context.rng.borrow_mut();
+        let mut cursors = self.cursors.borrow_mut();
+        let targets = || branch.targets.iter();
+        let well = targets().find_map(|target| {
+            let cursor = cursors.entry(target.service.clone()).or_default();
+            let picked = target.balancer.pick(cursor, tried, now, hashed, &mut *rng);
+            let endpoint = picked?;
+            Some((target, endpoint.clone()))
+        });
+        well.or_else(|| {
+            targets().find_map(|target| {
+                let endpoint = target.balancer.last_resort(tried)?;
+                Some((target, endpoint.clone()))
+            })
+        })
+    }
+
+    /// Chooses an instance that is not in `tried`. `name`: that of the service.
+    pub(super) fn pick_instance(
+        &self,
+        (name, external): (&Arc<str>, &ExternalService),
+        tried: &[EndpointKey],
+    ) -> Option<Endpoint> {
+        let (now, balancer) = (self.context.clock.monotonic(), &external.balancer);
+        let mut cursors = self.cursors.borrow_mut();
+        let cursor = cursors.entry(name.clone()).or_default();
+        let picked = balancer.pick(
+            cursor,
+            tried,
+            now,
+            None,
+            &mut *self.context.rng.borrow_mut(),
+        );
+        picked.or_else(|| balancer.last_resort(tried)).cloned()
+    }
+
+    /// Records a connection that an endpoint did not serve. Returns whether the endpoint is ejected now.
+    pub(super) fn record_failure(&self, target: &UpstreamTarget, endpoint: &Endpoint) -> bool {
+        let (now, mut rng) = (
+            self.context.clock.monotonic(),
+            self.context.rng.borrow_mut(),
+        );
+        let failure = EndpointFailure::Gateway;
+        target
+            .balancer
+            .record_failure(endpoint, failure, now, &mut *rng)
+    }
+
+    /// Records that the proxy of an endpoint has reset a connection that its application did not get.
+    pub(super) fn record_reset(
+        &self,
+        outbound: &OutboundListener,
+        state: &Arc<EndpointState>,
+        reason: ResetReason,
+    ) {
+        for target in outbound.targets() {
+            let endpoints = target.balancer.endpoints().iter();
+            for endpoint in endpoints.filter(|e| Arc::ptr_eq(&e.state, state)) {
+                if self.record_failure(target, endpoint) {
+                    tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = reason.id(), "endpoint ejected");
+                }
+            }
+        }
+    }
+    /// Records the result for outlier detection.
+    pub(super) fn record_response(
+        &self,
+        target: &UpstreamTarget,
+        endpoint: &Endpoint,
+        failure: Option<EndpointFailure>,
+    ) {
+        let now = self.context.clock.monotonic();
+        let (balancer, mut rng) = (&target.balancer, self.context.rng.borrow_mut());
+        if balancer.record_response(endpoint, failure, now, &mut *rng) {
+            tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = "proxy.outlier", "endpoint ejected");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! HTTP connections that are kept for further requests.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::hash::Hash;
+use std::task::Poll;
+
+use crate::http::exchange::HttpConnection;
+use crate::http::http2::Http2Connection;
+use crate::shard::http::HttpTransport;
+
+/// Maximum number of idle connections per application or endpoint.
+const WAITING_MAX: usize = 256;
+
+/// HTTP/2 connections by destination.
+pub(super) type Http2Pool<K> = RefCell<HashMap<K, Vec<Http2Connection>>>;
+
+/// A connection that accepts another request immediately.
+pub(super) async fn find_open<K: Eq + Hash>(
+    known: &Http2Pool<K>,
+    key: &K,
+) -> Option<Http2Connection> {
+    let all = known.borrow().get(key).cloned().unwrap_or_default();
+    let mut found = None;
+    let mut is_gone = false;
+    for application in all {
+        if !application.is_open().await {
+            is_gone = true;
+        } else if found.is_none() && application.has_room() {
+            found = Some(application);
+        }
+    }
+    if is_gone && let Some(all) = known.borrow_mut().get_mut(key) {
+        all.retain(|application| !application.is_over());
+    }
+    found
+}
+
+/// Idle HTTP/1 connections by destination. The most recently used one is taken first.
+pub(super) struct IdleConnections<K> {
+    by_key: HashMap<K, Vec<(HttpConnection<HttpTransport>, u32)>>,
+}
+
+impl<K> Default for IdleConnections<K> {
+    fn default() -> Self {
+        Self {
+            by_key: HashMap::new(),
+        }
+    }
+}
+
+impl<K: Eq + Hash + Clone> IdleConnections<K> {
+    /// Takes a connection that seems to be open still.
+    pub(super) async fn take(
+        waiting: &RefCell<Self>,
+        key: &K,
+    ) -> Option<HttpConnection<HttpTransport>> {
+        loop {
+            let (mut peer, _) = waiting.borrow_mut().by_key.get_mut(key)?.pop()?;
+            // Unexpected data, a closed connection, or a closing tunnel: it cannot be reused.
+            let is_quiet = poll_fn(|cx| Poll::Ready(peer.poll_more(cx).is_pending())).await;
+            if is_quiet && peer.io.is_reusable() {
+                return Some(peer);
+            }
+        }
+    }
+
+    pub(super) fn put(&mut self, key: &K, peer: HttpConnection<HttpTransport>, now: u32) {
+        let connections = match self.by_key.get_mut(key) {
+            Some(connections) => connections,
+            None => self.by_key.entry(key.clone()).or_default(),
+        };
+        if connections.len() < WAITING_MAX && peer.input.is_empty() {
+            connections.push((peer, now));
+        }
+    }
+
+    /// Closes connections that were idle for `idle_max` seconds or cannot be reused, and all whose key is not
+    /// `is_current`.
+    pub(super) fn sweep(&mut self, now: u32, idle_max: u32, is_current: impl Fn(&K) -> bool) {
+        self.by_key.retain(|key, connections| {
+            connections.retain(|(peer, since)| {
+                now.saturating_sub(*since) < idle_max && peer.io.is_reusable()
+            });
+            !connections.is_empty() && is_current(key)
+        });
+    }
+}

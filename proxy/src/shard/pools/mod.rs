@@ -1,0 +1,341 @@
+//! The connections that a shard has opened, and keeps for further use.
+
+mod idle;
+pub(super) mod tunnels;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use self::idle::{Http2Pool, IdleConnections, find_open};
+use self::tunnels::{TunnelKey, TunnelPool};
+use super::context::ShardContext;
+use super::http::HttpTransport;
+use super::{NO_PORT, RefusalCause, external};
+use crate::balance::Endpoint;
+use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress, UpstreamTarget};
+use crate::http::exchange::HttpConnection;
+use crate::http::http2::Http2Connection;
+use crate::tls::DirectTlsStream;
+use crate::tls::handshake::{self, AuthenticatedStream};
+use crate::tunnel::{Tunnel, TunnelSide};
+use crate::wire::ResetReason;
+
+/// Seconds for which idle connections to applications are kept: less than the idle timeout of any common server.
+const APPLICATION_IDLE_SECONDS: u32 = 4;
+
+/// Seconds for which idle connections to other proxies are kept.
+const UPSTREAM_IDLE_SECONDS: u32 = 30;
+
+/// Maximum number of applications that are known to answer in HTTP.
+const ANSWERING_MAX: usize = 1_024;
+
+/// An application that closes a connection within this time has not worked on the request.
+const AT_ONCE: Duration = Duration::from_secs(1);
+
+/// Reason id: timeout while another task performed the handshake.
+pub(super) const WAITED: &str = "proxy.connect_waited";
+
+/// A connection to an endpoint.
+pub(super) enum UpstreamConnection {
+    Tunnel(Tunnel),
+    Direct(Box<DirectTlsStream<TcpStream>>),
+    /// A service of the same node.
+    Here(Arc<MeshService>),
+}
+
+/// Identifies the HTTP connections that a request may use.
+#[derive(Clone, Copy)]
+pub(super) enum PoolKey<'a> {
+    /// Without TLS.
+    Application(&'a TcpOrUnixAddress),
+    /// With TLS: to another proxy, or to an instance outside the mesh.
+    Upstream(&'a TunnelKey),
+}
+
+/// A connection for one request.
+pub(super) struct PooledConnection {
+    pub(super) connection: HttpConnection<HttpTransport>,
+    /// It was idle, so the other side may have closed it just now.
+    pub(super) was_idle: bool,
+}
+
+impl From<HttpTransport> for PooledConnection {
+    fn from(transport: HttpTransport) -> Self {
+        Self {
+            connection: HttpConnection::new(transport),
+            was_idle: false,
+        }
+    }
+}
+
+/// Tunnels to other proxies, and HTTP connections to them and to applications.
+pub(super) struct ConnectionPools {
+    context: Rc<ShardContext>,
+    tunnels: RefCell<TunnelPool>,
+    /// Keys of all endpoints in the configuration; connections with other keys are closed.
+    configured: RefCell<HashSet<TunnelKey>>,
+    application_http1: RefCell<IdleConnections<TcpOrUnixAddress>>,
+    application_http2: Http2Pool<TcpOrUnixAddress>,
+    upstream_http1: RefCell<IdleConnections<TunnelKey>>,
+    upstream_http2: Http2Pool<TunnelKey>,
+    /// Applications that have answered an HTTP/1 request.
+    answering: RefCell<HashSet<TcpOrUnixAddress>>,
+}
+
+impl ConnectionPools {
+    pub(super) fn new(context: Rc<ShardContext>) -> Self {
+        Self {
+            context,
+            tunnels: RefCell::default(),
+            configured: RefCell::default(),
+            application_http1: RefCell::default(),
+            application_http2: RefCell::default(),
+            upstream_http1: RefCell::default(),
+            upstream_http2: RefCell::default(),
+            answering: RefCell::default(),
+        }
+    }
+
+    /// An idle HTTP/1 connection unless `needs_new`, or else an open HTTP/2 connection with room for a request.
+    pub(super) async fn take(
+        &self,
+        key: PoolKey<'_>,
+        needs_new: bool,
+        uses_http2: bool,
+    ) -> Option<PooledConnection> {
+        let idle = match key {
+            _ if needs_new => None,
+            PoolKey::Application(key) => IdleConnections::take(&self.application_http1, key).await,
+            PoolKey::Upstream(key) => IdleConnections::take(&self.upstream_http1, key).await,
+        };
+        if let Some(connection) = idle {
+            return Some(PooledConnection {
+                connection,
+                was_idle: true,
+            });
+        }
+        let open = match key {
+            _ if !uses_http2 => None,
+            PoolKey::Application(key) => find_open(&self.application_http2, key).await,
+            PoolKey::Upstream(key) => find_open(&self.upstream_http2, key).await,
+        };
+        open.map(|open| HttpTransport::Http2(open.connection()).into())
+    }
+
+    /// Keeps a connection for further requests.
+    pub(super) fn keep(&self, key: PoolKey<'_>, connection: HttpConnection<HttpTransport>) {
+        let now = self.context.tick.get();
+        match key {
+            PoolKey::Application(key) => self
+                .application_http1
+                .borrow_mut()
+                .put(key, connection, now),
+            PoolKey::Upstream(key) => self.upstream_http1.borrow_mut().put(key, connection, now),
+        }
+    }
+
+    /// Lets further requests share a new HTTP/2 connection, and returns it for the first.
+    pub(super) fn share_http2(&self, key: PoolKey<'_>, open: Http2Connection) -> PooledConnection {
+        let transport = HttpTransport::Http2(open.connection());
+        match key {
+            PoolKey::Application(key) => self
+                .application_http2
+                .borrow_mut()
+                .entry(key.clone())
+                .or_default()
+                .push(open),
+            PoolKey::Upstream(key) => self
+                .upstream_http2
+                .borrow_mut()
+                .entry(key.clone())
+                .or_default()
+                .push(open),
+        }
+        transport.into()
+    }
+
+    /// Drains the tunnels to endpoints that a new configuration lacks.
+    pub(super) fn follow_config(&self) {
+        *self.configured.borrow_mut() = configured_keys(&self.context.config());
+        self.sweep_tunnels();
+    }
+
+    /// Closes connections that were idle for too long, or whose endpoint is gone.
+    pub(super) fn check_timeouts(&self) {
+        for tunnel in self.sweep_tunnels() {
+            tunnel.check_timeouts(0);
+        }
+        let (now, configured) = (self.context.tick.get(), self.configured.borrow());
+        self.application_http1
+            .borrow_mut()
+            .sweep(now, APPLICATION_IDLE_SECONDS, |_| true);
+        self.upstream_http1
+            .borrow_mut()
+            .sweep(now, UPSTREAM_IDLE_SECONDS, |key| configured.contains(key));
+        self.upstream_http2
+            .borrow_mut()
+            .retain(|key, _| configured.contains(key));
+    }
+
+    fn sweep_tunnels(&self) -> Vec<Tunnel> {
+        let configured = self.configured.borrow();
+        self.tunnels
+            .borrow_mut()
+            .sweep(|key| configured.contains(key))
+    }
+
+    /// Lets the tunnels end with their last stream.
+    pub(super) fn drain(&self) {
+        for tunnel in self.tunnels.borrow().tunnels() {
+            tunnel.drain(ResetReason::Drained);
+        }
+    }
+
+    /// A tunnel to the endpoint, or a new connection to it within `limit`.
+    pub(super) async fn connect_endpoint(
+        &self,
+        service: &MeshService,
+        target: &UpstreamTarget,
+        endpoint: &Endpoint,
+        limit: Duration,
+    ) -> Result<UpstreamConnection, RefusalCause> {
+        if let Some(here) = self.context.service_here(endpoint) {
+            return Ok(UpstreamConnection::Here(here));
+        }
+        let key = TunnelKey::new(target, endpoint);
+        if let Some(tunnel) = self.tunnels.borrow().get(&key) {
+            return Ok(UpstreamConnection::Tunnel(tunnel));
+        }
+        let turn = self.tunnels.borrow_mut().handshake_semaphore(&key);
+        let (dials, is_reached) = (Cell::new(false), Cell::new(false));
+        let dialing = async {
+            let permit = match turn {
+                // The semaphore is never closed.
+                Some(turn) => turn.acquire_owned().await.ok(),
+                None => None,
+            };
+            // The previous holder of the permit may have opened a tunnel.
+            if permit.is_some()
+                && let Some(tunnel) = self.tunnels.borrow().get(&key)
+            {
+                return Ok(UpstreamConnection::Tunnel(tunnel));
+            }
+            dials.set(true);
+            let begun = self.context.clock.monotonic();
+            if let Some(hop) = &endpoint.behind {
+                hop.begin_connection(begun);
+            }
+            let connection = handshake(target, endpoint, &is_reached).await?;
+            let now = self.context.clock.monotonic();
+            endpoint
+                .state
+                .record_connection(now.saturating_sub(begun), now);
+            if target.port.is_some() && !matches!(connection, AuthenticatedStream::Tunnel(_, true))
+            {
+                // The peer would connect the stream to the default port.
+                let detail = "the instance's proxy does not support named ports: upgrade it, or call the default port";
+                return Err(RefusalCause::with(NO_PORT, &detail));
+            }
+            let records = match connection {
+                AuthenticatedStream::Tunnel(records, _) => *records,
+                AuthenticatedStream::Plain(stream) => {
+                    self.tunnels.borrow_mut().store_result(&key, None, permit);
+                    return Ok(UpstreamConnection::Direct(stream));
+                }
+            };
+            let (tunnel, driver) =
+                Tunnel::new(records, TunnelSide::Opener, self.context.tick.clone());
+            if let Some(port) = &target.port {
+                tunnel.call_port(port.clone());
+            }
+            tokio::task::spawn_local(driver);
+            tracing::debug!(service.name = %service.name, service.target = %target.service, peer.addr = %endpoint.address, "tunnel opened");
+            self.tunnels
+                .borrow_mut()
+                .store_result(&key, Some(tunnel.clone()), permit);
+            Ok(UpstreamConnection::Tunnel(tunnel))
+        };
+        let dialed = timeout(limit, dialing).await;
+        if let Some(hop) = endpoint.behind.as_ref().filter(|_| dials.get()) {
+            let now = self.context.clock.monotonic();
+            match (&dialed, is_reached.get()) {
+                (Ok(Ok(_)), _) => hop.record_reached(),
+                (_, true) => hop.record_unanswered(now),
+                (_, false) => hop.record_unreachable(now),
+            }
+        }
+        dialed.unwrap_or_else(|_| {
+            Err(RefusalCause::new(if dials.get() {
+                "proxy.connect_timeout"
+            } else {
+                WAITED
+            }))
+        })
+    }
+
+    /// Notes that an application has answered an HTTP/1 request.
+    pub(super) fn note_answering(&self, application: &TcpOrUnixAddress) {
+        let mut answering = self.answering.borrow_mut();
+        if !answering.contains(application) {
+            if answering.len() >= ANSWERING_MAX {
+                answering.clear();
+            }
+            answering.insert(application.clone());
+        }
+    }
+
+    /// Whether the protocol may be the reason why an application has closed a connection without an answer. `since`:
+    /// time at which the request was sent, if the connection was new.
+    pub(super) fn may_be_silent(
+        &self,
+        application: &TcpOrUnixAddress,
+        since: Option<Duration>,
+    ) -> bool {
+        let took = since.map(|since| self.context.clock.monotonic().saturating_sub(since));
+        took.is_some_and(|took| took < AT_ONCE) && !self.answering.borrow().contains(application)
+    }
+}
+
+/// Pool keys of all endpoints in the configuration.
+#[expect(clippy::mutable_key_type, reason = "a key is compared by address")]
+fn configured_keys(config: &RunningConfig) -> HashSet<TunnelKey> {
+    let outbounds = config.services.iter().flat_map(|s| &s.outbounds);
+    let targets = outbounds.flat_map(|outbound| outbound.targets());
+    let keys = targets.flat_map(|target| {
+        let endpoints = target.balancer.endpoints().iter();
+        endpoints.map(|endpoint| TunnelKey::new(target, endpoint))
+    });
+    let inbound = config.services.iter().filter_map(|s| s.inbound.as_ref());
+    let external = inbound.filter_map(|inbound| inbound.external.as_ref());
+    let outside_mesh = external.flat_map(|external| {
+        let instances = external.balancer.endpoints().iter();
+        instances.filter_map(|instance| external::tls_key(external, instance.address))
+    });
+    keys.chain(outside_mesh).collect()
+}
+
+/// `is_reached` is set once the address has accepted the connection.
+async fn handshake(
+    target: &UpstreamTarget,
+    endpoint: &Endpoint,
+    is_reached: &Cell<bool>,
+) -> Result<AuthenticatedStream<TcpStream>, RefusalCause> {
+    let address = endpoint.address;
+    let stream = TcpStream::connect(address).await;
+    let stream = stream.map_err(|error| {
+        RefusalCause::unreachable("proxy.connect", &TcpOrUnixAddress::Tcp(address), &error)
+    })?;
+    is_reached.set(true);
+    let _ = stream.set_nodelay(true);
+    let name = target.server_name_of(endpoint);
+    let connecting = handshake::connect(target.client.clone(), name, stream);
+    connecting
+        .await
+        .map_err(|error| RefusalCause::of_tls(&error))
+}
