@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import sys
 from collections import defaultdict
+from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -28,19 +29,43 @@ def code_of(path: Path) -> str:
     return re.sub(r"//.*", "", text)
 
 
-def modules_of(source: Path) -> set[str]:
-    files = {path.stem for path in source.glob("*.rs")} - {"lib", "main"}
-    folders = {path.name for path in source.iterdir() if path.is_dir()}
-    return {name for name in files | folders if not name.endswith("tests")}
+def is_group(folder: Path) -> bool:
+    """Whether a folder only groups modules, which then count one by one."""
+    declarations = folder / "mod.rs"
+    return declarations.exists() and not re.sub(r"(#\[.*\]\s*)*(pub(\(\w+\))? )?mod \w+;", "", code_of(declarations)).strip()
+
+
+def modules_of(folder: Path) -> set[str]:
+    """The modules below a crate's root or a group, as paths like `request::call`."""
+    modules = {path.stem for path in folder.glob("*.rs")} - {"lib", "main", "mod"}
+    for inner in filter(Path.is_dir, folder.iterdir()):
+        modules |= {f"{inner.name}::{name}" for name in modules_of(inner)} if is_group(inner) else {inner.name}
+    return {name for name in modules if not name.endswith("tests")}
+
+
+def module_at(path: list[str], modules: set[str]) -> str | None:
+    """The module that contains the item with this path."""
+    return next((name for length in range(len(path)) if (name := "::".join(path[: length + 1])) in modules), None)
+
+
+def paths_in(tree: str) -> Iterator[list[str]]:
+    """The paths of a tree like `a::{b, c::{d, e}}`."""
+    path: list[str] = []
+    branches = [0]
+    for token in re.findall(r"\w+|[{},]", tree + ","):
+        if token == "{":
+            branches.append(len(path))
+        elif token in ",}":
+            yield path
+            path = path[: branches.pop() if token == "}" else branches[-1]]
+        else:
+            path = [*path, token]
 
 
 def exports_of(root: Path, modules: set[str]) -> dict[str, str]:
     """Names that the crate's root takes from its modules: importing one is importing the module."""
-    exports = {}
-    for module, names in re.findall(r"use (?:self::|crate::)?(\w+)::(\{[^;]*\}|[\w: ]+);", code_of(root)):
-        if module in modules:
-            exports.update(dict.fromkeys(re.findall(r"\w+", names), module))
-    return exports
+    trees = re.findall(r"use (?:self::|crate::)?([^;]+);", code_of(root))
+    return {path[-1]: module for tree in trees for path in paths_in(tree) if (module := module_at(path, modules))}
 
 
 def imports_of(source: Path) -> Imports:
@@ -48,18 +73,17 @@ def imports_of(source: Path) -> Imports:
     roots = [source / "lib.rs", source / "main.rs"]
     exports = exports_of(next(root for root in roots if root.exists()), modules)
     imports: Imports = defaultdict(lambda: defaultdict(set))
-    for path in source.rglob("*.rs"):
-        relative = path.relative_to(source)
-        module = relative.parts[0].removesuffix(".rs")
-        if module not in modules or is_test(relative):
+    for file in source.rglob("*.rs"):
+        relative = file.relative_to(source)
+        here = [part for part in relative.with_suffix("").parts if part != "mod"]
+        module = module_at(here, modules)
+        if module is None or is_test(relative):
             continue
-        depth = len(relative.parts) - (path.name == "mod.rs")
-        for base, names in re.findall(r"\b((?:super::)+|crate::)(\{[^;]*?\};|\w+)", code_of(path)):
-            if base != "crate::" and base.count("super") != depth:
-                continue
-            first = re.findall(r"[{,]\s*(\w+)", names) if names.startswith("{") else [names]
-            for name in first:
-                target = name if name in modules else exports.get(name)
+        for base, tree in re.findall(r"\b((?:super::)+|crate::)((?:\w+::)*(?:\{[^;]*?\};|\w+))", code_of(file)):
+            start = [] if base == "crate::" else here[: -base.count("super")]
+            for path in paths_in(tree):
+                full = start + path
+                target = module_at(full, modules) or exports.get(full[0] if full else "")
                 if target and target != module:
                     imports[module][target].add(str(relative))
     return imports

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks what keeps the source readable for newcomers: wording, names, references and file sizes.
+"""Checks what keeps the source readable for newcomers: wording, names, references, and the sizes of functions, files and folders.
 
     tools/tidy.py                 the whole tree; exit code 1 if a rule is broken
     tools/tidy.py proxy raft      only these folders
@@ -9,16 +9,22 @@
 
 from __future__ import annotations
 
+import io
 import re
 import subprocess
 import sys
+import tokenize
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FILE_LINES_MAX = 800
+FUNCTION_LINES_MAX = 120
+FOLDER_FILES_MAX = 30
+# One file for each command, and for each fuzz target.
+FLAT_FOLDERS = {"cli/src", "fuzz/src/bin"}
 # Per 1,000 words of comments.
 VOICES_MAX = 2.0
 ONE_WORD_TYPES_MAX = 0.05
@@ -42,6 +48,10 @@ TYPE = re.compile(
 )
 # A type that ARCHITECTURE.md names.
 MAPPED_TYPE = re.compile(r"`([A-Z][a-z]+[A-Z]\w*)")
+# Parts of names that have a standard term: lifetime, request, update, received, output.
+NAME_PARTS = {"life", "asked", "news", "heard", "told", "said", "lent", "office", "seams", "dice", "whoever", "amiss", "anew"}
+COMMENT_OR_TEXT = re.compile(r"""//[^\n]*|b?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'""", re.DOTALL)
+FUNCTION = re.compile(r"^( *)(?:pub(?:\([^)]*\))? )?(?:const )?(?:async )?fn (\w+)[^;{]*\{\n.*?^\1\}", re.DOTALL | re.MULTILINE)
 TEST_PARTS = {"tests", "benches", "examples", "bench", "fuzz"}
 
 
@@ -87,10 +97,14 @@ def comments(text: str) -> Iterator[Comment]:
         yield block
 
 
+def files_of(*patterns: str) -> list[str]:
+    listed = subprocess.run(["git", "ls-files", "-co", "--exclude-standard", *patterns], cwd=ROOT, capture_output=True, text=True, check=True)
+    return [path for path in sorted(set(listed.stdout.split())) if (ROOT / path).exists()]
+
+
 def sources(folders: list[str]) -> Iterator[tuple[str, str]]:
-    listed = subprocess.run(["git", "ls-files", "-co", "--exclude-standard", "*.rs"], cwd=ROOT, capture_output=True, text=True, check=True)
-    for path in sorted(set(listed.stdout.split())):
-        if (ROOT / path).exists() and (not folders or any(path.startswith(folder.rstrip("/") + "/") for folder in folders)):
+    for path in files_of("*.rs"):
+        if not folders or any(path.startswith(folder.rstrip("/") + "/") for folder in folders):
             yield path, (ROOT / path).read_text()
 
 
@@ -98,11 +112,39 @@ def words_of(name: str) -> int:
     return len(re.findall(r"[A-Z][a-z0-9]*", name))
 
 
+def unclear_names(path: str, names: Iterable[str]) -> Iterator[str]:
+    for name in sorted(set(names)):
+        if NAME_PARTS & set(name.lower().split("_")):
+            yield f"{path}: the name {name!r}: use the field's term (ARCHITECTURE.md, \"Words we use\")"
+
+
+def script_and_adr_faults() -> Iterator[str]:
+    exempt = (ROOT / "tools/lint-exempt.txt").read_text().splitlines()
+    for path in files_of("*.py"):
+        if path not in exempt:
+            tokens = tokenize.generate_tokens(io.StringIO((ROOT / path).read_text()).readline)
+            yield from unclear_names(path, (token.string for token in tokens if token.type == tokenize.NAME))
+    for path in files_of("docs/adr/*.md"):
+        for word in sorted(set(NEVER.findall((ROOT / path).read_text()))):
+            yield f"{path}: {word!r}: use the field's term (ARCHITECTURE.md, \"Words we use\")"
+
+
+def crowded_folders() -> Iterator[str]:
+    counts = Counter(str(Path(path).parent) for path in files_of("*.rs", "*.py", "*.ts", "*.tsx", "*.sh"))
+    for folder, count in sorted(counts.items()):
+        if count > FOLDER_FILES_MAX and folder not in FLAT_FOLDERS:
+            yield f"{folder}: {count} source files; at most {FOLDER_FILES_MAX}: group them by subject"
+
+
 def faults(path: str, text: str) -> Iterator[str]:
     """What is wrong with one file."""
     lines = text.count("\n")
     if lines > FILE_LINES_MAX:
         yield f"{path}:1: {lines} lines; at most {FILE_LINES_MAX}: give each job a file of its own"
+    for function in FUNCTION.finditer(text):
+        if (length := function[0].count("\n") + 1) > FUNCTION_LINES_MAX:
+            yield f"{path}: {function[2]} has {length} lines; at most {FUNCTION_LINES_MAX}: give each step a function"
+    yield from unclear_names(path, re.findall(r"\w+", COMMENT_OR_TEXT.sub(" ", text)))
     if is_test(path):
         return
     for comment in comments(without_unit_tests(text)):
@@ -162,7 +204,7 @@ def main(arguments: list[str]) -> int:
     if rate > VOICES_MAX:
         found.append(f"comments: {rate:.1f} voices per 1,000 words; at most {VOICES_MAX}: --counts shows where")
     if not folders:
-        found += unknown_types(files)
+        found += [*unknown_types(files), *crowded_folders(), *script_and_adr_faults()]
         several = sorted(name for name, count in uses.items() if count > 1)
         found += [f"types: {name!r} is several types: give each a name that says which" for name in several]
         if one_word > ONE_WORD_TYPES_MAX:

@@ -23,12 +23,12 @@ use weft_mesh::NodeMesh;
 use super::datacenters::DatacenterLinks;
 use super::logging;
 use super::node::{self, DataDirLock};
-use super::role::AgentRole;
 use super::settings::dns::dns_options;
 use super::settings::http::{http_limits, http_naming, http_rates};
 use super::settings::server::rpc_max_conns;
 use super::tls::ConfiguredTls;
 use super::watch::WatchManager;
+use crate::role::agent_role::AgentRole;
 
 /// Time for a leaving node's message to spread through the gossip pool.
 const GOSSIP_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_never_ends_is_given_up() {
+    async fn a_step_that_hangs_is_abandoned_at_its_limit() {
         let limit = Duration::from_millis(5);
         let never = within_limit(limit, "waiting", std::future::pending::<()>()).await;
         assert_eq!(never, None);

@@ -31,15 +31,16 @@ use weft_proto::coordinate::Coordinate;
 use weft_proto::v1;
 use weft_server::{Server, ServerTransport};
 
-use super::client_role::{self, ViewStreams};
 use super::health_thread;
 use super::node::WAN_PORT_TAG;
-use super::role::AgentRole;
-use super::server_backend::GossipMembership;
-use super::server_discovery;
 use super::settings::gossip::wan_gossip_config;
 use super::settings::views::views_config;
 use super::tls::ConfiguredTls;
+use crate::role::agent_role::AgentRole;
+use crate::role::client_role;
+use crate::role::client_role::ViewStreams;
+use crate::role::server_backend::GossipMembership;
+use crate::role::server_discovery;
 
 /// Pause between two updates of the distances, and of the search for servers that are not in the pool.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(30);
@@ -411,7 +412,7 @@ impl DatacenterNames {
         let mut events = lan.events();
         let mut names: Option<NamedDatacenters> = None;
         let mut next = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
-        let mut asked = next.deadline();
+        let mut requested_at = next.deadline();
         loop {
             let mut is_new = false;
             tokio::select! {
@@ -419,10 +420,10 @@ impl DatacenterNames {
                 () = lan.ended() => return,
                 () = &mut next => {
                     let answer = self.ask().await;
-                    asked = tokio::time::Instant::now();
+                    requested_at = tokio::time::Instant::now();
                     let wait = match answer {
                         Ok(found) => {
-                            names.get_or_insert_default().update(found, asked);
+                            names.get_or_insert_default().update(found, requested_at);
                             is_new = true;
                             self.interval
                         }
@@ -431,10 +432,10 @@ impl DatacenterNames {
                             NAMES_RETRY
                         }
                     };
-                    next.as_mut().reset(asked + wait);
+                    next.as_mut().reset(requested_at + wait);
                 }
                 () = self.remote.missed() => {
-                    let soon = next.deadline().min(asked + NAMES_INTERVAL_MIN);
+                    let soon = next.deadline().min(requested_at + NAMES_INTERVAL_MIN);
                     next.as_mut().reset(soon);
                 }
                 _ = events.next() => {}

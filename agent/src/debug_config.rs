@@ -442,7 +442,7 @@ mod tests {
 
     /// Fields that clients read: Consul's Go client and its tests, Nomad, Terraform's provider, consul-template.
     #[test]
-    fn what_clients_read_is_there_in_consuls_forms() {
+    fn the_fields_that_clients_read_have_consuls_forms() {
         let shown = shown("");
         for (field, expected) in [
             ("ACLInitialManagementToken", json!("hidden")),

@@ -176,7 +176,7 @@ const COUNTERS: &[GossipCounter] = &[
     (
         "weft_gossip_events_heard",
         "User events received for the first time",
-        |m| m.events_heard.get(),
+        |m| m.events_received.get(),
     ),
     (
         "weft_gossip_events_late",

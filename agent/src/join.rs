@@ -9,7 +9,7 @@ use weft_config::runtime::JoinConfig;
 use weft_gossip::{Gossip, GossipError, JoinOutcome};
 
 use crate::cloud_join::JoinAddresses;
-use crate::server_discovery;
+use crate::role::server_discovery;
 
 /// Number of attempts with a short pause. Servers of one cluster usually start together.
 const QUICK_ATTEMPTS: u32 = 20;

@@ -5,8 +5,6 @@
 
 mod activation;
 mod agent;
-mod authority_transport;
-mod client_role;
 pub mod cloud_join;
 mod coordinate_reporter;
 mod datacenters;
@@ -18,13 +16,8 @@ mod health_thread;
 mod hostnames;
 mod in_process_request;
 mod join;
-mod leadership;
-mod log_file;
-mod log_line;
-mod log_stdout;
 pub mod logging;
 mod memory;
-mod monitor;
 mod node;
 mod observation_reporter;
 mod offline;
@@ -33,8 +26,6 @@ mod process_control;
 pub mod proxy_process;
 mod replication;
 mod role;
-mod server_backend;
-mod server_discovery;
 mod service_manager;
 mod settings;
 mod tls;
@@ -239,7 +230,7 @@ struct AgentSignals {
 async fn serve(
     parts: &Arc<RunningAgent>,
     process: &Arc<AgentProcess>,
-    asked: &mut tokio::sync::mpsc::Receiver<StopRequest>,
+    stop_requests: &mut tokio::sync::mpsc::Receiver<StopRequest>,
     mut signals: AgentSignals,
     goodbye: impl Future<Output = ()>,
 ) -> ExitCode {
@@ -257,7 +248,7 @@ async fn serve(
                 Ok(()) => tracing::info!("configuration reloaded"),
                 Err(why) => tracing::error!(reason = %why, "reload refused, the old configuration stays in force"),
             },
-            Some(StopRequest::Stop { left }) = asked.recv() => {
+            Some(StopRequest::Stop { left }) = stop_requests.recv() => {
                 tracing::info!(left, "stopping on request of the API");
                 parts.end_proxies();
                 goodbye.await;

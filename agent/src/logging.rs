@@ -3,6 +3,11 @@
 //! Owns: the outputs, and the level and its change at run time.
 //! Never: decides what is logged, or how a line looks.
 
+pub(crate) mod log_file;
+pub(crate) mod log_line;
+pub(crate) mod log_stdout;
+pub(crate) mod monitor;
+
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -14,10 +19,10 @@ use weft_config::runtime::LogConfig;
 use weft_http::LogLines;
 use weft_proto::clock::Clock;
 
-use super::log_file::LogFile;
-use super::log_line::{LogLineFormat, level_name};
-use super::log_stdout::BoundedOutput;
-use super::monitor::{LogMonitors, MonitorLayer};
+use self::log_file::LogFile;
+use self::log_line::{LogLineFormat, level_name};
+use self::log_stdout::BoundedOutput;
+use self::monitor::{LogMonitors, MonitorLayer};
 
 type SubscriberRegistry = tracing_subscriber::Registry;
 type LevelHandle = reload::Handle<EnvFilter, SubscriberRegistry>;

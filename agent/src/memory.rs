@@ -177,7 +177,7 @@ Anonymous: 0 kB
 ";
 
     #[test]
-    fn only_what_our_file_still_holds_is_let_go() {
+    fn only_unmodified_pages_of_the_program_are_released() {
         let range = |start, end| AddressRange { start, end };
         let expected = [
             range(0x1000, 0x2000),

@@ -21,8 +21,8 @@ use weft_proto::v1;
 /// Interval of the regular reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest time between a report and the next one with news, such as tapped requests. It is also the interval at which
-/// the mesh is checked for them, and whether the proxies work by the requested index.
-const NEWS_INTERVAL: Duration = Duration::from_millis(500);
+/// the mesh is checked for them, and whether the proxies use the requested index.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the mesh is checked for failed requests.
 const FAILURES_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed report.
@@ -125,20 +125,20 @@ impl ObservationReporter {
                 schedule.reported(self.clock.monotonic());
                 if !has_arrived {
                     tokio::time::sleep(RETRY_PAUSE).await;
-                    schedule.has_news = true;
+                    schedule.has_updates = true;
                 }
                 continue;
             }
-            let is_waiting = is_settling || schedule.has_news || !demand.taps.is_empty();
+            let is_waiting = is_settling || schedule.has_updates || !demand.taps.is_empty();
             let wait = match is_waiting {
-                true => NEWS_INTERVAL,
-                false => schedule.rest(now).clamp(NEWS_INTERVAL, FAILURES_INTERVAL),
+                true => UPDATE_INTERVAL,
+                false => schedule.rest(now).clamp(UPDATE_INTERVAL, FAILURES_INTERVAL),
             };
             tokio::select! {
                 changed = demands.changed() => if changed.is_err() {
                     return;
                 },
-                () = findings.changed.notified() => schedule.has_news = true,
+                () = findings.changed.notified() => schedule.has_updates = true,
                 () = tokio::time::sleep(wait) => {}
             }
         }
@@ -237,13 +237,13 @@ impl ReportReceiver {
     }
 }
 
-/// When reports are due, apart from the one after which the proxies work by the requested index.
+/// When reports are due, apart from the one after which the proxies use the requested index.
 #[derive(Default)]
 struct ReportSchedule {
     /// When the last report was made, on the monotonic clock.
     last: Option<Duration>,
     /// There are other findings since then, or it did not arrive.
-    has_news: bool,
+    has_updates: bool,
     /// When a failed request last caused an early report.
     hurried: Option<Duration>,
 }
@@ -256,21 +256,21 @@ impl ReportSchedule {
         };
         let elapsed = now.saturating_sub(last);
         (is_regular && elapsed >= REPORT_INTERVAL)
-            || ((has_requests || self.has_news) && elapsed >= NEWS_INTERVAL)
+            || ((has_requests || self.has_updates) && elapsed >= UPDATE_INTERVAL)
     }
 
     /// The first failed request is reported early; while there are many, the regular reports have them.
     fn note_failure(&mut self, now: Duration) {
         let has_hurried = |at| now.saturating_sub(at) < REPORT_INTERVAL;
         if !self.hurried.is_some_and(has_hurried) {
-            (self.hurried, self.has_news) = (Some(now), true);
+            (self.hurried, self.has_updates) = (Some(now), true);
         }
     }
 
     fn reported(&mut self, now: Duration) {
         *self = Self {
             last: Some(now),
-            has_news: false,
+            has_updates: false,
             hurried: self.hurried,
         };
     }
@@ -401,7 +401,7 @@ mod tests {
             let due = due.map(|demand| schedule.is_due(at(now), demand, has_requests));
             assert_eq!(due, expected, "{now}");
         }
-        schedule.has_news = true;
+        schedule.has_updates = true;
         assert!(schedule.is_due(at(1_500), &regular, false));
         schedule.reported(at(2_000));
         schedule.note_failure(at(3_000));

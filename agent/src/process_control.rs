@@ -35,13 +35,13 @@ impl AgentProcess {
         load: LoadConfig,
         manager: Arc<ServiceManager>,
     ) -> (Arc<Self>, mpsc::Receiver<StopRequest>) {
-        let (asked, receiver) = mpsc::channel(1);
+        let (stop_requests, receiver) = mpsc::channel(1);
         (
             Arc::new(Self {
                 load_config: load,
                 manager,
                 parts: OnceLock::new(),
-                stop_requests: asked,
+                stop_requests,
                 reloading: Mutex::new(()),
             }),
             receiver,

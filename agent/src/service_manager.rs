@@ -172,11 +172,11 @@ impl ServiceManager {
 
     /// Sends a notification from another thread and with a timeout, because the service manager may not be reading its
     /// socket.
-    async fn notify(&self, news: ManagerNotification) {
+    async fn notify(&self, notification: ManagerNotification) {
         if !self.listens {
             return;
         }
-        let sent = tokio::task::spawn_blocking(move || send(&news));
+        let sent = tokio::task::spawn_blocking(move || send(&notification));
         match tokio::time::timeout(NOTIFY_TIMEOUT, sent).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(cause))) => {
@@ -197,8 +197,8 @@ fn spawn_until(stop: &CancellationToken, work: impl Future<Output = ()> + Send +
     tokio::spawn(async move { stop.run_until_cancelled(work).await });
 }
 
-fn send(news: &ManagerNotification) -> std::io::Result<()> {
-    match news {
+fn send(notification: &ManagerNotification) -> std::io::Result<()> {
+    match notification {
         ManagerNotification::Ready(status) => {
             sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(status)])
         }
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_does_not_answer_shows_no_sign_of_life() {
+    async fn an_unresponsive_api_sends_no_watchdog_ping() {
         let manager = manager();
         let time_limit = Duration::from_secs(30);
         let attend = manager.watchdog(time_limit, std::future::pending);

@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_servers_speak_on_the_server_port_even_without_verify_server_hostname() {
+    async fn only_servers_are_accepted_on_the_server_port_even_without_verify_server_hostname() {
         use CertKind::{Client, Server};
         assert_eq!(meet(Server, Server).await, (true, true));
         assert_eq!(meet(Client, Server).await, (true, false));

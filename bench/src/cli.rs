@@ -81,7 +81,7 @@ struct BenchArguments {
     /// Path of weft-proxy's example `pair` [default: examples/pair beside this program].
     #[arg(long)]
     pair: Option<PathBuf>,
-    /// Print the table only: write no file to results/, and append nothing to RESULTS.md.
+    /// Print the table only: write no file to results/.
     #[arg(long)]
     no_save: bool,
 }
@@ -346,12 +346,12 @@ impl BenchmarkRunner<'_> {
             BenchmarkGroup::Views,
         ];
         for what in rows {
-            let asked = match what {
+            let request = match what {
                 BenchmarkGroup::Views => agents::has_views(system.kind) && self.wants(what),
                 BenchmarkGroup::Audit => system.kind == SystemKind::Weft && self.wants(what),
                 _ => system.kind.has_catalog() && self.wants(what),
             };
-            if !asked {
+            if !request {
                 continue;
             }
             let system = &BenchSystem {
@@ -416,13 +416,13 @@ impl BenchmarkRunner<'_> {
             BenchmarkGroup::Members,
             BenchmarkGroup::Proxies,
         ] {
-            let asked = match what {
+            let request = match what {
                 BenchmarkGroup::Start | BenchmarkGroup::Restart | BenchmarkGroup::Failover => {
                     self.wants(what)
                 }
                 _ => system.kind == SystemKind::Weft && self.arguments.what.contains(&what),
             };
-            if !asked {
+            if !request {
                 continue;
             }
             let mut found =

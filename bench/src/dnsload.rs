@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_is_as_rfc_1035_says() {
+    fn a_question_follows_rfc_1035() {
         let packet = question("a.bc", 33);
         assert_eq!(packet[12..], [1, b'a', 2, b'b', b'c', 0, 0, 33, 0, 1]);
         assert_eq!(packet[4..6], [0, 1]);

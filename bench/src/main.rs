@@ -1,7 +1,7 @@
 //! The benchmark harness: runs weft, Consul, etcd and other proxies alternately on this machine. Each row of the
 //! results is the cost of one operation.
 //!
-//! Owns: starting and stopping its own servers, the load generator, the figures and `RESULTS.md`.
+//! Owns: starting and stopping its own servers, the load generator and the figures.
 //! Never: connects to anything but loopback addresses, runs without limits of count and time, or stops a process that
 //! it did not start.
 #![forbid(unsafe_code)]

@@ -1,10 +1,9 @@
-//! Writes the results: a table on standard output, a JSON file, and a new section at the end of `RESULTS.md`.
+//! Writes the results: a table on standard output, and a JSON file with all samples.
 //!
 //! Owns: the figures that a row shows, and the ratio to the reference system. Never: measures, or omits a failed row.
 
 use std::fmt::Write as _;
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -291,35 +290,15 @@ impl BenchmarkRun {
         })
     }
 
-    /// Writes `results/DATE-COMMIT.json` and appends a section to `RESULTS.md`, both in `folder`.
+    /// Writes `results/DATE-COMMIT.json` in `folder`.
     pub(crate) fn save(&self, folder: &Path) -> Result<()> {
         let results = folder.join("results");
         fs::create_dir_all(&results)?;
         let name = format!("{}-{}.json", self.date.replace(':', ""), self.commit);
         fs::write(results.join(&name), format!("{:#}\n", self.to_json()))
-            .with_context(|| name.clone())?;
-        let path = folder.join("RESULTS.md");
-        let fresh = !path.exists();
-        let mut file = File::options().create(true).append(true).open(&path)?;
-        if fresh {
-            file.write_all(HEAD.as_bytes())?;
-        }
-        file.write_all(self.to_markdown().as_bytes())?;
-        Ok(())
+            .with_context(|| name.clone())
     }
 }
-
-/// Start of a new `RESULTS.md`.
-const HEAD: &str = "# Benchmark results
-
-Each subject has one table, of its newest run. A run adds its table at the end of this file: put it in the place of its
-subject's table. Earlier runs are in git's history, and `results/` has every sample.
-
-* All systems and the load generator share the machine, and the systems take turns within each round. So compare by **CPU per
-  operation**, which counts all server processes; rates and latencies also show what else ran on the machine.
-* \"Times better\" above 1 means that weft, or the program in the row, is better than the one in the heading.
-
-";
 
 fn number(value: f64, digits: usize) -> String {
     let text = format!("{value:.digits$}");

@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_ends_where_its_head_says() {
+    fn a_response_ends_at_the_length_in_its_head() {
         let mut state = None;
         let first = b"HTTP/1.1 200 OK\r\nX-Consul-Index: 7\r\nContent-Length: 4\r\n\r\nab";
         assert_eq!(take(first, &mut state).unwrap(), None);

@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_request_can_satisfy_allows_no_connection() {
+    fn an_intention_with_permissions_allows_no_tcp_connection() {
         let l7 = r#"[{"Name":"web","Permissions":[{"Action":"allow","HTTP":{"PathPrefix":"/"}}]},{"Name":"*","Action":"allow"}]"#;
         check(
             &[("db", l7)],

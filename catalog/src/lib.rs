@@ -15,6 +15,7 @@
 pub mod acl;
 mod apply;
 pub mod canary;
+mod changed_records;
 pub mod config_entry;
 mod digest;
 mod exported_entry;
@@ -32,11 +33,8 @@ mod preview;
 pub mod re2;
 mod read;
 pub mod record;
-mod record_change;
-mod record_changes;
 mod refusal;
 pub mod request_conditions;
-mod row_changes;
 mod rows;
 mod service_instance;
 pub mod snapshot;
@@ -66,14 +64,14 @@ pub use apply::{
     NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
     REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, required_cluster_version,
 };
+pub use changed_records::change::{AclRecordChange, RecordAction, RecordChange};
+pub use changed_records::probe::RecordProbe;
 pub use hub::{HubStats, TopicWatch, WatchHub, WatchProbe};
 pub use read::destination::DestinationService;
 pub use read::mesh_ca::without_keys as mesh_ca_without_keys;
 pub use read::txn::is_read;
 pub use read::{IndexedResult, StateReader};
 pub use record::{HASH_FORM, RestoreError, SnapshotRecord};
-pub use record_change::{AclRecordChange, RecordAction, RecordChange};
-pub use record_changes::RecordProbe;
 pub use service_instance::{InstanceHealth, InstanceHealthRef, ServiceInstance};
 pub use state::{CatalogState, RowCounts, SessionDeadline};
 pub use topics::{

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn an_invalid_query_gets_its_error() {
         let check = |change: &dyn Fn(&mut PreparedQuery), reason: &str, text: &str| {
             let mut query = template("q", "web", "");
             change(&mut query);

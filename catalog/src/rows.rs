@@ -17,13 +17,13 @@ use bytes::Bytes;
 use imbl::OrdSet;
 use weft_proto::v1;
 
+use crate::changed_records::rows::ChangedRows;
 use crate::config_entry::{Kind, ParsedConfigEntry, chain};
 use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
 use crate::mesh;
 use crate::mesh::address::NUMBER_MAX;
 use crate::prepared_query_name;
-use crate::row_changes::ChangedRows;
 use crate::state::{CatalogState, MESH_CA_KEY};
 use crate::topics::{TableTopic, TouchedTopics, WatchTopic};
 

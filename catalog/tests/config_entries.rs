@@ -43,11 +43,11 @@ impl Log {
 
     /// Writes an entry that must be refused with this reason and text, and checks that nothing changed.
     #[track_caller]
-    fn refused(&mut self, text: &str, reason: &str, words: &str) {
+    fn refused(&mut self, text: &str, reason: &str, expected: &str) {
         let before = self.entries();
         let refusal = self.set(text).unwrap_err();
         assert_eq!(
-            (refusal.reason.as_str(), refusal.message.contains(words)),
+            (refusal.reason.as_str(), refusal.message.contains(expected)),
             (reason, true),
             "{refusal:?}"
         );
@@ -181,7 +181,7 @@ fn the_state_of_a_certificate_is_apart_from_its_entry() {
 }
 
 #[test]
-fn compare_and_set_asks_for_the_index() {
+fn compare_and_set_needs_the_current_index() {
     let mut log = Log::default();
     let at = |text: &str, modify_index| v1::ConfigEntry {
         modify_index,
@@ -390,15 +390,15 @@ fn chains_have_a_length() {
         log.ok(&redirect(at));
         log.ok(&split(at));
     }
-    let words = "after each other: lead there directly";
-    log.refused(&redirect(32), "config.chain.too_long", words);
-    log.refused(&split(32), "config.chain.too_long", words);
+    let expected = "after each other: lead there directly";
+    log.refused(&redirect(32), "config.chain.too_long", expected);
+    log.refused(&split(32), "config.chain.too_long", expected);
     log.ok(&redirect(40));
 }
 
 /// The number of affected chains is limited, because every replica follows all of them for one change.
 #[test]
-fn what_one_change_may_affect_has_a_width() {
+fn the_number_of_chains_that_one_change_affects_is_limited() {
     let mut log = Log::default();
     let defaults = r#"{"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#;
     log.ok(defaults);

@@ -295,7 +295,7 @@ fn the_status_of_a_gateway_follows_what_it_depends_on() {
 }
 
 #[test]
-fn what_is_bound_to_a_gateway_is_shown_as_consul_shows_it() {
+fn gateway_services_are_shown_as_in_consul() {
     let mut world = World::default();
     world.write(r#"{"Kind":"proxy-defaults","Config":{"protocol":"http"}}"#);
     world.write(

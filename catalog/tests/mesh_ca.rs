@@ -54,7 +54,7 @@ fn row(state: &CatalogState) -> v1::MeshCa {
 }
 
 #[test]
-fn it_is_replaced_only_by_who_knew_it_and_indexes_move_with_what_changed() {
+fn the_ca_is_replaced_only_at_its_index_and_indexes_follow_changes() {
     let mut catalog = Catalog::new();
     let first = ca(vec![root("a", true)], "{}");
     assert_eq!(
@@ -126,7 +126,7 @@ fn it_is_replaced_only_by_who_knew_it_and_indexes_move_with_what_changed() {
 }
 
 #[test]
-fn what_is_no_ca_is_refused() {
+fn an_invalid_ca_is_refused() {
     let mut catalog = Catalog::new();
     let two = ca(vec![root("a", true), root("b", true)], "{}");
     let none = ca(vec![root("a", false)], "{}");

@@ -258,7 +258,7 @@ fn only_changed_rows_get_a_new_index_and_wake_readers() {
 }
 
 #[test]
-fn what_a_peer_may_not_send_changes_nothing() {
+fn an_invalid_import_changes_nothing() {
     let east = east();
     let mut west = west_of(&east);
     let before = imported_services(west.state(), "east");

@@ -83,7 +83,7 @@ fn template(id: &str, name: &str) -> v1::PreparedQuery {
 }
 
 #[test]
-fn who_was_judged_for_another_name_changes_nothing() {
+fn a_command_authorized_for_another_name_changes_nothing() {
     let mut log = Log::default();
     log.run(Verb::Create, query("q1", "mine")).unwrap();
     for verb in [Verb::Update, Verb::Delete] {
@@ -224,15 +224,15 @@ fn the_healthy_with_the_right_tags_and_metadata_are_selected() {
         &[("c1", "passing"), ("c2", "critical")],
     );
     let check = |change: &dyn Fn(&mut v1::PreparedQuery), expected: &[&str]| {
-        let mut asked = query("q", "q");
-        change(&mut asked);
+        let mut request = query("q", "q");
+        change(&mut request);
         let trace = ReadTrace::off();
         let reader = log.catalog.state().read(&trace);
-        let nodes: Vec<_> = select(&reader, &asked)
+        let nodes: Vec<_> = select(&reader, &request)
             .iter()
             .map(|row| row.node.name.clone())
             .collect();
-        assert_eq!(nodes, expected, "{asked:?}");
+        assert_eq!(nodes, expected, "{request:?}");
     };
     let texts = |all: &[&str]| {
         all.iter()

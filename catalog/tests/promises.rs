@@ -143,7 +143,7 @@ const YES: outcome::Result = outcome::Result::Applied(true);
 const NO: outcome::Result = outcome::Result::Applied(false);
 
 #[test]
-fn what_changes_nothing_wakes_nobody() {
+fn a_write_without_effect_wakes_no_watcher() {
     let mut log = Log::new();
     log.register("n1", "passing");
     log.kv(KvVerb::Set, "a", "x", "");
@@ -326,7 +326,7 @@ fn time_never_runs_back() {
 }
 
 #[test]
-fn refusals_say_what_consul_says() {
+fn refusals_have_consuls_texts() {
     let mut log = Log::new();
     let check = v1::Check {
         id: "c".into(),

@@ -121,7 +121,7 @@ fn a_view_answers_what_the_full_state_answers() {
 }
 
 #[test]
-fn a_change_wakes_those_who_read_from_the_view() {
+fn a_change_wakes_the_readers_of_the_view() {
     let mut woken = 0;
     for seed in 1..=15_u64 {
         let mut rng = CommandRng(seed.wrapping_mul(0x0005_deec_e66d));
@@ -207,7 +207,7 @@ fn a_view_of_a_peer_answers_what_is_imported() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn a_frame_that_does_not_match_the_view_is_refused() {
     let mut catalog = Catalog::new();
     let mut rng = CommandRng(7);
     let expressions = TemplateRegexCache::default();

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn on_off_flags_take_gos_words() {
+    fn boolean_flags_accept_gos_spellings() {
         for (word, expected) in [
             ("--recurse", true),
             ("--recurse=1", true),

@@ -173,9 +173,9 @@ mod tests {
 
     #[test]
     fn changes_are_lines_in_their_order() {
-        let change = |index: u64, who: &str| {
+        let change = |index: u64, identity: &str| {
             json!({"Index": index, "AtMillis": 1_800_000_000_000 + index, "Kind": "check", "Name": "db", "Node": "n1",
-                "AccessorID": "4e1f", "Who": who, "Summary": "db is critical"})
+                "AccessorID": "4e1f", "Who": identity, "Summary": "db is critical"})
         };
         let page = json!({"Changes": [change(9, ""), change(7, "ops"), change(3, "")]});
         let lines = newest_last(&page, 1_800_000_000_007).into_iter();

@@ -94,16 +94,16 @@ impl ChildProcess {
         &mut self,
         signals: &mut ForwardedSignals,
     ) -> Result<(u8, bool), CliFailure> {
-        let mut asked_to_stop = false;
+        let mut is_stopping = false;
         loop {
             tokio::select! {
                 status = self.process.wait() => {
                     let status = status.map_err(|error| CliFailure::new(CliExit::Internal, format!("waiting failed: {error}")))?;
                     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-                    return Ok((code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1), asked_to_stop));
+                    return Ok((code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1), is_stopping));
                 }
                 signal = signals.next() => {
-                    asked_to_stop |= stop_signal_name(signal).is_some();
+                    is_stopping |= stop_signal_name(signal).is_some();
                     if !(self.receives_terminal_signals && is_terminal_signal(signal)) {
                         self.signal(signal);
                     }
@@ -139,17 +139,17 @@ impl ChildProcess {
     }
 }
 
-fn command(words: &[String], shell: bool) -> Command {
+fn command(args: &[String], shell: bool) -> Command {
     let mut command;
     if shell {
         let named = std::env::var("SHELL")
             .ok()
             .filter(|shell| !shell.is_empty());
         command = Command::new(named.as_deref().unwrap_or(SHELL));
-        command.arg("-c").arg(words.join(" "));
+        command.arg("-c").arg(args.join(" "));
     } else {
-        command = Command::new(&words[0]);
-        command.args(&words[1..]);
+        command = Command::new(&args[0]);
+        command.args(&args[1..]);
     }
     command
 }

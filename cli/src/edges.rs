@@ -214,7 +214,7 @@ fn figure_headers() -> Vec<String> {
 fn figure_cells(edge: &Value) -> Vec<String> {
     let number = |name: &str| edge[name].as_f64().unwrap_or_default();
     let has_requests = number("Requests") > 0.0;
-    let if_asked = |text: String| match has_requests {
+    let if_has_requests = |text: String| match has_requests {
         true => text,
         false => "-".to_owned(),
     };
@@ -223,8 +223,8 @@ fn figure_cells(edge: &Value) -> Vec<String> {
         .map(|(reason, count)| format!("{reason}={count}"))
         .collect();
     vec![
-        if_asked(format!("{:.1}", number("RequestsPerSecond"))),
-        if_asked(format!(
+        if_has_requests(format!("{:.1}", number("RequestsPerSecond"))),
+        if_has_requests(format!(
             "{:.1}%",
             100.0 * number("Failures") / number("Requests").max(1.0)
         )),

@@ -121,7 +121,7 @@ Sources = [{ Name = \"web\", Action = \"allow\" }]
     }
 
     #[test]
-    fn what_is_printed_is_read_as_it_was() {
+    fn printed_hcl_parses_to_the_same_value() {
         let permission = |path: &str| json!({"Action": "allow", "HTTP": {"PathPrefix": path, "Methods": ["GET", "PUT"]}});
         let permissions: Vec<Value> = ["/a", "/b\"\\", "/${c", "/é\n"].map(permission).into();
         let value = json!({

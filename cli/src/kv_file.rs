@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_exported_can_be_imported() {
+    fn an_export_can_be_imported() {
         let pair = json!({"Key": "a \"b\"", "Flags": 5, "Value": "b25l"});
         let text = format!("[{}]", entry_text(&pair));
         let want = ("a \"b\"".to_owned(), 5, b"one".to_vec());
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_api_prints_is_read_too_in_each_encoding_that_is_marked() {
+    fn api_output_is_imported_in_each_marked_encoding() {
         let text = r#"[{"LockIndex":0,"Key":"ä","Flags":5,"Value":"b25l","CreateIndex":7,"ModifyIndex":7},
             {"KEY":"d/","value":null}]"#;
         let want = [

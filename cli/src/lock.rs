@@ -160,12 +160,12 @@ async fn renew_session(client: &AgentHttpClient, session: &str) -> CliFailure {
     let mut pause = SESSION_TTL / 2;
     loop {
         tokio::time::sleep(pause).await;
-        let asked = Instant::now();
-        let limit = deadline.min(asked + RENEWAL_LIMIT);
+        let requested_at = Instant::now();
+        let limit = deadline.min(requested_at + RENEWAL_LIMIT);
         let failure = match tokio::time::timeout_at(limit, client.put(&path, &[], "")).await {
             Ok(Ok(_)) => {
                 // The TTL may have started when the request was sent.
-                deadline = asked + SESSION_TTL;
+                deadline = requested_at + SESSION_TTL;
                 pause = SESSION_TTL / 2;
                 continue;
             }

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_comes_first() {
+    fn missing_features_are_listed_first() {
         let all = found(&[
             ("/v1/agent/self", json!({"Config": {"Version": "1.8.7"}})),
             (

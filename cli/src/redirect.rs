@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_networks_say_nothing_else_to_the_packet_filter() {
+    fn names_and_networks_cannot_inject_rules() {
         assert_eq!(table_name("web-1;drop"), "weft_web_1_3bdrop");
         assert_eq!(cidr("10.0.0.0/8").as_deref(), Ok("10.0.0.0/8"));
         assert_eq!(cidr("::1").as_deref(), Ok("::1"));

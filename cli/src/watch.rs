@@ -101,16 +101,16 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
     let mut backoff = WatchBackoff::new(u64::from(std::process::id()));
     let mut answered = false;
     loop {
-        let asked = tokio::select! {
-            asked = poll_watch(&client, &mut follower) => asked,
+        let result = tokio::select! {
+            result = poll_watch(&client, &mut follower) => result,
             _ = signals.stop_requested() => return Ok(()),
         };
-        match asked {
-            Ok(news) => {
+        match result {
+            Ok(update) => {
                 answered = true;
                 backoff.reset();
-                if let Some(news) = news
-                    && handle_change(args, &news, &mut signals).await? == AfterHandler::Stop
+                if let Some(update) = update
+                    && handle_change(args, &update, &mut signals).await? == AfterHandler::Stop
                 {
                     return Ok(());
                 }
@@ -168,18 +168,18 @@ enum AfterHandler {
 
 async fn handle_change(
     args: &WatchArgs,
-    news: &WatchUpdate,
+    update: &WatchUpdate,
     signals: &mut ForwardedSignals,
 ) -> Result<AfterHandler, CliFailure> {
     if args.handler().is_empty() {
-        output::bytes(&indented(&news.json)?)?;
+        output::bytes(&indented(&update.json)?)?;
         return Ok(AfterHandler::Stop);
     }
-    let index = news.index.to_string();
+    let index = update.index.to_string();
     let mut child = ChildProcess::start(ChildCommand {
         arguments: args.handler(),
         shell: args.shell,
-        input: ChildInput::Data(format!("{}\n", news.json).into()),
+        input: ChildInput::Data(format!("{}\n", update.json).into()),
         env: &[("CONSUL_INDEX", &index), ("WEFT_INDEX", &index)],
     })?;
     match child.run(signals).await? {

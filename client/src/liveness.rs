@@ -76,15 +76,18 @@ impl ServerLiveness {
         // Run in a task of its own: if the first caller gives up, the others still wait for the result.
         let probing = tokio::spawn(async move {
             let answered = tokio::time::timeout(PROBE_LIMIT, pulse.send_probe()).await;
-            let lives = answered.unwrap_or(false);
+            let is_alive = answered.unwrap_or(false);
             let mut state = pulse.state.lock();
             state.probe = None;
-            if lives {
+            if is_alive {
                 state.last_response = Instant::now();
             }
-            lives
+            is_alive
         });
-        let probe = probing.map(|lives| lives.unwrap_or(false)).boxed().shared();
+        let probe = probing
+            .map(|is_alive| is_alive.unwrap_or(false))
+            .boxed()
+            .shared();
         state.probe = Some(probe.clone());
         probe
     }

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_says_of_a_node_is_read_like_the_catalog() {
+    fn a_servers_rows_of_a_node_are_read_like_the_catalog() {
         let mirror = NodeCache::default();
         mirror.take("C1", reply(10, &["web", "db"]));
         let state = mirror.state();
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn news_wakes_who_waits_for_the_node() {
+    fn an_update_wakes_the_watchers_of_the_node() {
         let mirror = NodeCache::default();
         mirror.take("c1", reply(10, &["web"]));
         let trace = ReadTrace::on();

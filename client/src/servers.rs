@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn who_fails_goes_to_the_end_and_who_stays_keeps_its_place() {
+    fn a_failed_server_moves_to_the_end_and_the_others_keep_their_order() {
         let mut list = ServerOrder::new(1);
         assert_eq!(list.set(&servers(&["a", "b", "c"])), []);
         let first = list.order()[0].clone();

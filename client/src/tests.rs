@@ -240,7 +240,7 @@ async fn a_server_of_an_earlier_version_gets_each_read_by_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_not_executed_goes_to_another_server() {
+async fn an_unexecuted_request_goes_to_another_server() {
     for manner in [
         ServerBehaviour::Away,
         ServerBehaviour::Stops,
@@ -257,7 +257,7 @@ async fn what_was_not_executed_goes_to_another_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_may_have_been_executed_is_sent_again_only_when_that_is_safe() {
+async fn a_request_with_an_unknown_outcome_is_repeated_only_if_idempotent() {
     let (client, net) = world(&[ServerBehaviour::HangsUp, ServerBehaviour::Answers]);
     let error = write(&client).await.unwrap_err();
     assert!(matches!(error, ServerCallError::Unknown(_)), "{error:?}");
@@ -313,7 +313,7 @@ async fn a_server_that_is_only_slow_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_lost_its_leader_is_left_and_its_word_stands_if_no_other_has_one() {
+async fn a_server_without_a_leader_is_left_and_its_response_stands_if_no_other_has_one() {
     let (client, net) = world(&[ServerBehaviour::LosesLeader, ServerBehaviour::Answers]);
     // The write may have been executed, so it is not retried, but the next call goes to another server.
     write(&client).await.unwrap();

@@ -222,13 +222,13 @@ impl FuzzedApi {
     }
 
     async fn check_anonymous(&self, request: Request<Bytes>, text: &str) {
-        let (before, calls) = (self.contents(), self.cluster.asked.lock().len());
+        let (before, calls) = (self.contents(), self.cluster.requests.lock().len());
         // A prepared query may have a token of its own, for all who know its name.
         let may_show = request.uri().path().ends_with("/execute");
         let response = self.send(request).await;
         assert!(before.equals(&self.contents()), "without a token: {text}");
         assert_eq!(
-            self.cluster.asked.lock().len(),
+            self.cluster.requests.lock().len(),
             calls,
             "without a token: {text}"
         );

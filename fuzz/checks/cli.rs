@@ -24,8 +24,8 @@ pub fn command_line(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
     };
-    let words = std::iter::once("weft").chain(text.split('\n'));
-    let argv: Vec<String> = words.map(str::to_owned).collect();
+    let args = std::iter::once("weft").chain(text.split('\n'));
+    let argv: Vec<String> = args.map(str::to_owned).collect();
     COMMAND.with_borrow_mut(|command| {
         let normal = normalize_flags(command, argv);
         assert_eq!(normalize_flags(command, normal.clone()), normal);

@@ -31,12 +31,12 @@ const SECRET: char = '\u{a7}';
 /// with nothing left over that could be another request.
 pub fn head(bytes: &[u8]) {
     // An answer is read by the same rules; nothing is asked of it but to come to an end.
-    let asked = weft_proxy::http::head::RequestSummary {
+    let summary = weft_proxy::http::head::RequestSummary {
         head: false,
         upgrade: false,
         chunks: true,
     };
-    let _ = ResponseHead::default().parse(bytes, asked);
+    let _ = ResponseHead::default().parse(bytes, summary);
     let mut head = RequestHead::default();
     let Ok(Some(length)) = head.parse(bytes) else {
         return;

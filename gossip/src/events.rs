@@ -183,8 +183,8 @@ impl UserEventLog {
     /// A checksum of the events part that this member would send.
     pub(crate) fn digest(&self) -> u64 {
         let skipped = self.received.len().saturating_sub(HANDED_OVER_MAX);
-        let heard = self.received.keys().skip(skipped);
-        heard.fold(self.time, |sum, (time, id)| {
+        let received = self.received.keys().skip(skipped);
+        received.fold(self.time, |sum, (time, id)| {
             sum.wrapping_add(fnv1a(id) ^ *time)
         })
     }
@@ -196,13 +196,13 @@ impl UserEventLog {
         UserEventState {
             time: self.time,
             events: events
-                .map(|((time, id), heard)| AgedUserEvent {
+                .map(|((time, id), received)| AgedUserEvent {
                     event: UserEvent {
                         id: *id,
                         time: *time,
-                        body: heard.body.clone(),
+                        body: received.body.clone(),
                     },
-                    age_ms: u64::try_from(self.now_ms.saturating_sub(heard.at_ms)).unwrap_or(0),
+                    age_ms: u64::try_from(self.now_ms.saturating_sub(received.at_ms)).unwrap_or(0),
                 })
                 .collect(),
         }

@@ -152,8 +152,8 @@ impl MemberTable {
         }
         let known = self.records.get(&peer.id);
         let was_active = known.is_some_and(|r| r.member.status.is_active());
-        let same_life = known.is_some_and(|r| r.peer == *peer);
-        if was_active && same_life {
+        let is_same_incarnation = known.is_some_and(|r| r.peer == *peer);
+        if was_active && is_same_incarnation {
             return;
         }
         let flaps = known.is_some_and(|r| {
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_leave_or_down_does_not_touch_a_newer_life() {
+    fn a_stale_leave_or_down_does_not_touch_a_newer_incarnation() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 2));
         table.leave(NOW, &[1; 16], 1, false);
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn pruned_lives_stay_away_until_they_are_seen_alive() {
+    fn pruned_members_stay_away_until_they_are_seen_alive() {
         let mut table = MemberTable::default();
         table.mark_up(NOW, &peer(1, "a", 1));
         assert!(

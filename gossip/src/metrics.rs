@@ -111,7 +111,7 @@ pub struct GossipMetrics {
     /// User events refused by this node: too large, or too many at a time.
     pub events_refused: AtomicMetric,
     /// User events received, this node's own included.
-    pub events_heard: AtomicMetric,
+    pub events_received: AtomicMetric,
     /// Gauge: highest Lamport time of a user event.
     pub event_time: AtomicMetric,
     /// User events dropped because they were too old to be recognized as duplicates.

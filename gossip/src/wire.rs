@@ -261,7 +261,7 @@ impl CodecState {
 
     /// Whether an accusation is new: only the first few accusers of each incarnation of a suspect count.
     fn record_accusation_if_new(&mut self, accusation: &Accusation) -> bool {
-        let life = (accusation.incarnation, accusation.swim_incarnation);
+        let incarnations = (accusation.incarnation, accusation.swim_incarnation);
         if accusation.id == self.own.id {
             // For this node only; the sender repeats it until we have refuted.
             return accusation.incarnation == self.own.incarnation;
@@ -269,10 +269,12 @@ impl CodecState {
         let mut against = self
             .accused
             .range((accusation.id, [0; 16])..=(accusation.id, [0xff; 16]));
-        let accusers = against.clone().filter(|(_, (known, _))| *known == life);
+        let accusers = against
+            .clone()
+            .filter(|(_, (known, _))| *known == incarnations);
         if accusers.count() >= ACCUSERS_MAX
             || against.any(|((_, by), (known, _))| {
-                *known > life || (*by == accusation.by && *known == life)
+                *known > incarnations || (*by == accusation.by && *known == incarnations)
             })
             || self.accused.len() >= ACCUSATIONS_MAX
             || !self.known.contains(&accusation.id)
@@ -280,7 +282,7 @@ impl CodecState {
             return false;
         }
         self.accused
-            .insert((accusation.id, accusation.by), (life, self.now));
+            .insert((accusation.id, accusation.by), (incarnations, self.now));
         true
     }
 

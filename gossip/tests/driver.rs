@@ -205,10 +205,10 @@ async fn the_known_file_leads_back_after_a_restart_elsewhere() {
         std::fs::read_to_string(&path).is_ok_and(|text| text.contains(&seed))
     })
     .await;
-    let (was, life) = (b.bound(), b.local().incarnation);
+    let (was, incarnation) = (b.bound(), b.local().incarnation);
     b.shutdown().await;
     let b = start(with_file(&path)).await;
-    assert!(b.local().incarnation > life);
+    assert!(b.local().incarnation > incarnation);
     until("rejoined without being told where", || {
         let here = b.bound();
         here != was
@@ -307,7 +307,7 @@ async fn no_datagram_of_a_burst_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_says_so() {
+async fn a_port_in_use_is_named_in_the_error() {
     let a = node(1, None).await;
     let mut twin = config(2, None);
     twin.bind = a.bound();
@@ -347,8 +347,8 @@ async fn events_reach_every_consumer_of_every_member() {
         let metrics = b.metrics();
         metrics.events_fired.get() == 1
             && metrics.events_refused.get() == 1
-            && metrics.events_heard.get() == 1
-            && a.metrics().events_heard.get() == 1
+            && metrics.events_received.get() == 1
+            && a.metrics().events_received.get() == 1
     })
     .await;
     b.shutdown().await;

@@ -192,8 +192,8 @@ mod tests {
 
     /// The root of a mesh, and a configuration with a certificate of it for `name`.
     fn cluster(name: &PeeringPortName) -> (String, ServerTls) {
-        let (now, life) = (SystemClock::new().wall(), Duration::from_secs(3_600));
-        let root = Authority::create(&name.trust_domain, life, now).unwrap();
+        let (now, lifetime) = (SystemClock::new().wall(), Duration::from_secs(3_600));
+        let root = Authority::create(&name.trust_domain, lifetime, now).unwrap();
         let authority = Authority::load(&root, &name.trust_domain, now).unwrap();
         let id = SpiffeId::Server {
             trust_domain: name.trust_domain.clone(),
@@ -202,7 +202,7 @@ mod tests {
         let request = create_request(&id.to_string()).unwrap();
         let public_key = csr_public_key(&request.request).unwrap();
         let names = [name.to_string()];
-        let leaf = authority.sign_gateway_leaf((&id, &names), &public_key, life, now);
+        let leaf = authority.sign_gateway_leaf((&id, &names), &public_key, lifetime, now);
         let config = server_config(&leaf.unwrap().certificate, &request.key).unwrap();
         (root.certificate, config)
     }

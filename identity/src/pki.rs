@@ -485,14 +485,14 @@ pub(crate) fn params(
 pub(crate) fn params_for(
     name: &str,
     serial: Vec<u8>,
-    life: Duration,
+    lifetime: Duration,
     now: UnixMillis,
 ) -> CertificateParams {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let now = Duration::from_secs(now.get() / 1_000);
     let mut params = CertificateParams::default();
     params.not_before = epoch + now.saturating_sub(BACKDATED);
-    params.not_after = epoch + (now + life);
+    params.not_after = epoch + (now + lifetime);
     params.serial_number = Some(SerialNumber::from(serial));
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_life_are_as_asked() {
+    fn a_certificate_has_the_requested_names_and_lifetime() {
         let ca = create_ca(&CaRequest::new("consul"), NOW).unwrap();
         let paths = (Path::new("ca.pem"), Path::new("ca-key.pem"));
         let mut request = CertRequest::new(CertKind::Server, "dc2", "consul.");
@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_requests_say_what_is_wrong() {
+    fn invalid_certificate_requests_get_their_errors() {
         let ca = create_ca(&CaRequest::new("consul"), NOW).unwrap();
         let other = create_ca(&CaRequest::new("consul"), NOW).unwrap();
         let paths = (Path::new("ca.pem"), Path::new("ca-key.pem"));

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_server_opens_it_and_nobody_else() {
+    fn only_the_recipients_open_a_sealed_text() {
         let [one, two, other] = [(); 3].map(|()| ServerKey::ephemeral().unwrap());
         let recipients = [one.public_key(), two.public_key()];
         let text = SealedText::seal(&recipients, "certificate a", "the key").unwrap();

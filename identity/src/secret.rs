@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_not_printed() {
+    fn a_secret_is_not_printed() {
         let secret = Secret::new("hunter2".to_owned());
         assert_eq!(
             format!("{secret:?} {:?}", Some(&secret)),

@@ -167,7 +167,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn it_is_made_once_and_signs() {
+    fn the_server_key_is_created_once_and_signs() {
         let root = tempfile::tempdir().unwrap();
         let load = || ServerKey::load_or_create(root.path(), &SealingKey::none());
         let (first, again) = (load().unwrap(), load().unwrap());

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_read_as_the_calendar_says() {
+    fn times_match_the_calendar() {
         for (millis, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_399_999, "2000-02-28T23:59:59.999Z"),

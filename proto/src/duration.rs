@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_in_gos_words() {
+    fn invalid_durations_get_gos_error_texts() {
         for (text, message) in [
             ("", "time: invalid duration \"\""),
             ("-", "time: invalid duration \"-\""),
@@ -257,7 +257,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_printed_is_read_back(nanos: i64) {
+        fn a_formatted_duration_parses_back(nanos: i64) {
             prop_assert_eq!(parse_nanos(&format_nanos(nanos)), Ok(nanos));
         }
 

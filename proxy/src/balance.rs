@@ -471,10 +471,10 @@ impl EndpointBalancer {
             return false;
         }
         let rates = self.endpoints.iter().filter_map(|endpoint| {
-            let asked = endpoint.state.requests.swap(0, Relaxed);
+            let requests = endpoint.state.requests.swap(0, Relaxed);
             let in_vain = endpoint.state.failed_requests.swap(0, Relaxed);
-            let rate = f64::from(in_vain) / f64::from(asked.max(1));
-            (asked >= RATED_ANSWERS).then_some((endpoint, rate))
+            let rate = f64::from(in_vain) / f64::from(requests.max(1));
+            (requests >= RATED_ANSWERS).then_some((endpoint, rate))
         });
         let rates: Vec<_> = rates.collect();
         // The first comparison covers an interval of unknown length.

@@ -251,11 +251,11 @@ impl DataPlane {
 
     /// Handles of the listening sockets, by shard.
     pub async fn duplicate_listeners(&self) -> Vec<Vec<PassedListener>> {
-        let mut lent = Vec::new();
+        let mut passed_sockets = Vec::new();
         for shard in &self.shards {
-            lent.push(shard.duplicate_listeners().await);
+            passed_sockets.push(shard.duplicate_listeners().await);
         }
-        lent
+        passed_sockets
     }
 
     /// Stops accepting connections after [`DataPlane::duplicate_listeners`]. Open connections continue and follow

@@ -2,13 +2,12 @@
 //!
 //! Owns: worker threads with their listeners and connections ([`shard`]), the tunnel between two proxies ([`tunnel`])
 //! and its wire format ([`wire`]), the relay between two connections ([`relay`]), load balancing ([`balance`]), TLS
-//! ([`tls`]), metrics ([`telemetry`], [`called_paths`]), access logs, traces and records of single requests
-//! ([`access_log`], [`trace`], [`observed`], [`request_tap`]), the tokens of requests ([`jwt`]), and connections to local
-//! applications ([`app_socket`]). Gateways also accept connections from outside the mesh ([`gateway`], [`gateway_plan`]), or
-//! lead out of it ([`external_plan`]) or to other clusters ([`passthrough_plan`]), and applications may call hosts outside it ([`egress`]).
+//! ([`tls`]), the options of routes ([`filter`]), metrics, access logs and traces ([`observe`]), the tokens of requests
+//! ([`jwt`]), and connections to local applications ([`app_socket`]). Gateways also accept connections from outside the
+//! mesh ([`gateway`]), and applications may call hosts outside it ([`egress`]).
 //!
-//! A control plane supplies a [`snapshot`]; [`data_plane`] turns it into a running [`config`]; [`process`] runs all of
-//! this in a process separate from the agent.
+//! A control plane supplies a [`plan`]; [`data_plane`] turns it into a running [`config`]; [`process`] runs all of this in
+//! a process separate from the agent.
 //!
 //! Never: queries a server or reads the catalog. Everything it needs is in the snapshot.
 #![forbid(unsafe_code)]

@@ -123,7 +123,7 @@ pub struct ConnectionRelay<A, B> {
     b: B,
     out: RelayDirection,
     back: RelayDirection,
-    life: Rc<RelayHandle>,
+    relay_handle: Rc<RelayHandle>,
 }
 
 /// One direction of a relay.
@@ -138,13 +138,13 @@ struct RelayDirection {
 
 impl<A: RelayStream, B: RelayStream> ConnectionRelay<A, B> {
     /// A relay between `a`, whose bytes count as sent, and `b`.
-    pub fn new(a: A, b: B, life: Rc<RelayHandle>) -> Self {
+    pub fn new(a: A, b: B, relay_handle: Rc<RelayHandle>) -> Self {
         Self {
             a,
             b,
             out: RelayDirection::default(),
             back: RelayDirection::default(),
-            life,
+            relay_handle,
         }
     }
 
@@ -166,10 +166,10 @@ impl<A: RelayStream, B: RelayStream> Future for ConnectionRelay<A, B> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionOutcome> {
         let this = &mut *self;
-        if let Some(reason) = this.life.stopped.get() {
+        if let Some(reason) = this.relay_handle.stopped.get() {
             return Poll::Ready(this.outcome(Some(reason)));
         }
-        match &mut *this.life.waker.borrow_mut() {
+        match &mut *this.relay_handle.waker.borrow_mut() {
             Some(waker) => waker.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
         }
@@ -177,7 +177,7 @@ impl<A: RelayStream, B: RelayStream> Future for ConnectionRelay<A, B> {
         let out = this.out.carry(&mut this.a, &mut this.b, cx);
         let back = this.back.carry(&mut this.b, &mut this.a, cx);
         if (this.out.bytes, this.back.bytes) != moved {
-            this.life.touched.set(this.life.tick.get());
+            this.relay_handle.touched.set(this.relay_handle.tick.get());
         }
         match (out, back) {
             (Poll::Ready(Err(_)), _) | (_, Poll::Ready(Err(_))) => {
@@ -278,9 +278,10 @@ mod tests {
         JoinHandle<ConnectionOutcome>,
     ) {
         let ((one, a), (b, other)) = (pair().await, pair().await);
-        let life = RelayHandle::new(Rc::new(Cell::new(0)));
-        let relay = ConnectionRelay::new(AppSocket::from(a), AppSocket::from(b), life.clone());
-        (one, other, life, spawn_local(relay))
+        let relay_handle = RelayHandle::new(Rc::new(Cell::new(0)));
+        let relay =
+            ConnectionRelay::new(AppSocket::from(a), AppSocket::from(b), relay_handle.clone());
+        (one, other, relay_handle, spawn_local(relay))
     }
 
     #[test]
@@ -311,8 +312,8 @@ mod tests {
     #[test]
     fn a_stop_and_a_reset_are_seen_by_both_sides() {
         run(async {
-            let (mut one, mut other, life, outcome) = relayed().await;
-            life.stop(ResetReason::Denied);
+            let (mut one, mut other, relay_handle, outcome) = relayed().await;
+            relay_handle.stop(ResetReason::Denied);
             assert_eq!(outcome.await.unwrap().reset, Some(ResetReason::Denied));
             for end in [&mut one, &mut other] {
                 let error = end.read_u8().await.unwrap_err();
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_read_holds_up_the_writer() {
+    fn a_side_that_does_not_read_blocks_the_writer() {
         run(async {
             let (mut one, _other, _, _outcome) = relayed().await;
             let flood = vec![0_u8; 64 << 20];

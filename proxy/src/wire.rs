@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_frame_is_refused_and_what_may_be_skipped_is() {
+    fn invalid_frames_are_refused_and_optional_ones_are_skipped() {
         let cases: &[(&[u8], Result<usize, WireError>)] = &[
             (&[0x09, 0, 0, 0, 0, 0, 0, 0], Err(WireError::Kind(9))),
             (

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_named() {
+    fn invalid_settings_are_named() {
         let knob = |change: fn(&mut RaftNodeConfig)| {
             let mut config = RaftNodeConfig::new(RaftId::default(), "dc1");
             change(&mut config);

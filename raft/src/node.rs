@@ -117,12 +117,12 @@ impl RaftNode {
     ) -> Result<Self, RaftStartError> {
         let snapshots = || Ok(SnapshotStore::simulated(snapshot));
         let startup = RaftNodeStartup::prepare(config, store, snapshots, machine, dialer, clock)?;
-        let (ask, asked) = oneshot::channel();
+        let (ask, requests) = oneshot::channel();
         let (finished, done) = oneshot::channel();
         let node = startup.build(RaftStopHandle { ask, done }).await?;
         let raft = node.inner.raft.clone();
         spawn(async move {
-            asked.await.ok();
+            requests.await.ok();
             raft.shutdown().await.ok();
             finished.send(()).ok();
         });
@@ -537,8 +537,8 @@ impl RaftNodeInner {
 
     /// Time since the last contact with a leader; `Duration::MAX` if there was none.
     fn leader_silence(&self) -> Duration {
-        let heard = self.acceptor.since_leader_contact();
-        heard.unwrap_or(Duration::MAX)
+        let last_contact = self.acceptor.since_leader_contact();
+        last_contact.unwrap_or(Duration::MAX)
     }
 
     /// The leader to forward to, unless it is this server: a leader without a quorum must not redirect clients to
@@ -646,7 +646,7 @@ impl RaftNodeStartup {
         let (started, node) = std::sync::mpsc::sync_channel(1);
         let (finished, done) = oneshot::channel();
         let thread = move || {
-            let (ask, asked) = oneshot::channel();
+            let (ask, requests) = oneshot::channel();
             runtime.block_on(async move {
                 let stop = RaftStopHandle { ask, done };
                 let store = Arc::clone(&self.store);
@@ -656,7 +656,7 @@ impl RaftNodeStartup {
                 started.send(node).ok();
                 let Some(raft) = raft else { return };
                 // The sender was used or dropped: stop in both cases.
-                asked.await.ok();
+                requests.await.ok();
                 store.stop_waiting();
                 raft.shutdown().await.ok();
             });

@@ -96,7 +96,7 @@ impl RaftNodeStatus {
     /// `time_limit`: time without contact after which the leader counts as unknown.
     pub(crate) fn of(
         metrics: &OpenraftMetrics,
-        since_leader_heard: Option<Duration>,
+        since_leader_contact: Option<Duration>,
         time_limit: Duration,
     ) -> Self {
         let membership = metrics.membership_config.membership();
@@ -107,7 +107,7 @@ impl RaftNodeStatus {
             term: metrics.current_term,
             leader: metrics
                 .current_leader
-                .filter(|_| is_leader_current(metrics, since_leader_heard, time_limit))
+                .filter(|_| is_leader_current(metrics, since_leader_contact, time_limit))
                 .and_then(|id| Some(Peer::new(id, membership.get_node(&id)?.clone()))),
             last_log: metrics.last_log_index.unwrap_or(0),
             committed: metrics.local_committed.map_or(0, |id| id.index),
@@ -118,7 +118,7 @@ impl RaftNodeStatus {
             last_contact: if leads {
                 Some(Duration::ZERO)
             } else {
-                since_leader_heard
+                since_leader_contact
             },
             quorum_ack: metrics.last_quorum_acked.as_ref().map(|at| at.elapsed()),
             membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index),
@@ -188,11 +188,11 @@ impl RaftNodeStatus {
 /// openraft reports a leader until the next vote, which never takes place if the quorum is lost.
 fn is_leader_current(
     metrics: &OpenraftMetrics,
-    since_leader_heard: Option<Duration>,
+    since_leader_contact: Option<Duration>,
     time_limit: Duration,
 ) -> bool {
     if metrics.state != ServerState::Leader {
-        return since_leader_heard.is_some_and(|since| since <= time_limit);
+        return since_leader_contact.is_some_and(|since| since <= time_limit);
     }
     // A new leader has had no replies yet; the only voter never needs any.
     let alone = metrics.membership_config.membership().voter_ids().count() == 1;
@@ -222,7 +222,7 @@ fn members(metrics: &OpenraftMetrics) -> Vec<RaftMember> {
     let membership = metrics.membership_config.membership();
     let voters = membership.get_joint_config();
     let matched = |id: &RaftId| metrics.replication.as_ref()?.get(id)?.as_ref();
-    let heard = |id: &RaftId| {
+    let contact_at = |id: &RaftId| {
         metrics
             .heartbeat
             .as_ref()?
@@ -241,7 +241,7 @@ fn members(metrics: &OpenraftMetrics) -> Vec<RaftMember> {
             last_contact: if *id == metrics.id && metrics.state == ServerState::Leader {
                 Some(Duration::ZERO)
             } else {
-                heard(id)
+                contact_at(id)
             },
         })
         .collect()

@@ -22,9 +22,9 @@ use weft_raft::log::{
 };
 
 /// A small seeded random number generator, so that a failure can be replayed.
-struct Dice(u64);
+struct SeededRandom(u64);
 
-impl Dice {
+impl SeededRandom {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -100,51 +100,51 @@ impl Call {
 }
 
 /// A random call that a Raft node might make next on a log in `state`.
-fn random_call(dice: &mut Dice, log: &MemoryLog, term: &mut u64) -> Call {
+fn random_call(random: &mut SeededRandom, log: &MemoryLog, term: &mut u64) -> Call {
     let state = log.state();
     let next = state.last.map_or(0, |p| p.index + 1);
     let committed = state
         .committed
         .map_or(0, |p| p.index + 1)
         .max(state.purged.map_or(0, |p| p.index + 1));
-    match dice.below(20) {
+    match random.below(20) {
         0 | 1 if next > committed => {
             // A follower truncates entries that a new leader does not have, but never committed ones.
             *term += 1;
-            let keep = committed + dice.below(next - committed);
+            let keep = committed + random.below(next - committed);
             Call::Truncate(keep.checked_sub(1).map(|index| match state.purged {
                 Some(purged) if purged.index == index => purged,
                 _ => log.read(index, index + 1, 0).unwrap()[0].position,
             }))
         }
         2 if committed > 0 => Call::Purge(at(*term, committed - 1)),
-        3 if dice.below(6) == 0 => Call::Purge(at(*term, next + dice.below(20))),
+        3 if random.below(6) == 0 => Call::Purge(at(*term, next + random.below(20))),
         4 | 5 => Call::Vote(Bytes::from(vec![
-            dice.below(256) as u8;
-            dice.below(40) as usize
+            random.below(256) as u8;
+            random.below(40) as usize
         ])),
         6..=8 if next > committed => {
-            Call::Committed(at(*term, committed + dice.below(next - committed)))
+            Call::Committed(at(*term, committed + random.below(next - committed)))
         }
         _ => {
-            let count = 1 + dice.below(4);
+            let count = 1 + random.below(4);
             let entries = (next..next + count)
-                .map(|index| random_entry(dice, *term, index))
+                .map(|index| random_entry(random, *term, index))
                 .collect();
             Call::Append(entries)
         }
     }
 }
 
-fn random_entry(dice: &mut Dice, term: u64, index: u64) -> LogEntry {
+fn random_entry(random: &mut SeededRandom, term: u64, index: u64) -> LogEntry {
     let len = [
         0,
         8,
-        8 + dice.below(300),
-        dice.below(2_000),
-        dice.below(12_000),
-    ][dice.below(5) as usize];
-    let body: Vec<u8> = (0..len).map(|_| dice.below(256) as u8).collect();
+        8 + random.below(300),
+        random.below(2_000),
+        random.below(12_000),
+    ][random.below(5) as usize];
+    let body: Vec<u8> = (0..len).map(|_| random.below(256) as u8).collect();
     LogEntry {
         position: at(term, index),
         kind: EntryKind::Normal,
@@ -161,20 +161,20 @@ fn picture(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
 }
 
 /// The calls made on a disk before it failed, and how many of them, in order, were acknowledged.
-struct Life {
+struct LogRun {
     calls: Vec<Call>,
     acked: usize,
 }
 
 /// Makes random calls until the disk fails or `count` are made; waits for some of them and lets others queue up.
 fn live(
-    dice: &mut Dice,
+    random: &mut SeededRandom,
     disk: &FaultDisk,
     base: &MemoryLog,
     count: u64,
     term: &mut u64,
-) -> Option<Life> {
-    let log = if dice.below(2) == 0 {
+) -> Option<LogRun> {
+    let log = if random.below(2) == 0 {
         open(disk)
     } else {
         open_restless(disk)
@@ -182,14 +182,14 @@ fn live(
     .ok()?;
     let acked = Arc::new(Mutex::new(0));
     let (done, acks) = mpsc::channel();
-    let mut life = Life {
+    let mut log_run = LogRun {
         calls: Vec::new(),
         acked: 0,
     };
     let mut under_way = 0;
     for _ in 0..count {
-        let call = random_call(dice, base, term);
-        let number = life.calls.len() + 1;
+        let call = random_call(random, base, term);
+        let number = log_run.calls.len() + 1;
         let (acked, done) = (Arc::clone(&acked), done.clone());
         let flushed = Box::new(move |outcome: io::Result<()>| {
             if outcome.is_ok() {
@@ -202,17 +202,17 @@ fn live(
         }
         call.on(base, Box::new(|_| ())).unwrap();
         under_way += u64::from(!matches!(call, Call::Committed(_)));
-        life.calls.push(call);
+        log_run.calls.push(call);
         // Sometimes wait for all calls so far, sometimes let them queue up.
-        let steps_to_wait = if dice.below(3) == 0 { under_way } else { 0 };
+        let steps_to_wait = if random.below(3) == 0 { under_way } else { 0 };
         for _ in 0..steps_to_wait {
             under_way -= 1;
             let _ = acks.recv();
         }
     }
     drop(log);
-    life.acked = *acked.lock();
-    Some(life)
+    log_run.acked = *acked.lock();
+    Some(log_run)
 }
 
 /// The state after `calls` on top of `base`.
@@ -243,18 +243,23 @@ fn comparable(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
 /// After a power cut the log must equal the model after some number of calls, at least the acknowledged ones.
 ///
 /// One append may be kept in part: its entries are separate records.
-fn check_survivor(log: &WriteAheadLog, base: &(LogState, Vec<LogEntry>), life: &Life, seed: u64) {
+fn check_survivor(
+    log: &WriteAheadLog,
+    base: &(LogState, Vec<LogEntry>),
+    log_run: &LogRun,
+    seed: u64,
+) {
     let found = comparable(log);
     let last_found = found.0.last;
-    for kept in life.acked..=life.calls.len() {
-        if comparable(&replay(base, &life.calls[..kept])) == found {
+    for kept in log_run.acked..=log_run.calls.len() {
+        if comparable(&replay(base, &log_run.calls[..kept])) == found {
             return;
         }
-        let Some(Call::Append(entries)) = life.calls.get(kept) else {
+        let Some(Call::Append(entries)) = log_run.calls.get(kept) else {
             continue;
         };
         for part in 1..entries.len() {
-            let mut calls = life.calls[..kept].to_vec();
+            let mut calls = log_run.calls[..kept].to_vec();
             calls.push(Call::Append(entries[..part].to_vec()));
             if comparable(&replay(base, &calls)) == found {
                 return;
@@ -263,9 +268,10 @@ fn check_survivor(log: &WriteAheadLog, base: &(LogState, Vec<LogEntry>), life: &
     }
     panic!(
         "seed {seed}: no number of calls from {} to {} explains last {last_found:?}; calls {:#?}",
-        life.acked,
-        life.calls.len(),
-        life.calls
+        log_run.acked,
+        log_run.calls.len(),
+        log_run
+            .calls
             .iter()
             .map(|c| format!("{c:?}").chars().take(120).collect::<String>())
             .collect::<Vec<_>>()
@@ -275,28 +281,28 @@ fn check_survivor(log: &WriteAheadLog, base: &(LogState, Vec<LogEntry>), life: &
 #[test]
 fn power_cuts_lose_nothing_acknowledged_and_never_prevent_opening() {
     for seed in rounds(400) {
-        let mut dice = Dice::new(seed + 1);
+        let mut random = SeededRandom::new(seed + 1);
         let mut disk = FaultDisk::new();
         let mut base = (LogState::default(), Vec::new());
         let mut term = 1;
         for cut in 0..6 {
             disk.plan(FaultPlan {
-                dies_at_change: Some(dice.below(60)),
+                dies_at_change: Some(random.below(60)),
                 ..FaultPlan::default()
             });
             let model = replay(&base, &[]);
-            let life = live(&mut dice, &disk, &model, 60, &mut term).unwrap_or(Life {
+            let log_run = live(&mut random, &disk, &model, 60, &mut term).unwrap_or(LogRun {
                 calls: Vec::new(),
                 acked: 0,
             });
-            if dice.below(3) == 0 {
+            if random.below(3) == 0 {
                 // Only the process ended: its writes still exist, but are not durable yet.
                 disk.plan(FaultPlan::default());
             } else {
                 disk = disk.after_power_cut(seed * 31 + cut);
             }
             let log = open(&disk).unwrap_or_else(|e| panic!("seed {seed}, cut {cut}: {e}"));
-            check_survivor(&log, &base, &life, seed);
+            check_survivor(&log, &base, &log_run, seed);
             base = picture(&log);
             let committed = base.0.committed;
             assert!(
@@ -311,13 +317,13 @@ fn power_cuts_lose_nothing_acknowledged_and_never_prevent_opening() {
 #[test]
 fn every_change_is_survived_by_a_cut_right_there() {
     // A fixed sequence that rotates, truncates, purges and recycles; the power is cut at each change in turn.
-    let story = |dice: &mut Dice, disk: &FaultDisk| {
+    let story = |random: &mut SeededRandom, disk: &FaultDisk| {
         let mut term = 1;
-        live(dice, disk, &MemoryLog::new(), 50, &mut term)
+        live(random, disk, &MemoryLog::new(), 50, &mut term)
     };
     let whole = FaultDisk::new();
     whole.plan(FaultPlan::default());
-    let _ = story(&mut Dice::new(77), &whole);
+    let _ = story(&mut SeededRandom::new(77), &whole);
     let changes = whole.changes();
     assert!(changes > 100, "the story made {changes} changes only");
     let base = (LogState::default(), Vec::new());
@@ -328,13 +334,13 @@ fn every_change_is_survived_by_a_cut_right_there() {
                 dies_at_change: Some(change),
                 ..FaultPlan::default()
             });
-            let life = story(&mut Dice::new(77), &disk).unwrap_or(Life {
+            let log_run = story(&mut SeededRandom::new(77), &disk).unwrap_or(LogRun {
                 calls: Vec::new(),
                 acked: 0,
             });
             let log = open(&disk.after_power_cut(seed))
                 .unwrap_or_else(|e| panic!("change {change}, seed {seed}: {e}"));
-            check_survivor(&log, &base, &life, seed);
+            check_survivor(&log, &base, &log_run, seed);
         }
     }
 }
@@ -343,7 +349,7 @@ fn every_change_is_survived_by_a_cut_right_there() {
 fn sample() -> (BTreeMap<String, Vec<u8>>, (LogState, Vec<LogEntry>)) {
     let disk = FaultDisk::new();
     let log = open(&disk).unwrap();
-    let mut dice = Dice::new(5);
+    let mut random = SeededRandom::new(5);
     let (done, waits) = mpsc::channel();
     let tell = || -> weft_raft::log::FlushCallback {
         let done = done.clone();
@@ -352,7 +358,7 @@ fn sample() -> (BTreeMap<String, Vec<u8>>, (LogState, Vec<LogEntry>)) {
     log.save_vote(Bytes::from_static(b"a vote"), tell())
         .unwrap();
     for index in 0..120 {
-        let body = vec![index as u8; 40 + dice.below(300) as usize];
+        let body = vec![index as u8; 40 + random.below(300) as usize];
         let kind = EntryKind::Normal;
         log.append(
             vec![LogEntry {
@@ -391,11 +397,11 @@ fn flipped_bits_are_detected_or_harmless() {
     assert!(names.len() >= 4, "{names:?}");
     let (mut detected, mut harmless) = (0, 0);
     for seed in rounds(2_000) {
-        let mut dice = Dice::new(seed + 1);
-        let name = names[dice.below(names.len() as u64) as usize];
+        let mut random = SeededRandom::new(seed + 1);
+        let name = names[random.below(names.len() as u64) as usize];
         let mut damaged = files.clone();
         let bytes = damaged.get_mut(name).unwrap();
-        let bit = dice.below(bytes.len() as u64 * 8) as usize;
+        let bit = random.below(bytes.len() as u64 * 8) as usize;
         bytes[bit / 8] ^= 1 << (bit % 8);
         match reopen(&damaged) {
             Ok(found) => {
@@ -442,11 +448,11 @@ fn shortened_files_are_detected() {
     let (files, kept) = sample();
     let names: Vec<&String> = files.keys().collect();
     for seed in rounds(400) {
-        let mut dice = Dice::new(seed + 1);
-        let name = names[dice.below(names.len() as u64) as usize];
+        let mut random = SeededRandom::new(seed + 1);
+        let name = names[random.below(names.len() as u64) as usize];
         let mut damaged = files.clone();
         let bytes = damaged.get_mut(name).unwrap();
-        bytes.truncate(dice.below(bytes.len() as u64) as usize);
+        bytes.truncate(random.below(bytes.len() as u64) as usize);
         match reopen(&damaged) {
             Ok(found) => assert_eq!(found, kept, "seed {seed}: {name} shortened"),
             Err(e) => assert!(names_file_and_offset(&e, name), "seed {seed}: {e}"),
@@ -516,7 +522,7 @@ fn a_torn_tail_is_dropped() {
 }
 
 #[test]
-fn what_a_torn_write_left_behind_is_never_taken_for_new() {
+fn the_remains_of_a_torn_write_are_never_read_as_entries() {
     // Records of exactly one page, so that what follows the first lies beyond its padding.
     let page = |index: u64| LogEntry {
         position: at(1, index),
@@ -618,7 +624,7 @@ fn two_logs_do_not_mix() {
 }
 
 #[test]
-fn a_newer_format_is_told_from_damage() {
+fn a_newer_format_is_distinguished_from_damage() {
     let (mut files, _) = sample();
     let name = files.keys().next().unwrap().clone();
     let bytes = files.get_mut(&name).unwrap();

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_clock_is_asked_once() {
+    fn the_wall_clock_is_read_once() {
         let time = ClusterTime::default();
         assert_eq!(time.now(s(1), UnixMillis(40_000)), UnixMillis(40_000));
         assert_eq!(time.now(s(2), UnixMillis(1)), UnixMillis(41_000));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn no_deadline_comes_early_whoever_restarts_and_leads() {
+    fn no_deadline_comes_early_across_restarts_and_elections() {
         for seed in 1..=200 {
             let (mut cluster, mut random) = (Cluster::new(), Random(seed));
             for _ in 0..200 {

@@ -17,10 +17,13 @@ pub trait EnrolmentHandler: Send + Sync + 'static {
 }
 
 /// Passes a connection to the enrolment service. Closes it if there is none.
-pub(crate) async fn serve(office: Option<Arc<dyn EnrolmentHandler>>, stream: PermittedConnection) {
+pub(crate) async fn serve(
+    enrolment: Option<Arc<dyn EnrolmentHandler>>,
+    stream: PermittedConnection,
+) {
     let from = stream.from();
-    match office {
-        Some(office) => office.serve(Box::new(stream), from).await,
+    match enrolment {
+        Some(enrolment) => enrolment.serve(Box::new(stream), from).await,
         None => {
             tracing::warn!(peer.addr = %from, reason = "join.no_signer", "an agent requested a certificate, but this server cannot sign any: set join_tokens.cert_file and key_file (`weft init` writes them)");
         }

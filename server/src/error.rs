@@ -132,21 +132,21 @@ mod tests {
 
     #[test]
     fn a_failure_means_the_same_on_the_other_side() {
-        let words = || "words".to_owned();
+        let text = || "words".to_owned();
         for failure in [
             WriteFailure::NoLeader,
-            WriteFailure::Unknown(words()),
-            WriteFailure::DiskFull(words()),
-            WriteFailure::Overloaded(words()),
-            WriteFailure::TooLarge(words()),
-            WriteFailure::Denied(words()),
+            WriteFailure::Unknown(text()),
+            WriteFailure::DiskFull(text()),
+            WriteFailure::Overloaded(text()),
+            WriteFailure::TooLarge(text()),
+            WriteFailure::Denied(text()),
         ] {
             assert_eq!(
                 write_failure_from_reply(write_failure_reply(&failure)),
                 failure
             );
         }
-        let stopped = WriteFailure::Stopped(words());
+        let stopped = WriteFailure::Stopped(text());
         assert_eq!(
             write_failure_from_reply(write_failure_reply(&stopped)),
             WriteFailure::NoLeader,

@@ -35,19 +35,15 @@ mod data_dir;
 mod disk_reserve;
 mod enrolment;
 mod error;
-mod fast_apply;
 mod forward;
-mod fsm;
 mod leader;
 mod membership;
 mod metrics;
 mod observation;
 mod observation_rounds;
 mod operator;
-mod parallel_restore;
 mod peering;
 mod primary_follower;
-mod published;
 mod read_index_rounds;
 mod reads;
 pub mod recover;
@@ -58,7 +54,7 @@ mod server_core;
 pub mod simulation;
 mod snapshot;
 mod start;
-mod state_hashes;
+mod state_machine;
 pub mod subscribe;
 #[cfg(test)]
 mod test_servers;
@@ -75,13 +71,13 @@ pub use leader::AcmeTransport;
 pub use peering::EnvoyConnections;
 #[cfg(any(test, fuzzing))]
 pub use peering::fuzz_checks;
-pub use published::PublishedState;
 pub use read_index_rounds::LeaderContactInfo;
 pub use server::Server;
 pub use snapshot::{
     ArchiveError, ArchiveMeta, KEY_GROUPS_MAX, KeyGrouping, OTHER_KEYS, RecordStats, SnapshotStats,
     collect_snapshot_stats, inspect as inspect_archive, verify_restorable,
 };
+pub use state_machine::published::PublishedState;
 pub use token_permissions::DefaultPermission;
 pub use transport::{AcceptedTls, MovableSocket, RpcTls, ServerPortConnection, ServerTransport};
 pub use transport::{AgentCertificate, REVOKED_REASON};

@@ -100,8 +100,8 @@ impl RaftOperator {
                 raft.transfer_leader(to).await.map_err(change_error)?;
                 Ok(None)
             }
-            Op::Leave(who) => {
-                let id = parse_id(&who.raft_id)?;
+            Op::Leave(node) => {
+                let id = parse_id(&node.raft_id)?;
                 if id == raft.status().id {
                     raft.transfer_leader(None).await.map_err(change_error)?;
                     return Err(ServerError::NoLeader);
@@ -143,7 +143,7 @@ impl RaftOperator {
             healthy: health.is_healthy(m.peer.id),
             stable_since_millis: health.stable_since(m.peer.id).get(),
             last_term: m.matched_term.unwrap_or(0),
-            ever_heard: m.peer.id == status.id || m.last_contact.is_some(),
+            has_had_contact: m.peer.id == status.id || m.last_contact.is_some(),
             raft_id: m.peer.id.to_string(),
             node_name: m.peer.name.clone(),
             address: self.server.transport.address_of(&m.peer),

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_serves_only_those_who_came_before_it() {
+    async fn a_round_serves_only_reads_that_came_before_it() {
         let begun = Arc::new(AtomicU64::new(0));
         let gate = Arc::new(tokio::sync::Semaphore::new(0));
         let run: RunReadIndex = {

@@ -377,9 +377,9 @@ impl Server {
     }
 
     /// Sets the enrolment service. Without one, connections that request a certificate are closed.
-    pub fn attach_enrolment(&self, office: Arc<dyn EnrolmentHandler>) {
+    pub fn attach_enrolment(&self, enrolment: Arc<dyn EnrolmentHandler>) {
         // Called once, right after the start.
-        let _ = self.parts.enrolment.set(office);
+        let _ = self.parts.enrolment.set(enrolment);
     }
 
     /// Sets the audit log for the registrations of agents. Call it once, right after the start.

@@ -23,9 +23,9 @@ use crate::config::ServerConfig;
 use crate::disk_reserve::DiskReserve;
 use crate::forward::Forwarder;
 use crate::metrics::ServerMetrics;
-use crate::published::PublishedState;
 use crate::read_index_rounds::ReadIndexRounds;
-use crate::state_hashes::StateHashes;
+use crate::state_machine::published::PublishedState;
+use crate::state_machine::state_hashes::StateHashes;
 use crate::token_permissions::TokenPermissionReader;
 use crate::transport::ServerTransport;
 
@@ -108,8 +108,8 @@ impl ServerCore {
     pub(crate) fn hold_timeout(&self) -> Duration {
         let configured = self.config.hold_timeout;
         LEADER_WAIT_LIMIT
-            .try_with(|asked| *asked)
-            .map_or(configured, |asked| asked.min(configured))
+            .try_with(|value| *value)
+            .map_or(configured, |value| value.min(configured))
     }
 
     /// Waits until the role or leader changes, but at most a moment and not beyond `deadline`.

@@ -20,12 +20,12 @@ use weft_raft::{Peer, ProposeError, RaftId, RaftNode, SavedVote, StateMachine};
 use crate::changes::RecentChanges;
 use crate::cluster_time::ClusterTime;
 use crate::error::{ReadFailure, read_failure};
-use crate::fsm::CatalogStateMachine;
 use crate::leader::reconcile::{ClockReading, deregister_removed, reconcile_commands};
 use crate::metrics::ServerMetrics;
-use crate::published::PublishedState;
 use crate::read_index_rounds::{ReadIndexRounds, RunReadIndex};
-use crate::state_hashes::StateHashes;
+use crate::state_machine::fsm::CatalogStateMachine;
+use crate::state_machine::published::PublishedState;
+use crate::state_machine::state_hashes::StateHashes;
 
 /// One server's replica of the catalog.
 #[derive(Clone)]

@@ -33,7 +33,6 @@ use crate::disk_reserve::DiskReserve;
 use crate::enrolment;
 use crate::error::ServerError;
 use crate::forward::Forwarder;
-use crate::fsm::CatalogStateMachine;
 use crate::leader::{self, ServerHealth};
 use crate::membership::{self, Membership};
 use crate::metrics::ServerMetrics;
@@ -41,14 +40,15 @@ use crate::observation::ObservationStore;
 use crate::observation_rounds::{self, ObservationRounds};
 use crate::operator::RaftOperator;
 use crate::peering::ServerPeerings;
-use crate::published::PublishedState;
 use crate::read_index_rounds::ReadIndexRounds;
 use crate::reads::{confirmation_from_leader, read_index_from_leader};
 use crate::recover;
 use crate::rpc::ServerRpcService;
 use crate::server::{Server, ServerParts};
 use crate::server_core::ServerCore;
-use crate::state_hashes::StateHashes;
+use crate::state_machine::fsm::CatalogStateMachine;
+use crate::state_machine::published::PublishedState;
+use crate::state_machine::state_hashes::StateHashes;
 use crate::subscribe::{self, SubscriptionDependencies, Subscriptions};
 use crate::token_permissions::TokenPermissionReader;
 use crate::transport::AgentAdmission;
@@ -211,8 +211,8 @@ impl Server {
         };
         let (general, parts) = (tokio::runtime::Handle::current(), parts.clone());
         let enrol = move |stream| {
-            let office = parts.enrolment.get().cloned();
-            general.spawn(enrolment::serve(office, stream));
+            let enrolment = parts.enrolment.get().cloned();
+            general.spawn(enrolment::serve(enrolment, stream));
         };
         let mut stopped = core.stop.subscribe();
         // Accepting connections, and connections between servers, run on Raft's runtime. Neither API load nor the

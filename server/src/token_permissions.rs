@@ -20,7 +20,7 @@ use weft_cluster::permission_denied_text;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
-use crate::published::PublishedState;
+use crate::state_machine::published::PublishedState;
 
 /// Maximum number of compiled authorizers. Beyond it, all of them are dropped, and compiled again when they are needed.
 const AUTHORIZERS_MAX: usize = 16_384;
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_default_policy_would_refuse_is_reported() {
+    fn requests_that_a_denying_default_policy_would_refuse_are_reported() {
         let of_web = v1::AclServiceIdentity {
             service_name: "web".into(),
             ..v1::AclServiceIdentity::default()

@@ -142,9 +142,9 @@ impl FaultRun {
                     agent.carry_out(now, out);
                 });
                 self.world.run(Duration::from_secs(1));
-                let life = self.world.hosts[n].node.as_ref();
-                let life = life.map_or(0, |agent| agent.core.local().incarnation);
-                self.may_be_left.insert(number, life);
+                let running = self.world.hosts[n].node.as_ref();
+                let running = running.map_or(0, |agent| agent.core.local().incarnation);
+                self.may_be_left.insert(number, running);
                 self.world.crash(n);
             }
             _ => self.force_out(n),
@@ -171,9 +171,9 @@ impl FaultRun {
                 .next()
                 .map(|m| (m.name.clone(), agent::number(m), m.incarnation))
         });
-        if let Some((name, number, life)) = failed {
+        if let Some((name, number, running)) = failed {
             let left = self.may_be_left.entry(number).or_default();
-            *left = life.max(*left);
+            *left = running.max(*left);
             self.world.act(n, |agent, now, out| {
                 let done = agent.core.force_leave(now, &name, prune);
                 done.expect("it was failed a moment ago");
@@ -203,7 +203,7 @@ impl FaultRun {
                 };
                 let left = self.may_be_left.get(&seen.member).copied();
                 if seen.kind == MemberEventKind::Left
-                    && left.is_none_or(|life| seen.incarnation > life)
+                    && left.is_none_or(|running| seen.incarnation > running)
                 {
                     return Err(format!(
                         "{n} reports that {} has left, which is wrong",
@@ -256,7 +256,7 @@ impl FaultRun {
                 .map(|m| (agent::number(m), (m.incarnation, m.tag("v").to_owned())))
                 .collect();
             if shown != truth {
-                let of = |(n, life): (&u64, &(u64, String))| (*n, life.clone());
+                let of = |(n, running): (&u64, &(u64, String))| (*n, running.clone());
                 let (shown, truth): (BTreeSet<_>, BTreeSet<_>) = (
                     shown.iter().map(of).collect(),
                     truth.iter().map(of).collect(),

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const SEEDS: u64 = 300;
 
 fn one(seed: u64) -> Result<(), String> {
-    let told = catch_unwind(AssertUnwindSafe(|| weft_sim::faults::run(seed)));
-    told.unwrap_or_else(|_| Err("it panicked".to_owned()))
+    let reported = catch_unwind(AssertUnwindSafe(|| weft_sim::faults::run(seed)));
+    reported.unwrap_or_else(|_| Err("it panicked".to_owned()))
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn a_thousand_agents_notice_joins_and_failures_and_nothing_else() {
 }
 
 #[test]
-fn nobody_is_passed_over_in_a_pool_of_a_hundred() {
+fn every_member_is_probed_in_a_pool_of_a_hundred() {
     println!("replay: seed {SEED:#x}");
     let mut world = scenario::pool(SEED, 100, |_| {});
     for _ in 0..40 {
@@ -72,7 +72,7 @@ fn nobody_is_passed_over_in_a_pool_of_a_hundred() {
 }
 
 #[test]
-fn members_that_are_ill_take_nobody_with_them() {
+fn slow_members_cause_no_false_failures() {
     println!("replay: seed {SEED:#x}");
     let mut world = scenario::pool(SEED, 300, |_| {});
     world.network.loss = 0.02;

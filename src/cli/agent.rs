@@ -112,15 +112,11 @@ const VALUES: &[FlagDefinition] = &[
         "node_meta",
         "Metadata key:value; may be repeated",
     ),
-    ("partition", "partition", "Accepted, no effect"),
+    ("partition", "partition", NO_EFFECT),
     ("pid-file", "pid_file", "File the process id is written to"),
-    (
-        "primary-gateway",
-        "primary_gateways",
-        "Accepted, no effect yet",
-    ),
-    ("protocol", "protocol", "Accepted, no effect"),
-    ("raft-protocol", "raft_protocol", "Accepted, no effect"),
+    ("primary-gateway", "primary_gateways", NO_EFFECT),
+    ("protocol", "protocol", NO_EFFECT),
+    ("raft-protocol", "raft_protocol", NO_EFFECT),
     (
         "recursor",
         "recursors",
@@ -156,18 +152,18 @@ const VALUES: &[FlagDefinition] = &[
         "retry_max_wan",
         "Attempts to join other datacenters before giving up; 0 means no limit",
     ),
-    ("segment", "segment", "Accepted, no effect"),
+    ("segment", "segment", NO_EFFECT),
     (
         "serf-lan-allowed-cidrs",
         "serf_lan_allowed_cidrs",
-        "Accepted, no effect yet",
+        NO_EFFECT,
     ),
     ("serf-lan-bind", "serf_lan", "Address of gossip"),
     ("serf-lan-port", "ports.serf_lan", "Port of gossip"),
     (
         "serf-wan-allowed-cidrs",
         "serf_wan_allowed_cidrs",
-        "Accepted, no effect yet",
+        NO_EFFECT,
     ),
     (
         "serf-wan-bind",
@@ -192,27 +188,22 @@ const VALUES: &[FlagDefinition] = &[
     ),
 ];
 
+/// The help of a flag whose key has no effect. A test compares these flags with the schema.
+const NO_EFFECT: &str = "Accepted, no effect";
+
 /// Boolean flags.
 const SWITCHES: &[FlagDefinition] = &[
-    (
-        "auto-reload-config",
-        "auto_reload_config",
-        "Accepted, no effect yet",
-    ),
+    ("auto-reload-config", "auto_reload_config", NO_EFFECT),
     (
         "bootstrap",
         "bootstrap",
         "Form a cluster of this server alone",
     ),
-    (
-        "disable-host-node-id",
-        "disable_host_node_id",
-        "Accepted, no effect",
-    ),
+    ("disable-host-node-id", "disable_host_node_id", NO_EFFECT),
     (
         "disable-keyring-file",
         "disable_keyring_file",
-        "Accepted, no effect yet",
+        "Do not store gossip keys in the data directory",
     ),
     (
         "enable-local-script-checks",
@@ -241,7 +232,7 @@ const SWITCHES: &[FlagDefinition] = &[
         "Join again after a restart, even if the node had left",
     ),
     ("server", "server", "Run the server role"),
-    ("syslog", "enable_syslog", "Accepted, no effect yet"),
+    ("syslog", "enable_syslog", NO_EFFECT),
     ("ui", "ui_config.enabled", "Serve the web UI"),
 ];
 
@@ -390,4 +381,20 @@ pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
     let load =
         Arc::new(move || load_agent_config(&request).map_err(|problems| problems.to_string()));
     Ok(AgentStart { config, load })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_agrees_with_the_schema_about_flags_without_effect() {
+        for (flag, key, help) in VALUES.iter().chain(SWITCHES) {
+            assert_eq!(
+                *help == NO_EFFECT,
+                weft_config::has_no_effect(key),
+                "-{flag}"
+            );
+        }
+    }
 }

@@ -193,19 +193,19 @@ mod tests {
 
     #[test]
     fn consuls_flags_stand_alone() {
-        let asked = |line: &str| {
+        let query = |line: &str| {
             let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
             AutocompleteAction::from_argv(&argv)
         };
         assert_eq!(
-            asked("weft -autocomplete-install"),
+            query("weft -autocomplete-install"),
             Some(AutocompleteAction::Install)
         );
         assert_eq!(
-            asked("weft --autocomplete-uninstall"),
+            query("weft --autocomplete-uninstall"),
             Some(AutocompleteAction::Uninstall)
         );
-        assert_eq!(asked("weft autocomplete-install"), None);
-        assert_eq!(asked("weft kv -autocomplete-install"), None);
+        assert_eq!(query("weft autocomplete-install"), None);
+        assert_eq!(query("weft kv -autocomplete-install"), None);
     }
 }

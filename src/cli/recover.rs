@@ -238,11 +238,11 @@ fn read_survivor_reports(files: &[PathBuf]) -> Result<Vec<SurvivorLog>, CliFailu
         let report: Value =
             serde_json::from_str(&text).map_err(|cause| wrong(cause.to_string()))?;
         let number = |name: &str| report[name].as_u64();
-        let words = |name: &str| report[name].as_str().map(str::to_owned);
+        let message = |name: &str| report[name].as_str().map(str::to_owned);
         let tail = || {
             Some(SurvivorLog {
-                node: words("node")?,
-                cluster: words("cluster_id")?,
+                node: message("node")?,
+                cluster: message("cluster_id")?,
                 last_term: number("last_term")?,
                 last_index: number("last_index")?,
                 recoveries: number("recoveries")?,

@@ -249,7 +249,7 @@ fn each_command_has_two_examples_and_all_are_understood() {
 }
 
 #[test]
-fn errors_are_json_when_the_line_is_ours_to_say_so() {
+fn usage_errors_are_json_if_weft_parses_the_line() {
     let wants = |line: &str| {
         let argv = line.split_whitespace().map(str::to_owned).collect();
         wants_json(&argv::normalize_flags(&built_command(), argv))
@@ -274,7 +274,7 @@ fn errors_are_json_when_the_line_is_ours_to_say_so() {
 }
 
 #[test]
-fn each_command_speaks_json() {
+fn each_command_supports_json() {
     let mut without = Vec::new();
     each_command(&mut |command, path| {
         let form = command

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_counted_in_one_entry() {
+    fn denials_beyond_the_limit_are_counted_in_one_entry() {
         let report = DefaultPolicyReport::default();
         for number in 0..REPORT_NAMES_MAX + 50 {
             note(&report, &format!("{number:05}"), "app/color", 3);

@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_what_is_known() {
+    fn an_error_lists_the_known_providers_and_keys() {
         for (text, expected) in [
             (
                 "provider=awz a=b",

@@ -51,6 +51,7 @@ pub use runtime::{
     AclConfig, AclDefaultPolicy, AclDownPolicy, AclTokensConfig, AuditConfig, AuditOnFull,
     AuditPath, AuditSinkConfig, RuntimeConfig,
 };
+pub use schema::has_no_effect;
 pub use service_files::{FileService, ServiceFiles, service_files};
 pub use sources::{ConfigSources, FlagSetting, load};
 pub use text_file::{read_text, read_text_from};

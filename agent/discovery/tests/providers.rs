@@ -357,7 +357,7 @@ async fn mdns_finds_instances_that_answer() {
 }
 
 #[tokio::test]
-async fn a_refusal_says_what_to_do() {
+async fn a_provider_refusal_has_a_remedy() {
     let cloud = FakeCloud::start(|_, request| {
         if request.header("authorization").contains("=AKIDNOBODY/") {
             return (401, ec2_error("AuthFailure"));

@@ -477,7 +477,7 @@ mod tests {
     fn no_more_answers_are_made_than_a_message_holds() {
         let options = DnsOptions::for_tests();
         let owner = Name::from_ascii("web.service.consul.").unwrap();
-        let asked = |qtype, most| ResponseBuilder {
+        let query = |qtype, most| ResponseBuilder {
             options: &options,
             owner: &owner,
             qtype,
@@ -528,7 +528,7 @@ mod tests {
                     most
                 };
                 let more = more && count > most;
-                let out = asked(qtype, most).sections(found, &mut rng);
+                let out = query(qtype, most).sections(found, &mut rng);
                 assert_eq!((out.answers.len(), out.has_more), (most, more), "{qtype}");
                 assert!(out.additionals.len() <= most);
             }

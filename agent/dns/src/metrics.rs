@@ -72,7 +72,7 @@ pub(crate) enum RecursorOutcome {
     Unreachable,
     TimedOut,
     /// A UDP response with the TC flag; the query is repeated over TCP.
-    Cut,
+    Truncated,
     /// A packet that does not match the query.
     Stray,
 }
@@ -84,7 +84,7 @@ impl RecursorOutcome {
             Self::Refused => "refused",
             Self::Unreachable => "unreachable",
             Self::TimedOut => "timed_out",
-            Self::Cut => "cut",
+            Self::Truncated => "cut",
             Self::Stray => "stray",
         }
     }

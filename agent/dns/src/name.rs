@@ -565,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn names_as_text_are_what_the_codec_says() {
+    fn names_as_text_match_the_codec() {
         for labels in [
             [&b"web"[..], b"service"],
             [b"_web", b"_tcp"],

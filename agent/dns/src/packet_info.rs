@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_behind_other_messages_and_never_beyond_the_end() {
+    fn packet_info_is_found_behind_other_control_messages_within_the_buffer() {
         let other = {
             let length = HEADER_BYTES + 3;
             let head = [

@@ -210,7 +210,7 @@ impl RecursorClient {
         if !message.metadata.truncation {
             return Ok((bytes, message));
         }
-        self.metrics.recursor(RecursorOutcome::Cut);
+        self.metrics.recursor(RecursorOutcome::Truncated);
         // If TCP fails, return the truncated response: the client sees the TC flag and can retry.
         Ok(by_tcp(address, packet).await.unwrap_or((bytes, message)))
     }
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_recursor_is_asked_when_one_fails_and_none_is_servfail() {
+    async fn a_failed_recursor_is_followed_by_the_next_and_then_servfail() {
         let (failing, _a) =
             recursor(|query, _| vec![answer(query, ResponseCode::ServFail, [6, 6, 6, 6])]).await;
         let (silent, _b) = recursor(|_, _| Vec::new()).await;

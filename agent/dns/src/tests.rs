@@ -175,7 +175,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn every_answer_fits_can_be_read_and_says_when_it_was_cut(
+    fn every_response_fits_parses_and_flags_truncation(
         instances in any_instances(),
         kind in prop_oneof![
             Just(RecordType::A), Just(RecordType::AAAA), Just(RecordType::SRV), Just(RecordType::ANY),
@@ -427,15 +427,15 @@ fn names_that_others_end_in_exist_without_records() {
 #[test]
 fn the_clients_subnet_is_echoed_for_everywhere() {
     let resolver = resolver(DnsOptions::for_tests(), &[]);
-    let mut asked = question("web.service.consul.", RecordType::A, Some(1_232));
+    let mut request = question("web.service.consul.", RecordType::A, Some(1_232));
     let subnet = ClientSubnet::new([192, 0, 2, 0].into(), 24, 9);
-    asked
+    request
         .edns
         .as_mut()
         .unwrap()
         .options_mut()
         .insert(EdnsOption::Subnet(subnet));
-    let reply = ask(&resolver, &asked);
+    let reply = ask(&resolver, &request);
     assert_eq!(
         reply.edns.unwrap().option(EdnsCode::Subnet),
         Some(&EdnsOption::Subnet(ClientSubnet::new(
@@ -447,16 +447,16 @@ fn the_clients_subnet_is_echoed_for_everywhere() {
 }
 
 #[test]
-fn what_is_no_question_of_ours_is_refused_by_its_kind() {
+fn an_unsupported_message_gets_the_code_of_its_kind() {
     let resolver = resolver(DnsOptions::for_tests(), &[]);
     let good = || question("web.service.consul.", RecordType::A, Some(1_232));
     let check = |change: &dyn Fn(&mut Message), code: ResponseCode| {
-        let mut asked = good();
-        change(&mut asked);
-        let reply = ask(&resolver, &asked);
+        let mut request = good();
+        change(&mut request);
+        let reply = ask(&resolver, &request);
         // Code 16 is both BADVERS and BADSIG (RFC 6891, RFC 8945).
         assert_eq!(u16::from(reply.metadata.response_code), u16::from(code));
-        assert_eq!(reply.metadata.id, asked.metadata.id);
+        assert_eq!(reply.metadata.id, request.metadata.id);
         assert_eq!(reply.metadata.message_type, MessageType::Response);
     };
     check(&|_| {}, ResponseCode::NXDomain);

@@ -26,7 +26,7 @@ pub(crate) const PROTOCOL: StepKind = StepKind::new("protocol", "Protocol");
 pub(crate) const ROUTE: StepKind = StepKind::new("route", "Route");
 /// Leaf certificates, roots, and the clocks that they depend on.
 pub(crate) const CERTIFICATE: StepKind = StepKind::new("certificate", "Certificates");
-/// The proxies of both services run, and work by the newest configuration.
+/// The proxies of both services run, and use the newest configuration.
 pub(crate) const PROXIES: StepKind = StepKind::new("proxies", "Proxies");
 /// Instances that are healthy enough to be called.
 pub(crate) const INSTANCES: StepKind = StepKind::new("instances", "Instances");

@@ -17,21 +17,21 @@ use weft_catalog::acl::{AclDefaults, AllowAll, Authorizer, TokenAuthorizer};
 use weft_catalog::prepared_query::TemplateRegexCache;
 use weft_proto::v1;
 
-use super::cache::BodyCache;
 use super::config::{HttpApiConfig, HttpDependencies, HttpLimits};
-use super::consul_metrics::ConsulMetricNaming;
-use super::decision_path::DecisionExplainer;
-use super::deferred_connection::RequestQueue;
-use super::error::ApiError;
-use super::metrics::HttpMetrics;
-use super::observation_period::ObservationPeriod;
-use super::quantiles::RecentHistograms;
-use super::rates::{HttpRateLimits, RateLimiter};
-use super::read_backlog::ReadBacklogs;
-use super::response_memory::ResponseMemory;
 use super::route::ApiRoute;
-use super::waiting::BlockingQueryLimiter;
-use super::write_queue::WriteQueues;
+use crate::auth::decision_path::DecisionExplainer;
+use crate::endpoints::ui::observation_period::ObservationPeriod;
+use crate::metrics::consul_metrics::ConsulMetricNaming;
+use crate::metrics::http::HttpMetrics;
+use crate::metrics::quantiles::RecentHistograms;
+use crate::overload::deferred_connection::RequestQueue;
+use crate::overload::rates::{HttpRateLimits, RateLimiter};
+use crate::overload::read_backlog::ReadBacklogs;
+use crate::overload::response_memory::ResponseMemory;
+use crate::overload::waiting::BlockingQueryLimiter;
+use crate::overload::write_queue::WriteQueues;
+use crate::request::cache::BodyCache;
+use crate::request::error::ApiError;
 
 /// State and settings shared by all requests.
 pub(super) struct HttpApi {

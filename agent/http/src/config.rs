@@ -25,8 +25,8 @@ use weft_mesh::NodeMesh;
 use weft_mesh::leaf_certificates::LeafCertificates;
 use weft_proto::clock::Clock;
 
-use super::consul_metrics::ConsulMetricNaming;
-use super::rates::HttpRateLimits;
+use crate::metrics::consul_metrics::ConsulMetricNaming;
+use crate::overload::rates::HttpRateLimits;
 
 /// Returns the current TLS configuration. Called for each handshake, so that certificates can be rotated.
 pub type TlsSource = Arc<dyn Fn() -> Arc<rustls::ServerConfig> + Send + Sync>;

@@ -1,13 +1,13 @@
 //! The HTTP API, version 1.
 //!
-//! Requests arrive in `serve.rs`. `router.rs` makes axum's router of `table.rs` and leads each request to its handler
+//! Requests arrive in `transport/`. `router.rs` makes axum's router of `table.rs` and leads each request to its handler
 //! (ADR 30). On a client agent it forwards requests to a server, unless the path begins with `/v1/agent/` or
 //! `/v1/event/`; explanations (`/v1/agent/explain/`) are forwarded, too. Paths below the content path of the web UI get
 //! its files (`web_ui.rs`).
 //!
 //! To add an endpoint:
 //!
-//! 1. Write its handler in the module of its paths. If it needs permissions on names from the body or the state, the
+//! 1. Write its handler in the module of its paths, below `endpoints/`. If it needs permissions on names from the body or the state, the
 //!    handler checks them (`ApiCall::guard`).
 //! 2. Add it to `table.rs`, with the required permission, its parameters and a summary.
 //! 3. Add cases to `tests/`, which call the API over real HTTP.
@@ -21,120 +21,37 @@
 //! [`weft_cluster::Backend`] and this agent's registrations through [`weft_local::LocalState`].
 //! Source: Consul HTTP API.
 
-mod acl;
-mod acme;
-mod agent;
-mod agent_check;
-mod agent_service;
 mod api;
-mod audit;
-mod authorization;
-mod autopilot;
-mod blocking;
-mod body_timeout;
-mod cache;
-mod cached_reads;
-mod call;
-mod canary;
-mod catalog;
-mod catalog_permissions;
-mod chain_routes;
-mod clean_path;
+mod auth;
 mod config;
-mod config_entry;
-mod config_plan;
-mod connect_ca;
-mod consul_metrics;
-mod coordinate;
-mod datacenters;
-mod decision_path;
-mod deferred_connection;
-mod denial;
-mod disconnect_watch;
-mod discovery_chain;
-mod edges;
-mod error;
-mod event;
-mod explain;
+mod endpoints;
 #[cfg(any(test, fuzzing))]
 #[path = "../../../fuzz/checks/api.rs"]
 pub mod fuzz_checks;
-mod head_timeout;
-mod health;
-mod host;
-mod host_access;
-mod intention;
-mod internal_ui;
-mod join_token;
-mod keyring;
-mod kv;
-mod listener;
-mod merge_central_config;
-mod metric_mapping;
-mod metric_sample;
 mod metrics;
-mod monitor;
-mod observation;
-mod observation_period;
-mod openapi;
-mod operator;
-mod options;
-mod parameters;
-mod peered_services;
-mod peering;
-mod permission_check;
-mod prepared_query;
-mod primary_datacenter;
-mod process_metrics;
-mod proxies;
-mod proxy_wait;
-mod push;
-mod quantiles;
-mod query;
-mod rates;
-mod read_backlog;
-mod relay;
-mod replicated_rows;
-mod reply;
-mod request_checks;
-mod request_token;
-mod response_memory;
-mod revoke;
+mod overload;
+mod request;
 mod route;
 mod routed_handler;
 mod router;
-mod row_scope;
-mod rows;
-mod secret_masking;
-mod serve;
-mod service_links;
-mod service_topology;
-mod session;
-mod snapshot;
-mod status;
 mod table;
-mod telemetry;
 #[cfg(any(test, fuzzing))]
 mod test_doubles;
 #[cfg(test)]
 mod tests;
-mod txn;
-mod views_endpoint;
-mod waiting;
-mod web_page;
+mod transport;
 mod web_ui;
-mod write_queue;
 
 pub use config::AgentPlaces;
 pub use config::{
     AgentInfo, HttpApiConfig, HttpDependencies, HttpLimits, ListenAddress, LogLines,
     LogStreamLevel, ProcessControl, PushConfig, TlsSource, UiSettings,
 };
-pub use consul_metrics::ConsulMetricNaming;
-pub use query::percent_encode;
-pub use rates::{HttpRateLimits, RateLimit};
+pub use metrics::consul_metrics::ConsulMetricNaming;
+pub use overload::rates::{HttpRateLimits, RateLimit};
+pub use request::query::percent_encode;
 pub use route::{ApiRoute, RequiredPermission};
-pub use serve::{HttpServer, HttpStartError, InProcessApi};
+pub use transport::serve::{HttpServer, HttpStartError, InProcessApi};
 
 /// All routes, for the reference documentation.
 pub fn routes() -> impl Iterator<Item = &'static ApiRoute> {

@@ -5,10 +5,10 @@ use std::pin::Pin;
 
 use http::Method;
 
-use super::call::ApiCall;
-use super::error::ApiError;
-use super::reply::ApiReply;
 use super::route::{ApiRoute, RequiredPermission};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
 
 /// Future that a handler returns.
 type HandlerFuture = Pin<Box<dyn Future<Output = Result<ApiReply, ApiError>> + Send>>;

@@ -22,19 +22,19 @@ use tower::{Service, service_fn};
 use weft_cluster::ReadConsistency;
 
 use super::api::HttpApi;
-use super::audit::AuditTrail;
-use super::cached_reads::AnswerSource;
-use super::call::{ApiCall, CallBody};
-use super::clean_path;
-use super::error::ApiError;
-use super::primary_datacenter::PrimaryChange;
-use super::query::QueryString;
-use super::relay::take_origin;
-use super::reply::ApiReply;
 use super::route::ApiRoute;
 use super::route::is_local;
 use super::routed_handler::RoutedHandler;
 use super::table::TABLE;
+use crate::auth::audit::AuditTrail;
+use crate::request::cached_reads::AnswerSource;
+use crate::request::call::{ApiCall, CallBody};
+use crate::request::clean_path;
+use crate::request::error::ApiError;
+use crate::request::primary_datacenter::PrimaryChange;
+use crate::request::query::QueryString;
+use crate::request::relay::take_origin;
+use crate::request::reply::ApiReply;
 
 /// Response header with the ACL default policy, as in Consul.
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn gzip_is_used_when_asked_for() {
+    fn gzip_is_used_when_the_client_accepts_it() {
         let accepts = |text: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static(text));

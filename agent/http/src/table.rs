@@ -8,18 +8,22 @@
 use http::Method;
 use weft_catalog::acl::{AclAccess, AclResource};
 
-use super::parameters::{
-    ACL_BINDING_RULES, ACL_ROLES, ACL_TOKEN, ACL_TOKENS, CACHED, CONSISTENCY, DISCOVERY, FILTERED,
-    INSTANCES, INTENTION_CHECK, INTENTION_EXACT, INTENTION_MATCH, NODE_SERVICES, NONE, READ, ROOTS,
-};
 use super::route::{ApiRoute, RequiredPermission};
 use super::routed_handler::{RouteHandler, RoutedHandler, route};
-use super::{
-    acl, acme, agent, agent_check, agent_service, autopilot, canary, catalog, config_entry,
-    connect_ca, coordinate, discovery_chain, edges, event, explain, health, host, intention,
-    internal_ui, join_token, keyring, kv, monitor, observation, openapi, operator, peered_services,
-    peering, prepared_query, proxies, replicated_rows, revoke, service_topology, session, snapshot,
-    status, telemetry, txn, views_endpoint,
+use crate::endpoints::agent::{
+    agent_check, agent_service, explain, host, monitor, telemetry, views_endpoint,
+};
+use crate::endpoints::config::{canary, config_entry, discovery_chain};
+use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
+use crate::endpoints::operator::{autopilot, join_token, keyring, replicated_rows, revoke};
+use crate::endpoints::ui::{internal_ui, observation, service_topology};
+use crate::endpoints::{
+    acl, agent, catalog, coordinate, event, health, kv, openapi, operator, peered_services,
+    peering, prepared_query, session, snapshot, status, txn,
+};
+use crate::request::parameters::{
+    ACL_BINDING_RULES, ACL_ROLES, ACL_TOKEN, ACL_TOKENS, CACHED, CONSISTENCY, DISCOVERY, FILTERED,
+    INSTANCES, INTENTION_CHECK, INTENTION_EXACT, INTENTION_MATCH, NODE_SERVICES, NONE, READ, ROOTS,
 };
 
 /// Converts an async function to a [`RouteHandler`].
@@ -640,7 +644,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_knows_is_asked_of_a_server() {
+    fn routes_with_server_data_are_forwarded() {
         let families = |local: bool| {
             let routes = routes().filter(|route| is_local(route.path) == local);
             let mut families: Vec<_> = routes

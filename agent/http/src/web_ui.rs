@@ -19,11 +19,11 @@ use weft_proto::json::JsonWriter;
 
 use super::api::HttpApi;
 use super::config::{ListenAddress, UiSettings};
-use super::error::ApiError;
-use super::query::percent_decode;
-use super::reply::{ApiReply, unpack};
-use super::request_checks::HeadSummary;
 use super::router::ConnectionSource;
+use crate::request::error::ApiError;
+use crate::request::query::percent_decode;
+use crate::request::reply::{ApiReply, unpack};
+use crate::request::request_checks::HeadSummary;
 
 /// A file of the built-in UI.
 struct EmbeddedFile {

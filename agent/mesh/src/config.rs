@@ -12,9 +12,9 @@ use weft_cluster::Backend;
 use weft_local::LocalState;
 use weft_proto::clock::Clock;
 
-use super::hostnames::HostnameResolver;
 use super::leaf_certificates::LeafCertificates;
-use super::proxy_process::ProcessConfig;
+use crate::inputs::hostnames::HostnameResolver;
+use crate::runtime::proxy_process::ProcessConfig;
 
 /// Dependencies of the mesh.
 pub struct MeshDeps {

@@ -44,13 +44,14 @@ use self::ports::GatewayPortCompiler;
 use self::reader::{GatewayBinding, GatewayReader};
 use self::settings::GatewaySettings;
 pub(super) use self::terminating::{LinkInputs, TerminatingGateway, TerminatingGatewayCompiler};
-use super::cluster_place::ClusterPlace;
-use super::compile::NodeContext;
-use super::inputs::CatalogInputReader;
-use super::keys::{KeyFetcher, ProviderKeys};
 use super::problem::ProxyProblem;
-use super::{access_log, jwt_providers, traces};
+use crate::chain::cluster_place::ClusterPlace;
+use crate::compile::jwt_providers;
+use crate::compile::proxy::NodeContext;
+use crate::inputs::reader::CatalogInputReader;
 use crate::leaf_certificates::LeafWithKey;
+use crate::observe::{access_log, traces};
+use crate::token_keys::keys::{KeyFetcher, ProviderKeys};
 
 /// Reason id: a gateway cannot listen on one of its ports. It concerns no other proxy of the node.
 pub(super) const LISTEN: &str = "gateway.listen";

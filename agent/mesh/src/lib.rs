@@ -6,60 +6,25 @@
 //! Never: forwards traffic ([`weft_proxy`] does), signs certificates, or decides which service may call which.
 //! See ADR 22 (proxies in a separate process), ADR 27 (transparent proxies) and ADR 33 (reports to the servers).
 
-mod access_log;
-mod catalog_reader;
 pub mod central_config;
 mod chain;
-mod chain_budget;
-mod chain_entries;
-mod chain_graph;
-mod chain_summary;
-mod cluster_place;
 mod compile;
-mod compiled_mesh;
 mod config;
-mod egress;
-mod endpoint_budget;
-mod envoy;
-mod envoy_connection;
-mod external_proxy;
 mod gateway;
-mod history;
-mod hostnames;
 mod inputs;
-mod jwt_providers;
-mod key_source;
-mod keys;
 pub mod leaf_certificates;
 mod leaf_follower;
-mod locality;
-mod metrics;
-mod metrics_collector;
-mod observation;
-mod observed_requests;
-mod path_normalization;
-mod peer_chain;
-mod plan_json;
+mod observe;
 mod problem;
-mod proxy_process;
-mod proxy_runtime;
 mod reconciler;
-mod registration_fingerprint;
-mod remote_cluster;
-mod route_fault;
-mod server_clock;
-mod server_names;
-mod settings;
+mod runtime;
 pub mod standalone;
 mod state;
-mod status;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
-mod traces;
-mod traffic_steps;
-mod virtual_upstreams;
+mod token_keys;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -72,29 +37,29 @@ use tokio_util::sync::CancellationToken;
 use weft_proto::clock::Clock;
 use weft_proxy::observe::telemetry::{PairMetrics, ServicePair};
 
-pub use self::chain_budget::CHAIN_TOO_LARGE;
-pub use self::chain_graph::{
+pub use self::chain::budget::CHAIN_TOO_LARGE;
+pub use self::chain::graph::{
     ChainGraph, ChainNode, ChainOverrides, ChainRequest, GraphResolver, GraphRoute, GraphSplit,
     GraphTarget, compile_chain,
 };
-pub use self::chain_summary::{
+pub use self::chain::remote_cluster::upstream_label;
+pub use self::chain::summary::{
     CHAIN_NOT_DESCRIBED, ChainInstance, ChainRoute, ChainShare, ChainSummary, ChainTarget,
     summarize_chain,
 };
+pub use self::compile::settings::{chain_problems, unreachable_parts};
 pub use self::config::{MeshConfig, MeshDeps};
-pub use self::envoy::{ENVOY_REJECTED, EnvoyPlan, EnvoyPlans, SUPPORTED_ENVOYS};
-pub use self::envoy_connection::EnvoyConnection;
 pub use self::gateway::is_served_gateway;
-pub use self::hostnames::{HostnameAddresses, HostnameResolver};
-pub use self::observation::ReportPosition;
+pub use self::inputs::hostnames::{HostnameAddresses, HostnameResolver};
+pub use self::observe::observation::ReportPosition;
+pub use self::observe::server_clock::ServerClock;
+pub use self::observe::status::{ProxyStatus, UpstreamStatus};
+pub use self::observe::traffic_steps::has_all_traffic;
 pub use self::problem::{ProblemSeverity, ProxyProblem};
-pub use self::proxy_process::{ProcessConfig, ProxyProcess};
-pub use self::remote_cluster::upstream_label;
-pub use self::server_clock::ServerClock;
-pub use self::settings::{chain_problems, unreachable_parts};
+pub use self::runtime::envoy::{ENVOY_REJECTED, EnvoyPlan, EnvoyPlans, SUPPORTED_ENVOYS};
+pub use self::runtime::envoy_connection::EnvoyConnection;
+pub use self::runtime::proxy_process::{ProcessConfig, ProxyProcess};
 use self::state::{NodeMeshState, ReconciledIndex};
-pub use self::status::{ProxyStatus, UpstreamStatus};
-pub use self::traffic_steps::has_all_traffic;
 
 /// Longest time that [`NodeMesh::claim_proxy`] waits for this agent to release the proxy's ports.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -121,7 +86,7 @@ impl NodeMesh {
         self.state.hostname_metrics.register(registry);
         self.state.records.log_metrics.register(registry);
         self.state.records.collector.register(registry);
-        metrics_collector::register(registry, self.state.clone());
+        observe::metrics_collector::register(registry, self.state.clone());
     }
 
     /// Status of each proxy of this node, ordered by id.
@@ -139,14 +104,14 @@ impl NodeMesh {
             let linked = plans.values().map(|(now, _)| now);
             let linked = linked.filter(|plan| plan.registration() == id);
             let linked: Vec<_> = linked
-                .map(|plan| plan_json::service_plan_json(plan))
+                .map(|plan| compile::plan_json::service_plan_json(plan))
                 .collect();
             let gateway = serde_json::json!({"ID": id, "LinkedServices": linked});
             return (!linked.is_empty()).then_some((gateway, None));
         };
         Some((
-            plan_json::service_plan_json(now),
-            before.as_deref().map(plan_json::service_plan_json),
+            compile::plan_json::service_plan_json(now),
+            before.as_deref().map(compile::plan_json::service_plan_json),
         ))
     }
 
@@ -204,7 +169,10 @@ impl NodeMesh {
         ttl: Duration,
         renews: bool,
     ) -> Result<Duration, String> {
-        let ttl = ttl.clamp(external_proxy::TTL.0, external_proxy::TTL.1);
+        let ttl = ttl.clamp(
+            runtime::external_proxy::TTL.0,
+            runtime::external_proxy::TTL.1,
+        );
         let rounds = self.state.requests.rounds.subscribe();
         let claims = &self.state.requests.claims;
         claims.claim(id, holder, ttl, renews)?;

@@ -2,7 +2,7 @@
 //!
 //! Owns: when the snapshot is compiled again, which plan is in force while data is missing or unconfirmed, and what
 //! follows from applying a snapshot.
-//! Never: reads the catalog itself ([`super::inputs`] does), or runs a proxy ([`super::proxy_runtime`] does).
+//! Never: reads the catalog itself ([`crate::inputs::reader`] does), or runs a proxy ([`crate::runtime::proxy_runtime`] does).
 
 mod gateways;
 mod other_clusters;
@@ -27,27 +27,27 @@ use weft_proxy::data_plane::{DataPlane, SnapshotFault};
 use weft_proxy::plan::ServicePlan;
 use weft_proxy::process::InheritedState;
 
-use super::catalog_reader::{CatalogReader, ReadTopics};
-use super::compile::ProxyInputs;
-use super::compiled_mesh::CompiledMesh;
 use super::config::{MeshConfig, MeshDeps};
-use super::envoy::EnvoyPlan;
-use super::external_proxy::ExternalProxy;
 use super::gateway::{
     self, GatewayCompiler, GatewayInputs, MeshGatewayCompiler, TerminatingGatewayCompiler,
 };
-use super::hostnames::HostnameFollower;
-use super::inputs::{CatalogInputReader, CatalogInputs};
-use super::keys::KeyFetcher;
 use super::leaf_follower::LeafFollower;
-use super::locality::located;
 use super::problem::ProxyProblem;
-use super::proxy_process::{ProcessConfig, ProxyProcessManager, SnapshotMetadata};
-use super::proxy_runtime::ProxyRuntime;
 use super::state::{NodeMeshState, ProxyRequests};
-use super::{
-    access_log, compile, history, jwt_providers, registration_fingerprint, settings, status,
-};
+use crate::chain::locality::located;
+use crate::compile::compiled_mesh::CompiledMesh;
+use crate::compile::proxy::ProxyInputs;
+use crate::compile::{jwt_providers, proxy, settings};
+use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
+use crate::inputs::hostnames::HostnameFollower;
+use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
+use crate::observe::{access_log, history, status};
+use crate::runtime::envoy::EnvoyPlan;
+use crate::runtime::external_proxy::ExternalProxy;
+use crate::runtime::proxy_process::{ProcessConfig, ProxyProcessManager, SnapshotMetadata};
+use crate::runtime::proxy_runtime::ProxyRuntime;
+use crate::runtime::registration_fingerprint;
+use crate::token_keys::keys::KeyFetcher;
 
 /// Wait after a change, so that changes that arrive together lead to one reconciliation.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
@@ -651,11 +651,11 @@ impl MeshReconciler {
             endpoints: &seen.endpoints,
         };
         let of_intentions = [&known.intentions.exact, &known.intentions.any].map(Clone::clone);
-        let (mut plan, mut problems) = compile::plan(known, &seen.node);
+        let (mut plan, mut problems) = proxy::plan(known, &seen.node);
         problems.extend(self.inputs.refused_views(registration));
         self.add_other_clusters(&mut plan, seen);
         if let Some(inbound) = &mut plan.inbound {
-            inbound.ports = compile::named_ports(registration, ports);
+            inbound.ports = proxy::named_ports(registration, ports);
             let keys = (&*self.state.requests.token_keys, &self.key_fetcher);
             inbound.jwt_providers =
                 jwt_providers::plans(inbound, &self.inputs, keys, &mut problems);

@@ -23,12 +23,14 @@ use weft_proxy::config::{DestinationIntentions, HttpSettings};
 
 use weft_proxy::plan::{LeafPlan, MeshTrust, ProxySnapshot};
 
-use super::chain::{self, DiscoveryChain, DiscoveryTarget, NamedPorts};
-use super::compile::{self, DiscoveryChains, NodeContext, ProxyInputs, TargetEndpoints};
-use super::jwt_providers;
-use super::locality::KnownEndpoints;
 use super::problem::ProxyProblem;
-use super::remote_cluster::unreachable_chain;
+use crate::chain::locality::KnownEndpoints;
+use crate::chain::remote_cluster::unreachable_chain;
+use crate::chain::resolver;
+use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget, NamedPorts};
+use crate::compile::jwt_providers;
+use crate::compile::proxy;
+use crate::compile::proxy::{DiscoveryChains, NodeContext, ProxyInputs, TargetEndpoints};
 
 /// Bind address when neither the registration nor the agent sets one; the default of Consul's own proxy.
 const BIND: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -276,10 +278,10 @@ impl StandaloneProxy {
     pub fn endpoints(&mut self, upstream: &str, answer: &Value, index: u64) {
         let records: Vec<_> = items(answer).map(InstanceRecord::of).collect();
         let rows: Vec<InstanceHealth<'_>> = records.iter().map(InstanceRecord::row).collect();
-        let found = compile::endpoints(&whole_service(upstream), &rows, ("", &|_| false));
+        let found = proxy::endpoints(&whole_service(upstream), &rows, ("", &|_| false));
         let found = KnownEndpoints {
             endpoints: found,
-            is_outside_mesh: !rows.is_empty() && rows.iter().all(compile::is_gateway),
+            is_outside_mesh: !rows.is_empty() && rows.iter().all(proxy::is_gateway),
             ..KnownEndpoints::default()
         };
         self.endpoints.insert(upstream.to_ascii_lowercase(), found);
@@ -291,7 +293,7 @@ impl StandaloneProxy {
     pub fn upstream_ports(&mut self, upstream: &str, answer: &Value) {
         let records: Vec<_> = items(answer).map(InstanceRecord::of).collect();
         let instances = records.iter().map(|record| &*record.service);
-        let ports = compile::ports_of_instances(instances);
+        let ports = proxy::ports_of_instances(instances);
         self.upstream_ports
             .insert(upstream.to_ascii_lowercase(), ports);
     }
@@ -340,7 +342,7 @@ impl StandaloneProxy {
     fn chain(&self, upstream: &RegisteredUpstream) -> DiscoveryChain {
         let name = upstream.name.to_ascii_lowercase();
         let of_default_port = || {
-            let mut chain = chain::direct_chain(&name);
+            let mut chain = resolver::direct_chain(&name);
             chain.is_of_default_port = true;
             for branch in &mut chain.branches {
                 branch.prefers_near = self.near_upstreams.contains(&name);
@@ -350,7 +352,7 @@ impl StandaloneProxy {
         if upstream.port.is_empty() {
             of_default_port()
         } else if let Some(ports) = self.upstream_ports.get(&name) {
-            chain::named_port_chain(&name, &upstream.port, ports).unwrap_or_else(of_default_port)
+            resolver::named_port_chain(&name, &upstream.port, ports).unwrap_or_else(of_default_port)
         } else {
             // Whether the port is the default one is not known yet.
             DiscoveryChain::default()
@@ -368,7 +370,7 @@ impl StandaloneProxy {
         let upstreams = self.registration.upstreams.iter();
         let datacenter = self.datacenter().unwrap_or_default();
         let chains = upstreams.map(|one| {
-            let key = compile::chain_key(one, datacenter);
+            let key = proxy::chain_key(one, datacenter);
             let chain = match key.place.unknown_problem() {
                 None => self.chain(one),
                 Some(problem) => remote_chain(problem.reason),
@@ -398,9 +400,9 @@ impl StandaloneProxy {
             http: HttpSettings::default(),
             resolves_virtual_addresses: false,
         };
-        let (mut plan, mut problems) = compile::plan_with_notices(known, &place);
+        let (mut plan, mut problems) = proxy::plan_with_notices(known, &place);
         if let Some(inbound) = &mut plan.inbound {
-            inbound.ports = compile::named_ports(&self.registration, &self.application_ports);
+            inbound.ports = proxy::named_ports(&self.registration, &self.application_ports);
         }
         if !jwt_providers::names(&self.intentions).is_empty() {
             let what = "requests that need a token are refused (503): only a proxy that an agent runs has the keys";

@@ -18,21 +18,21 @@ use weft_proxy::observe::access_log::line_queue::LineQueue;
 use weft_proxy::observe::telemetry::ProxyMetrics;
 use weft_proxy::plan::ServicePlan;
 
-use super::access_log::{AccessLogMetrics, AllowedLogPaths};
-use super::catalog_reader::CatalogProgress;
-use super::compiled_mesh::CompiledMesh;
-use super::envoy::EnvoyProxies;
-use super::external_proxy::ProxyClaims;
-use super::history::TrafficHistory;
-use super::hostnames::HostnameMetrics;
-use super::keys::ProviderKeys;
-use super::metrics::{ProxyProcessMetrics, SnapshotApplyMetrics};
-use super::observed_requests::ObservedRequests;
-use super::proxy_process::ProxyProcess;
-use super::server_names::RequestedServerNames;
-use super::status::ProxyStatus;
-use super::traces::TraceCollector;
-use super::virtual_upstreams::RequestedVirtualAddresses;
+use crate::compile::compiled_mesh::CompiledMesh;
+use crate::inputs::catalog_reader::CatalogProgress;
+use crate::inputs::hostnames::HostnameMetrics;
+use crate::inputs::server_names::RequestedServerNames;
+use crate::inputs::virtual_upstreams::RequestedVirtualAddresses;
+use crate::observe::access_log::{AccessLogMetrics, AllowedLogPaths};
+use crate::observe::history::TrafficHistory;
+use crate::observe::metrics::{ProxyProcessMetrics, SnapshotApplyMetrics};
+use crate::observe::observed_requests::ObservedRequests;
+use crate::observe::status::ProxyStatus;
+use crate::observe::traces::TraceCollector;
+use crate::runtime::envoy::EnvoyProxies;
+use crate::runtime::external_proxy::ProxyClaims;
+use crate::runtime::proxy_process::ProxyProcess;
+use crate::token_keys::keys::ProviderKeys;
 
 /// Requests for fresh telemetry that may wait at once.
 const TELEMETRY_REQUESTS_MAX: usize = 64;
@@ -84,9 +84,9 @@ pub(super) struct ProxyRequests {
 pub(super) struct ReconciledIndex {
     /// The last reconciliation has read everything up to this index, as far as it was available.
     pub(super) read: u64,
-    /// All proxies work by everything up to this index.
+    /// All proxies have applied everything up to this index.
     pub(super) settled: u64,
-    /// Each proxy works by everything up to this index, by proxy id.
+    /// Each proxy has applied everything up to this index, by proxy id.
     pub(super) settled_proxies: BTreeMap<String, u64>,
 }
 
@@ -112,7 +112,7 @@ impl ReconciledIndex {
         }
     }
 
-    /// Whether more proxies work by everything up to `index` than did `before`.
+    /// Whether more proxies have applied everything up to `index` than `before`.
     pub(super) fn has_advanced(&self, before: &Self, index: u64) -> bool {
         let count = |round: &Self| {
             let settled = round.settled_proxies.values();

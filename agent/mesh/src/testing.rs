@@ -11,9 +11,9 @@ use weft_cluster::{
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
-use crate::catalog_reader::CatalogReader;
 use crate::config::MeshConfig;
-use crate::inputs::CatalogInputReader;
+use crate::inputs::catalog_reader::CatalogReader;
+use crate::inputs::reader::CatalogInputReader;
 
 struct FixedState(Arc<CatalogState>, WatchHub);
 

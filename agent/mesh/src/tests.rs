@@ -13,13 +13,16 @@ use weft_proto::v1;
 use weft_proxy::config::{DestinationIntentions, TcpOrUnixAddress};
 use weft_proxy::plan::{RoutePlan, TargetPlan};
 
-use super::chain::{self, ChainEntryReader, DiscoveryChain, DiscoveryTarget};
-use super::cluster_place::{CalledPeer, ClusterGateways, ClusterPlace};
-use super::compile::{self, ChainKey, DiscoveryChains, NodeContext, ProxyInputs, TargetEndpoints};
-use super::locality::{KnownEndpoints, LocatedEndpoint};
-use super::peer_chain::resolve_in_peer;
-use super::remote_cluster::unreachable_chain;
 use crate::central_config::CentralConfig;
+use crate::chain::cluster_place::{CalledPeer, ClusterGateways, ClusterPlace};
+use crate::chain::entries::ChainEntryReader;
+use crate::chain::locality::{KnownEndpoints, LocatedEndpoint};
+use crate::chain::peer::resolve_in_peer;
+use crate::chain::remote_cluster::unreachable_chain;
+use crate::chain::resolver;
+use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget};
+use crate::compile::proxy;
+use crate::compile::proxy::{ChainKey, DiscoveryChains, NodeContext, ProxyInputs, TargetEndpoints};
 
 const DOMAIN: &str = "11111111-2222-3333-4444-555555555555.consul";
 
@@ -44,13 +47,15 @@ fn locality(zone: &str) -> Option<v1::Locality> {
 }
 
 /// The endpoints of a target. Their zones have the names of their versions.
-fn endpoints(leg: &chain::DiscoveryTarget) -> Vec<LocatedEndpoint> {
+fn endpoints(target: &resolver::DiscoveryTarget) -> Vec<LocatedEndpoint> {
     let node = Arc::new(v1::Node {
         name: "far".to_owned(),
         address: "10.0.0.9".to_owned(),
         ..v1::Node::default()
     });
-    let rows = INSTANCES.iter().filter(|(name, ..)| *name == leg.service);
+    let rows = INSTANCES
+        .iter()
+        .filter(|(name, ..)| *name == target.service);
     let rows: Vec<_> = rows
         .map(|(_, port, version, status)| {
             let service = v1::Service {
@@ -74,7 +79,7 @@ fn endpoints(leg: &chain::DiscoveryTarget) -> Vec<LocatedEndpoint> {
             checks: vec![check],
         })
         .collect();
-    compile::endpoints(leg, &rows, ("near", &|_| false))
+    proxy::endpoints(target, &rows, ("near", &|_| false))
 }
 
 /// The chain of an upstream. There are the datacenters dc1 and dc2, and the peer east without config entries.
@@ -85,9 +90,9 @@ fn upstream_chain(
 ) -> DiscoveryChain {
     let (name, protocol) = (service, key.protocol.as_str());
     match &key.place {
-        ClusterPlace::Local => chain::resolve(name, protocol, "dc1", fetch),
+        ClusterPlace::Local => resolver::resolve(name, protocol, "dc1", fetch),
         ClusterPlace::Datacenter(at) if at == "dc2" => {
-            chain::resolve_at(name, protocol, (at, "dc1"), fetch)
+            resolver::resolve_at(name, protocol, (at, "dc1"), fetch)
         }
         ClusterPlace::Peer(peer) if peer == "east" => {
             resolve_in_peer(name, protocol, (peer, "dc1"), &mut |_, _| Some(None))
@@ -97,12 +102,12 @@ fn upstream_chain(
 }
 
 /// All clusters have the same instances. The label of each is its port.
-fn known_endpoints(leg: &DiscoveryTarget) -> KnownEndpoints {
+fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
     let mut known = KnownEndpoints {
-        endpoints: endpoints(leg),
+        endpoints: endpoints(target),
         ..KnownEndpoints::default()
     };
-    if leg.place == ClusterPlace::Local {
+    if target.place == ClusterPlace::Local {
         return known;
     }
     for endpoint in &mut known.endpoints {
@@ -153,15 +158,15 @@ fn compiled(entries: &Value, proxy: &Value) -> Vec<String> {
     let registration = ProxyRegistration::from_service(&service).expect("a registration");
     let mut chains = DiscoveryChains::new();
     for upstream in &registration.upstreams {
-        let key = compile::chain_key(upstream, "dc1");
+        let key = proxy::chain_key(upstream, "dc1");
         let chain = upstream_chain(&upstream.name, &key, &mut |kind, name| {
             Some(fetch(kind, name))
         });
         chains.insert(key, chain);
     }
-    let legs = chains.values().flat_map(chain::DiscoveryChain::targets);
-    let endpoints: TargetEndpoints = legs
-        .map(|leg| (leg.clone(), Some(known_endpoints(leg))))
+    let chain_targets = chains.values().flat_map(resolver::DiscoveryChain::targets);
+    let endpoints: TargetEndpoints = chain_targets
+        .map(|chain_target| (chain_target.clone(), Some(known_endpoints(chain_target))))
         .collect();
     let known = ProxyInputs {
         service: &service,
@@ -185,7 +190,7 @@ fn compiled(entries: &Value, proxy: &Value) -> Vec<String> {
         http: weft_proxy::config::HttpSettings::default(),
         resolves_virtual_addresses: true,
     };
-    let (plan, problems) = compile::plan_with_notices(known, &place);
+    let (plan, problems) = proxy::plan_with_notices(known, &place);
     let inbound = plan.inbound.iter().map(|inbound| {
         let to = address(&inbound.application);
         let (connect, max) = (inbound.connect_timeout, inbound.max_connections);
@@ -274,7 +279,7 @@ fn route(plan: &RoutePlan) -> String {
 const INBOUND: &str = "0.0.0.0:21000 to 127.0.0.1:80 connect 5s max 16384";
 
 #[test]
-fn the_service_is_reached_as_the_strongest_layer_says() {
+fn inbound_settings_come_from_the_most_specific_layer() {
     let defaults = json!({"Kind": "proxy-defaults", "Name": "global",
         "Config": {"local_connect_timeout_ms": 100, "max_inbound_connections": 10}});
     let web = json!({"Kind": "service-defaults", "Name": "web", "LocalConnectTimeoutMs": 200, "MaxInboundConnections": 20});
@@ -307,7 +312,7 @@ fn the_service_is_reached_as_the_strongest_layer_says() {
 }
 
 #[test]
-fn an_upstream_is_called_as_the_strongest_layer_says() {
+fn upstream_settings_come_from_the_most_specific_layer() {
     let web = |upstreams: Value| json!([{"Kind": "service-defaults", "Name": "web", "UpstreamConfig": upstreams}]);
     let defaults = json!({"ConnectTimeoutMs": 100, "Limits": {"MaxConnections": 10}});
     let special = json!([{"Name": "db", "ConnectTimeoutMs": 200}]);
@@ -434,7 +439,7 @@ fn the_resolver_decides_whose_instances_are_called() {
 }
 
 #[test]
-fn requests_go_where_routers_and_splitters_say() {
+fn requests_follow_routers_and_splitters() {
     let http = json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}});
     let subsets = json!({"Kind": "service-resolver", "Name": "db", "RequestTimeout": "3s",
         "Subsets": {"v1": {"Filter": "Service.Meta.version == v1"}, "v2": {"Filter": "Service.Meta.version == v2"}}});
@@ -594,7 +599,7 @@ fn the_gateway_mode_decides_how_another_cluster_is_reached() {
 }
 
 #[test]
-fn what_is_not_carried_is_named() {
+fn unsupported_settings_are_reported() {
     let upstream = |more: Value| {
         let mut upstream = json!({"DestinationName": "db", "LocalBindPort": 5000});
         for (name, value) in more.as_object().expect("an object") {

@@ -31,7 +31,6 @@ use weft_server::{Server, ServerConfig};
 use weft_xds::XdsDependencies;
 
 use crate::activation::ActivatedSockets;
-use crate::authority_transport::AuthorityTransport;
 use crate::cloud_join::JoinAddresses;
 use crate::datacenters::{DatacenterLinks, LinkDependencies};
 use crate::enrolment::server_certificate::{self, ServerCertificateRenewal};
@@ -41,7 +40,9 @@ use crate::node::{self};
 use crate::observation_reporter::{ObservationReporter, ReporterMetrics};
 use crate::own_facts::OwnFacts;
 use crate::replication::{PrimaryFollower, PrimaryServers};
-use crate::role::AgentRole;
+use crate::role::agent_role::AgentRole;
+use crate::role::authority_transport::AuthorityTransport;
+use crate::role::{client_role, leadership, server_backend};
 use crate::service_manager::ServiceManager;
 use crate::settings::acl::access_settings;
 use crate::settings::dns::{dns_listen, dns_options};
@@ -54,13 +55,10 @@ use crate::settings::server::server_config;
 use crate::settings::views::views_config;
 use crate::tls::ConfiguredTls;
 use crate::watch::{WatchManager, WatchMetrics};
-use crate::{
-    client_role, coordinate_reporter, envoy_ports, gossip_metrics, health_thread, join, leadership,
-    proxy_process, server_backend,
-};
+use crate::{coordinate_reporter, envoy_ports, gossip_metrics, health_thread, join, proxy_process};
 
 use super::{RunningAgent, join_errors_text};
-use crate::role::AgentBackends;
+use crate::role::agent_role::AgentBackends;
 
 /// What every component is started with.
 struct AgentBase {
@@ -274,14 +272,14 @@ async fn start_cluster_parts(
     ));
 
     let datacenters = DatacenterLinks::start(LinkDependencies {
-        config: config,
+        config,
         node_id: id,
-        tls: tls,
+        tls,
         role: &role,
         lan: gossip.clone(),
         local: local.clone(),
         health,
-        sealing: sealing,
+        sealing,
         access: access.clone(),
         clock: clock.clone(),
         seed,

@@ -18,10 +18,10 @@ use weft_identity::{SealingKey, TlsContext, files, pki};
 use weft_proto::clock::{Clock, rfc3339};
 use weft_proto::v1::{self, enrol_reply::Answer};
 
-use super::super::server_discovery;
 use super::super::tls::ConfiguredTls;
 use super::IdentityFiles;
 use super::first_certificate::{read_certificate_facts, request_certificate};
+use crate::role::server_discovery;
 
 /// Minimum pause between two attempts.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -131,9 +131,9 @@ impl CertificateRenewal {
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         let backdated = i64::try_from(pki::BACKDATED.as_secs()).unwrap_or_default();
         let from = from.saturating_add(backdated);
-        let life = to.saturating_sub(from).max(0);
+        let lifetime = to.saturating_sub(from).max(0);
         let spread = i64::try_from(self.seed % 1_000).unwrap_or_default();
-        let at = from + life / 3 + life / 6 * spread / 1_000;
+        let at = from + lifetime / 3 + lifetime / 6 * spread / 1_000;
         u64::try_from(at.saturating_sub(now)).map_or(Duration::ZERO, Duration::from_secs)
     }
 

@@ -22,7 +22,7 @@ use weft_proto::v1::enrol_reply::Answer;
 use weft_server::Server;
 
 use super::first_certificate::{read_certificate_facts, request_certificate};
-use crate::server_discovery;
+use crate::role::server_discovery;
 use crate::tls::ConfiguredTls;
 
 /// Pause between two looks at the certificate, which a reload may replace.
@@ -119,8 +119,8 @@ impl ServerCertificateRenewal {
                 continue;
             };
             let left = seconds_left(&old, self.clock.wall());
-            let life = old.not_after - old.not_before - pki::BACKDATED.as_secs().cast_signed();
-            if left > life / 2
+            let lifetime = old.not_after - old.not_before - pki::BACKDATED.as_secs().cast_signed();
+            if left > lifetime / 2
                 || retry.is_some_and(|(not_after, at)| not_after == old.not_after && left > at)
             {
                 continue;

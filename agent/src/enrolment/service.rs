@@ -28,10 +28,10 @@ use weft_proto::v1::{self, enrol_reply::Answer, outcome, stamped::Command};
 use weft_raft::RaftStream;
 use weft_server::{EnrolmentHandler, Server, WriteFailure};
 
-use super::super::server_discovery;
 use super::super::tls::ConfiguredTls;
 use super::server_certificate;
 use super::{agent_token, wire};
+use crate::role::server_discovery;
 
 /// Maximum number of concurrent requests; an agent with a token can retry later.
 const REQUESTS_MAX: usize = 64;
@@ -46,7 +46,7 @@ const NO_CA_KEY: &str = "join.no_ca_key";
 pub(crate) struct EnrolmentService {
     context: Option<Arc<TlsContext>>,
     signer: Option<(PathBuf, PathBuf)>,
-    life: Duration,
+    lifetime: Duration,
     datacenter: String,
     domain: String,
     acl_enabled: bool,
@@ -90,7 +90,7 @@ impl EnrolmentService {
         Self {
             context: tls.rpc_context(),
             signer: config.enrolment.signer.clone(),
-            life: config.enrolment.certificate_ttl,
+            lifetime: config.enrolment.certificate_ttl,
             datacenter: config.datacenter.clone(),
             domain: config.domain.trim_matches('.').to_ascii_lowercase(),
             acl_enabled: config.acl.enabled,
@@ -353,7 +353,7 @@ impl EnrolmentService {
                     &request.node,
                     self.datacenter_and_domain(),
                     &request.public_key,
-                    self.life,
+                    self.lifetime,
                     now,
                 )
             })
@@ -423,19 +423,19 @@ pub(super) async fn write(server: &Server, command: Command) -> Result<(), Enrol
 
 impl EnrolmentHandler for EnrolmentService {
     fn serve(&self, stream: Box<dyn RaftStream>, from: SocketAddr) -> BoxFuture<'static, ()> {
-        let office = self.clone();
+        let enrolment = self.clone();
         async move {
-            let Ok(_seat) = office.permits.clone().try_acquire_owned() else {
-                office.count("join.busy");
+            let Ok(_seat) = enrolment.permits.clone().try_acquire_owned() else {
+                enrolment.count("join.busy");
                 return tracing::warn!(peer.addr = %from, limit = REQUESTS_MAX, reason = "join.busy", "too many agents request certificates at once");
             };
-            let ended = tokio::time::timeout(office.limit * 2, office.handle_request(stream, from)).await;
+            let ended = tokio::time::timeout(enrolment.limit * 2, enrolment.handle_request(stream, from)).await;
             let cause = match ended {
                 Ok(Ok(())) => return,
                 Ok(Err(cause)) => cause.to_string(),
                 Err(_) => "it took too long (limits.rpc_handshake_timeout)".to_owned(),
             };
-            office.count("join.broken_off");
+            enrolment.count("join.broken_off");
             tracing::warn!(peer.addr = %from, error = %cause, reason = "join.broken_off", "a request for a certificate failed");
         }
         .boxed()

@@ -136,18 +136,18 @@ impl WatchTask {
                 () = stop.cancelled() => return,
                 answer = send_query(&self.api, &self.definition, &token, question) => answer,
             };
-            let news = match answer {
+            let update = match answer {
                 Ok((status, index, body)) => self
                     .follower
                     .process_response(status, index, &body)
                     .map_err(|error| error.to_string()),
                 Err(error) => Err(error),
             };
-            let pause = match news {
-                Ok(news) => {
+            let pause = match update {
+                Ok(update) => {
                     self.backoff.reset();
-                    if let Some(news) = news {
-                        self.call_handler(&news).await;
+                    if let Some(update) = update {
+                        self.call_handler(&update).await;
                     }
                     continue;
                 }
@@ -169,9 +169,9 @@ impl WatchTask {
         pause
     }
 
-    async fn call_handler(&self, news: &WatchUpdate) {
+    async fn call_handler(&self, update: &WatchUpdate) {
         let (kind, handler) = (self.follower.plan().kind(), &self.definition.handler);
-        let result = handler::call(handler, news).await;
+        let result = handler::call(handler, update).await;
         let outcome = if result.is_ok() { "ok" } else { "failed" };
         self.metrics
             .runs
@@ -181,7 +181,7 @@ impl WatchTask {
             Ok(output) => {
                 tracing::debug!(
                     watch.kind = kind,
-                    index = news.index,
+                    index = update.index,
                     output,
                     "watch handler finished"
                 );
@@ -189,7 +189,7 @@ impl WatchTask {
             Err(error) => {
                 tracing::warn!(
                     watch.kind = kind,
-                    index = news.index,
+                    index = update.index,
                     error,
                     "watch handler failed"
                 );

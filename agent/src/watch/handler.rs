@@ -27,18 +27,18 @@ pub(super) const fn kind(handler: &WatchHandler) -> &'static str {
 /// Calls the handler and returns its output.
 ///
 /// Errors: the handler failed; the text has the reason and its output.
-pub(super) async fn call(handler: &WatchHandler, news: &WatchUpdate) -> Result<String, String> {
+pub(super) async fn call(handler: &WatchHandler, update: &WatchUpdate) -> Result<String, String> {
     match handler {
-        WatchHandler::Script(args) => script(args, news).await,
-        WatchHandler::Http(request) => post(request, news).await,
+        WatchHandler::Script(args) => script(args, update).await,
+        WatchHandler::Http(request) => post(request, update).await,
     }
 }
 
-async fn script(args: &[String], news: &WatchUpdate) -> Result<String, String> {
-    let index = news.index.to_string();
+async fn script(args: &[String], update: &WatchUpdate) -> Result<String, String> {
+    let index = update.index.to_string();
     let job = ProcessSpec {
         args,
-        stdin: Some(format!("{}\n", news.json).into()),
+        stdin: Some(format!("{}\n", update.json).into()),
         env: &[("CONSUL_INDEX", &index), ("WEFT_INDEX", &index)],
         limit: SCRIPT_LIMIT,
         output_max: OUTPUT_MAX_BYTES,
@@ -61,12 +61,12 @@ async fn script(args: &[String], news: &WatchUpdate) -> Result<String, String> {
     }
 }
 
-async fn post(request: &HttpCheck, news: &WatchUpdate) -> Result<String, String> {
+async fn post(request: &HttpCheck, update: &WatchUpdate) -> Result<String, String> {
     let mut request = request.clone();
     for (name, value) in [
         ("Content-Type", "application/json"),
         ("User-Agent", "Consul Watch"),
-        ("X-Consul-Index", &news.index.to_string()),
+        ("X-Consul-Index", &update.index.to_string()),
     ] {
         let given = request
             .header
@@ -78,7 +78,7 @@ async fn post(request: &HttpCheck, news: &WatchUpdate) -> Result<String, String>
                 .insert(name.to_owned(), vec![value.to_owned()]);
         }
     }
-    request.body = news.json.to_string();
+    request.body = update.json.to_string();
     // The address is trusted, because it is from the agent's configuration file.
     let reach = CheckConnector {
         link_local: true,
@@ -102,7 +102,7 @@ async fn post(request: &HttpCheck, news: &WatchUpdate) -> Result<String, String>
 mod tests {
     use super::*;
 
-    fn news() -> WatchUpdate {
+    fn update() -> WatchUpdate {
         WatchUpdate {
             index: 7,
             json: r#"[{"Node":"a"}]"#.into(),
@@ -115,24 +115,26 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_gets_the_data_and_the_index() {
-        let printed = call(&shell("cat; echo $CONSUL_INDEX"), &news()).await;
+        let printed = call(&shell("cat; echo $CONSUL_INDEX"), &update()).await;
         assert_eq!(printed.as_deref(), Ok("[{\"Node\":\"a\"}]\n7\n"));
         // One that does not read is no failure, however much there is to read.
         let large = WatchUpdate {
             json: "x".repeat(1 << 20).into(),
-            ..news()
+            ..update()
         };
         assert_eq!(call(&shell("true"), &large).await.as_deref(), Ok(""));
-        let failed = call(&shell("echo no; exit 3"), &news()).await;
+        let failed = call(&shell("echo no; exit 3"), &update()).await;
         assert_eq!(failed.unwrap_err(), "exit code 3: no\n");
         let missing = WatchHandler::Script(vec!["/does/not/exist".into()]);
-        let missing = call(&missing, &news()).await;
+        let missing = call(&missing, &update()).await;
         assert!(missing.unwrap_err().starts_with("cannot run"));
     }
 
     #[tokio::test]
     async fn output_is_kept_in_part() {
-        let printed = call(&shell("yes | head -c 100000"), &news()).await.unwrap();
+        let printed = call(&shell("yes | head -c 100000"), &update())
+            .await
+            .unwrap();
         assert!(
             printed.len() < OUTPUT_MAX_BYTES + 100
                 && printed.starts_with("Captured 4096 of 100000")
@@ -160,7 +162,7 @@ mod tests {
         });
         let definition = weft_config::watch::WatchDefinition::parse(&config).unwrap();
         assert!(
-            call(&definition.handler, &news())
+            call(&definition.handler, &update())
                 .await
                 .unwrap()
                 .ends_with("fine")

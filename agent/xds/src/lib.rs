@@ -2,7 +2,7 @@
 //!
 //! Owns: the conversion of a proxy's plan to Envoy's resources ([`convert`]), the incremental xDS protocol, and the gRPC
 //! ports ([`XdsServer`]).
-//! Never: compiles a plan. Both proxies work by the same one, which [`weft_mesh`] compiles.
+//! Never: compiles a plan. Both proxies use the same one, which [`weft_mesh`] compiles.
 
 pub mod convert;
 mod delta;

@@ -133,13 +133,13 @@ async fn answer_http(mut stream: TcpStream, answer: Rc<[u8]>) -> std::io::Result
         "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: {MESSAGE_BYTES}\r\n\r\n"
     );
     let whole = [head.as_bytes(), &answer[..MESSAGE_BYTES]].concat();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     loop {
-        while let Some(end) = end_of_head(&heard) {
-            heard.drain(..end);
+        while let Some(end) = end_of_head(&received) {
+            received.drain(..end);
             stream.write_all(&whole).await?;
         }
-        if stream.read_buf(&mut heard).await? == 0 {
+        if stream.read_buf(&mut received).await? == 0 {
             return Ok(());
         }
     }
@@ -328,7 +328,7 @@ async fn call(load: MeshLoad, number: usize, target: &CallTarget, tally: &MeshTa
 #[derive(Debug)]
 pub(super) struct BenchCaller {
     line: CallerConnection,
-    heard: Vec<u8>,
+    received: Vec<u8>,
     /// Request of HTTP/1.1.
     request: Vec<u8>,
 }
@@ -389,7 +389,7 @@ impl BenchCaller {
         };
         Ok(Self {
             line,
-            heard: Vec::new(),
+            received: Vec::new(),
             request: format!("GET {path} HTTP/1.1\r\n{HTTP_FIELDS}{authorization}\r\n").into(),
         })
     }
@@ -410,7 +410,7 @@ impl BenchCaller {
         let exchanging = async {
             match &mut self.line {
                 CallerConnection::Http(stream) => {
-                    exchange_http(stream, &self.request, &mut self.heard).await
+                    exchange_http(stream, &self.request, &mut self.received).await
                 }
                 CallerConnection::Two(caller) => caller.exchange().await,
                 CallerConnection::Bytes(_) => {
@@ -429,24 +429,24 @@ impl BenchCaller {
 async fn exchange_http(
     stream: &mut Box<dyn CallerStream>,
     request: &[u8],
-    heard: &mut Vec<u8>,
+    received: &mut Vec<u8>,
 ) -> Result<u8> {
     stream.write_all(request).await.context("ask")?;
     stream.flush().await?;
-    heard.clear();
+    received.clear();
     loop {
-        if stream.read_buf(heard).await? == 0 {
+        if stream.read_buf(received).await? == 0 {
             bail!("the connection ended");
         }
-        let Some(body) = end_of_head(heard) else {
+        let Some(body) = end_of_head(received) else {
             continue;
         };
         // Responses of other statuses are shorter.
-        if !heard.starts_with(b"HTTP/1.1 200") {
-            bail!("{}", String::from_utf8_lossy(&heard[..body]));
+        if !received.starts_with(b"HTTP/1.1 200") {
+            bail!("{}", String::from_utf8_lossy(&received[..body]));
         }
-        if heard.len() >= body + MESSAGE_BYTES {
-            return Ok(heard[body]);
+        if received.len() >= body + MESSAGE_BYTES {
+            return Ok(received[body]);
         }
     }
 }

@@ -18,14 +18,14 @@ pub(super) async fn answer(stream: TcpStream, answer: Rc<[u8]>, is_grpc: bool) -
     stream.set_nodelay(true)?;
     let mut connection = h2::server::handshake(stream).await?;
     let body = Bytes::copy_from_slice(&answer[..MESSAGE_BYTES]);
-    while let Some(asked) = connection.accept().await {
-        let (request, mut to) = asked?;
+    while let Some(query) = connection.accept().await {
+        let (request, mut to) = query?;
         let body = body.clone();
         spawn_local(async move {
-            let mut asked = request.into_body();
-            while let Some(Ok(piece)) = asked.data().await {
+            let mut query = request.into_body();
+            while let Some(Ok(piece)) = query.data().await {
                 // Cannot fail: exactly the received bytes are released.
-                let _ = asked.flow_control().release_capacity(piece.len());
+                let _ = query.flow_control().release_capacity(piece.len());
             }
             let head = Response::builder().header("content-type", kind(is_grpc));
             let answered = head.body(()).ok().and_then(|head| {
@@ -108,18 +108,18 @@ impl Http2Caller {
         if answer.status() != StatusCode::OK {
             bail!("{answer:?}");
         }
-        let (mut heard, mut mark) = (0, 0);
+        let (mut received, mut mark) = (0, 0);
         let mut body = answer.into_body();
         while let Some(piece) = body.data().await {
             let piece = piece?;
             mark = piece.first().copied().unwrap_or(mark);
-            heard += piece.len();
+            received += piece.len();
             body.flow_control().release_capacity(piece.len())?;
         }
         let trailers = body.trailers().await?;
         let status = trailers.as_ref().and_then(|all| all.get("grpc-status"));
-        if heard != MESSAGE_BYTES || self.is_grpc && status.is_none_or(|status| status != "0") {
-            bail!("{heard} bytes, and {trailers:?}");
+        if received != MESSAGE_BYTES || self.is_grpc && status.is_none_or(|status| status != "0") {
+            bail!("{received} bytes, and {trailers:?}");
         }
         Ok(mark)
     }

@@ -111,15 +111,15 @@ impl ProxyTestbed {
         application: BenchApplication,
     ) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("mesh").tempdir_in(data)?;
-        let told = Command::new(&plan.pair).arg("ca").arg(dir.path()).status();
-        let told = told.with_context(|| {
+        let reported = Command::new(&plan.pair).arg("ca").arg(dir.path()).status();
+        let reported = reported.with_context(|| {
             format!(
                 "{}: cargo build --release -p weft-proxy --example pair",
                 plan.pair.display()
             )
         })?;
-        if !told.success() {
-            bail!("pair ca: {told}");
+        if !reported.success() {
+            bail!("pair ca: {reported}");
         }
         for name in ["web", "db"] {
             let read = |suffix| fs::read_to_string(dir.path().join(format!("{name}.{suffix}")));
@@ -199,14 +199,14 @@ impl ProxyPair {
                 both.iter().map(|one| with_program(one, program)).collect()
             }
             BenchProxyKind::WeftWatched | BenchProxyKind::WeftAllLogged => {
-                let told = if kind == BenchProxyKind::WeftAllLogged {
+                let reported = if kind == BenchProxyKind::WeftAllLogged {
                     "all"
                 } else {
                     "failures"
                 };
                 let mut both = weft(site, entry, between);
                 both.iter_mut()
-                    .for_each(|one| _ = one.env("PAIR_TOLD", told));
+                    .for_each(|one| _ = one.env("PAIR_TOLD", reported));
                 both
             }
             BenchProxyKind::WeftOneNode => vec![pair_of(site, "both", entry, site.application)],

@@ -123,7 +123,7 @@ fn check(rules: &[&str], requests: &[(&str, &str)]) {
 }
 
 #[test]
-fn with_acls_off_everything_is_allowed_and_says_why() {
+fn with_acls_off_everything_is_allowed_with_that_reason() {
     for access in [AclAccess::Read, AclAccess::List, AclAccess::Write] {
         let decision = AllowAll.allows(AclResource::Operator, b"", access);
         assert_eq!(
@@ -431,11 +431,11 @@ fn names_that_are_one_to_the_catalog_have_one_rule() {
 #[test]
 fn the_default_policy_never_opens_the_tokens() {
     for defaults in [DENY, ALLOW] {
-        let nobody = authorizer(&[], defaults);
+        let unused = authorizer(&[], defaults);
         for access in [AclAccess::Read, AclAccess::Write] {
-            let decision = nobody.allows(AclResource::Acl, b"", access);
+            let decision = unused.allows(AclResource::Acl, b"", access);
             assert!(!decision.allowed && decision.by_default);
-            assert!(!nobody.allows_any(AclResource::Acl, access));
+            assert!(!unused.allows_any(AclResource::Acl, access));
         }
     }
 }

@@ -31,10 +31,10 @@ use std::sync::Arc;
 use weft_proto::ids::{CatalogIndex, LogIndex, UnixMillis};
 use weft_proto::v1::{self, outcome, stamped::Command};
 
+use crate::changed_records::change::RecordChange;
+use crate::changed_records::rows::ChangedRows;
 use crate::record::{HASH_FORM, SnapshotRecord};
-use crate::record_change::RecordChange;
 use crate::refusal::{CatalogCommandResult, invalid};
-use crate::row_changes::ChangedRows;
 use crate::rows::StateChange;
 use crate::snapshot::{self, SnapshotError};
 use crate::state::CatalogState;

@@ -8,11 +8,11 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, CatalogVerb, KvVerb, outcome, txn_op::Op};
 
 use crate::apply::{deregister, kv, register, session};
+use crate::changed_records::rows::ChangedRows;
 use crate::keys;
 use crate::read::StateReader;
 use crate::read::txn::{self as reads, TxnOpResult};
 use crate::refusal::{CatalogCommandResult, invalid};
-use crate::row_changes::ChangedRows;
 use crate::rows::StateChange;
 use crate::topics::{ReadTrace, TouchedTopics};
 

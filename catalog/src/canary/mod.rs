@@ -25,5 +25,5 @@ pub use split::{is_healthy, target_instances};
 pub use traffic::{CanaryTraffic, TRAFFIC_STEP_MILLIS};
 
 pub use crate::config_entry::canary::{
-    CanaryCheck, CanaryCounts, CanaryEntry, CanaryFigures, CanaryLeg, CanaryState,
+    CanaryCheck, CanaryCounts, CanaryDestination, CanaryEntry, CanaryFigures, CanaryState,
 };

@@ -12,7 +12,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::split::{WHOLE, is_healthy, resolver_of, selection, splitter_for, splitter_of};
-use super::{CanaryEntry, CanaryLeg, CanaryState};
+use super::{CanaryDestination, CanaryEntry, CanaryState};
 use crate::config_entry::canary::{CANARY_EVERY, check_steps};
 use crate::config_entry::form::{ConfigField as _, EntryReadContext, FieldPath, form};
 use crate::config_entry::quantity::{GoDuration, SplitWeight};
@@ -71,7 +71,7 @@ impl CanaryRequest {
 
 /// A side of the split, and the subset that selects it if the resolver does not have it yet.
 struct PlannedLeg {
-    leg: CanaryLeg,
+    destination: CanaryDestination,
     created: Option<ServiceSubset>,
 }
 
@@ -91,7 +91,7 @@ pub fn plan_canary(
     check_running(reader, service)?;
     let rows = reader.connect_instances(service).rows;
     check_service(reader, service, &rows)?;
-    let present = present_leg(reader, service)?;
+    let present = present_subset(reader, service)?;
     let resolver = resolver_of(reader, service).cloned().unwrap_or_default();
     if let Some(redirect) = &resolver.redirect {
         let text = format!(
@@ -106,24 +106,24 @@ pub fn plan_canary(
             return Err(invalid("canary.target", text));
         }
         (to, "") => {
-            let target = version_leg(service, to, &resolver, &rows)?;
-            let baseline = rest_leg(service, &target, &present, &resolver, &rows)?;
+            let target = version_subset(service, to, &resolver, &rows)?;
+            let baseline = remaining_subset(service, &target, &present, &resolver, &rows)?;
             (target, baseline)
         }
-        ("", to) => (service_leg(reader, service, to)?, present),
+        ("", to) => (service_subset(reader, service, to)?, present),
         _ => {
             let text = "To and ToService cannot both be set: the new version is one of them";
             return Err(invalid("canary.target", text));
         }
     };
     for side in [&target, &baseline] {
-        let name = &side.leg.service_subset;
+        let name = &side.destination.service_subset;
         let created = side.created.iter().cloned();
         canary
             .subsets
             .extend(created.map(|subset| (name.clone(), subset)));
     }
-    (canary.target, canary.baseline) = (target.leg, baseline.leg);
+    (canary.target, canary.baseline) = (target.destination, baseline.destination);
     if let Some(splitter) = splitter_of(reader, service) {
         canary.set_splitter_before(splitter);
     }
@@ -250,14 +250,14 @@ fn check_service(
 }
 
 /// The destination of all requests at present.
-fn present_leg(reader: StateReader<'_>, service: &str) -> Result<PlannedLeg, v1::Refusal> {
+fn present_subset(reader: StateReader<'_>, service: &str) -> Result<PlannedLeg, v1::Refusal> {
     let splits = splitter_of(reader, service).map(|splitter| &splitter.splits[..]);
     let used = splits.unwrap_or_default().iter();
     let used: Vec<_> = used.filter(|split| split.weight.hundredths > 0).collect();
     let is_own = |name: &str| name.is_empty() || name.eq_ignore_ascii_case(service);
-    let leg = match used[..] {
-        [] => CanaryLeg::default(),
-        [split] if is_own(&split.service) => CanaryLeg {
+    let destination = match used[..] {
+        [] => CanaryDestination::default(),
+        [split] if is_own(&split.service) => CanaryDestination {
             service: split.service.clone(),
             service_subset: split.service_subset.clone(),
         },
@@ -268,11 +268,14 @@ fn present_leg(reader: StateReader<'_>, service: &str) -> Result<PlannedLeg, v1:
             return Err(conflict("canary.split_already", text));
         }
     };
-    Ok(PlannedLeg { leg, created: None })
+    Ok(PlannedLeg {
+        destination,
+        created: None,
+    })
 }
 
 /// The instances of a version: a subset of the resolver, else those with this version or tag.
-fn version_leg(
+fn version_subset(
     service: &str,
     to: &str,
     resolver: &ServiceResolver,
@@ -312,7 +315,7 @@ fn version_leg(
     let is_new = selection(subset);
     check_ready(to, rows.iter().any(|row| is_new(row) && is_healthy(row)))?;
     Ok(PlannedLeg {
-        leg: CanaryLeg {
+        destination: CanaryDestination {
             service: String::new(),
             service_subset: name,
         },
@@ -328,7 +331,7 @@ fn check_ready(version: &str, is_ready: bool) -> Result<(), v1::Refusal> {
     Err(conflict("canary.no_instance", text))
 }
 
-fn service_leg(
+fn service_subset(
     reader: StateReader<'_>,
     service: &str,
     to: &str,
@@ -341,7 +344,7 @@ fn service_leg(
     check_service(reader, to, &rows)?;
     check_ready(to, rows.iter().any(is_healthy))?;
     Ok(PlannedLeg {
-        leg: CanaryLeg {
+        destination: CanaryDestination {
             service: to.to_owned(),
             service_subset: String::new(),
         },
@@ -351,17 +354,20 @@ fn service_leg(
 
 /// The instances that get the other requests: the subset that gets all of them at present, else all that are not of the
 /// new version.
-fn rest_leg(
+fn remaining_subset(
     service: &str,
     target: &PlannedLeg,
     present: &PlannedLeg,
     resolver: &ServiceResolver,
     rows: &[InstanceHealth<'_>],
 ) -> Result<PlannedLeg, v1::Refusal> {
-    let new = &target.leg.service_subset;
+    let new = &target.destination.service_subset;
     let known = |name: &str| resolver.subsets.get(name).cloned().unwrap_or_default();
     let selected = target.created.clone().unwrap_or_else(|| known(new));
-    let named = [&present.leg.service_subset, &resolver.default_subset];
+    let named = [
+        &present.destination.service_subset,
+        &resolver.default_subset,
+    ];
     // The rest of an earlier canary may contain the new version of this one.
     let is_rest =
         |name: &str| name.starts_with(REST_PREFIX) && known(name).filter.starts_with(REST_FILTER);
@@ -401,8 +407,8 @@ fn rest_leg(
         return Err(conflict("canary.promoted_already", text));
     }
     Ok(PlannedLeg {
-        leg: CanaryLeg {
-            service: present.leg.service.clone(),
+        destination: CanaryDestination {
+            service: present.destination.service.clone(),
             service_subset: name,
         },
         created,

@@ -3,7 +3,7 @@
 //! Owns: the content of the `service-splitter` for each share, and which instances belong to a side.
 //! Never: writes an entry.
 
-use crate::config_entry::canary::{CanaryEntry, CanaryLeg};
+use crate::config_entry::canary::{CanaryDestination, CanaryEntry};
 use crate::config_entry::quantity::SplitWeight;
 use crate::config_entry::resolver::{ServiceResolver, ServiceSubset};
 use crate::config_entry::routing::{ServiceSplit, ServiceSplitter};
@@ -18,8 +18,8 @@ pub(super) const WHOLE: i64 = 10_000;
 /// The splitter with which the new version gets `share`. Everything else is as it was before the canary.
 pub(super) fn splitter_for(canary: &CanaryEntry, share: SplitWeight) -> ServiceSplitter {
     let before = canary.splitter_before().unwrap_or_default();
-    let is_of = |split: &ServiceSplit, leg: &CanaryLeg| {
-        split.service_subset == leg.service_subset && split.service == leg.service
+    let is_of = |split: &ServiceSplit, side: &CanaryDestination| {
+        split.service_subset == side.service_subset && split.service == side.service
     };
     let mut splits = before.splits.iter();
     let present = splits.find(|split| split.weight.hundredths > 0);
@@ -34,10 +34,10 @@ pub(super) fn splitter_for(canary: &CanaryEntry, share: SplitWeight) -> ServiceS
         (present, &canary.baseline, WHOLE - share.hundredths),
     ];
     let splits = sides.into_iter().filter(|(.., hundredths)| *hundredths > 0);
-    let splits = splits.map(|(known, leg, hundredths)| ServiceSplit {
+    let splits = splits.map(|(known, side, hundredths)| ServiceSplit {
         weight: SplitWeight { hundredths },
-        service: leg.service.clone(),
-        service_subset: leg.service_subset.clone(),
+        service: side.service.clone(),
+        service_subset: side.service_subset.clone(),
         ..known.cloned().unwrap_or_default()
     });
     ServiceSplitter {
@@ -74,12 +74,12 @@ pub fn target_instances<'a>(
     service: &str,
     canary: &CanaryEntry,
 ) -> Vec<InstanceHealth<'a>> {
-    let leg = &canary.target;
-    let mut rows = reader.connect_instances(leg.service_or(service)).rows;
-    if !leg.service_subset.is_empty() {
+    let side = &canary.target;
+    let mut rows = reader.connect_instances(side.service_or(service)).rows;
+    if !side.service_subset.is_empty() {
         let resolver = resolver_of(reader, service);
-        let subset = resolver.and_then(|resolver| resolver.subsets.get(&leg.service_subset));
-        match subset.or_else(|| canary.subsets.get(&leg.service_subset)) {
+        let subset = resolver.and_then(|resolver| resolver.subsets.get(&side.service_subset));
+        match subset.or_else(|| canary.subsets.get(&side.service_subset)) {
             Some(subset) => rows.retain(selection(subset)),
             None => rows.clear(),
         }

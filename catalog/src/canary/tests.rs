@@ -310,7 +310,7 @@ fn a_person_can_pause_promote_and_abort() {
 }
 
 #[test]
-fn what_cannot_work_is_refused_at_the_start() {
+fn an_invalid_canary_is_refused_at_the_start() {
     let split = |splits: Value| json!({"Kind": "service-splitter", "Name": "db", "Splits": splits});
     let subsets =
         |subsets: Value| json!({"Kind": "service-resolver", "Name": "db", "Subsets": subsets});

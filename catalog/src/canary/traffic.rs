@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-use super::{CanaryCounts, CanaryEntry, CanaryFigures, CanaryLeg};
+use super::{CanaryCounts, CanaryDestination, CanaryEntry, CanaryFigures};
 
 /// Length of the steps in which agents count their traffic.
 pub const TRAFFIC_STEP_MILLIS: u64 = 15_000;
@@ -54,10 +54,13 @@ impl CanaryTraffic {
             .iter()
             .filter(|series| series.destination.eq_ignore_ascii_case(queried));
         for series in called {
-            let is_in = |leg: &CanaryLeg| {
-                let is_subset =
-                    leg.service_subset.is_empty() || leg.service_subset == series.subset;
-                is_subset && leg.service_or(service).eq_ignore_ascii_case(queried)
+            let is_in = |destination: &CanaryDestination| {
+                let is_subset = destination.service_subset.is_empty()
+                    || destination.service_subset == series.subset;
+                is_subset
+                    && destination
+                        .service_or(service)
+                        .eq_ignore_ascii_case(queried)
             };
             let side: fn(&mut CanaryCounts) -> &mut CanaryFigures = match series.outbound {
                 true if queried == service => |counts| &mut counts.callers,

@@ -27,8 +27,8 @@ const BUCKETS_MAX: usize = 32;
 form! {
     /// The config entry `canary`.
     CanaryEntry {
-        target: CanaryLeg = "Target" always,
-        baseline: CanaryLeg = "Baseline" always,
+        target: CanaryDestination = "Target" always,
+        baseline: CanaryDestination = "Baseline" always,
         /// The subsets that the canary adds to the service's resolver.
         subsets: BTreeMap<String, ServiceSubset> = "Subsets",
         /// The splitter as it was before the canary; empty: there was none.
@@ -63,7 +63,7 @@ form! {
 
 form! {
     /// One side of the split: a service, or one of its subsets.
-    CanaryLeg {
+    CanaryDestination {
         /// Empty: the service of the canary.
         service: String = "Service",
         service_subset: String = "ServiceSubset",
@@ -211,7 +211,7 @@ pub(crate) fn check_steps(steps: &[SplitWeight]) -> Result<(), String> {
     Ok(())
 }
 
-impl CanaryLeg {
+impl CanaryDestination {
     /// The subset or service, as people call it.
     #[must_use]
     pub fn label<'a>(&'a self, service: &'a str) -> &'a str {

@@ -403,11 +403,11 @@ impl<'a> ChainValidator<'a> {
         self.splitters.push(service.clone());
         for split in &splitter.splits {
             self.view.step()?;
-            let leg = service_or_own(&split.service, service);
-            if leg == *service {
-                self.resolve(&leg, &split.service_subset, true)?;
+            let target = service_or_own(&split.service, service);
+            if target == *service {
+                self.resolve(&target, &split.service_subset, true)?;
             } else {
-                self.follow_destination(&leg, &split.service_subset)?;
+                self.follow_destination(&target, &split.service_subset)?;
             }
         }
         self.splitters.pop();

@@ -205,7 +205,7 @@ fn unknown_fields_are_named_with_the_known_one_that_is_near() {
 }
 
 #[test]
-fn what_is_no_entry_says_why() {
+fn a_value_that_is_no_entry_gets_its_error() {
     refused(&[
         (
             r#"{"Name":"x"}"#,

@@ -112,7 +112,7 @@ fn services_match_as_written() {
 
 /// The fields of a missing proxy section have their zero values, and it has no upstreams.
 #[test]
-fn what_json_does_not_say_is_zero() {
+fn a_field_missing_from_json_is_zero() {
     for proxy_json in ["", "null", "{}", r#"{"Upstreams":null}"#] {
         let service = Service {
             proxy_json: proxy_json.into(),
@@ -137,7 +137,7 @@ fn what_json_does_not_say_is_zero() {
 }
 
 #[test]
-fn of_a_list_of_records_only_emptiness_is_asked() {
+fn a_list_of_records_supports_only_is_empty() {
     for expression in [
         "Checks contains alive",
         "alive in Checks",
@@ -200,7 +200,7 @@ fn each_form_has_its_own_selectors() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn an_invalid_filter_gets_its_error() {
     let error = |expression: &str| {
         parse(expression)
             .and_then(|filter| filter.check::<Service>())

@@ -340,7 +340,7 @@ fn an_ingress_gateway_serves_its_services_by_name() {
 }
 
 #[test]
-fn a_route_needs_a_token_as_override_route_or_default_say() {
+fn a_routes_token_requirement_comes_from_override_route_or_default() {
     let jwt = |name: &str| json!({"Providers": [{"Name": name}]});
     for (default, own, of_service, over, expected) in [
         ("", "", "", "", &[][..]),
@@ -371,7 +371,7 @@ fn a_route_needs_a_token_as_override_route_or_default_say() {
 }
 
 #[test]
-fn the_status_of_a_route_says_why_it_is_not_served() {
+fn the_status_of_an_unserved_route_has_the_reason() {
     let gateways = entries(&[gateway(&json!([
         {"Name": "web", "Port": 80, "Protocol": "http"},
         {"Name": "shop", "Port": 81, "Protocol": "http", "Hostname": "*.shop.example"},

@@ -264,8 +264,8 @@ mod tests {
     #[test]
     fn fields_are_judged_however_they_may_be_read() {
         // Header condition, sent headers, result with an allowing permission, result with a denying permission.
-        type Said = (bool, &'static str);
-        let cases: &[(&str, &str, Said, Said)] = &[
+        type Decision = (bool, &'static str);
+        let cases: &[(&str, &str, Decision, Decision)] = &[
             (r#""Present":true"#, "x=1", ALLOWED, DENIED),
             (r#""Present":true"#, "y=1", DEFAULT, DEFAULT),
             (r#""Present":true,"Invert":true"#, "y=1", ALLOWED, DENIED),

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_has_consuls_defaults() {
+    fn omitted_fields_have_consuls_defaults() {
         let proxy = json!({"DestinationServiceName": "web", "LocalServicePort": 80,
             "Upstreams": [{"DestinationName": "db", "LocalBindPort": 5432, "Config": {"connect_timeout_ms": 7}}]});
         let read = ProxyRegistration::from_service(&service(&proxy)).unwrap();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_says_why() {
+    fn an_invalid_proxy_registration_gets_its_error() {
         let refused = |proxy: Value| ProxyRegistration::from_service(&service(&proxy)).unwrap_err();
         assert_eq!(refused(json!({})), ProxyRegistrationError::Destination);
         let high = json!({"DestinationServiceName": "web", "LocalServicePort": 70_000});

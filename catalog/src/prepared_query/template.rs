@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_tags_go_only_where_that_is_asked_for() {
+    fn empty_tags_are_removed_only_with_remove_empty_tags() {
         let kept = TemplateRegexCache::default();
         let mut query = template("", "web", "");
         query.tags = vec!["${name.suffix}".to_owned(), "${match(1)}".to_owned()];

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_ends_at_its_bound_and_the_index_says_so() {
+    fn a_file_ends_at_its_limit_and_the_index_notes_it() {
         let top = tempfile::tempdir().unwrap();
         let mut bundle = DebugBundle::create(&top.path().join("b")).unwrap();
         let half = vec![b'x'; usize::try_from(FILE_MAX_BYTES / 2).unwrap()];
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn somebody_elses_archive_is_not_touched() {
+    fn an_existing_archive_is_not_overwritten() {
         let top = tempfile::tempdir().unwrap();
         let mut bundle = DebugBundle::create(&top.path().join("b")).unwrap();
         bundle.append("agent.log", b"kept").unwrap();

@@ -126,9 +126,9 @@ impl CachedView {
     /// Waits until the view is available (`None`) or a server has refused it.
     pub(super) async fn wait_available(&self) -> Option<ViewUnavailable> {
         loop {
-            let mut news = std::pin::pin!(self.notify.notified());
+            let mut notified = std::pin::pin!(self.notify.notified());
             // Register before checking, so that no notification is missed.
-            news.as_mut().enable();
+            notified.as_mut().enable();
             if self.state.load().is_some() {
                 return None;
             }
@@ -136,7 +136,7 @@ impl CachedView {
             if refused.is_some() {
                 return refused;
             }
-            news.await;
+            notified.await;
         }
     }
 
@@ -231,10 +231,10 @@ impl ServerContact {
     }
 
     /// All views contain every change up to `index`, and matched the leader's state at `heard`.
-    pub(super) fn complete(&self, index: u64, heard: i64, leader: bool) {
+    pub(super) fn complete(&self, index: u64, last_contact: i64, leader: bool) {
         let mut frontier = self.frontier.lock();
         frontier.2 = frontier.2.max(index);
-        self.last_contact.fetch_max(heard, Ordering::SeqCst);
+        self.last_contact.fetch_max(last_contact, Ordering::SeqCst);
         self.leader.store(leader, Ordering::SeqCst);
     }
 

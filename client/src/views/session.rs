@@ -506,14 +506,14 @@ impl<'a> ViewSession<'a> {
             self.retry_refused(Duration::MAX);
         }
         let last_contact = i64::try_from(bookmark.last_contact_millis).unwrap_or(i64::MAX);
-        let mut heard = now.saturating_sub(last_contact);
+        let mut contact_at = now.saturating_sub(last_contact);
         if bookmark.sync != 0 && bookmark.sync == self.sync.0 {
             let synced = match bookmark.sync_error.is_empty() {
                 true => Ok(()),
                 false => Err(bookmark.sync_error.clone()),
             };
             if synced.is_ok() {
-                heard = heard.max(self.synced_at);
+                contact_at = contact_at.max(self.synced_at);
             }
             for waiting in self.sync.1.drain(..) {
                 let _ = waiting.send(synced.clone());
@@ -524,7 +524,7 @@ impl<'a> ViewSession<'a> {
         }
         self.inner
             .contact
-            .complete(bookmark.index, heard, bookmark.known_leader);
+            .complete(bookmark.index, contact_at, bookmark.known_leader);
         let now = self.inner.clock.monotonic();
         if self.search.should_switch(now, bookmark.known_leader) {
             self.streams.switch_server();

@@ -260,7 +260,7 @@ async fn unknown_until_whole_then_followed_and_missing_is_known_too() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_is_asked_for_anew_and_half_a_view_is_none() {
+async fn a_mismatched_view_is_requested_again_and_a_partial_one_is_not_used() {
     let mut world = World::new(ViewsConfig::default());
     world.register("n1", "web");
     let web = ViewTopic::service("web");
@@ -351,15 +351,15 @@ async fn a_view_ages_without_servers_survives_a_restart_and_is_resumed() {
     assert_eq!(since, now + 10_000 - 42_000, "before the restart");
     *world.door.links.lock() = reachable;
     let mut server = world.serve().await;
-    let mut asked = [server.topic().await, server.topic().await];
-    asked.sort_by_key(|topic| topic.fingerprint);
-    assert_eq!(asked[0].fingerprint, 0);
+    let mut request = [server.topic().await, server.topic().await];
+    request.sort_by_key(|topic| topic.fingerprint);
+    assert_eq!(request[0].fingerprint, 0);
     assert_eq!(
-        asked[1].fingerprint,
+        request[1].fingerprint,
         slice.fingerprint(),
         "it says what it has"
     );
-    let id = asked[1].id;
+    let id = request[1].id;
     server.say(Reply::Unchanged(v1::ViewUnchanged { id, index: 1 }));
     server.bookmark(Duration::ZERO);
     world
@@ -410,7 +410,7 @@ async fn at_the_bound_what_is_missed_least_goes() {
 }
 
 #[tokio::test]
-async fn a_sync_waits_for_the_server_and_a_refusal_is_told() {
+async fn a_sync_waits_for_the_server_and_returns_its_refusal() {
     let mut world = World::new(ViewsConfig::default());
     let web = ViewTopic::service("web");
     assert!(world.views.look(&web).is_none());

@@ -116,6 +116,6 @@ pub(crate) async fn request(
             _ = connection => answering.await,
         }
     };
-    let asked = tokio::time::timeout(TIME_LIMIT, asking).await;
-    asked.with_context(|| format!("{address} does not respond"))?
+    let query = tokio::time::timeout(TIME_LIMIT, asking).await;
+    query.with_context(|| format!("{address} does not respond"))?
 }

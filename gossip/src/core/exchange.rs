@@ -91,8 +91,8 @@ impl GossipCore {
                 .map(|d| self.on_digest(now, from, d)),
             DIFFER => postcard::take_from_bytes::<DifferingBuckets>(body)
                 .ok()
-                .and_then(|(asked, rest)| {
-                    Some(self.on_differ(now, from, &asked, SyncState::decode(rest)?))
+                .and_then(|(request, rest)| {
+                    Some(self.on_differ(now, from, &request, SyncState::decode(rest)?))
                 }),
             SAME => Some(ExchangeReply {
                 frame: None,
@@ -146,11 +146,11 @@ impl GossipCore {
         } else {
             let mut ours = self.sync_state(now);
             ours.keep(differing, events);
-            let asked = DifferingBuckets {
+            let request = DifferingBuckets {
                 buckets: differing,
                 events,
             };
-            let mut body = plain(&asked);
+            let mut body = plain(&request);
             body.extend_from_slice(&ours.encode());
             framed(DIFFER, &body)
         };
@@ -191,11 +191,11 @@ impl GossipCore {
         &mut self,
         now: Duration,
         from: SocketAddr,
-        asked: &DifferingBuckets,
+        request: &DifferingBuckets,
         theirs: SyncState,
     ) -> ExchangeReply {
         let mut ours = self.sync_state(now);
-        ours.keep(asked.buckets, asked.events);
+        ours.keep(request.buckets, request.events);
         let outcome = self.merge(now, from, theirs);
         ExchangeReply {
             frame: outcome.is_ok().then(|| framed(REST, &ours.encode())),

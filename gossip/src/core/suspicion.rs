@@ -294,14 +294,15 @@ impl GossipCore {
             else {
                 continue;
             };
-            let (suspect, life) = (member_id.clone(), (member_id.incarnation, *incarnation));
+            let (suspect, incarnations) =
+                (member_id.clone(), (member_id.incarnation, *incarnation));
             let nacks = self.failure_detector.round.as_ref();
             let nacks = nacks
                 .filter(|r| r.peer.id == suspect.id)
                 .map_or(0, |r| r.nacks.len());
             let (now, own) = (self.effects.now, self.swim.identity().id);
-            let suspicion = self.suspicion_of(suspect.id, life);
-            if suspicion.incarnations != life {
+            let suspicion = self.suspicion_of(suspect.id, incarnations);
+            if suspicion.incarnations != incarnations {
                 continue; // refuted already
             }
             suspicion.accusers.insert(own, now);
@@ -315,31 +316,33 @@ impl GossipCore {
             };
             let due = self.deadline(&suspect.id, since);
             let key = self.effects.at(due, CoreTimer::Swim(timer));
-            self.suspicion_of(suspect.id, life).timer = Some((since, key));
-            self.gossip_notice(&GossipNotice::Accuse(self.accusation(&suspect, life)).encode());
+            self.suspicion_of(suspect.id, incarnations).timer = Some((since, key));
+            self.gossip_notice(
+                &GossipNotice::Accuse(self.accusation(&suspect, incarnations)).encode(),
+            );
             self.notify_suspect(&suspect);
         }
     }
 
-    fn accusation(&self, suspect: &SwimIdentity, life: (u64, u16)) -> Accusation {
+    fn accusation(&self, suspect: &SwimIdentity, incarnations: (u64, u16)) -> Accusation {
         Accusation {
             id: suspect.id,
-            incarnation: life.0,
-            swim_incarnation: life.1,
+            incarnation: incarnations.0,
+            swim_incarnation: incarnations.1,
             by: self.swim.identity().id,
         }
     }
 
     /// The suspicion of this incarnation of the member; a newer incarnation starts without accusers.
-    fn suspicion_of(&mut self, id: NodeId, life: (u64, u16)) -> &mut MemberSuspicion {
+    fn suspicion_of(&mut self, id: NodeId, incarnations: (u64, u16)) -> &mut MemberSuspicion {
         let fresh = || MemberSuspicion {
-            incarnations: life,
+            incarnations,
             accusers: BTreeMap::new(),
             witnesses: 0,
             timer: None,
         };
         let known = self.failure_detector.suspicions.get(&id);
-        if known.is_none_or(|known| known.incarnations < life) {
+        if known.is_none_or(|known| known.incarnations < incarnations) {
             self.counts.suspect += 1;
         }
         let suspicion = self
@@ -347,7 +350,7 @@ impl GossipCore {
             .suspicions
             .entry(id)
             .or_insert_with(fresh);
-        if suspicion.incarnations < life {
+        if suspicion.incarnations < incarnations {
             // foca ignores the old timer because the incarnation differs.
             *suspicion = fresh();
         }
@@ -383,7 +386,7 @@ impl GossipCore {
             }
             return;
         }
-        let life = (accusation.incarnation, accusation.swim_incarnation);
+        let incarnations = (accusation.incarnation, accusation.swim_incarnation);
         let current = self.table.get(&accusation.id).is_some_and(|r| {
             r.member.status.is_active() && r.peer.incarnation == accusation.incarnation
         });
@@ -391,8 +394,8 @@ impl GossipCore {
             return;
         }
         let now = self.effects.now;
-        let suspicion = self.suspicion_of(accusation.id, life);
-        if suspicion.incarnations != life || suspicion.accusers.len() >= ACCUSERS_MAX {
+        let suspicion = self.suspicion_of(accusation.id, incarnations);
+        if suspicion.incarnations != incarnations || suspicion.accusers.len() >= ACCUSERS_MAX {
             return;
         }
         suspicion.accusers.insert(accusation.by, now);
@@ -404,7 +407,7 @@ impl GossipCore {
         };
         let at = self.deadline(&accusation.id, since).max(now);
         let key = self.effects.at(at, due);
-        self.suspicion_of(accusation.id, life).timer = Some((since, key));
+        self.suspicion_of(accusation.id, incarnations).timer = Some((since, key));
     }
 
     /// Notifies the suspect together with the probe, so that it can refute as early as possible.

@@ -109,8 +109,8 @@ pub async fn refuse_duplicate_id(
     let answers = join_all(first.iter().map(|peer| query_id(*peer, &framer, &id))).await;
     let mut named = BTreeSet::new();
     for answer in answers.into_iter().flatten() {
-        if let Some(life) = answer.mine {
-            return Err(taken(&id, life.address, own));
+        if let Some(process) = answer.mine {
+            return Err(taken(&id, process.address, own));
         }
         named.extend(answer.at.into_iter().take(RESPONSE_ADDRESSES_MAX));
     }
@@ -125,7 +125,7 @@ pub async fn refuse_duplicate_id(
         .flatten()
         .find_map(|response| response.mine)
     {
-        Some(life) => Err(taken(&id, life.address, own)),
+        Some(process) => Err(taken(&id, process.address, own)),
         None => Ok(()),
     }
 }
@@ -198,7 +198,7 @@ async fn send_query(peer: SocketAddr, framer: &FrameCipher, question: &[u8]) -> 
 /// The response to a query for a node id; `None` if the query is malformed.
 pub(super) fn respond_to_query(
     question: &[u8],
-    life: &ProcessIdentity,
+    process: &ProcessIdentity,
     own: &GossipMember,
     members: &[std::sync::Arc<GossipMember>],
 ) -> Option<Vec<u8>> {
@@ -209,7 +209,7 @@ pub(super) fn respond_to_query(
     }
     let has = |member: &GossipMember| uuid::Uuid::parse_str(&member.id).is_ok_and(|its| its == id);
     let answer = IdQueryResponse {
-        mine: has(own).then(|| life.clone()),
+        mine: has(own).then(|| process.clone()),
         at: members
             .iter()
             .filter(|member| has(member) && member.status != GossipMemberStatus::Left)
@@ -224,7 +224,7 @@ pub(super) fn respond_to_query(
 mod tests {
     use super::*;
 
-    fn life(moved: bool, started: u64, host: u8) -> ProcessIdentity {
+    fn process(moved: bool, started: u64, host: u8) -> ProcessIdentity {
         ProcessIdentity {
             moved,
             started,
@@ -234,12 +234,16 @@ mod tests {
 
     #[test]
     fn exactly_one_of_two_processes_with_one_id_stops() {
-        let original = life(false, 20, 1);
-        for copy in [life(true, 10, 2), life(true, 30, 2), life(false, 30, 2)] {
+        let original = process(false, 20, 1);
+        for copy in [
+            process(true, 10, 2),
+            process(true, 30, 2),
+            process(false, 30, 2),
+        ] {
             assert!(copy.yields_to(&original), "{copy:?}");
             assert!(!original.yields_to(&copy), "{copy:?}");
         }
-        let (one, other) = (life(true, 10, 1), life(true, 10, 2));
+        let (one, other) = (process(true, 10, 1), process(true, 10, 2));
         assert_ne!(one.yields_to(&other), other.yields_to(&one));
     }
 
@@ -262,7 +266,7 @@ mod tests {
         let mut question = vec![ID_QUERY];
         question.extend_from_slice(id.as_bytes());
         let response_to = |question: &[u8]| {
-            let bytes = respond_to_query(question, &life(false, 1, 1), &own, &[])?;
+            let bytes = respond_to_query(question, &process(false, 1, 1), &own, &[])?;
             postcard::from_bytes::<IdQueryResponse>(&bytes).ok()
         };
         assert!(response_to(&question).unwrap().mine.is_some());

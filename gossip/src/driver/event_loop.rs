@@ -478,17 +478,17 @@ impl GossipEventLoop {
         };
         let framer = self.published.framer.load_full();
         tokio::spawn(async move {
-            if let Some(life) = duplicate_id::process_at(elsewhere, &framer, &id).await {
+            if let Some(process) = duplicate_id::process_at(elsewhere, &framer, &id).await {
                 // If the loop has ended, the result is not needed.
-                let _ = commands.send(DriverCommand::DuplicateId(life)).await;
+                let _ = commands.send(DriverCommand::DuplicateId(process)).await;
             }
         });
     }
 
     /// Decides which of two live processes with the same id stops: both apply the same rule to the same facts.
     fn resolve_duplicate_id(&self, rival: &duplicate_id::ProcessIdentity) -> LoopControl {
-        let life = &self.published.process;
-        if rival.address == life.address || !life.yields_to(rival) {
+        let process = &self.published.process;
+        if rival.address == process.address || !process.yields_to(rival) {
             return LoopControl::Go;
         }
         let local = self.core.local();
@@ -496,7 +496,7 @@ impl GossipEventLoop {
         let fate = GossipError::IdTaken {
             id: local.id,
             elsewhere: rival.address,
-            own: life.address,
+            own: process.address,
         };
         *self
             .published
@@ -596,7 +596,7 @@ impl GossipEventLoop {
     }
 
     fn publish_user_event(&self, event: UserEvent) {
-        self.published.metrics.events_heard.add(1);
+        self.published.metrics.events_received.add(1);
         if let Some(sender) = self
             .published
             .user_events

@@ -26,7 +26,7 @@ const ASK: u8 = 18;
 const ANSWER: u8 = 19;
 const NONCE_BYTES: usize = 16;
 /// Maximum number of members queried at the same time.
-const ASKED_AT_ONCE: usize = 32;
+const REQUESTS_AT_ONCE: usize = 32;
 /// Timeout for one member's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -113,12 +113,12 @@ impl Gossip {
             nodes: active.len(),
             ..KeyReport::default()
         };
-        let (permits, own) = (Arc::new(Semaphore::new(ASKED_AT_ONCE)), self.local());
-        let mut asked = JoinSet::new();
+        let (permits, own) = (Arc::new(Semaphore::new(REQUESTS_AT_ONCE)), self.local());
+        let mut calls = JoinSet::new();
         for member in active {
             let (permits, published) = (Arc::clone(&permits), Arc::clone(&self.published));
             let (key, here) = (key.to_owned(), member.id == own.id);
-            asked.spawn(async move {
+            calls.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 let answer = if here {
                     apply_key_action(&published, action, key).await
@@ -128,7 +128,7 @@ impl Gossip {
                 (member.name.clone(), answer)
             });
         }
-        while let Some(done) = asked.join_next().await {
+        while let Some(done) = calls.join_next().await {
             let Ok((name, answer)) = done else { continue };
             let answer = answer.unwrap_or_else(|error| KeyringResponse {
                 error: with_cause(&error),
@@ -218,16 +218,16 @@ pub(super) async fn serve(
     let mut greeting = vec![GREETING];
     greeting.extend_from_slice(&nonce);
     exchange::write(stream, peer, &greeting, published).await?;
-    let asked = exchange::read_sealed(stream, peer, published).await?;
-    let asked = asked.strip_prefix(&[ASK]);
-    let asked: KeyringRequest = asked
+    let calls = exchange::read_sealed(stream, peer, published).await?;
+    let calls = calls.strip_prefix(&[ASK]);
+    let calls: KeyringRequest = calls
         .and_then(|body| postcard::from_bytes(body).ok())
         .filter(|ask: &KeyringRequest| ask.nonce == nonce)
         .ok_or_else(|| malformed(peer))?;
-    if asked.action != KeyAction::List {
-        tracing::info!(peer.addr = %peer, action = ?asked.action, "gossip keys changed by a remote request");
+    if calls.action != KeyAction::List {
+        tracing::info!(peer.addr = %peer, action = ?calls.action, "gossip keys changed by a remote request");
     }
-    let answer = apply_key_action(published, asked.action, asked.key).await?;
+    let answer = apply_key_action(published, calls.action, calls.key).await?;
     exchange::write(stream, peer, &framed(ANSWER, &answer), published).await
 }
 

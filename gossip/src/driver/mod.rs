@@ -159,7 +159,7 @@ impl Gossip {
         config.core.incarnation = floor.max(clock.wall().get());
         let started = clock.wall().get();
         let address = config.core.advertise;
-        let life = duplicate_id::ProcessIdentity {
+        let process = duplicate_id::ProcessIdentity {
             moved: known.address.is_some_and(|last| last != address),
             started,
             address,
@@ -197,7 +197,7 @@ impl Gossip {
             coordinate: ArcSwapOption::from_pointee(core.coordinate()),
             events: Mutex::new(Some(broadcast::Sender::new(EVENTS_MAX))),
             user_events: Mutex::new(Some(broadcast::Sender::new(EVENTS_MAX))),
-            process: life,
+            process,
             clock: Arc::clone(&clock),
             fatal_error: Mutex::new(None),
             ring_lock: Mutex::new(()),

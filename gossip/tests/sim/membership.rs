@@ -54,7 +54,7 @@ fn a_crash_is_seen_by_all_in_time() {
 }
 
 #[test]
-fn two_percent_loss_fails_nobody() {
+fn two_percent_loss_fails_no_member() {
     for (count, minutes) in [(5, 20), (30, 4)] {
         let mut world = World::seed(7);
         world.servers(count);
@@ -381,7 +381,7 @@ fn the_table_is_bounded() {
 }
 
 #[test]
-fn nonsense_is_refused_and_harms_nobody() {
+fn malformed_packets_are_refused_and_change_no_member() {
     let mut world = World::seed(13);
     world.servers(3);
     world.run(seconds(5));

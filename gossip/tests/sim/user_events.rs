@@ -14,7 +14,7 @@ fn every_member_receives_an_event_once_despite_packet_loss() {
         world.run_until(seconds(120), |w| w.all_see_alive(&all));
         let first = world.fire(1, "first").unwrap();
         let took = world.run_until(seconds(120), |w| {
-            all.iter().all(|n| w.heard(*n) == ["first"])
+            all.iter().all(|n| w.received_events(*n) == ["first"])
         });
         let second = world.fire(count, "second").unwrap();
         assert!(
@@ -22,11 +22,12 @@ fn every_member_receives_an_event_once_despite_packet_loss() {
             "a member that received the first event fires with a higher time"
         );
         world.run_until(seconds(120), |w| {
-            all.iter().all(|n| w.heard(*n) == ["first", "second"])
+            all.iter()
+                .all(|n| w.received_events(*n) == ["first", "second"])
         });
         world.run(seconds(90));
         for n in &all {
-            assert_eq!(world.heard(*n), ["first", "second"], "node {n}");
+            assert_eq!(world.received_events(*n), ["first", "second"], "node {n}");
         }
         println!("{count} nodes: all heard after {took:?}");
         assert!(world.biggest <= 1_400);
@@ -42,13 +43,17 @@ fn a_late_joiner_receives_only_later_events() {
     world.run(seconds(2));
     world.start(4, World::config(4, 4), None);
     world.fire(4, "alone").unwrap();
-    assert_eq!(world.heard(4), ["alone"], "also without other members");
+    assert_eq!(
+        world.received_events(4),
+        ["alone"],
+        "also without other members"
+    );
     world.join(4, 1).unwrap();
     world.run_until(seconds(15), |w| w.all_see_alive(&[1, 2, 3, 4]));
     world.fire(3, "after").unwrap();
     world.run(seconds(90));
-    assert_eq!(world.heard(4), ["alone", "after"]);
-    assert!(world.heard(1).ends_with(&["after".to_owned()]));
+    assert_eq!(world.received_events(4), ["alone", "after"]);
+    assert!(world.received_events(1).ends_with(&["after".to_owned()]));
 }
 
 #[test]
@@ -70,7 +75,7 @@ fn gossip_that_overtakes_the_reply_to_a_join_delivers_no_earlier_event() {
     assert!(world.status(3, 1).is_some(), "gossip has reached it");
     world.fire(2, "after").unwrap();
     world.run(seconds(90));
-    assert_eq!(world.heard(3), ["after"]);
+    assert_eq!(world.received_events(3), ["after"]);
 }
 
 #[test]
@@ -86,10 +91,10 @@ fn a_partitioned_member_receives_missed_events() {
         world.fire(1, &format!("missed-{n:02}")).unwrap();
     }
     world.run(seconds(60));
-    assert!(world.heard(5).is_empty());
+    assert!(world.received_events(5).is_empty());
     world.side.insert(5, 0);
-    world.run_until(seconds(120), |w| w.heard(5).len() == 20);
-    assert_eq!(world.heard(5), world.heard(2));
+    world.run_until(seconds(120), |w| w.received_events(5).len() == 20);
+    assert_eq!(world.received_events(5), world.received_events(2));
 }
 
 #[test]
@@ -110,9 +115,11 @@ fn a_storm_of_events_is_refused_at_its_source_and_what_was_taken_arrives() {
     assert_eq!(refusal.reason(), "gossip.events_waiting");
     assert!(refusal.to_string().contains("limit 256"), "{refusal}");
     world.run_until(seconds(120), |w| {
-        [2, 3].iter().all(|n| w.heard(*n).len() == taken.len())
+        [2, 3]
+            .iter()
+            .all(|n| w.received_events(*n).len() == taken.len())
     });
-    assert!(world.heard(2) == taken && world.heard(3) == taken);
+    assert!(world.received_events(2) == taken && world.received_events(3) == taken);
     world.run(seconds(90));
     assert!(world.fire(1, "room again").is_ok());
     assert_eq!(world.count(is_failed), 0);

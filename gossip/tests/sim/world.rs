@@ -21,7 +21,7 @@ pub(crate) struct Node {
     framer: FrameCipher,
     pub(crate) address: SocketAddr,
     events: Vec<(Duration, MemberEvent)>,
-    heard: Vec<UserEvent>,
+    received_events: Vec<UserEvent>,
     pub(crate) left: bool,
 }
 
@@ -76,7 +76,7 @@ impl World {
             address: config.advertise,
             core: GossipCore::new(config, self.now, self.rng.random()).unwrap(),
             events: Vec::new(),
-            heard: Vec::new(),
+            received_events: Vec::new(),
             left: false,
         };
         self.nodes.insert(n, node);
@@ -157,7 +157,9 @@ impl World {
                     .unwrap()
                     .events
                     .push((self.now, event)),
-                GossipAction::UserEvent(event) => self.nodes.get_mut(&n).unwrap().heard.push(event),
+                GossipAction::UserEvent(event) => {
+                    self.nodes.get_mut(&n).unwrap().received_events.push(event)
+                }
                 GossipAction::NameTaken { name, holder } => {
                     self.taken.push((n, name, holder));
                 }
@@ -323,10 +325,10 @@ impl World {
     }
 
     /// User events that node `n` received, in the order of their Lamport times.
-    pub(crate) fn heard(&self, n: usize) -> Vec<String> {
-        let mut heard: Vec<_> = self.nodes[&n].heard.iter().collect();
-        heard.sort_by_key(|event| event.time);
-        heard
+    pub(crate) fn received_events(&self, n: usize) -> Vec<String> {
+        let mut received_events: Vec<_> = self.nodes[&n].received_events.iter().collect();
+        received_events.sort_by_key(|event| event.time);
+        received_events
             .iter()
             .map(|event| String::from_utf8(event.body.clone()).unwrap())
             .collect()

@@ -20,9 +20,9 @@ use crate::pki::{self, PkiError};
 use crate::secret::Secret;
 
 /// Longest lifetime of a root: 100 years.
-pub const ROOT_LIFE_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+pub const ROOT_LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// Lifetime of the test certificates of [`Authority::sign_test_certificate`].
-const PROOF_LIFE: Duration = Duration::from_secs(60);
+const PROOF_LIFETIME: Duration = Duration::from_secs(60);
 /// Longest service name inside a common name, which may have 64 characters at most.
 const SHORT_NAME_MAX: usize = 32;
 
@@ -179,15 +179,15 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Creates a root for `trust_domain`, valid for `life` (at most [`ROOT_LIFE_MAX`]).
+    /// Creates a root for `trust_domain`, valid for `lifetime` (at most [`ROOT_LIFETIME_MAX`]).
     ///
     /// Errors: [`AuthorityError::Crypto`].
     pub fn create(
         trust_domain: &TrustDomain,
-        life: Duration,
+        lifetime: Duration,
         now: UnixMillis,
     ) -> Result<RootPems, AuthorityError> {
-        Self::self_signed(&pki::new_key()?, trust_domain, life, now)
+        Self::self_signed(&pki::new_key()?, trust_domain, lifetime, now)
     }
 
     /// Creates a root for an operator's private key (PKCS#8 or SEC 1, PEM) that came without a certificate.
@@ -196,16 +196,16 @@ impl Authority {
     pub fn create_with_key(
         key: &str,
         trust_domain: &TrustDomain,
-        life: Duration,
+        lifetime: Duration,
         now: UnixMillis,
     ) -> Result<RootPems, AuthorityError> {
-        Self::self_signed(&key_pair(key)?, trust_domain, life, now)
+        Self::self_signed(&key_pair(key)?, trust_domain, lifetime, now)
     }
 
     fn self_signed(
         key: &KeyPair,
         trust_domain: &TrustDomain,
-        life: Duration,
+        lifetime: Duration,
         now: UnixMillis,
     ) -> Result<RootPems, AuthorityError> {
         let mut serial = pki::serial()?;
@@ -213,7 +213,7 @@ impl Authority {
         serial.truncate(8);
         let word = hex::encode(serial.get(4..8).unwrap_or_default());
         let name = format!("pri-{word}.consul.ca.{}.consul", trust_domain.short());
-        let mut params = pki::params_for(&name, serial, life.min(ROOT_LIFE_MAX), now);
+        let mut params = pki::params_for(&name, serial, lifetime.min(ROOT_LIFETIME_MAX), now);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = root_usages();
         params.subject_alt_names = vec![uri(&SpiffeId::Authority {
@@ -306,10 +306,10 @@ impl Authority {
         let key = RequesterPublicKey::read(parsed.public_key().raw)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = copy_subject(&parsed).ok_or(AuthorityError::Certificate)?;
-        let life = self
+        let lifetime = self
             .remaining_lifetime(now)?
             .min(seconds_until(parsed.validity().not_after.timestamp(), now));
-        let dated = pki::params_for("", pki::serial()?, life, now);
+        let dated = pki::params_for("", pki::serial()?, lifetime, now);
         (params.not_before, params.not_after) = (dated.not_before, dated.not_after);
         params.serial_number = dated.serial_number;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -327,23 +327,23 @@ impl Authority {
     }
 
     /// Signs the CA of another datacenter: it can issue leaf certificates, but no further CAs. `public_key` is the DER of
-    /// a `SubjectPublicKeyInfo`; nothing else comes from the requester. Valid for `life`, at most until the root expires.
+    /// a `SubjectPublicKeyInfo`; nothing else comes from the requester. Valid for `lifetime`, at most until the root expires.
     ///
     /// Errors: [`AuthorityError::PublicKey`], [`AuthorityError::Expired`], [`AuthorityError::Crypto`].
     pub fn sign_intermediate(
         &self,
         trust_domain: &TrustDomain,
         public_key: &[u8],
-        life: Duration,
+        lifetime: Duration,
         now: UnixMillis,
     ) -> Result<String, AuthorityError> {
         let key = RequesterPublicKey::read(public_key)?;
-        let life = life.min(self.remaining_lifetime(now)?);
+        let lifetime = lifetime.min(self.remaining_lifetime(now)?);
         let serial = pki::serial()?;
         // Chains are built by name, so every intermediate has its own.
         let word = hex::encode(serial.get(..4).unwrap_or_default());
         let name = format!("sec-{word}.consul.ca.{}.consul", trust_domain.short());
-        let mut params = pki::params_for(&name, serial, life, now);
+        let mut params = pki::params_for(&name, serial, lifetime, now);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = root_usages();
         params.subject_alt_names = vec![uri(&SpiffeId::Authority {
@@ -355,17 +355,17 @@ impl Authority {
     }
 
     /// Signs a leaf certificate. `id` is the authorized identity, `public_key` the DER of a `SubjectPublicKeyInfo`;
-    /// nothing else comes from the requester. Valid for `life`, at most until the root expires.
+    /// nothing else comes from the requester. Valid for `lifetime`, at most until the root expires.
     ///
     /// Errors: [`AuthorityError::PublicKey`], [`AuthorityError::Expired`], [`AuthorityError::Crypto`].
     pub fn sign_leaf(
         &self,
         id: &SpiffeId,
         public_key: &[u8],
-        life: Duration,
+        lifetime: Duration,
         now: UnixMillis,
     ) -> Result<SignedLeafCertificate, AuthorityError> {
-        self.sign_gateway_leaf((id, &[]), public_key, life, now)
+        self.sign_gateway_leaf((id, &[]), public_key, lifetime, now)
     }
 
     /// Like [`Authority::sign_leaf`], for a service that clients outside the mesh know by these host names, such as
@@ -376,13 +376,13 @@ impl Authority {
         &self,
         (id, host_names): (&SpiffeId, &[String]),
         public_key: &[u8],
-        life: Duration,
+        lifetime: Duration,
         now: UnixMillis,
     ) -> Result<SignedLeafCertificate, AuthorityError> {
         let key = RequesterPublicKey::read(public_key)?;
-        let life = life.min(self.remaining_lifetime(now)?);
+        let lifetime = lifetime.min(self.remaining_lifetime(now)?);
         let serial = pki::serial()?;
-        let mut params = pki::params_for(&common_name(id), serial.clone(), life, now);
+        let mut params = pki::params_for(&common_name(id), serial.clone(), lifetime, now);
         params.serial_number = Some(SerialNumber::from(serial.clone()));
         params.subject_alt_names = vec![uri(id)?];
         for name in host_names {
@@ -421,7 +421,7 @@ impl Authority {
         now: UnixMillis,
     ) -> Result<String, AuthorityError> {
         let (_, public) = pki::create_key()?;
-        let leaf = self.sign_leaf(id, &public, PROOF_LIFE, now)?;
+        let leaf = self.sign_leaf(id, &public, PROOF_LIFETIME, now)?;
         Ok(leaf.certificate)
     }
 

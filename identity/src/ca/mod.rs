@@ -18,8 +18,8 @@ mod verifier;
 mod verify;
 
 pub use authority::{
-    Authority, AuthorityError, ROOT_LIFE_MAX, RootCertificateInfo, RootPems, SignedLeafCertificate,
-    private_key_id, root_facts,
+    Authority, AuthorityError, ROOT_LIFETIME_MAX, RootCertificateInfo, RootPems,
+    SignedLeafCertificate, private_key_id, root_facts,
 };
 pub use federated::{FederatedTrust, TrustDomainTaken};
 pub use request::{

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_id_says_why() {
+    fn an_invalid_spiffe_id_gets_its_error() {
         use SpiffeError as E;
         let long = format!("d/ns/default/dc/dc1/svc/{}", "x".repeat(ID_BYTES_MAX));
         for (rest, why) in [

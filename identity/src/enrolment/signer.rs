@@ -96,7 +96,7 @@ impl AgentCertificateSigner {
     }
 
     /// Signs a certificate for the agent on `node` with this public key (DER of a `SubjectPublicKeyInfo`, RFC 5280
-    /// §4.1). Valid for `life`, at most until the signer expires.
+    /// §4.1). Valid for `lifetime`, at most until the signer expires.
     ///
     /// Errors: any of [`SignerError`]; [`PkiError::Name`] if the node's name is not allowed in a certificate.
     pub fn sign(
@@ -104,16 +104,16 @@ impl AgentCertificateSigner {
         node: &str,
         (datacenter, domain): (&str, &str),
         public_key: &[u8],
-        life: Duration,
+        lifetime: Duration,
         now: UnixMillis,
     ) -> Result<IssuedAgentCertificate, SignerError> {
-        let life = life.min(self.remaining_lifetime(now)?);
+        let lifetime = lifetime.min(self.remaining_lifetime(now)?);
         let key = AgentPublicKey(
             SubjectPublicKeyInfo::from_der(public_key).map_err(|_| SignerError::PublicKey)?,
         );
         let role = client_name(datacenter, domain);
         let name = agent_certificate_name(node, (datacenter, domain))?;
-        let mut params = pki::params_for(&name, pki::serial()?, life, now);
+        let mut params = pki::params_for(&name, pki::serial()?, lifetime, now);
         for name in [name.as_str(), &role, LOCALHOST] {
             let text = name.try_into().map_err(|_| PkiError::Name {
                 name: name.to_owned(),
@@ -155,9 +155,9 @@ pub fn renew_server_certificate(
 ) -> Result<String, SignerError> {
     let issuer = pki::issuer(&pki::read_pair(files)?, files)?;
     let key = SubjectPublicKeyInfo::from_der(public_key).map_err(|_| SignerError::PublicKey)?;
-    let life =
+    let lifetime =
         Duration::from_secs(old.not_after.abs_diff(old.not_before)).saturating_sub(pki::BACKDATED);
-    let mut params = pki::params_for(&old.common_name, pki::serial()?, life, now);
+    let mut params = pki::params_for(&old.common_name, pki::serial()?, lifetime, now);
     let names = old
         .dns_names
         .iter()
@@ -358,8 +358,8 @@ mod tests {
         let facts = house.meet(agent.clone(), server.clone()).await.unwrap();
         assert_eq!(facts.dns_names[0], "web-1.client.dc1.consul");
         assert!(!facts.is_server("dc1", "consul"));
-        let life = facts.not_after - facts.not_before;
-        assert_eq!(life, 3_600 + 300);
+        let lifetime = facts.not_after - facts.not_before;
+        assert_eq!(lifetime, 3_600 + 300);
         let refused = house.meet(server, agent).await.unwrap_err();
         assert!(refused.contains("server.dc1.consul"), "{refused}");
     }
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_signed_is_refused() {
+    fn invalid_signing_requests_are_refused() {
         let house = TestClusterFiles::new();
         let (_, public) = pki::create_key().unwrap();
         let sign = |node: &str, key: &[u8], at: UnixMillis| {

@@ -405,8 +405,8 @@ fn check_validity(
 }
 
 fn expires_soon(facts: &CertificateFields, now: i64) -> bool {
-    let life = facts.not_after.saturating_sub(facts.not_before);
-    facts.not_after - now < EXPIRY_WARNING_SECONDS.min(life / 3)
+    let lifetime = facts.not_after.saturating_sub(facts.not_before);
+    facts.not_after - now < EXPIRY_WARNING_SECONDS.min(lifetime / 3)
 }
 
 #[cfg(test)]
@@ -414,8 +414,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_is_renewed_in_time_is_not_said_to_expire_soon() {
-        let soon = |life_days: i64, left_days: i64| {
+    fn a_certificate_that_is_renewed_in_time_causes_no_warning() {
+        let soon = |lifetime_days: i64, left_days: i64| {
             let facts = CertificateFields {
                 key_hash: Vec::new(),
                 common_name: String::new(),
@@ -424,9 +424,9 @@ mod tests {
                 uris: Vec::new(),
                 fingerprint: String::new(),
                 not_before: 0,
-                not_after: life_days * 86_400,
+                not_after: lifetime_days * 86_400,
             };
-            expires_soon(&facts, (life_days - left_days) * 86_400)
+            expires_soon(&facts, (lifetime_days - left_days) * 86_400)
         };
         // Certificates from join tokens are renewed after a third to a half of their lifetime.
         assert!(!soon(30, 30) && !soon(30, 15) && soon(30, 9));

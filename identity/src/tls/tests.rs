@@ -93,9 +93,9 @@ async fn meet(
 
 async fn refused(caller: &TlsContext, called: &TlsContext, by_caller: &str, by_called: &str) {
     let (near, far) = meet(caller, called).await.unwrap_err();
-    for (said, word) in [(near, by_caller), (far, by_called)] {
-        let said = said.unwrap_or_default();
-        assert!(said.contains(word), "{word:?} is not in {said:?}");
+    for (printed, word) in [(near, by_caller), (far, by_called)] {
+        let printed = printed.unwrap_or_default();
+        assert!(printed.contains(word), "{word:?} is not in {printed:?}");
     }
 }
 
@@ -161,7 +161,7 @@ async fn only_a_server_of_the_datacenter_passes_for_one() {
 }
 
 #[tokio::test]
-async fn verify_incoming_asks_for_a_certificate() {
+async fn verify_incoming_requires_a_client_certificate() {
     let house = TestCertificates::new();
     let called = house.cert(CertKind::Server, "dc1");
     let bare = TlsSettings {
@@ -271,7 +271,7 @@ async fn a_ca_directory_may_hold_the_old_and_the_new() {
 }
 
 #[tokio::test]
-async fn a_peer_that_speaks_something_else_is_told_apart() {
+async fn a_peer_without_tls_gets_its_own_error() {
     let house = TestCertificates::new();
     let context = context(&house.cert(CertKind::Server, "dc1"));
     let (near, mut far) = tokio::io::duplex(4_096);

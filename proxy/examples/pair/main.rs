@@ -170,12 +170,12 @@ fn http() -> Option<HttpSettings> {
 }
 
 fn logs_all() -> bool {
-    std::env::var_os("PAIR_TOLD").is_some_and(|told| told == "all")
+    std::env::var_os("PAIR_TOLD").is_some_and(|reported| reported == "all")
 }
 
 /// `PAIR_TOLD` set to `all` enables access logs; `failures` enables those of failures, and traces (1 %). The lines are
 /// discarded, because writing them is the agent's work and not part of the measurement.
-fn told() -> Option<Arc<LineQueue>> {
+fn reported() -> Option<Arc<LineQueue>> {
     std::env::var_os("PAIR_TOLD")?;
     static OUTBOX: OnceLock<Arc<LineQueue>> = OnceLock::new();
     let outbox = OUTBOX.get_or_init(|| {
@@ -219,7 +219,7 @@ impl Material {
             outbounds: Vec::new(),
             gateway_ports: Vec::new(),
             captured: None,
-            log: told().map(|outbox| {
+            log: reported().map(|outbox| {
                 let plan = AccessLogPlan {
                     sink: LineDestination::Stdout,
                     form: LogFormatPlan::Usual,
@@ -227,7 +227,7 @@ impl Material {
                 };
                 Arc::new(AccessLog::new(&plan, outbox))
             }),
-            tracer: told().filter(|_| !logs_all()).map(|outbox| {
+            tracer: reported().filter(|_| !logs_all()).map(|outbox| {
                 let plan = TracePlan {
                     endpoint: "http://127.0.0.1:4318".to_owned(),
                     share: ALL / 100,

@@ -202,7 +202,7 @@ fn no_more_are_left_out_than_may_be() {
 }
 
 #[test]
-fn who_was_tried_is_not_tried_again() {
+fn a_tried_endpoint_is_not_picked_again() {
     for policy in [
         BalancingPolicy::LeastLoad,
         BalancingPolicy::RoundRobin,
@@ -224,7 +224,7 @@ fn who_was_tried_is_not_tried_again() {
 }
 
 #[test]
-fn what_is_hashed_stays_where_it_is_when_others_go() {
+fn a_hashed_request_keeps_its_endpoint_when_others_are_removed() {
     let (mut rng, mut cursor) = (SmallRng::seed_from_u64(1), RoundRobinCursor::default());
     let all = balancer(&[1, 1, 2, 1], BalancingPolicy::Hash);
     let fewer = balancer(&[1, 1, 2], BalancingPolicy::Hash);
@@ -358,7 +358,7 @@ fn a_new_endpoint_gets_its_share_little_by_little() {
 }
 
 #[test]
-fn instances_behind_gateways_are_told_apart_and_a_dead_gateway_is_avoided() {
+fn instances_behind_gateways_are_balanced_separately_and_a_dead_gateway_is_avoided() {
     let gateways: [Arc<EndpointState>; 2] = Default::default();
     let instances: [Arc<EndpointState>; 2] = Default::default();
     let pairs = [(0, 0), (0, 1), (1, 0), (1, 1)];

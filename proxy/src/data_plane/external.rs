@@ -64,7 +64,13 @@ impl DataPlane {
         };
         let roots = self.external_authorities.roots(&plan.authorities);
         let roots = roots.map_err(|why| fault(&why))?;
-        let client = external_client(roots, plan.certificate.as_ref(), uses_http2);
+        let client = external_client(
+            roots,
+            plan.certificate
+                .as_ref()
+                .map(|own| (own.chain.as_str(), &own.key)),
+            uses_http2,
+        );
         let server_name = match plan.server_name.as_str() {
             "" => None,
             name => {

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_general_layer_has_the_last_word() {
+    fn general_header_changes_take_precedence() {
         let of = |wanted: &HeaderModifiers| HeaderChanges::new(wanted).0;
         let special = of(&headers(
             &[("a", "1"), ("b", "1")],

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_cover_what_envoy_says_they_do() {
+    fn retry_conditions_match_envoys() {
         use AttemptFailure::{Connect, NoResponse, RateLimited, Reset, Status};
         let cases: &[(&str, &[AttemptFailure], &[AttemptFailure])] = &[
             (

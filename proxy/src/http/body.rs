@@ -54,7 +54,7 @@ enum BodyState {
         had_cr: bool,
     },
     Trailers,
-    Over,
+    Ended,
 }
 
 const SIZE: BodyState = BodyState::Size {
@@ -87,7 +87,7 @@ impl BodyParser {
     /// Whether the body has ended or is empty.
     #[must_use]
     pub const fn is_over(&self) -> bool {
-        matches!(self.0, BodyState::Over | BodyState::Left(0))
+        matches!(self.0, BodyState::Ended | BodyState::Left(0))
     }
 
     /// Whether the body ends when the connection is closed.
@@ -104,8 +104,8 @@ impl BodyParser {
         let mut at = 0;
         loop {
             match &mut self.0 {
-                BodyState::Over | BodyState::Left(0) => {
-                    self.0 = BodyState::Over;
+                BodyState::Ended | BodyState::Left(0) => {
+                    self.0 = BodyState::Ended;
                     return Ok(BodyPiece::End {
                         used: at,
                         trailers: at..at,
@@ -185,7 +185,7 @@ impl BodyParser {
         let mut line = 0;
         while let Some(length) = rest[line..].windows(2).position(|two| two == b"\r\n") {
             if length == 0 {
-                self.0 = BodyState::Over;
+                self.0 = BodyState::Ended;
                 return Ok(BodyPiece::End {
                     used: at + line + 2,
                     trailers: at..at + line,
@@ -271,7 +271,7 @@ mod tests {
     type Read = (Vec<u8>, Vec<u8>, Vec<u8>);
 
     #[test]
-    fn a_body_ends_where_it_says() {
+    fn a_body_ends_at_its_declared_length() {
         let chunked = BodyLength::Chunked;
         let cases: &[(BodyLength, &str, &str, &str, &str)] = &[
             (BodyLength::None, "next", "", "", "next"),

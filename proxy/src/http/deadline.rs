@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_formatted_timeout_parses_back() {
         for (written, read) in [
             ("1H", Some(3_600_000_000)),
             ("2M", Some(120_000_000)),

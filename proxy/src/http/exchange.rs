@@ -506,7 +506,7 @@ where
         downstream,
         upstream,
         request,
-        asked: summary,
+        request_summary: summary,
         answer,
         head: ResponseHead::default(),
         response: None,
@@ -554,7 +554,7 @@ struct HttpExchange<'a, A, B, F> {
     downstream: &'a mut HttpConnection<A>,
     upstream: &'a mut HttpConnection<B>,
     request: &'a mut MessageTransfer,
-    asked: RequestSummary,
+    request_summary: RequestSummary,
     answer: F,
     head: ResponseHead,
     response: Option<MessageTransfer>,
@@ -575,9 +575,9 @@ where
         if !self.request_sent
             && self.response.is_none()
             && self.request.body_bytes > 0
-            && let Poll::Ready(heard) = self.poll_response_head(cx)
+            && let Poll::Ready(response_head) = self.poll_response_head(cx)
         {
-            heard?;
+            response_head?;
         }
         loop {
             self.forward_request(cx)?;
@@ -666,10 +666,10 @@ where
     fn poll_response_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
         let begun = false;
         let length = loop {
-            let parsed = self.head.parse(&self.upstream.input, self.asked);
+            let parsed = self.head.parse(&self.upstream.input, self.request_summary);
             match parsed.map_err(|refusal| ExchangeError::Answer { begun, refusal })? {
                 // HTTP/1.0 has no interim responses (RFC 9110 §15.2).
-                Some(length) if !self.asked.chunks && self.head.status < 200 => {
+                Some(length) if !self.request_summary.chunks && self.head.status < 200 => {
                     self.upstream.used(length);
                     self.count_interim()?;
                 }
@@ -727,7 +727,7 @@ where
             }
         };
         let mut flow = MessageTransfer::new(text, length);
-        flow.chunked &= self.asked.chunks;
+        flow.chunked &= self.request_summary.chunks;
         self.response = Some(flow);
         Poll::Ready(Ok(()))
     }
@@ -772,7 +772,7 @@ where
             status: head.status,
             downstream_reusable: self.request_sent
                 && head.length != BodyLength::UntilClose
-                && (self.asked.chunks || head.length != BodyLength::Chunked),
+                && (self.request_summary.chunks || head.length != BodyLength::Chunked),
             upstream_reusable: self.request_sent && head.keeps_alive,
             upgraded: head.status == 101,
             bytes: self.moved(),

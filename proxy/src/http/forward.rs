@@ -327,7 +327,7 @@ fn put(out: &mut BytesMut, name: &[u8], value: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn put_length(out: &mut BytesMut, length: BodyLength, was_said: bool) {
+fn put_length(out: &mut BytesMut, length: BodyLength, had_header: bool) {
     match length {
         BodyLength::Bytes(bytes) => put(
             out,
@@ -336,7 +336,7 @@ fn put_length(out: &mut BytesMut, length: BodyLength, was_said: bool) {
         ),
         BodyLength::Chunked => put(out, b"transfer-encoding", b"chunked"),
         // Some applications require the header even for an empty body.
-        BodyLength::None if was_said => put(out, b"content-length", b"0"),
+        BodyLength::None if had_header => put(out, b"content-length", b"0"),
         BodyLength::None | BodyLength::UntilClose => {}
     }
 }
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_the_other_end_goes_on_alone() {
+    fn only_end_to_end_headers_are_forwarded() {
         let cases = [
             (
                 "GET /y HTTP/1.1|Host: a|Accept: */*",
@@ -487,7 +487,7 @@ mod tests {
             sent_on("GET / HTTP/1.1|Host: a|X-A: 1|X_B: 1|X-C: 1", "/", changed),
             "GET / HTTP/1.1|host: a|X_B: 1|x-a: 2|x-b: 2"
         );
-        let who = HeaderOverrides {
+        let overrides = HeaderOverrides {
             set: &[("x-forwarded-client-cert", "URI=us")],
             removed: &["x-internal"],
             ..HeaderOverrides::default()
@@ -496,14 +496,14 @@ mod tests {
             sent_on(
                 "GET / HTTP/1.1|Host: a|X-Forwarded-Client-Cert: URI=them|X-INTERNAL: 1",
                 "/",
-                who
+                overrides
             ),
             "GET / HTTP/1.1|host: a|x-forwarded-client-cert: URI=us"
         );
     }
 
     #[test]
-    fn answers_say_how_they_end() {
+    fn forwarded_responses_have_their_framing() {
         let cases = [
             (
                 "HTTP/1.1 200 OK|Content-Length: 2|X-Dropped: 1|Connection: close",
@@ -550,13 +550,13 @@ mod tests {
         ];
         for (lines, knows_chunks, closes, expected) in cases {
             let bytes = lines.replace('|', "\r\n") + "\r\n\r\n";
-            let asked = RequestSummary {
+            let summary = RequestSummary {
                 head: false,
                 upgrade: true,
                 chunks: true,
             };
             let mut head = ResponseHead::default();
-            head.parse(bytes.as_bytes(), asked).unwrap().unwrap();
+            head.parse(bytes.as_bytes(), summary).unwrap().unwrap();
             let answered = ReceivedResponse {
                 can_go_again: false,
                 head: &head,
@@ -577,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_hears_it_in_its_own_words() {
+    fn grpc_refusals_have_a_grpc_status() {
         let own = ProxyResponse {
             status: 503,
             reason: "proxy.no_endpoint",
@@ -638,12 +638,12 @@ mod tests {
         };
         let out = own.http();
         let mut head = ResponseHead::default();
-        let asked = RequestSummary {
+        let summary = RequestSummary {
             head: false,
             upgrade: false,
             chunks: true,
         };
-        let length = head.parse(&out, asked).unwrap().unwrap();
+        let length = head.parse(&out, summary).unwrap().unwrap();
         assert_eq!((head.status, head.length), (403, BodyLength::Bytes(20)));
         assert_eq!(&out[length..], b"web may not call db\n");
         assert_eq!(

@@ -733,7 +733,7 @@ fn is_end_to_end(name: &[u8]) -> bool {
     framing
         || identifying
             .iter()
-            .any(|who| name.eq_ignore_ascii_case(who.as_bytes()))
+            .any(|identity| name.eq_ignore_ascii_case(identity.as_bytes()))
 }
 
 fn version(text: &[u8]) -> Result<bool, MessageRefusal> {

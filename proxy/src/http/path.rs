@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_two_meanings_is_refused() {
+    fn an_ambiguous_path_is_refused() {
         let cases: &[(PathNormalization, &str, PathError)] = &[
             (PLAIN, "", PathError::Relative),
             (PLAIN, "a", PathError::Relative),

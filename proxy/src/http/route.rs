@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_cookie_gets_one_and_stays_where_it_leads() {
+    fn a_client_without_a_cookie_gets_one_and_keeps_its_endpoint() {
         let made = GeneratedCookie {
             ttl: Duration::from_secs(60),
             path: "/".to_owned(),

@@ -284,7 +284,7 @@ fn a_known_token_is_refused_when_it_expires_and_when_the_keys_change() {
 }
 
 #[test]
-fn tokens_are_found_where_the_provider_says() {
+fn tokens_are_found_at_the_providers_locations() {
     let key = TestKey::new("k1", "EdDSA");
     let token = key.sign(&claims(&json!({})));
     let payload = token.split('.').nth(1).unwrap().to_owned();

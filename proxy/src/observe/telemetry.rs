@@ -213,11 +213,11 @@ fn sum(ours: &mut [u64], theirs: &[u64]) {
 }
 
 fn difference<const N: usize>(now: &[u64; N], before: &[u64; N]) -> Option<[u64; N]> {
-    let mut news = [0; N];
-    for ((news, now), before) in news.iter_mut().zip(now).zip(before) {
-        *news = now.checked_sub(*before)?;
+    let mut increments = [0; N];
+    for ((increment, now), before) in increments.iter_mut().zip(now).zip(before) {
+        *increment = now.checked_sub(*before)?;
     }
-    Some(news)
+    Some(increments)
 }
 
 /// Metrics of one shard, or the sum of several.

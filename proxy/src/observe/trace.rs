@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_is_told_on_in_its_own_words() {
+    fn a_trace_context_is_forwarded_in_its_own_format() {
         let span = "00f067aa0ba902b7";
         let parent = format!("00-{TRACE}-{span}-01");
         let (_, context) = begun(&[("traceparent", &parent)], 0);
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_a_beginning() {
+    fn an_unreadable_trace_context_starts_a_new_trace() {
         let twice = format!("00-{TRACE}-00f067aa0ba902b7-01");
         let odd = [
             vec![("traceparent", "00-1-2-3")],
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_says_what_became_of_the_request() {
+    fn a_span_has_the_outcome_of_the_request() {
         let (tracer, context) = begun(&[], ALL);
         let pair = ServicePair {
             direction: TrafficDirection::Outbound,

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_exceeds_the_limit_is_counted_in_the_next_record() {
+    fn failures_beyond_the_limit_are_counted_in_the_next_record() {
         let flood = [(7, 0); FAILURES_PER_SECOND as usize + 5];
         let records = written(flood.into_iter().chain([(8, 0); 2]));
         let skipped: Vec<u64> = records.iter().map(|record| record.skipped).collect();

@@ -26,7 +26,7 @@ pub const FIELDS: &str = "proxy.fields";
 #[derive(Default)]
 pub(super) struct LogForwarder {
     queue: Mutex<LogLineQueue>,
-    news: Notify,
+    has_lines: Notify,
     /// Log level, from 1 (errors) to 5 (trace).
     level: AtomicU64,
 }
@@ -60,7 +60,7 @@ impl LogForwarder {
             if let Some(line) = self.take() {
                 return line;
             }
-            self.news.notified().await;
+            self.has_lines.notified().await;
         }
     }
 
@@ -90,7 +90,7 @@ impl LogForwarder {
         }
         queue.waiting.push_back(line);
         drop(queue);
-        self.news.notify_one();
+        self.has_lines.notify_one();
     }
 }
 

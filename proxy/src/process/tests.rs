@@ -251,7 +251,7 @@ fn a_snapshot_of_a_released_version_is_read_whole() {
 }
 
 #[test]
-fn a_process_that_knows_no_named_ports_finds_nobody_to_call() {
+fn a_process_that_knows_no_named_ports_finds_no_endpoint() {
     let sent = control::SnapshotMessage::from(&snapshot());
     let targets = &sent.services[0].upstreams[0].branches[0].targets;
     let endpoints = targets.iter().map(|target| target.endpoints.len());
@@ -310,7 +310,7 @@ fn lines_of_the_access_log_arrive_where_they_belong() {
 }
 
 #[test]
-fn what_cannot_be_read_says_what_it_was() {
+fn an_invalid_message_names_the_value() {
     let mut odd = control::SnapshotMessage::from(&snapshot());
     odd.services[0].inbound.as_mut().unwrap().bind = "nowhere".to_owned();
     let why = ProxySnapshot::try_from(odd).unwrap_err().to_string();
@@ -371,7 +371,7 @@ fn counts_arrive_as_they_were() {
 }
 
 #[test]
-fn an_ask_in_pieces_is_whole_and_one_of_a_later_version_is_none() {
+fn a_request_in_pieces_is_read_whole_and_one_of_a_later_version_has_no_kind() {
     crate::testing::run(async {
         let (mut ours, theirs) = tokio::io::duplex(3);
         let mut frames = ControlFrames::new(theirs);
@@ -406,7 +406,7 @@ fn an_ask_in_pieces_is_whole_and_one_of_a_later_version_is_none() {
 }
 
 #[test]
-fn listening_sockets_go_to_another_process_with_who_waits_at_them() {
+fn listening_sockets_go_to_another_process_with_their_backlog() {
     // More than fit into one message.
     let sockets: Vec<_> = (0..100)
         .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
@@ -415,13 +415,13 @@ fn listening_sockets_go_to_another_process_with_who_waits_at_them() {
         .iter()
         .map(|one| one.local_addr().unwrap())
         .collect();
-    let lent = addresses[1..].iter().map(|address| PassedListenerMessage {
+    let passed_sockets = addresses[1..].iter().map(|address| PassedListenerMessage {
         shard: 0,
         address: Some((&TcpOrUnixAddress::Tcp(*address)).into()),
     });
     let what = HandOver {
         applied: None,
-        passed_sockets: lent.collect(),
+        passed_sockets: passed_sockets.collect(),
         is_managed: false,
     };
     let mut waiting = TcpStream::connect(addresses[99]).unwrap();
@@ -466,10 +466,10 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
             Some(ControlRequestKind::Hello(control::ControlHello::default())),
             None,
         ];
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for kind in asks {
             send(&mut write, &ControlRequest { kind }).await.unwrap();
-            told.push(
+            reported.push(
                 frames
                     .next::<control::ControlMessage>()
                     .await
@@ -479,20 +479,20 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
                     .unwrap(),
             );
         }
-        let control::ControlMessageKind::Status(here) = &told[0] else {
-            panic!("{told:?}")
+        let control::ControlMessageKind::Status(here) = &reported[0] else {
+            panic!("{reported:?}")
         };
         assert_eq!((here.build.as_str(), &here.applied), ("this", &None));
         assert_eq!(
-            told[1],
+            reported[1],
             control::ControlMessageKind::Applied(control::ApplyResult::default())
         );
-        let control::ControlMessageKind::Status(here) = &told[2] else {
-            panic!("{told:?}")
+        let control::ControlMessageKind::Status(here) = &reported[2] else {
+            panic!("{reported:?}")
         };
         assert_eq!(here.applied, Some(applied));
         assert_eq!(
-            told[3],
+            reported[3],
             control::ControlMessageKind::Unknown(control::UnknownRequest {})
         );
 
@@ -609,7 +609,7 @@ fn only_the_oldest_of_too_many_processes_ends() {
 }
 
 #[test]
-fn what_a_later_version_was_told_locks_nobody_out() {
+fn a_snapshot_of_a_later_version_does_not_lock_the_agent_out() {
     crate::testing::run(async {
         let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
         let (read, mut write) = theirs.into_split();

@@ -155,11 +155,12 @@ impl ProxyShard {
             Err(cause) => return self.recorder.refused(service, &pair, &cause, ends),
         };
         self.recorder.metrics().opened(&pair);
-        let life = RelayHandle::new(self.context.tick.clone());
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&life), inbound.idle_timeout);
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), inbound.idle_timeout);
         self.connections.watch_call(service, None, relay);
-        self.connections.watch_plaintext(service, &life);
-        let outcome = ConnectionRelay::new(application, AppSocket::from(stream), life).await;
+        self.connections.watch_plaintext(service, &relay_handle);
+        let outcome =
+            ConnectionRelay::new(application, AppSocket::from(stream), relay_handle).await;
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 }

@@ -194,10 +194,8 @@ impl ErrorResponse {
 enum ExchangeFailure {
     /// Nothing was forwarded, so that this response can be sent, or the request retried.
     Refused(ErrorResponse, AttemptFailure),
-    /// A part of the response was forwarded; the rest is lost.
-    Cut,
-    /// The client has closed the connection.
-    Gone,
+    ResponseTruncated,
+    ClientClosed,
 }
 
 /// Reason ids of failures, which depend on whether an application or an upstream was called.
@@ -224,10 +222,12 @@ impl ErrorReasons {
     /// Evaluates the failure of a call to the service `name`.
     fn evaluate(&self, broken: ExchangeError, name: &str) -> ExchangeFailure {
         let refused = match broken {
-            ExchangeError::Downstream(_) => return ExchangeFailure::Gone,
+            ExchangeError::Downstream(_) => return ExchangeFailure::ClientClosed,
             ExchangeError::Request { begun: true, .. }
             | ExchangeError::Upstream { begun: true, .. }
-            | ExchangeError::Answer { begun: true, .. } => return ExchangeFailure::Cut,
+            | ExchangeError::Answer { begun: true, .. } => {
+                return ExchangeFailure::ResponseTruncated;
+            }
             ExchangeError::Request { refusal, .. } => {
                 return ExchangeFailure::Refused(refusal.into(), AttemptFailure::BadRequest);
             }
@@ -317,7 +317,7 @@ impl ParsedRequest {
         std::str::from_utf8(&self.bytes[self.head.method.clone()]).unwrap_or_default()
     }
 
-    fn asked(&self) -> RequestSummary {
+    fn summary(&self) -> RequestSummary {
         RequestSummary::by(&self.head, &self.bytes)
     }
 

@@ -127,10 +127,13 @@ impl ProxyShard {
             }
         };
         self.recorder.metrics().opened(&pair);
-        let life = RelayHandle::new(self.context.tick.clone());
-        self.connections
-            .watch(service, caller, IncomingHandle::Relay(Rc::downgrade(&life)));
-        let outcome = ConnectionRelay::new(application, stream, life).await;
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        self.connections.watch(
+            service,
+            caller,
+            IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
+        );
+        let outcome = ConnectionRelay::new(application, stream, relay_handle).await;
         let ends = ConnectionAddresses::inbound(service, caller);
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
@@ -237,13 +240,16 @@ impl ProxyShard {
             }
         };
         self.recorder.metrics().opened(&pair);
-        let life = RelayHandle::new(self.context.tick.clone());
-        self.connections
-            .watch(to, &caller, IncomingHandle::Relay(Rc::downgrade(&life)));
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        self.connections.watch(
+            to,
+            &caller,
+            IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
+        );
         // The called side enforces the idle timeout.
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&life), Duration::ZERO);
+        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), Duration::ZERO);
         self.connections.watch_call(from, Some(outbound), relay);
-        let outcome = ConnectionRelay::new(local, application, life).await;
+        let outcome = ConnectionRelay::new(local, application, relay_handle).await;
         // From the called side's point of view, sent and received are reversed.
         let seen = ConnectionOutcome {
             sent: outcome.received,

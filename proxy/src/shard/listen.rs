@@ -194,7 +194,7 @@ impl ShardListeners {
 
     /// Handles of all sockets.
     pub(super) fn lend(&self) -> Vec<PassedListener> {
-        let lent = self.open.iter().filter_map(|(address, open)| {
+        let passed_sockets = self.open.iter().filter_map(|(address, open)| {
             let socket = match &open.socket {
                 ListeningSocket::Tcp(port) => port.socket.as_fd().try_clone_to_owned(),
                 ListeningSocket::Unix(listener) => listener.as_fd().try_clone_to_owned(),
@@ -207,14 +207,14 @@ impl ShardListeners {
                 socket,
             })
         });
-        lent.collect()
+        passed_sockets.collect()
     }
 
     fn take_given(&mut self, address: &TcpOrUnixAddress) -> Option<OwnedFd> {
         let at = self
             .given
             .iter()
-            .position(|lent| lent.address == *address)?;
+            .position(|passed_sockets| passed_sockets.address == *address)?;
         Some(self.given.swap_remove(at).socket)
     }
 

@@ -99,14 +99,14 @@ impl OutgoingConnection {
                 }
                 tunnel.has_stream(*stream)
             }
-            OutgoingHandle::Relay(life, _) | OutgoingHandle::Requests(life) => {
-                let Some(life) = life.upgrade() else {
+            OutgoingHandle::Relay(relay_handle, _) | OutgoingHandle::Requests(relay_handle) => {
+                let Some(relay_handle) = relay_handle.upgrade() else {
                     return false;
                 };
                 if is_late {
-                    life.stop(ResetReason::Drained);
+                    relay_handle.stop(ResetReason::Drained);
                 } else if let OutgoingHandle::Relay(_, idle_max) = self.what {
-                    end_if_idle(&life, idle_max);
+                    end_if_idle(&relay_handle, idle_max);
                 }
                 true
             }
@@ -127,9 +127,9 @@ impl IncomingHandle {
     fn expire(&self) {
         match self {
             Self::Tunnel(tunnel) => tunnel.expire(),
-            Self::Relay(life) | Self::Requests(life) => {
-                if let Some(life) = life.upgrade() {
-                    life.stop(ResetReason::Drained);
+            Self::Relay(relay_handle) | Self::Requests(relay_handle) => {
+                if let Some(relay_handle) = relay_handle.upgrade() {
+                    relay_handle.stop(ResetReason::Drained);
                 }
             }
         }
@@ -146,9 +146,9 @@ struct IncomingConnection {
     absence: DrainPeriod,
 }
 
-fn end_if_idle(life: &RelayHandle, idle_max: Duration) {
-    if !idle_max.is_zero() && life.idle_seconds() >= seconds(idle_max) {
-        life.stop(ResetReason::Idle);
+fn end_if_idle(relay_handle: &RelayHandle, idle_max: Duration) {
+    if !idle_max.is_zero() && relay_handle.idle_seconds() >= seconds(idle_max) {
+        relay_handle.stop(ResetReason::Idle);
     }
 }
 
@@ -233,11 +233,13 @@ impl OpenConnections {
                     tunnel.check_timeouts(seconds(idle_max));
                     tunnel.ended().is_none()
                 }
-                IncomingHandle::Requests(life) => life.strong_count() > 0,
-                IncomingHandle::Relay(life) => life.upgrade().is_some_and(|life| {
-                    end_if_idle(&life, idle_max);
-                    true
-                }),
+                IncomingHandle::Requests(relay_handle) => relay_handle.strong_count() > 0,
+                IncomingHandle::Relay(relay_handle) => {
+                    relay_handle.upgrade().is_some_and(|relay_handle| {
+                        end_if_idle(&relay_handle, idle_max);
+                        true
+                    })
+                }
             }
         });
     }
@@ -316,9 +318,12 @@ impl OpenConnections {
                 tunnel.end(ResetReason::Identity)
             }
             (Some(reason), IncomingHandle::Tunnel(tunnel)) => tunnel.reset_streams(reason),
-            (Some(reason), IncomingHandle::Relay(life) | IncomingHandle::Requests(life)) => {
-                if let Some(life) = life.upgrade() {
-                    life.stop(reason);
+            (
+                Some(reason),
+                IncomingHandle::Relay(relay_handle) | IncomingHandle::Requests(relay_handle),
+            ) => {
+                if let Some(relay_handle) = relay_handle.upgrade() {
+                    relay_handle.stop(reason);
                 }
             }
         }
@@ -367,8 +372,8 @@ impl OpenConnections {
     /// Ends connections without a client certificate that are not allowed any more.
     fn end_denied_plaintext(&self) {
         let config = self.context.config();
-        self.plaintext.borrow_mut().retain(|(id, life)| {
-            let Some(life) = life.upgrade() else {
+        self.plaintext.borrow_mut().retain(|(id, relay_handle)| {
+            let Some(relay_handle) = relay_handle.upgrade() else {
                 return false;
             };
             // Connections to a removed service may continue for the drain period.
@@ -379,7 +384,7 @@ impl OpenConnections {
             let is_welcome =
                 inbound.is_some_and(|inbound| inbound.plaintext == PlaintextPolicy::Accept);
             if !is_welcome {
-                life.stop(ResetReason::Denied);
+                relay_handle.stop(ResetReason::Denied);
             }
             is_welcome
         });
@@ -446,15 +451,15 @@ impl OpenConnections {
         }
         let (calls, accepted) = (self.outgoing.borrow(), self.incoming.borrow());
         let calls = calls.iter().filter_map(|call| match &call.what {
-            OutgoingHandle::Requests(life) => life.upgrade(),
+            OutgoingHandle::Requests(relay_handle) => relay_handle.upgrade(),
             OutgoingHandle::Relay(..) | OutgoingHandle::Stream(..) => None,
         });
         let accepted = accepted.iter().filter_map(|entry| match &entry.what {
-            IncomingHandle::Requests(life) => life.upgrade(),
+            IncomingHandle::Requests(relay_handle) => relay_handle.upgrade(),
             IncomingHandle::Relay(_) | IncomingHandle::Tunnel(_) => None,
         });
-        for life in calls.chain(accepted) {
-            life.stop(ResetReason::Idle);
+        for relay_handle in calls.chain(accepted) {
+            relay_handle.stop(ResetReason::Idle);
         }
     }
 }

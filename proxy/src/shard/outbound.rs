@@ -138,12 +138,16 @@ impl ProxyShard {
                 }
             },
             UpstreamConnection::Direct(stream) => {
-                let life = RelayHandle::new(self.context.tick.clone());
-                let relay = OutgoingHandle::Relay(Rc::downgrade(&life), outbound.idle_timeout);
+                let relay_handle = RelayHandle::new(self.context.tick.clone());
+                let relay =
+                    OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.idle_timeout);
                 self.connections.watch_call(service, Some(outbound), relay);
-                (ConnectionRelay::new(local, *stream, life).await, None)
+                (
+                    ConnectionRelay::new(local, *stream, relay_handle).await,
+                    None,
+                )
             }
-            UpstreamConnection::Here(target) => {
+            UpstreamConnection::SameNode(target) => {
                 self.call_local_service(service, (outbound, port), &target, local)
                     .await
             }

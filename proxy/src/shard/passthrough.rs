@@ -149,10 +149,10 @@ impl ProxyShard {
             }
         };
         self.recorder.metrics().opened(&pair);
-        let life = RelayHandle::new(self.context.tick.clone());
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&life), IDLE_TIMEOUT);
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), IDLE_TIMEOUT);
         self.connections.watch_mesh_gateway(&gateway.id, relay);
-        let outcome = ConnectionRelay::new(caller, socket, life).await;
+        let outcome = ConnectionRelay::new(caller, socket, relay_handle).await;
         let took = self.context.clock.monotonic().saturating_sub(began);
         let mut telemetry = self.recorder.metrics();
         telemetry.closed(&pair, &outcome, took);

@@ -63,9 +63,9 @@ pub(super) async fn talk(address: SocketAddr, text: &str) -> std::io::Result<Str
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(text.as_bytes()).await?;
     stream.shutdown().await?;
-    let mut heard = String::new();
-    stream.read_to_string(&mut heard).await?;
-    Ok(heard)
+    let mut received = String::new();
+    stream.read_to_string(&mut received).await?;
+    Ok(received)
 }
 
 fn run(test: impl Future<Output = ()>) {
@@ -145,12 +145,12 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
             for (port, expected) in [(None, "db:x"), (Some("admin"), "admin:x"), (Some("z"), "")] {
                 near.port = port.map(Arc::from);
                 let web = near.caller(&mesh, "web", "db", &[db]).await;
-                let heard = talk(web, "x").await.unwrap_or_default();
+                let received = talk(web, "x").await.unwrap_or_default();
                 let expected = match is_older && port.is_some() {
                     true => "",
                     false => expected,
                 };
-                assert_eq!(heard, expected, "{port:?}, older: {is_older}");
+                assert_eq!(received, expected, "{port:?}, older: {is_older}");
             }
             near.until_reason("proxy.no_port").await;
         }
@@ -256,9 +256,9 @@ fn callers_that_know_no_tunnel_are_served_one_by_one() {
             let mut stream = connector.connect(name, stream).await.unwrap();
             stream.write_all(b"plain").await.unwrap();
             stream.shutdown().await.unwrap();
-            let mut heard = String::new();
-            stream.read_to_string(&mut heard).await.unwrap();
-            assert_eq!(heard, "db:plain");
+            let mut received = String::new();
+            stream.read_to_string(&mut received).await.unwrap();
+            assert_eq!(received, "db:plain");
         }
     });
 }
@@ -293,7 +293,7 @@ fn endpoints_that_know_no_tunnel_are_called_one_by_one() {
 }
 
 #[test]
-fn who_is_not_who_it_should_be_is_refused_by_name() {
+fn an_endpoint_with_another_identity_is_refused_with_the_reason() {
     run(async {
         let (mesh, other) = (
             TestMesh::new(CLUSTER),
@@ -313,9 +313,9 @@ fn who_is_not_who_it_should_be_is_refused_by_name() {
         // The client does not use TLS.
         let mut plain = TcpStream::connect(db).await.unwrap();
         plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-        let mut heard = Vec::new();
-        let _ = plain.read_to_end(&mut heard).await;
-        assert!(!String::from_utf8_lossy(&heard).contains("db:"));
+        let mut received = Vec::new();
+        let _ = plain.read_to_end(&mut received).await;
+        assert!(!String::from_utf8_lossy(&received).contains("db:"));
         // The endpoint does not use TLS.
         let echo = application("db:").await;
         let web = near.caller(&mesh, "web", "db", &[echo]).await;
@@ -325,7 +325,7 @@ fn who_is_not_who_it_should_be_is_refused_by_name() {
 }
 
 #[test]
-fn who_only_looks_whether_the_port_is_open_is_not_counted() {
+fn a_port_probe_is_not_counted() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
@@ -340,7 +340,7 @@ fn who_only_looks_whether_the_port_is_open_is_not_counted() {
 }
 
 #[test]
-fn another_endpoint_is_tried_and_none_is_said_to_be_none() {
+fn another_endpoint_is_tried_and_the_lack_of_any_is_reported() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (near, far) = (Node::new(&mesh), Node::new(&mesh));
@@ -376,8 +376,8 @@ fn a_connection_goes_to_another_instance_if_the_application_does_not_listen() {
         for length in [0, 1, 10, 1_000, 20_000, 64 * 1024] {
             for _ in 0..2 {
                 let text = "x".repeat(length);
-                let heard = talk(web, &text).await.unwrap();
-                assert!(heard == format!("db:{text}"), "{length} bytes");
+                let received = talk(web, &text).await.unwrap();
+                assert!(received == format!("db:{text}"), "{length} bytes");
             }
         }
         dead.until_reason("proxy.no_application").await;
@@ -420,12 +420,12 @@ fn an_application_that_accepts_and_closes_is_not_taken_for_one_that_does_not_lis
             .called(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
         let web = near.caller(&mesh, "web", "db", &[closes, answers]).await;
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         for _ in 0..4 {
-            heard.push(talk(web, "").await.unwrap_or_default());
+            received.push(talk(web, "").await.unwrap_or_default());
         }
-        heard.sort();
-        assert_eq!(heard, ["", "", "db:", "db:"]);
+        received.sort();
+        assert_eq!(received, ["", "", "db:", "db:"]);
     });
 }
 
@@ -534,7 +534,7 @@ fn no_more_connections_than_there_may_be() {
 }
 
 #[test]
-fn who_is_silent_for_too_long_is_let_go() {
+fn an_idle_connection_is_closed() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let second = Duration::from_secs(1);
@@ -546,14 +546,14 @@ fn who_is_silent_for_too_long_is_let_go() {
 }
 
 #[test]
-fn who_connects_and_proves_nothing_is_not_waited_for() {
+fn a_caller_without_a_handshake_times_out() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let short = Duration::from_millis(200);
         let (_near, far, _, bind) = limited(&mesh, |db| db.handshake_timeout = short).await;
         let mut mute = TcpStream::connect(bind).await.unwrap();
-        let mut heard = Vec::new();
-        let _ = mute.read_to_end(&mut heard).await;
+        let mut received = Vec::new();
+        let _ = mute.read_to_end(&mut received).await;
         far.until_reason("tls.handshake_timeout").await;
     });
 }

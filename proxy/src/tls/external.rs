@@ -8,9 +8,9 @@ use std::sync::Arc;
 use rustls::{ClientConfig, Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use weft_identity::Secret;
 
 use super::provider;
-use crate::plan::external::ClientCertificatePlan;
 
 /// Trusted authorities of services outside the mesh. Many services may trust the same large bundle, which is parsed once.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl ExternalAuthorities {
 /// The gateway's certificate is malformed.
 pub fn external_client(
     authorities: Arc<RootCertStore>,
-    certificate: Option<&ClientCertificatePlan>,
+    certificate: Option<(&str, &Secret<String>)>,
     uses_http2: bool,
 ) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
@@ -59,12 +59,12 @@ pub fn external_client(
         .with_root_certificates(authorities);
     let mut config = match certificate {
         None => builder.with_no_client_auth(),
-        Some(own) => {
+        Some((chain, key)) => {
             let malformed = |what: &str| Error::General(format!("the {what} is not valid PEM"));
-            let chain = CertificateDer::pem_slice_iter(own.chain.as_bytes());
+            let chain = CertificateDer::pem_slice_iter(chain.as_bytes());
             let chain: Result<Vec<_>, _> = chain.collect();
             let chain = chain.map_err(|_| malformed("client certificate"))?;
-            let key = PrivateKeyDer::from_pem_slice(own.key.reveal().as_bytes());
+            let key = PrivateKeyDer::from_pem_slice(key.reveal().as_bytes());
             let key = key.map_err(|_| malformed("private key"))?;
             builder.with_client_auth_cert(chain, key)?
         }

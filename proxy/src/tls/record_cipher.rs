@@ -1,5 +1,5 @@
 //! Encryption and decryption of a TLS 1.3 record from one buffer into another, with the library that is fastest on this
-//! CPU (ADR 38).
+//! CPU (ADR 26).
 //!
 //! aws-lc uses the wide AES instructions (VAES) only on CPUs with AVX-512. On the many that have them with AVX2, `ring`
 //! needs half the time for a large record.

@@ -279,9 +279,9 @@ impl<Io> RecordLayer<Io> {
             let (message, rest) = rest.split_at_checked(length).ok_or(FatalAlert::MALFORMED)?;
             match (kind, message, &mut self.keys) {
                 // The following records use the next key.
-                (KEY_UPDATE, [asked @ (0 | 1)], keys) if rest.is_empty() => {
+                (KEY_UPDATE, [update_requested @ (0 | 1)], keys) if rest.is_empty() => {
                     self.reading = keys.next(TrafficKeys::next_in)?;
-                    self.key_update_requested |= *asked == 1;
+                    self.key_update_requested |= *update_requested == 1;
                 }
                 (NEW_SESSION_TICKET, ticket, TrafficKeys::Client(keys)) => {
                     let kept = keys.handle_new_session_ticket(ticket);

@@ -27,7 +27,7 @@ pub(crate) struct DirectTlsStream<Io> {
     /// Whether bytes that followed the handshake may still have to be decrypted.
     is_fresh: bool,
     has_ended: bool,
-    has_said_goodbye: bool,
+    has_sent_close_notify: bool,
 }
 
 impl<Io: fmt::Debug> fmt::Debug for DirectTlsStream<Io> {
@@ -46,7 +46,7 @@ impl<Io> DirectTlsStream<Io> {
             output: TlsOutput::default(),
             is_fresh: true,
             has_ended: false,
-            has_said_goodbye: false,
+            has_sent_close_notify: false,
         }
     }
 
@@ -167,7 +167,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for DirectTlsStream<Io> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !std::mem::replace(&mut self.has_said_goodbye, true) {
+        if !std::mem::replace(&mut self.has_sent_close_notify, true) {
             self.say(PendingWrite::CloseNotify)?;
         }
         ready!(self.poll_send(cx))?;

@@ -77,20 +77,20 @@ async fn talk_reading(io: impl AsyncRead + AsyncWrite, text: &[u8], room: usize)
         }
         writing.flush().await.unwrap();
     };
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let hearing = async {
         let mut buffer = vec![0; room];
-        while heard.len() < text.len() {
+        while received.len() < text.len() {
             let count = reading.read(&mut buffer).await.unwrap();
-            assert_ne!(count, 0, "cut off after {} bytes", heard.len());
-            heard.extend_from_slice(&buffer[..count]);
+            assert_ne!(count, 0, "cut off after {} bytes", received.len());
+            received.extend_from_slice(&buffer[..count]);
         }
     };
     tokio::join!(saying, hearing);
     writing.shutdown().await.unwrap();
     let mut buffer = vec![0; SCRATCH_BYTES];
     assert_eq!(reading.read(&mut buffer).await.unwrap(), 0);
-    heard
+    received
 }
 
 /// The same with key updates by rustls, at the beginning and in between.
@@ -199,65 +199,65 @@ fn clients_outside_the_mesh_use_either_version() {
 }
 
 #[test]
-fn what_was_changed_on_the_way_is_not_believed() {
+fn a_modified_record_is_rejected() {
     type Change = fn(Vec<u8>) -> Vec<u8>;
     // Two records of 1,000 bytes and close_notify.
     const RECORD: usize = 5 + 1_000 + 1 + 16;
     let cases: &[(&str, Change, Result<usize, ErrorKind>)] = &[
-        ("nothing", |said| said, Ok(2_000)),
+        ("nothing", |sent| sent, Ok(2_000)),
         (
             "a bit",
-            |mut said| {
-                said[500] ^= 1;
-                said
+            |mut sent| {
+                sent[500] ^= 1;
+                sent
             },
             Err(ErrorKind::InvalidData),
         ),
         (
             "the length",
-            |mut said| {
-                said[4] += 1;
-                said
+            |mut sent| {
+                sent[4] += 1;
+                sent
             },
             Err(ErrorKind::InvalidData),
         ),
         (
             "the kind",
-            |mut said| {
-                said[0] = 22;
-                said
+            |mut sent| {
+                sent[0] = 22;
+                sent
             },
             Err(ErrorKind::InvalidData),
         ),
         (
             "more than a record holds",
-            |mut said| {
-                said[3] = 0xff;
-                said
+            |mut sent| {
+                sent[3] = 0xff;
+                sent
             },
             Err(ErrorKind::InvalidData),
         ),
         (
             "the order",
-            |mut said| {
-                said.rotate_left(RECORD);
-                said
+            |mut sent| {
+                sent.rotate_left(RECORD);
+                sent
             },
             Err(ErrorKind::InvalidData),
         ),
         (
             "said twice",
-            |said| [&said[..RECORD], &said[..RECORD]].concat(),
+            |sent| [&sent[..RECORD], &sent[..RECORD]].concat(),
             Err(ErrorKind::InvalidData),
         ),
         (
             "cut between records",
-            |said| said[..2 * RECORD].to_vec(),
+            |sent| sent[..2 * RECORD].to_vec(),
             Err(ErrorKind::UnexpectedEof),
         ),
         (
             "cut within one",
-            |said| said[..2 * RECORD - 1].to_vec(),
+            |sent| sent[..2 * RECORD - 1].to_vec(),
             Err(ErrorKind::UnexpectedEof),
         ),
     ];
@@ -270,13 +270,13 @@ fn what_was_changed_on_the_way_is_not_believed() {
                 near.write_all(&[7; 1_000]).await.unwrap();
             }
             near.shutdown().await.unwrap();
-            let said = change(near.into_io());
-            let mut far = far.over(&said[..]);
-            let (mut heard, mut buffer) = (0, vec![0; SCRATCH_BYTES]);
+            let sent = change(near.into_io());
+            let mut far = far.over(&sent[..]);
+            let (mut received, mut buffer) = (0, vec![0; SCRATCH_BYTES]);
             let outcome = loop {
                 match far.read(&mut buffer).await {
-                    Ok(0) => break Ok(heard),
-                    Ok(count) => heard += count,
+                    Ok(0) => break Ok(received),
+                    Ok(count) => received += count,
                     Err(error) => break Err(error.kind()),
                 }
             };
@@ -286,7 +286,7 @@ fn what_was_changed_on_the_way_is_not_believed() {
 }
 
 #[test]
-fn who_says_much_of_nothing_is_let_go() {
+fn too_many_empty_records_close_the_connection() {
     run(async {
         let sides = Sides::new();
         let (near, far) = sides.ours().await;
@@ -295,12 +295,12 @@ fn who_says_much_of_nothing_is_let_go() {
         for _ in 0..100 {
             near.write_all(b"x").await.unwrap();
         }
-        let said = near.into_io();
-        let mut far = far.over(&said[..]);
+        let sent = near.into_io();
+        let mut far = far.over(&sent[..]);
         let mut buffer = vec![0; SCRATCH_BYTES];
-        let mut heard = 0;
-        while heard < 100 {
-            heard += far.read(&mut buffer).await.unwrap();
+        let mut received = 0;
+        while received < 100 {
+            received += far.read(&mut buffer).await.unwrap();
         }
 
         let (near, far) = sides.ours().await;
@@ -308,15 +308,15 @@ fn who_says_much_of_nothing_is_let_go() {
         for _ in 0..100 {
             near.say_nothing();
         }
-        let said = near.into_io();
-        let mut far = far.over(&said[..]);
+        let sent = near.into_io();
+        let mut far = far.over(&sent[..]);
         let error = far.read(&mut buffer).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidData);
     });
 }
 
 #[test]
-fn what_comes_with_the_last_of_the_handshake_is_heard() {
+fn data_behind_the_last_handshake_message_is_delivered() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let tls = ProxyTls::new(mesh.bundle());
@@ -336,20 +336,20 @@ fn what_comes_with_the_last_of_the_handshake_is_heard() {
             let AuthenticatedStream::Plain(mut stream) = shaken.await.unwrap().0 else {
                 panic!("it knows no tunnel")
             };
-            let mut heard = [0; 7];
-            stream.read_exact(&mut heard).await.unwrap();
-            heard
+            let mut received = [0; 7];
+            stream.read_exact(&mut received).await.unwrap();
+            received
         };
-        let (_stream, heard) = tokio::join!(caller, callee);
-        assert_eq!(&heard, b"at once");
+        let (_stream, received) = tokio::join!(caller, callee);
+        assert_eq!(&received, b"at once");
     });
 }
 
 #[test]
-fn who_speaks_no_tls_is_told_so_and_who_leaves_is_noticed() {
+fn a_peer_without_tls_gets_an_alert_and_a_closed_connection_is_detected() {
     run(async {
         let sides = Sides::new();
-        for (said, kind) in [
+        for (sent, kind) in [
             ("HTTP/1.1 400 Bad Request\r\n\r\n", ErrorKind::InvalidData),
             ("\x16\x03", ErrorKind::UnexpectedEof),
             ("", ErrorKind::UnexpectedEof),
@@ -357,12 +357,12 @@ fn who_speaks_no_tls_is_told_so_and_who_leaves_is_noticed() {
             let (calling, mut called) = pair().await;
             let answering = async move {
                 let _ = called.read(&mut [0; 4_096]).await;
-                let _ = called.write_all(said.as_bytes()).await;
+                let _ = called.write_all(sent.as_bytes()).await;
             };
             let shaking = handshake::connect(sides.client.clone(), name(), calling);
             let (outcome, ()) = tokio::join!(shaking, answering);
             let error = outcome.err().expect("refused");
-            assert_eq!(error.kind(), kind, "{said:?}: {error}");
+            assert_eq!(error.kind(), kind, "{sent:?}: {error}");
         }
     });
 }

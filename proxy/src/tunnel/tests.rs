@@ -184,7 +184,7 @@ fn an_application_that_does_not_read_holds_up_only_itself() {
 }
 
 #[test]
-fn a_reset_goes_through_and_a_refusal_tells_why() {
+fn a_reset_is_forwarded_and_a_refusal_has_its_reason() {
     run(async {
         let world = World::new(|stream: TcpStream| async move {
             socket2::SockRef::from(&stream)
@@ -331,9 +331,9 @@ fn a_stream_on_its_way_to_a_drained_tunnel_is_served() {
         let outcome = tokio::task::spawn_local(stream);
         app.write_all(b"late").await.unwrap();
         app.shutdown().await.unwrap();
-        let mut heard = Vec::new();
-        app.read_to_end(&mut heard).await.unwrap();
-        assert_eq!(heard, b"late");
+        let mut received = Vec::new();
+        app.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, b"late");
         assert_eq!(outcome.await.unwrap().reset, None);
         while world.far.ended().is_none() {
             tokio::task::yield_now().await;
@@ -413,7 +413,7 @@ async fn misbehave(opens: bool, frames: &[TunnelFrame<'_>]) -> ResetReason {
 }
 
 #[test]
-fn who_breaks_the_rules_loses_the_tunnel() {
+fn a_protocol_violation_closes_the_tunnel() {
     use TunnelFrame::{Credit, Data, Fin, Open};
     let much: &[u8] = &[0; WINDOW as usize + 1];
     let open = |stream| Open {
@@ -508,7 +508,7 @@ fn a_peer_that_does_not_answer_is_given_no_new_streams() {
 }
 
 #[test]
-fn who_asks_without_end_and_does_not_listen_is_let_go() {
+fn a_peer_that_sends_without_reading_is_disconnected() {
     run(async {
         let (a, mut b) = tokio::io::duplex(4_096);
         let refuse = Box::new(|tunnel: &Tunnel, id: u32| tunnel.refuse(id, ResetReason::Denied));

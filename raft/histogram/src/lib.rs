@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_small() {
+    fn a_histogram_stays_small() {
         let mut histogram: Histogram = Histogram::new();
         histogram.record(u64::MAX);
         assert!(histogram.counts.len() <= BUCKETS);

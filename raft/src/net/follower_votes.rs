@@ -59,9 +59,9 @@ impl FollowerVotes {
             self.time_limit,
         );
         let start = Instant::now();
-        let asked = self.links.iter_mut().take(term.needed);
-        let asked = asked.map(|link| timeout(time_limit, link.confirms(&vote)));
-        let replies = join_all(asked).await;
+        let calls = self.links.iter_mut().take(term.needed);
+        let calls = calls.map(|link| timeout(time_limit, link.confirms(&vote)));
+        let replies = join_all(calls).await;
         let confirmed = replies.len() == term.needed
             && replies.iter().all(|reply| matches!(reply, Ok(Ok(true))));
         if !confirmed && !self.links.is_empty() {

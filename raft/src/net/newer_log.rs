@@ -66,13 +66,13 @@ impl NewerLogCheck {
         let voters = membership.voter_ids();
         let others = voters.filter(|id| *id != self.id && *id != candidate.voted_for);
         let peers = others.filter_map(|id| Some(Peer::new(id, membership.get_node(&id)?.clone())));
-        let asked = peers.map(|peer| {
+        let calls = peers.map(|peer| {
             let (mut link, query) = (PeerLink::new(self.transport.clone(), peer), query.clone());
             // In a task, so that a connection that takes longer is ready for the next request.
             let reply = spawn(async move { link.compare_logs(&query).await });
             timeout(self.time_limit, reply)
         });
-        let replies = join_all(asked).await;
+        let replies = join_all(calls).await;
         let mut replies = replies
             .into_iter()
             .filter_map(|reply| reply.ok()?.ok()?.ok());

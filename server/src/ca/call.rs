@@ -133,8 +133,8 @@ impl CertificateAuthority {
                 Err(self.not_primary())
             }
             Op::Sign(sign) => self.sign(&sign).await.map(Reply::Leaf),
-            Op::SignIntermediate(asked) => self
-                .sign_intermediate(&asked)
+            Op::SignIntermediate(request) => self
+                .sign_intermediate(&request)
                 .await
                 .map(Reply::Intermediate),
             Op::Configure(configure) => self.configure(&configure).await.map(Reply::Done),
@@ -203,15 +203,15 @@ impl CertificateAuthority {
             self.now(),
         );
         tracing::info!(service.name = %sign.service, ca.serial = %leaf.serial, ca.root = %signing.root_id, caller = %sign.caller, "leaf certificate signed");
-        let bridges = active_root(&row)
-            .map(|root| format!("{}{}", root.intermediate, root.bridges.concat()))
+        let cross_signed = active_root(&row)
+            .map(|root| format!("{}{}", root.intermediate, root.cross_signed.concat()))
             .unwrap_or_default();
         drop(permit);
         // Before the keys are read, so that the gateway notices changes that these do not contain.
         let index = self.server.state().index().get();
         Ok(v1::CaLeaf {
             gateway_keys: self.gateway_keys(sign, &public_key).await,
-            chain: format!("{}{bridges}", leaf.certificate),
+            chain: format!("{}{cross_signed}", leaf.certificate),
             serial: leaf.serial,
             uri: id.to_string(),
             not_before: leaf.not_before,
@@ -266,9 +266,12 @@ impl CertificateAuthority {
         let given = self.given_root(&row, &config)?;
         // As in Consul, another TTL of roots needs a new root, unless an operator supplied the active one. Other
         // settings do not.
-        let other_life = CaConfig::from_stored(&row.config_json).root_ttl != config.root_ttl;
+        let has_other_lifetime =
+            CaConfig::from_stored(&row.config_json).root_ttl != config.root_ttl;
         let other_root = match given {
-            GivenRoot::None => other_life && !active_root(&row).is_some_and(|root| root.given),
+            GivenRoot::None => {
+                has_other_lifetime && !active_root(&row).is_some_and(|root| root.given)
+            }
             GivenRoot::Active => false,
             GivenRoot::New => true,
         };
@@ -326,13 +329,13 @@ impl CertificateAuthority {
         Ok(GivenRoot::New)
     }
 
-    async fn rotate_root(&self, asked: &v1::CaRotate) -> Result<v1::CaDone, CaError> {
+    async fn rotate_root(&self, request: &v1::CaRotate) -> Result<v1::CaDone, CaError> {
         let _changing = self.row_lock.lock().await;
         let row = self.row().ok_or_else(ca_not_ready)?;
         let config = CaConfig::from_stored(&row.config_json).with_own_root();
         let (wanted, pems) =
-            row_with_new_root(self, &row, &config, asked.force_without_cross_signing)?;
-        if asked.drill {
+            row_with_new_root(self, &row, &config, request.force_without_cross_signing)?;
+        if request.drill {
             return self.test_rotation(&row, &wanted, &pems);
         }
         install_rotated_row(self, &row, wanted).await?;
@@ -360,14 +363,14 @@ impl CertificateAuthority {
         Ok(self.ca_done(format!("retired: {retired}")))
     }
 
-    async fn revoke_service(&self, asked: &v1::CaCutOff) -> Result<v1::CaDone, CaError> {
-        let datacenter = match asked.datacenter.as_str() {
+    async fn revoke_service(&self, request: &v1::CaCutOff) -> Result<v1::CaDone, CaError> {
+        let datacenter = match request.datacenter.as_str() {
             "" => self.server.config.datacenter.as_str(),
             other => other,
         };
         let _changing = self.row_lock.lock().await;
         let row = self.row().ok_or_else(ca_not_ready)?;
-        let id = SpiffeId::service(&domain_of(&row)?, datacenter, &asked.service)
+        let id = SpiffeId::service(&domain_of(&row)?, datacenter, &request.service)
             .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
         let mut wanted = row.clone();
         wanted
@@ -398,13 +401,13 @@ impl CertificateAuthority {
             .map_err(failed)?
             .sign_test_certificate(&id, now)
             .map_err(failed)?;
-        let bridges = active_root(wanted).map(|root| root.bridges.concat());
+        let cross_signed = active_root(wanted).map(|root| root.cross_signed.concat());
         let known: Vec<&str> = row
             .roots
             .iter()
             .map(|root| root.certificate.as_str())
             .collect();
-        let chain = format!("{leaf}{}", bridges.unwrap_or_default());
+        let chain = format!("{leaf}{}", cross_signed.unwrap_or_default());
         let proof = weft_identity::ca::verify_client_chain(&domain, &known, &chain, now);
         let verdict = match &proof {
             Ok(peer) => format!(

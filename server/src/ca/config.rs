@@ -289,7 +289,7 @@ fn check_ttls(
             ),
         ));
     }
-    let bounds = (leaf * 6)..=weft_identity::ca::ROOT_LIFE_MAX;
+    let bounds = (leaf * 6)..=weft_identity::ca::ROOT_LIFETIME_MAX;
     if !bounds.contains(&root) || (!is_unsafe && root < DAY) {
         return Err(config_error(
             "ca.config.root_ttl",
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_bounds_says_which_and_why() {
+    fn a_setting_out_of_range_is_named_with_its_limit() {
         for (json, reason) in [
             (r#"{"LeafCertTTL":"30m"}"#, "ca.config.leaf_ttl"),
             (

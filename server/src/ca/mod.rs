@@ -225,8 +225,8 @@ fn update_root_metrics(ca: &CertificateAuthority, warned: &mut u64) {
         .roots
         .set(i64::try_from(row.roots.len()).unwrap_or(i64::MAX));
     let days = u64::try_from(left).unwrap_or_default() / 86_400;
-    let life = facts.not_after.saturating_sub(facts.not_before) / 86_400;
-    let mark = expiry_warning_threshold(days, u64::try_from(life).unwrap_or_default());
+    let lifetime = facts.not_after.saturating_sub(facts.not_before) / 86_400;
+    let mark = expiry_warning_threshold(days, u64::try_from(lifetime).unwrap_or_default());
     if mark < *warned && mark != u64::MAX {
         tracing::warn!(ca.root = %facts.id, ca.days_left = days, "the mesh's root expires soon, and was not rotated yet: `weft ca rotate`");
     }
@@ -236,9 +236,11 @@ fn update_root_metrics(ca: &CertificateAuthority, warned: &mut u64) {
 
 /// The last warning threshold that was passed, in days before expiry; `u64::MAX` if none. A threshold beyond the root's
 /// whole lifetime does not count.
-fn expiry_warning_threshold(days_left: u64, life_days: u64) -> u64 {
+fn expiry_warning_threshold(days_left: u64, lifetime_days: u64) -> u64 {
     let passed = WARN_DAYS.into_iter().find(|mark| days_left < *mark);
-    passed.filter(|mark| life_days > *mark).unwrap_or(u64::MAX)
+    passed
+        .filter(|mark| lifetime_days > *mark)
+        .unwrap_or(u64::MAX)
 }
 
 async fn check_ca(ca: &CertificateAuthority) -> Result<(), CaError> {
@@ -355,10 +357,10 @@ fn corrected_row(
 
 /// The longest TTL of this root's leaf certificates, in milliseconds. Rows of earlier versions do not have it: `ttl` is
 /// used then.
-fn leaf_life(root: &v1::MeshRoot, ttl: Duration) -> u64 {
+fn leaf_lifetime(root: &v1::MeshRoot, ttl: Duration) -> u64 {
     match root.leaf_ttl_max_millis {
         0 => millis(ttl),
-        life => life,
+        lifetime => lifetime,
     }
 }
 
@@ -367,7 +369,7 @@ fn retire_old_roots(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) -> usi
     let is_needed = |root: &v1::MeshRoot| {
         let ends = root
             .rotated_out_at_millis
-            .saturating_add(leaf_life(root, ttl).saturating_mul(2));
+            .saturating_add(leaf_lifetime(root, ttl).saturating_mul(2));
         root.active || now.get() < ends
     };
     // A root stays for as long as an older one does: it is part of the chain from that one to the newest.
@@ -380,8 +382,8 @@ fn retire_old_roots(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) -> usi
 /// Removes cut-offs when all leaf certificates they affect have expired. Uses the wall clock, because that one wrote
 /// them.
 fn remove_expired_cut_offs(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) {
-    let lives = row.roots.iter().map(|root| leaf_life(root, ttl));
-    let over = lives
+    let lifetimes = row.roots.iter().map(|root| leaf_lifetime(root, ttl));
+    let over = lifetimes
         .max()
         .unwrap_or_default()
         .saturating_add(millis(CLOCK_SKEW_MAX));
@@ -394,7 +396,7 @@ fn keep_roots(row: &mut v1::MeshCa, count: usize) {
     row.roots.truncate(count);
     let older = row.roots.len().saturating_sub(1);
     for root in &mut row.roots {
-        root.bridges.truncate(older);
+        root.cross_signed.truncate(older);
     }
 }
 
@@ -419,10 +421,15 @@ fn seconds_left(facts: &RootCertificateInfo, now: UnixMillis) -> u64 {
 /// Seconds before its expiry at which a root is rotated: in the last tenth of its lifetime, and with at least three
 /// leaf TTLs left. A root supplied by an operator stays as long as possible.
 fn rotation_margin_seconds(facts: &RootCertificateInfo, given: bool, leaf_ttl: Duration) -> u64 {
-    let life = u64::try_from(facts.not_after.saturating_sub(facts.not_before)).unwrap_or_default();
+    let lifetime =
+        u64::try_from(facts.not_after.saturating_sub(facts.not_before)).unwrap_or_default();
     // A root with a short lifetime must not be rotated immediately.
-    let least = (leaf_ttl.as_secs() * 3).min(life / 2);
-    if given { least } else { least.max(life / 10) }
+    let least = (leaf_ttl.as_secs() * 3).min(lifetime / 2);
+    if given {
+        least
+    } else {
+        least.max(lifetime / 10)
+    }
 }
 
 /// The root in the settings, or a new one.
@@ -470,19 +477,25 @@ fn row_with_new_root(
     let pems = root_from_config(config, &domain, now)?;
     let before =
         active_root(row).ok_or_else(|| temporary_error("ca.missing", "there is no active root"))?;
-    let mut bridges = Vec::new();
+    let mut cross_signed = Vec::new();
     // The CA of a former secondary datacenter is an intermediate, which cannot sign a root.
     if !force && before.intermediate.is_empty() {
         let signing = open_active_root(ca, row)?;
-        bridges.push(
+        cross_signed.push(
             signing
                 .authority
                 .cross_sign(&pems.certificate, now)
                 .map_err(refusal)?,
         );
-        bridges.extend(before.bridges.iter().take(CROSS_SIGNED_MAX - 1).cloned());
+        cross_signed.extend(
+            before
+                .cross_signed
+                .iter()
+                .take(CROSS_SIGNED_MAX - 1)
+                .cloned(),
+        );
     }
-    let root = sealed_root(ca, &pems, config, bridges)?;
+    let root = sealed_root(ca, &pems, config, cross_signed)?;
     if row.roots.iter().any(|known| known.id == root.id) {
         return Err(invalid_request(
             "ca.root.known",
@@ -509,7 +522,7 @@ fn sealed_root(
     ca: &CertificateAuthority,
     pems: &RootPems,
     config: &CaConfig,
-    bridges: Vec<String>,
+    cross_signed: Vec<String>,
 ) -> Result<v1::MeshRoot, CaError> {
     let facts = root_facts(&pems.certificate)
         .ok_or_else(|| invalid_request("ca.root.certificate", "RootCert cannot be read"))?;
@@ -518,7 +531,7 @@ fn sealed_root(
         id: facts.id,
         certificate: pems.certificate.clone(),
         active: true,
-        bridges,
+        cross_signed,
         leaf_ttl_max_millis: millis(config.leaf_ttl),
         given: config.root_key.is_some(),
         ..v1::MeshRoot::default()
@@ -613,7 +626,7 @@ async fn install_rotated_row(
             .unwrap_or_default()
     };
     let (before, after) = (id(row), id(&wanted));
-    let bridged = active_root(&wanted).is_some_and(|root| !root.bridges.is_empty());
+    let bridged = active_root(&wanted).is_some_and(|root| !root.cross_signed.is_empty());
     replace_row(ca, row.modify_index, wanted).await?;
     ca.metrics.rotations.inc();
     tracing::info!(ca.root = %after, ca.root_before = %before, ca.cross_signed = bridged, "the mesh's root was replaced");

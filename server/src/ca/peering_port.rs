@@ -33,15 +33,21 @@ impl CertificateAuthority {
             datacenter: name.datacenter.clone(),
         };
         let signing = open_active_root(self, &row)?;
-        let life = CaConfig::from_stored(&row.config_json).leaf_ttl;
+        let lifetime = CaConfig::from_stored(&row.config_json).leaf_ttl;
         let leaf = signing
             .authority
-            .sign_gateway_leaf((&id, &[name.to_string()]), &public_key, life, self.now())
+            .sign_gateway_leaf(
+                (&id, &[name.to_string()]),
+                &public_key,
+                lifetime,
+                self.now(),
+            )
             .map_err(|why| temporary_error(why.reason(), why.to_string()))?;
         self.metrics.signed.inc();
         tracing::info!(ca.serial = %leaf.serial, ca.root = %signing.root_id, caller = %sign.caller, "certificate of a peering port signed");
         let issuers = active_root(&row);
-        let issuers = issuers.map(|root| format!("{}{}", root.intermediate, root.bridges.concat()));
+        let issuers =
+            issuers.map(|root| format!("{}{}", root.intermediate, root.cross_signed.concat()));
         Ok(v1::CaLeaf {
             chain: format!("{}{}", leaf.certificate, issuers.unwrap_or_default()),
             serial: leaf.serial,

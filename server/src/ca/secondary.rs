@@ -62,19 +62,19 @@ impl CertificateAuthority {
     /// Signs the CA of a secondary datacenter.
     pub(super) async fn sign_intermediate(
         &self,
-        asked: &v1::CaSignIntermediate,
+        request: &v1::CaSignIntermediate,
     ) -> Result<v1::CaIntermediate, CaError> {
-        let public_key = csr_public_key(&asked.csr)
+        let public_key = csr_public_key(&request.csr)
             .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
         self.confirm_leadership().await?;
         let row = self.row().ok_or_else(ca_not_ready)?;
         let signing = open_active_root(self, &row)?;
-        let life = CaConfig::from_stored(&row.config_json).intermediate_ttl;
+        let lifetime = CaConfig::from_stored(&row.config_json).intermediate_ttl;
         let certificate = signing
             .authority
-            .sign_intermediate(&domain_of(&row)?, &public_key, life, self.now())
+            .sign_intermediate(&domain_of(&row)?, &public_key, lifetime, self.now())
             .map_err(|why| failed(&why))?;
-        tracing::info!(ca.datacenter = %asked.datacenter, ca.root = %signing.root_id, "signed the CA of another datacenter");
+        tracing::info!(ca.datacenter = %request.datacenter, ca.root = %signing.root_id, "signed the CA of another datacenter");
         Ok(v1::CaIntermediate {
             certificate,
             root_id: signing.root_id.clone(),

@@ -45,7 +45,7 @@ async fn check_leaf(secondary: &Server, root: &str, certificates: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secondary_datacenter_has_one_intermediate_and_renews_it_at_half_its_life() {
+async fn a_secondary_datacenter_has_one_intermediate_and_renews_it_at_half_its_lifetime() {
     let (primary, primary_clock) = started(json!({})).await;
     let config = ServerConfig {
         datacenter: "dc2".into(),

@@ -124,13 +124,13 @@ async fn a_root_is_replaced_before_its_end_and_retires_after_the_longest_leaf() 
     let new = leaf(&server).await;
     assert_eq!(new.root_id, row.roots[0].id);
     let now = clock.wall();
-    for (who, known) in [
+    for (identity, known) in [
         ("knows the old root only", certificates(&first)),
         ("knows both", certificates(&row)),
     ] {
         let peer = verify_client_chain(&domain, &known, &new.chain, now);
         let id = SpiffeId::service(&domain, "dc1", "web").unwrap();
-        assert_eq!(peer.map(|peer| peer.id), Ok(id), "{who}");
+        assert_eq!(peer.map(|peer| peer.id), Ok(id), "{identity}");
     }
     clock.advance(DAY * 19);
     tokio::time::sleep(CHECK_INTERVAL * 3).await;
@@ -140,7 +140,7 @@ async fn a_root_is_replaced_before_its_end_and_retires_after_the_longest_leaf() 
         row.roots.len() == 1
     })
     .await;
-    assert!(row.roots[0].bridges.is_empty());
+    assert!(row.roots[0].cross_signed.is_empty());
     server.shutdown().await;
 }
 
@@ -149,8 +149,8 @@ async fn a_root_that_is_given_is_taken_once_and_kept_while_it_can_be() {
     let (server, clock) = started(json!({})).await;
     let first = until(&server, "the first root", |_| true).await;
     let domain = domain_of(&first).unwrap();
-    let given = |life| {
-        let pems = Authority::create(&domain, life, clock.wall()).unwrap();
+    let given = |lifetime| {
+        let pems = Authority::create(&domain, lifetime, clock.wall()).unwrap();
         let key = weft_identity_key_pem(pems.key.reveal());
         json!({"RootCert": pems.certificate, "PrivateKey": key})
     };
@@ -223,7 +223,7 @@ fn weft_identity_key_pem(der: &[u8]) -> String {
 
 #[test]
 fn warnings_come_at_90_30_and_7_days_but_not_for_roots_made_for_less() {
-    for (left, life, mark) in [
+    for (left, lifetime, mark) in [
         (400, 3_650, u64::MAX),
         (89, 3_650, 90),
         (29, 3_650, 30),
@@ -233,9 +233,9 @@ fn warnings_come_at_90_30_and_7_days_but_not_for_roots_made_for_less() {
         (50, 60, u64::MAX),
     ] {
         assert_eq!(
-            expiry_warning_threshold(left, life),
+            expiry_warning_threshold(left, lifetime),
             mark,
-            "{left} of {life}"
+            "{left} of {lifetime}"
         );
     }
 }
@@ -246,7 +246,7 @@ fn a_root_stays_while_an_older_one_does() {
         active: rotated_out_at_millis == 0,
         rotated_out_at_millis,
         leaf_ttl_max_millis,
-        bridges: vec!["1".into(), "2".into()],
+        cross_signed: vec!["1".into(), "2".into()],
         ..v1::MeshRoot::default()
     };
     for (now, left) in [(1_999, 3), (2_000, 1)] {
@@ -257,7 +257,7 @@ fn a_root_stays_while_an_older_one_does() {
         };
         retire_old_roots(&mut row, UnixMillis(now), DAY);
         assert_eq!(
-            (row.roots.len(), row.roots[0].bridges.len()),
+            (row.roots.len(), row.roots[0].cross_signed.len()),
             (left, left - 1)
         );
     }

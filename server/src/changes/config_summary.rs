@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn intentions_say_what_services_may_do() {
+    fn the_summary_of_intentions_lists_the_allowed_calls() {
         let allow = |name: &str| json!({"Name": name, "Action": "allow"});
         let before = intentions(&json!([allow("web"), {"Name": "*", "Action": "deny"}]));
         let requests = [json!({"Action": "allow", "HTTP": {"PathPrefix": "/"}})];

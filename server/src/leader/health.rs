@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_well_while_alive_heard_and_near() {
+    fn a_server_is_healthy_while_alive_in_contact_and_up_to_date() {
         let config = crate::config::for_tests();
         for (silent, matched, alive, well) in [
             (1, 1_000, true, true),

@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_agent_registered_in_between_stays() {
+    fn a_concurrent_registration_of_the_agent_is_kept() {
         let (mut catalog, members) = (
             Catalog::new(),
             [member("s1", "127.0.0.1", GossipMemberStatus::Alive)],

@@ -269,9 +269,9 @@ mod tests {
             let found = judged(&asks(9, name), alive, leading_for);
             match expected {
                 Ok(expected) => assert_eq!(found, Ok(expected), "{name} {alive:?}"),
-                Err(words) => {
+                Err(text) => {
                     let error_text = found.unwrap_err();
-                    assert!(error_text.contains(words), "{name} {alive:?}: {error_text}");
+                    assert!(error_text.contains(text), "{name} {alive:?}: {error_text}");
                     let old = format!("127.0.0.{}:8300", &name[1..]);
                     for part in ["join.name_taken", "127.0.0.9:8300", &old, "node_name"] {
                         assert!(error_text.contains(part), "{error_text}");
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_follow_the_cluster_stays_out() {
+    fn a_server_that_cannot_follow_the_cluster_is_refused() {
         let (id, mut request) = asks(9, "s9");
         for (announced, let_in) in [(0, false), (1, false), (2, true), (3, true)] {
             request.cluster_version_max = announced;

@@ -61,11 +61,11 @@ impl Membership {
                     other.name, other.address
                 )
             })?;
-            let asked = request.clone();
+            let query = request.clone();
             let reply = server
                 .forwarder
                 .call(&other.address, HELLO_TIMEOUT, async move |mut client| {
-                    client.reserve(asked).await
+                    client.reserve(query).await
                 })
                 .await
                 .map_err(|cause| format!("{} did not answer: {cause:?}", other.name))?;

@@ -51,8 +51,8 @@ impl Membership {
         let Some(gossip) = server.gossip.load_full() else {
             return Err("gossip is not up yet".into());
         };
-        let asked = gossip.join(join).await;
-        if let Some(why) = unanswered_join(&asked) {
+        let result = gossip.join(join).await;
+        if let Some(why) = unanswered_join(&result) {
             return Ok(BootstrapStep::Wait(why));
         }
         let pool = pool_servers(&gossip.servers(), &server.config.datacenter);
@@ -73,8 +73,8 @@ impl Membership {
         };
         self.reserve(&request)?;
         for address in others {
-            let asked = request.clone();
-            let call = async move |mut client: ServerRpcClient| client.reserve(asked).await;
+            let result = request.clone();
+            let call = async move |mut client: ServerRpcClient| client.reserve(result).await;
             let answer = server.forwarder.call(address, HELLO_TIMEOUT, call).await;
             let reply = answer.map_err(|cause| format!("{address} does not answer: {cause:?}"))?;
             if !reply.granted {
@@ -87,11 +87,11 @@ impl Membership {
 
 /// Why the state is unknown: addresses to join were configured, but none of them answered. This server's own address
 /// does not count.
-fn unanswered_join(asked: &JoinOutcome) -> Option<String> {
+fn unanswered_join(result: &JoinOutcome) -> Option<String> {
     let silent =
         |(_, cause): &&(String, GossipError)| !matches!(cause, GossipError::Ourselves { .. });
-    let (address, cause) = asked.errors.iter().find(silent)?;
-    (asked.contacted == 0).then(|| {
+    let (address, cause) = result.errors.iter().find(silent)?;
+    (result.contacted == 0).then(|| {
         format!(
             "formation.unsure: -bootstrap with addresses to join, none of which answers ({address}: {cause}): they may have a cluster already; start one of them, or leave out -join and -retry-join to form a new cluster in any case"
         )
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_formed_only_when_everybody_said_that_there_is_none() {
+    fn a_cluster_is_formed_only_when_all_peers_report_none() {
         let pool = [server(1), server(2), server(3)];
         let address = |n| format!("127.0.0.{n}:8300");
         let step = |hellos: Vec<_>| {
@@ -221,15 +221,15 @@ mod tests {
         let ourselves = || GossipError::Ourselves {
             peer: ([127, 0, 0, 1], 8301).into(),
         };
-        let asked = |contacted, errors: Vec<GossipError>| {
+        let result = |contacted, errors: Vec<GossipError>| {
             unanswered_join(&JoinOutcome {
                 contacted,
                 errors: errors.into_iter().map(|e| ("s9".to_owned(), e)).collect(),
             })
         };
-        assert_eq!(asked(0, vec![ourselves()]), None);
-        assert_eq!(asked(1, vec![refused()]), None);
-        let why = asked(0, vec![ourselves(), refused()]).unwrap();
+        assert_eq!(result(0, vec![ourselves()]), None);
+        assert_eq!(result(1, vec![refused()]), None);
+        let why = result(0, vec![ourselves(), refused()]).unwrap();
         assert!(
             why.contains("formation.unsure") && why.contains("s9"),
             "{why}"

@@ -115,11 +115,11 @@ impl RecoveredServer {
 
 /// Whether `status` is that of a server in a working quorum, as its leader or in contact with its leader.
 fn is_in_quorum(status: &RaftNodeStatus) -> bool {
-    let heard = match status.role {
+    let last_contact = match status.role {
         RaftRole::Leader => status.quorum_ack,
         _ => status.last_contact,
     };
-    status.leader.is_some() && heard.is_some_and(|ago| ago < REJOIN_AFTER)
+    status.leader.is_some() && last_contact.is_some_and(|ago| ago < REJOIN_AFTER)
 }
 
 /// Checks the `hello` reply of a server outside the membership. `ours` and `recoveries` come from this server's state.

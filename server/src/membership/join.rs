@@ -62,11 +62,11 @@ impl Membership {
         };
         let mut at = address.to_owned();
         for _ in 0..3 {
-            let asked = request.clone();
+            let query = request.clone();
             let reply = server
                 .forwarder
                 .call(&at, Duration::from_secs(10), async move |mut client| {
-                    client.join(asked).await
+                    client.join(query).await
                 })
                 .await
                 .map_err(|cause| format!("cannot send the join request to {at}: {cause:?}"))?;

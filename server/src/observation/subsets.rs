@@ -75,7 +75,7 @@ fn subset_filters(reader: StateReader<'_>, service: &str) -> Vec<(String, Record
     // An instance may be in several subsets. A canary compares two of them, which have no instance in common.
     let canary = reader.config_entry(Kind::Canary, service).rows;
     if let Some(ConfigEntryBody::Canary(canary)) = canary.map(|entry| &entry.body) {
-        let compared = [&canary.target, &canary.baseline].map(|leg| &leg.service_subset);
+        let compared = [&canary.target, &canary.baseline].map(|side| &side.service_subset);
         subsets.sort_by_key(|(name, _)| !compared.contains(&name));
     }
     subsets

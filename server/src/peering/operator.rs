@@ -161,7 +161,7 @@ impl PeeringOperator for ServerPeerings {
             Ok(())
         });
         match deleting.await {
-            Ok(()) | Err(PeeringWriteError::Gone) => Ok(()),
+            Ok(()) | Err(PeeringWriteError::Deleted) => Ok(()),
             Err(why) => Err(why.into()),
         }
     }

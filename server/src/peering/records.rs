@@ -26,7 +26,7 @@ pub(super) enum PeeringWriteError {
     #[error("the peering was changed at the same time; retry")]
     Changed,
     #[error("the peering does not exist any more")]
-    Gone,
+    Deleted,
     /// The state does not accept the change; a retry cannot succeed.
     #[error("{0}")]
     Refused(String),
@@ -106,7 +106,8 @@ impl ServerPeerings {
         edit: impl Fn(&mut v1::Peering) -> Result<(), E>,
     ) -> Result<(), E> {
         for _ in 0..ATTEMPTS_MAX {
-            let current = peering_by_id(&self.core.state(), id).ok_or(PeeringWriteError::Gone)?;
+            let current =
+                peering_by_id(&self.core.state(), id).ok_or(PeeringWriteError::Deleted)?;
             let mut wanted = v1::Peering::clone(&current);
             edit(&mut wanted)?;
             if wanted == *current {

@@ -47,7 +47,7 @@ impl From<PeeringRefusal> for Status {
             PeeringRefusal::Write(PeeringWriteError::Refused(why)) => {
                 Self::failed_precondition(why)
             }
-            PeeringRefusal::Write(PeeringWriteError::Gone) => Self::not_found(DELETED),
+            PeeringRefusal::Write(PeeringWriteError::Deleted) => Self::not_found(DELETED),
             // Another server may be able to do it.
             PeeringRefusal::Write(why) => Self::unavailable(why.to_string()),
         }
@@ -144,7 +144,7 @@ impl ServerPeerings {
             Ok(())
         });
         match marked.await {
-            Ok(()) | Err(PeeringWriteError::Gone) => {}
+            Ok(()) | Err(PeeringWriteError::Deleted) => {}
             // The next attempt to connect has the same result.
             Err(why) => {
                 tracing::warn!(peering.id = %id, error = %why, "could not record that a peer has deleted the peering");

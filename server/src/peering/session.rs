@@ -103,7 +103,7 @@ impl ServerPeerings {
         self.check_trust_domain(id, &facts.trust_domain)?;
         self.update(id, |peering| {
             if !is_usable(peering) {
-                return Err(PeeringWriteError::Gone);
+                return Err(PeeringWriteError::Deleted);
             }
             if !peering.trust_domain.is_empty() && peering.trust_domain != facts.trust_domain {
                 return Err(PeeringWriteError::Refused(format!(

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_with_the_connection_is_asked_first() {
+    fn the_server_with_the_connection_is_queried_first() {
         let status = |is_connected, age: Option<u64>| PeeringStreamStatus {
             is_connected,
             last_heartbeat: age.map(Duration::from_secs),

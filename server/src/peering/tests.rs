@@ -124,7 +124,7 @@ async fn status(server: &Server, peer: &str) -> PeeringStreamStatus {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_exported_is_there_until_either_side_ends_the_peering() {
+async fn exported_services_stay_until_either_side_ends_the_peering() {
     let (east, west) = (started("dc1").await, started("dc2").await);
     register(&east, "orders", 80).await;
     register(&east, "secret", 81).await;
@@ -225,7 +225,7 @@ async fn addresses_that_an_operator_has_set_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_requests_say_why_and_change_nothing() {
+async fn refused_requests_have_a_reason_and_change_nothing() {
     let (east, west) = (started("dc1").await, started("dc2").await);
     let old = token(&east, "west").await.unwrap();
     let new = token(&east, "west").await.unwrap();

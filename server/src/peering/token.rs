@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_token_says_why() {
+    fn an_invalid_peering_token_gets_its_error() {
         let without = |edit: fn(&mut PeeringToken)| {
             let mut token = token();
             edit(&mut token);

@@ -35,10 +35,10 @@ pub async fn identify_members(
     tls: Option<Arc<dyn RpcTls>>,
 ) -> Vec<MemberPresence> {
     let forwarder = Forwarder::new(ServerTransport::new(tls, CONNECT_WITHIN), HELLO_TIMEOUT);
-    let asked = members
+    let calls = members
         .iter()
         .map(|member| identify_member(&forwarder, member, datacenter));
-    futures::future::join_all(asked).await
+    futures::future::join_all(calls).await
 }
 
 async fn identify_member(

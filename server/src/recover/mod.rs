@@ -25,10 +25,10 @@ use crate::cluster_time::ClusterTime;
 use crate::config::ServerConfig;
 use crate::data_dir;
 use crate::error::ServerError;
-use crate::fsm::CatalogStateMachine;
 use crate::metrics::ServerMetrics;
-use crate::published::PublishedState;
-use crate::state_hashes::StateHashes;
+use crate::state_machine::fsm::CatalogStateMachine;
+use crate::state_machine::published::PublishedState;
+use crate::state_machine::state_hashes::StateHashes;
 
 /// Exists while a recovery is in progress; the server refuses to start then.
 const INTENT_FILE: &str = "recover.json";

@@ -177,9 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn what_would_not_work_is_refused_with_the_reason() {
+    fn an_invalid_peers_file_is_refused_with_the_reason() {
         let id = |n: u128| uuid::Uuid::from_u128(n).to_string();
-        for (text, words) in [
+        for (text, expected) in [
             (r#"["10.0.0.7:8300"]"#.to_owned(), "not a known member"),
             (
                 format!(r#"[{{"id":"{}","address":"10.0.0.2:8300"}}]"#, id(7)),
@@ -203,7 +203,7 @@ mod tests {
             ),
         ] {
             let error_text = judged(&text).unwrap_err();
-            assert!(error_text.contains(words), "{text}: {error_text}");
+            assert!(error_text.contains(expected), "{text}: {error_text}");
         }
     }
 }

@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn a_written_archive_reads_back() {
         let dir = tempfile::tempdir().unwrap();
         let (meta, mut verified) = read(&archive(b"the state")[..], dir.path()).unwrap();
         let mut state = String::new();
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_archive_says_so() {
+    fn a_file_that_is_no_archive_gets_its_error() {
         let dir = tempfile::tempdir().unwrap();
         let text = read(&b"hello"[..], dir.path()).unwrap_err().to_string();
         assert!(text.contains("gzip'd tar expected"), "{text}");

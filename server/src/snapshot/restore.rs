@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_nobody_reaches_is_not_believed() {
+    fn an_implausible_index_is_refused() {
         assert!(check_restored_index(weft_catalog::RESTORED_INDEX_MAX).is_ok());
         let refused = check_restored_index(weft_catalog::RESTORED_INDEX_MAX + 1).unwrap_err();
         assert!(refused.to_string().contains("restore.index"));

@@ -9,7 +9,7 @@ use std::path::Path;
 use weft_catalog::RowCounts;
 
 use super::archive::{self, ArchiveError, ArchiveMeta};
-use crate::fsm;
+use crate::state_machine::fsm;
 
 /// Verifies the archive at `path` and builds its whole state in memory, as a restoring server does. Returns the
 /// archive's metadata and the number of restored rows.

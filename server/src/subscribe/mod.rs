@@ -36,8 +36,8 @@ use self::stream::SubscriberStream;
 use self::token_bucket::StreamTokenBucket;
 use self::topic_feed::TopicFeed;
 use crate::observation::ObservationStore;
-use crate::published::PublishedState;
 use crate::read_index_rounds::LeaderContactInfo;
+use crate::state_machine::published::PublishedState;
 use crate::token_permissions::TokenPermissionReader;
 
 /// Maximum number of replies that wait to be sent on a stream.

@@ -27,7 +27,7 @@ use weft_proto::v1::{self, SubscribeReply};
 use super::topic_feed::{NextUpdate, SubscriberPosition, TopicFeed, TopicNotifier};
 use super::topic_permission::{check_topic, missing_permission};
 use super::{StreamPermit, SubscribeRefusal};
-use crate::published::PublishedState;
+use crate::state_machine::published::PublishedState;
 use crate::token_permissions::AclVersion;
 
 /// Interval at which an agent is sent the index up to which its views are complete.
@@ -357,10 +357,14 @@ impl SubscriberStream {
         }
     }
 
-    fn subscribe_topic(&mut self, asked: v1::SubscribeTopic) -> Result<(), (&'static str, String)> {
+    fn subscribe_topic(
+        &mut self,
+        request: v1::SubscribeTopic,
+    ) -> Result<(), (&'static str, String)> {
         let shared = &self.permit.shared;
-        let topic = asked.topic.as_ref().and_then(ViewTopic::from_wire);
-        let Some(topic) = topic.filter(|_| asked.id != 0 && !self.topics.contains_key(&asked.id))
+        let topic = request.topic.as_ref().and_then(ViewTopic::from_wire);
+        let Some(topic) =
+            topic.filter(|_| request.id != 0 && !self.topics.contains_key(&request.id))
         else {
             let message = "this server does not know such views; is it older than the agent?";
             return Err(("subscribe.topic_unknown", message.to_owned()));
@@ -385,12 +389,12 @@ impl SubscriberStream {
             )
         })?;
         let has = SubscriberPosition::Reported {
-            fingerprint: asked.fingerprint,
-            epoch: asked.restore_epoch,
+            fingerprint: request.fingerprint,
+            epoch: request.restore_epoch,
         };
-        material.subscribe(asked.id, &self.notifier);
+        material.subscribe(request.id, &self.notifier);
         self.topics.insert(
-            asked.id,
+            request.id,
             SubscribedTopic {
                 feed: material,
                 position: has,

@@ -226,7 +226,7 @@ impl Agent {
     }
 
     /// The next reply that is not a bookmark.
-    async fn news(&mut self) -> Reply {
+    async fn next_update(&mut self) -> Reply {
         loop {
             match self.reply().await {
                 Reply::Bookmark(_) => {}
@@ -235,8 +235,8 @@ impl Agent {
         }
     }
 
-    async fn send(&self, asked: Request) {
-        self.requests.send(request(asked)).await.unwrap();
+    async fn send(&self, query: Request) {
+        self.requests.send(request(query)).await.unwrap();
     }
 
     async fn topic(&self, id: u64, topic: &ViewTopic, fingerprint: u64) {
@@ -252,7 +252,7 @@ impl Agent {
     /// Reads parts until a complete view or change has arrived; returns its kind.
     async fn update(&mut self) -> (u64, bool) {
         loop {
-            let Reply::Part(part) = self.news().await else {
+            let Reply::Part(part) = self.next_update().await else {
                 panic!("not a part");
             };
             let frame = ViewFrame::decode(part.frame).unwrap();
@@ -292,11 +292,11 @@ fn refused(reply: Reply) -> v1::SubscribeRefused {
 }
 
 #[tokio::test]
-async fn a_topic_comes_whole_then_in_changes_and_bookmarks_say_how_far() {
+async fn a_topic_comes_whole_then_in_changes_with_bookmarks() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let mut agent = world.connect().await;
-    assert!(matches!(agent.news().await, Reply::Opened(_)));
+    assert!(matches!(agent.next_update().await, Reply::Opened(_)));
     agent.topic(1, &ViewTopic::service("web"), 0).await;
     assert_eq!(agent.update().await, (1, true));
     assert_eq!(agent.tags("web"), ["t1"]);
@@ -312,29 +312,29 @@ async fn a_topic_comes_whole_then_in_changes_and_bookmarks_say_how_far() {
 }
 
 #[tokio::test]
-async fn who_has_it_already_is_sent_nothing_and_who_is_behind_only_what_it_lacks() {
+async fn a_current_agent_gets_nothing_and_one_behind_only_the_changes() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let topic = ViewTopic::service("web");
     let mut first = world.connect().await;
-    first.news().await;
+    first.next_update().await;
     first.topic(1, &topic, 0).await;
     first.update().await;
     let known = first.view.view_fingerprint();
     let mut second = world.connect().await;
-    second.news().await;
+    second.next_update().await;
     second.topic(9, &topic, known).await;
-    let Reply::Unchanged(unchanged) = second.news().await else {
+    let Reply::Unchanged(unchanged) = second.next_update().await else {
         panic!("something was sent");
     };
     assert_eq!(unchanged.id, 9);
     world.register("n2", "web", "t2");
     first.update().await;
     let mut third = world.connect().await;
-    third.news().await;
+    third.next_update().await;
     third.view = CatalogState::default();
     third.topic(3, &topic, known).await;
-    let Reply::Part(part) = third.news().await else {
+    let Reply::Part(part) = third.next_update().await else {
         panic!("not a part");
     };
     let frame = ViewFrame::decode(part.frame).unwrap();
@@ -349,7 +349,7 @@ async fn a_slow_reader_skips_to_the_newest() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t0");
     let mut agent = world.connect().await;
-    agent.news().await;
+    agent.next_update().await;
     agent.topic(1, &ViewTopic::service("web"), 0).await;
     agent.update().await;
     // The client reads nothing meanwhile, and there are far more changes than the server keeps for slow subscribers.
@@ -375,7 +375,7 @@ async fn a_slow_reader_skips_to_the_newest() {
 async fn a_sync_is_answered_as_of_now_or_with_the_reason() {
     let mut world = World::new(SubscribeLimits::default());
     let mut agent = world.connect().await;
-    agent.news().await;
+    agent.next_update().await;
     agent.topic(1, &ViewTopic::service("web"), 0).await;
     agent.update().await;
     world.register("n1", "web", "t1");
@@ -429,7 +429,7 @@ async fn a_changed_demand_for_observations_is_sent_at_once() {
 }
 
 #[tokio::test]
-async fn what_is_too_much_is_refused_with_a_reason_and_counted() {
+async fn subscriptions_beyond_a_limit_are_refused_with_a_reason_and_counted() {
     let limits = SubscribeLimits {
         streams: 2,
         topics_per_stream: 2,
@@ -439,26 +439,29 @@ async fn what_is_too_much_is_refused_with_a_reason_and_counted() {
     };
     let world = World::new(limits);
     let mut one = world.connect().await;
-    one.news().await;
+    one.next_update().await;
     for id in 1..=3 {
         one.topic(id, &ViewTopic::service(&format!("s{id}")), 0)
             .await;
     }
-    let told = loop {
-        if let Reply::Refused(refused) = one.news().await {
+    let reported = loop {
+        if let Reply::Refused(refused) = one.next_update().await {
             break refused;
         }
     };
-    assert_eq!((told.id, &*told.reason), (3, "subscribe.too_many_topics"));
-    assert!(told.message.contains("views.server_per_agent"));
+    assert_eq!(
+        (reported.id, &*reported.reason),
+        (3, "subscribe.too_many_topics")
+    );
+    assert!(reported.message.contains("views.server_per_agent"));
     let mut two = world.connect().await;
-    two.news().await;
+    two.next_update().await;
     two.topic(7, &ViewTopic::Nodes, 0).await;
     two.update().await;
     two.topic(8, &ViewTopic::Services, 0).await;
-    let told = refused(two.news().await);
+    let reported = refused(two.next_update().await);
     assert_eq!(
-        (told.id, &*told.reason),
+        (reported.id, &*reported.reason),
         (8, "subscribe.too_many_topics_here")
     );
     two.send(Request::Leave(7)).await;
@@ -468,36 +471,42 @@ async fn what_is_too_much_is_refused_with_a_reason_and_counted() {
         ..v1::SubscribeTopic::default()
     }))
     .await;
-    assert_eq!(refused(two.news().await).reason, "subscribe.topic_unknown");
-    let told = refused(world.connect().await.news().await);
-    assert_eq!((told.id, &*told.reason), (0, "subscribe.too_many_streams"));
-    assert!(told.message.contains("views.server_agents"));
+    assert_eq!(
+        refused(two.next_update().await).reason,
+        "subscribe.topic_unknown"
+    );
+    let reported = refused(world.connect().await.next_update().await);
+    assert_eq!(
+        (reported.id, &*reported.reason),
+        (0, "subscribe.too_many_streams")
+    );
+    assert!(reported.message.contains("views.server_agents"));
     drop(two);
     while world.metrics.streams.get() > 1 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     // The third stream is accepted, the fourth within the same second is not.
-    let other = world.connect_as("dc2", 0).await.news().await;
+    let other = world.connect_as("dc2", 0).await.next_update().await;
     assert_eq!(refused(other).reason, "subscribe.datacenter");
     while world.metrics.streams.get() > 1 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let told = refused(world.connect().await.news().await);
-    assert_eq!(told.reason, "subscribe.rate");
-    assert!(told.retry_after_millis >= 100);
+    let reported = refused(world.connect().await.next_update().await);
+    assert_eq!(reported.reason, "subscribe.rate");
+    assert!(reported.retry_after_millis >= 100);
 }
 
 #[tokio::test]
-async fn a_server_behind_the_agent_says_so() {
+async fn a_server_behind_the_agent_reports_it() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let index = world.published.load().index().get();
     let mut ahead = world.connect_as("dc1", index + 1).await;
-    let told = refused(ahead.news().await);
-    assert_eq!(told.reason, "subscribe.behind");
+    let reported = refused(ahead.next_update().await);
+    assert_eq!(reported.reason, "subscribe.behind");
     let mut ahead = world.connect_as("dc1", index + 1).await;
     world.register("n2", "web", "t2");
-    assert!(matches!(ahead.news().await, Reply::Opened(_)));
+    assert!(matches!(ahead.next_update().await, Reply::Opened(_)));
 }
 
 /// The policy of the agents in these tests, which allows to read one service.
@@ -534,27 +543,36 @@ async fn a_token_decides_on_each_topic_and_a_lost_right_ends_it() {
         ..v1::SubscribeOpen::default()
     };
     let mut agent = world.connect_with(open("agent")).await;
-    agent.news().await;
+    agent.next_update().await;
     agent.topic(1, &ViewTopic::service("db"), 0).await;
-    let told = refused(agent.news().await);
-    assert_eq!((told.id, &*told.reason), (1, "subscribe.denied"));
+    let reported = refused(agent.next_update().await);
+    assert_eq!((reported.id, &*reported.reason), (1, "subscribe.denied"));
     assert!(
-        told.message.contains("'service:read' on \"db\""),
-        "{told:?}"
+        reported.message.contains("'service:read' on \"db\""),
+        "{reported:?}"
     );
     agent.topic(2, &ViewTopic::service("web"), 0).await;
     assert_eq!(agent.update().await, (2, true));
     world.change_acl(Op::PolicySet(policy("db")), true);
-    let told = refused(agent.news().await);
-    assert_eq!((told.id, &*told.reason), (2, "subscribe.denied"));
+    let reported = refused(agent.next_update().await);
+    assert_eq!((reported.id, &*reported.reason), (2, "subscribe.denied"));
 
     let mut stranger = world.connect_with(open("another")).await;
-    stranger.news().await;
+    stranger.next_update().await;
     stranger.topic(1, &ViewTopic::service("db"), 0).await;
-    assert_eq!(refused(stranger.news().await).message, "ACL not found");
+    assert_eq!(
+        refused(stranger.next_update().await).message,
+        "ACL not found"
+    );
     world.standing.leader.store(false, Ordering::SeqCst);
-    let told = refused(world.connect_with(open("another")).await.news().await);
-    assert_eq!((told.id, &*told.reason), (0, "subscribe.behind"));
+    let reported = refused(
+        world
+            .connect_with(open("another"))
+            .await
+            .next_update()
+            .await,
+    );
+    assert_eq!((reported.id, &*reported.reason), (0, "subscribe.behind"));
 }
 
 #[tokio::test]
@@ -570,7 +588,7 @@ async fn a_stream_that_depends_on_the_default_policy_is_reported_once() {
         list.lock().push(report);
     });
     let mut agent = world.connect().await;
-    agent.news().await;
+    agent.next_update().await;
     let topics = [
         ViewTopic::MeshCa,
         ViewTopic::service("web"),

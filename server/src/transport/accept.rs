@@ -320,16 +320,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_again_for_the_same_is_no_news() {
+    fn a_repeated_refusal_is_logged_once() {
         let unfit = RefusalLog::new(Arc::new(weft_proto::clock::SystemClock::new()));
-        let news = |from: &str, why: &str| unfit.is_first(from.parse().unwrap(), why);
-        assert!(news("10.0.0.1:4000", "handshake with 10.0.0.1:4000 failed"));
-        assert!(!news(
+        let is_first = |from: &str, why: &str| unfit.is_first(from.parse().unwrap(), why);
+        assert!(is_first(
+            "10.0.0.1:4000",
+            "handshake with 10.0.0.1:4000 failed"
+        ));
+        assert!(!is_first(
             "10.0.0.1:4001",
             "handshake with 10.0.0.1:4001 failed"
         ));
-        assert!(news("10.0.0.1:4002", "clear text"));
-        assert!(news("10.0.0.2:4000", "clear text"));
+        assert!(is_first("10.0.0.1:4002", "clear text"));
+        assert!(is_first("10.0.0.2:4000", "clear text"));
     }
 
     /// TLS that only records the thread on which it was called.
@@ -369,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn handshakes_of_strangers_are_not_for_the_runtime_that_carries_raft() {
+    fn handshakes_of_unknown_peers_stay_off_rafts_runtime() {
         let single = || {
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             builder.worker_threads(1).enable_all().build().unwrap()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use weft_proto::v1;
 
-use crate::published::PublishedState;
+use crate::state_machine::published::PublishedState;
 
 /// Reason id with which a revoked machine is refused.
 pub const REVOKED_REASON: &str = "rpc.revoked";

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_learn_who_the_other_is() {
+    async fn both_sides_learn_the_identity_of_the_other() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let (greeting, us) = (caller("dc1"), server());
         let (welcomed, greeted) = tokio::join!(
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_datacenter_is_told_so() {
+    async fn a_peer_of_another_datacenter_gets_the_reason() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let ours = tokio::spawn(async move {
             let refused = accept_greeting(&mut far, &server(), None, |_| None).await;
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_and_nonsense_are_told_apart() {
+    async fn a_silent_peer_and_a_malformed_greeting_have_different_errors() {
         let (mut near, far) = tokio::io::duplex(64);
         drop(far);
         let refused = send_greeting(&mut near, &caller("dc1")).await.unwrap_err();

@@ -132,12 +132,12 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                 if last.as_ref() != Some(&answer) {
                     last = Some(answer.clone());
                     let topic = topic.clone();
-                    let news = FeedUpdate {
+                    let update = FeedUpdate {
                         topic,
                         answer,
                         index,
                     };
-                    if tell.send(news).await.is_err() {
+                    if tell.send(update).await.is_err() {
                         return;
                     }
                 }

@@ -367,8 +367,8 @@ mod tests {
     }
 
     fn parse(line: &str) -> ConnectEnvoyArgs {
-        let words = std::iter::once("envoy").chain(line.split_whitespace());
-        TestCommand::try_parse_from(words).unwrap().args
+        let args = std::iter::once("envoy").chain(line.split_whitespace());
+        TestCommand::try_parse_from(args).unwrap().args
     }
 
     #[test]
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_run_is_explained() {
+    fn unsupported_gateway_flags_are_explained() {
         for (line, expected) in [
             ("--gateway api --bootstrap", "does not configure Envoy"),
             (

@@ -208,11 +208,11 @@ impl ForegroundProxy {
             let again =
                 self.pending_intentions.is_some() || self.applied.as_ref().is_some_and(has_faults);
             tokio::select! {
-                Some(news) = updates.recv() => {
-                    self.apply_update(&feed, news);
+                Some(update) = updates.recv() => {
+                    self.apply_update(&feed, update);
                     tokio::time::sleep(BATCH_DELAY).await;
-                    while let Ok(news) = updates.try_recv() {
-                        self.apply_update(&feed, news);
+                    while let Ok(update) = updates.try_recv() {
+                        self.apply_update(&feed, update);
                     }
                 }
                 () = tokio::time::sleep(RETRY_INTERVAL), if again => {}
@@ -259,37 +259,37 @@ impl ForegroundProxy {
         topics
     }
 
-    fn apply_update(&mut self, feed: &AgentFeed, news: FeedUpdate) {
-        if !feed.follows(&news.topic) {
+    fn apply_update(&mut self, feed: &AgentFeed, update: FeedUpdate) {
+        if !feed.follows(&update.topic) {
             return;
         }
-        let heeded = match &news.topic {
-            FeedTopic::Registration(_) => self.proxy.registration(&news.answer),
-            FeedTopic::Roots => self.proxy.roots(&news.answer),
-            FeedTopic::Leaf(_) => self.proxy.leaf(&news.answer),
+        let heeded = match &update.topic {
+            FeedTopic::Registration(_) => self.proxy.registration(&update.answer),
+            FeedTopic::Roots => self.proxy.roots(&update.answer),
+            FeedTopic::Leaf(_) => self.proxy.leaf(&update.answer),
             FeedTopic::Intentions(_) => {
-                self.pending_intentions = Some(news.answer);
+                self.pending_intentions = Some(update.answer);
                 Ok(())
             }
             FeedTopic::Application(_) => {
-                self.proxy.application(&news.answer);
+                self.proxy.application(&update.answer);
                 Ok(())
             }
             FeedTopic::Instances(name) => {
-                self.proxy.upstream_ports(name, &news.answer);
+                self.proxy.upstream_ports(name, &update.answer);
                 Ok(())
             }
             FeedTopic::Chain(name) => {
-                self.proxy.upstream_chain(name, &news.answer);
+                self.proxy.upstream_chain(name, &update.answer);
                 Ok(())
             }
             FeedTopic::Endpoints(name) => {
-                self.proxy.endpoints(name, &news.answer, news.index);
+                self.proxy.endpoints(name, &update.answer, update.index);
                 Ok(())
             }
         };
         if let Err(why) = heeded {
-            tracing::warn!(topic = ?news.topic, error = %why, "invalid response of the agent; keeping the previous data");
+            tracing::warn!(topic = ?update.topic, error = %why, "invalid response of the agent; keeping the previous data");
         }
     }
 

@@ -156,7 +156,7 @@ mod tests {
     const LIST: &str = "# known\n[gone]\nstep: PUT /v1/agent/service/deregister/*\nat: status\nconsul: 200\nweft: 404\nreason: asked for\n";
 
     #[test]
-    fn an_entry_explains_only_what_it_says() {
+    fn an_entry_explains_only_its_own_differences() {
         let mut list = parse(LIST).unwrap();
         let delta = |path: &str, weft: &str| Delta {
             path: path.into(),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_says_what_is_there_and_is_not_everywhere() {
+    fn a_place_needs_values_and_cannot_match_everything() {
         let entry = |at: &str| parse(&format!("[x]\nstep: *\nat: {at}\nreason: r\n"));
         let mut list = entry("body \"*\" => true").unwrap();
         let delta = |consul: &str, weft: &str| Delta {

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_question_is_not_counted() {
+    fn steps_that_are_no_requests_are_not_counted() {
         assert_eq!(
             count(&["PAUSE 1ms", "JOIN", "RESTART", "FILE a b"]),
             (0, 0, 0)

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_are_told_apart() {
+    fn compact_and_pretty_json_are_distinguished() {
         for (body, want) in [
             (r#"{"a b":"\" \n"}"#, "compact"),
             ("true\n", "compact with a last newline"),

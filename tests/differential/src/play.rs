@@ -160,7 +160,7 @@ impl Player<'_> {
                 Ok((outcome.clone(), outcome.to_string()))
             }
             Verb::Packet(bytes) => Ok((dns::packet(self.place.dns, bytes)?, String::new())),
-            Verb::Cli(words) => self.cli(words, &step.with),
+            Verb::Cli(args) => self.cli(args, &step.with),
             Verb::File { name, content } => {
                 std::fs::write(self.place.folder.join(name), self.fill(content))?;
                 Ok((json!("written"), String::new()))
@@ -331,11 +331,11 @@ impl Player<'_> {
         Ok((document, raw))
     }
 
-    fn cli(&self, words: &[String], with: &Qualifiers) -> Result<(Value, String)> {
-        let words: Vec<String> = words.iter().map(|word| self.fill(word)).collect();
+    fn cli(&self, args: &[String], with: &Qualifiers) -> Result<(Value, String)> {
+        let args: Vec<String> = args.iter().map(|word| self.fill(word)).collect();
         let token = Some(&self.place.token).filter(|token| !token.is_empty());
         let output = Command::new(&self.place.binary)
-            .args(&words)
+            .args(&args)
             .env_clear()
             .env("CONSUL_HTTP_ADDR", self.place.http.to_string())
             .envs(token.map(|token| ("CONSUL_HTTP_TOKEN", token)))

@@ -190,7 +190,8 @@ impl Side {
         self.remote = Some(self.spawn(REMOTE_NODE, address, "remote-", &role)?);
         let health = format!("/v1/health/node/{REMOTE_NODE}?dc={datacenter}");
         let node = format!("/v1/catalog/node/{REMOTE_NODE}?dc={datacenter}");
-        let is_known = || self.says(&health, "serfHealth") && self.says(&node, "\"lan\"");
+        let is_known =
+            || self.body_contains(&health, "serfHealth") && self.body_contains(&node, "\"lan\"");
         wait::within(READY_LIMIT, || is_known().then_some(())).with_context(|| {
             let (label, log) = (self.recipe.label, self.log_tail());
             format!("{label}: datacenter {datacenter} was not reached within 30 s:\n{log}")
@@ -252,11 +253,11 @@ impl Side {
         while waited.elapsed() < READY_LIMIT {
             let synced = format!("/v1/catalog/node/{NODE}");
             let alive = format!("/v1/health/node/{NODE}");
-            if self.says("/v1/health/service/consul", "serfHealth")
-                && self.says(&synced, "\"lan\"")
-                && self.says(&alive, "serfHealth")
+            if self.body_contains("/v1/health/service/consul", "serfHealth")
+                && self.body_contains(&synced, "\"lan\"")
+                && self.body_contains(&alive, "serfHealth")
                 // With ACLs, an agent of Consul may not know the anonymous token yet.
-                && self.says("/v1/agent/self", "NodeID")
+                && self.body_contains("/v1/agent/self", "NodeID")
             {
                 return self.name_node();
             }
@@ -338,7 +339,7 @@ impl Side {
         Ok(newest)
     }
 
-    fn says(&self, target: &str, word: &str) -> bool {
+    fn body_contains(&self, target: &str, word: &str) -> bool {
         let body = self.ask(self.http(), target);
         body.is_some_and(|body| body.contains(word))
     }

@@ -85,7 +85,7 @@ fn flagged(lie: &str, known: &mut [Difference]) -> Vec<String> {
 }
 
 #[test]
-fn what_may_differ_is_not_flagged() {
+fn values_that_may_differ_are_not_flagged() {
     for (truth, other) in [
         (
             "0f0c1111-2222-3333-4444-555566667777",
@@ -185,9 +185,9 @@ fn an_id_saved_is_followed() {
 fn a_server_that_does_not_answer_is_no_match() {
     let story = "== s\nGET /v1/x";
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let nobody = listener.local_addr().unwrap();
+    let unused = listener.local_addr().unwrap();
     drop(listener);
-    let sides = [outcomes(nobody, story), outcomes(nobody, story)];
+    let sides = [outcomes(unused, story), outcomes(unused, story)];
     let family = script::parse("t", story).unwrap();
     let mut report = Report::default();
     judge(

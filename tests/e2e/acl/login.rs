@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 use weft_harness::issuer::TokenIssuer;
-use weft_harness::{World, acl, said};
+use weft_harness::{World, acl, output_text};
 
 /// In the year 2126.
 const IN_A_CENTURY: u64 = 4_922_899_200;
@@ -54,7 +54,7 @@ fn logins_go_on_while_a_provider_replaces_its_key_and_stops() {
     };
     let succeeds = |bearer: &str| {
         let output = login(&w, bearer);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
         let own = own_token().ok().json();
         assert_eq!(own["ServiceIdentities"][0]["ServiceName"], "web", "{own}");
     };
@@ -73,14 +73,14 @@ fn logins_go_on_while_a_provider_replaces_its_key_and_stops() {
     succeeds(&second);
     provider.rotate();
     let unknown = login(&w, &provider.sign(&claims("weft")));
-    let text = said(&unknown);
+    let text = output_text(&unknown);
     assert!(
         !unknown.status.success() && text.contains(&provider.url()),
         "{text}"
     );
 
     let logout = w.cli_with(1, "", &["logout", "-token-file=secret"]);
-    assert!(logout.status.success(), "{}", said(&logout));
+    assert!(logout.status.success(), "{}", output_text(&logout));
     assert_eq!(own_token().status, 403);
 }
 
@@ -103,10 +103,10 @@ fn a_browser_login_passes_the_provider_and_returns_with_a_code() {
     });
     let method = json!({"Name": "people", "Type": "oidc", "MaxTokenTTL": "1h", "Config": config});
     allow_logins(&w, &method);
-    let nobody = w.at(1).with_token("");
+    let unused = w.at(1).with_token("");
     let post = |path: &str, body: Value| {
         let path = format!("/v1/acl/oidc/{path}");
-        let reply = nobody.request("POST", &path, body.to_string().as_bytes());
+        let reply = unused.request("POST", &path, body.to_string().as_bytes());
         reply.unwrap()
     };
     let nonce = "chosen-by-the-command-for-this-login";

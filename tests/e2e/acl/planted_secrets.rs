@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::KeyPair;
 use serde_json::json;
-use weft_harness::{Api, World, acl, said};
+use weft_harness::{Api, World, acl, output_text};
 
 const GOSSIP_KEY: &[u8; 32] = b"a gossip key with 32 bytes, yes!";
 const SEALING_KEY: &str = "the sealing key itself, which must not be copied anywhere";
@@ -112,7 +112,7 @@ fn find(secret: &PlantedSecret, places: &[PathBuf]) -> String {
     assert!(
         matches!(found.status.code(), Some(0 | 1)),
         "{}",
-        said(&found)
+        output_text(&found)
     );
     String::from_utf8_lossy(&found.stdout).into_owned()
 }
@@ -170,7 +170,7 @@ fn use_secrets(w: &World) -> Vec<PlantedSecret> {
 fn written_files(w: &World) -> Vec<PathBuf> {
     let run = |arguments: &[&str]| {
         let output = w.cli(1, arguments);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
     };
     run(&["snapshot", "save", "backup.snap"]);
     run(&[
@@ -186,7 +186,7 @@ fn written_files(w: &World) -> Vec<PathBuf> {
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(w.path("backup.snap"));
     let unpacked = tar.arg("-C").arg(&snapshot).output().unwrap();
-    assert!(unpacked.status.success(), "{}", said(&unpacked));
+    assert!(unpacked.status.success(), "{}", output_text(&unpacked));
     let mut places = vec![snapshot, w.path("bundle"), w.path("audit")];
     for n in w.names() {
         places.extend([w.data_dir(n), w.path(&format!("s{n}.log"))]);
@@ -261,11 +261,15 @@ fn an_edited_line_of_the_audit_log_is_found() {
         w.cli(1, &["audit", "verify", "copy.json"])
     };
     let intact = verify(&log);
-    assert!(intact.status.success(), "{}", said(&intact));
+    assert!(intact.status.success(), "{}", output_text(&intact));
     assert_eq!(log.matches("\"status\":403").count(), 1, "{log}");
     let line = log.lines().position(|line| line.contains("\"status\":403"));
     let edited = verify(&log.replace("\"status\":403", "\"status\":200"));
-    assert_eq!(edited.status.code(), Some(2), "{}", said(&edited));
+    assert_eq!(edited.status.code(), Some(2), "{}", output_text(&edited));
     let place = format!("copy.json:{}:", line.unwrap() + 1);
-    assert!(said(&edited).contains(&place), "{}", said(&edited));
+    assert!(
+        output_text(&edited).contains(&place),
+        "{}",
+        output_text(&edited)
+    );
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use weft_harness::mesh::{proxy, register};
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 fn copy_folder(from: &Path, to: &Path) {
     assert!(
@@ -41,7 +41,7 @@ fn one_command_locks_a_machine_out_and_its_name_can_be_used_again() {
     let stolen = w.path("stolen");
     copy_folder(&w.data_dir(11).join("identity"), &stolen);
 
-    let revoked = said(&w.cli(12, &["revoke", &node]));
+    let revoked = output_text(&w.cli(12, &["revoke", &node]));
     assert!(
         revoked.contains("Deleted agent tokens: 1") && revoked.contains("cut off: db"),
         "{revoked}"
@@ -62,8 +62,8 @@ fn one_command_locks_a_machine_out_and_its_name_can_be_used_again() {
             .unwrap()
             .is_null()
     );
-    assert!(said(&w.cli(1, &["revoke", "-list"])).contains(&node));
-    assert!(said(&w.cli(12, &["revoke", &w.node(1)])).contains("is a server"));
+    assert!(output_text(&w.cli(1, &["revoke", "-list"])).contains(&node));
+    assert!(output_text(&w.cli(12, &["revoke", &w.node(1)])).contains("is a server"));
 
     join_again(&mut w, 11);
     w.at(11).kv_put("successor", "works");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use weft_harness::acl::{self, MANAGEMENT};
 use weft_harness::dns::{self, A};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 /// No token has this secret.
 const UNKNOWN: &str = "11111111-2222-4333-8444-555555555555";
@@ -77,16 +77,16 @@ fn acls_are_turned_on_while_clients_work() {
 #[test]
 fn a_new_cluster_is_closed_and_its_first_token_opens_it() {
     let w = World::servers(3).start();
-    let nobody = w.at(1).with_token("");
-    assert_eq!(nobody.get("/v1/kv/color").unwrap().status, 403);
-    assert_eq!(nobody.put("/v1/kv/color", "red").unwrap().status, 403);
-    assert_eq!(nobody.get("/v1/catalog/nodes").unwrap().ok().text(), "[]");
+    let unused = w.at(1).with_token("");
+    assert_eq!(unused.get("/v1/kv/color").unwrap().status, 403);
+    assert_eq!(unused.put("/v1/kv/color", "red").unwrap().status, 403);
+    assert_eq!(unused.get("/v1/catalog/nodes").unwrap().ok().text(), "[]");
     let put = ["kv", "put", "color", "red"];
     let refused = w.cli_with(2, "", &put);
     assert!(!refused.status.success());
-    assert!(said(&refused).contains("Permission denied"));
+    assert!(output_text(&refused).contains("Permission denied"));
     let written = w.cli(2, &put);
-    assert!(written.status.success(), "{}", said(&written));
+    assert!(written.status.success(), "{}", output_text(&written));
     // Each server has a token of its own, which is enough for its node and for DNS.
     for n in w.names() {
         let answer = dns::udp(&w.address(n), "s3.node.consul.", A, None);
@@ -270,10 +270,10 @@ const CONFUSIONS: [Confusion; 7] = [
 fn weft_acl_why_names_the_cause_of_each_confusion() {
     let w = acl::denying(1).start();
     let api = w.at(1);
-    let why = |secret: &str, words: &[&str], cause: &str| {
-        let output = w.cli_with(1, secret, &[&["acl", "why"][..], words].concat());
-        let text = said(&output);
-        assert!(text.contains(cause), "{words:?}: {text}");
+    let why = |secret: &str, expected: &[&str], cause: &str| {
+        let output = w.cli_with(1, secret, &[&["acl", "why"][..], expected].concat());
+        let text = output_text(&output);
+        assert!(text.contains(cause), "{expected:?}: {text}");
     };
     for one in CONFUSIONS {
         let policies = one.policies.iter();

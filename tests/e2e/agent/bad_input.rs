@@ -72,17 +72,17 @@ fn an_agent_that_lost_its_store_adds_and_removes_nothing() {
 }
 
 #[test]
-fn an_agent_of_another_datacenter_is_told_so_on_both_sides() {
+fn an_agent_of_another_datacenter_is_refused_and_logged_on_both_sides() {
     let mut w = World::servers(1).start();
     w.add_client(11);
     w.argument(11, "-datacenter=dc2");
     w.launch(11);
     w.until("the agent to say why it is alone", || {
         let log = w.log(11);
-        let told = log
+        let printed = log
             .lines()
             .find(|line| line.contains("belongs to datacenter"))?;
-        (told.contains("dc1") && told.contains("dc2")).then_some(())
+        (printed.contains("dc1") && printed.contains("dc2")).then_some(())
     });
     w.until("the server to count it", || {
         (metric(&w.at(1), "weft_gossip_foreign_total")? > 0.0).then_some(())
@@ -100,13 +100,13 @@ fn an_agent_of_another_datacenter_is_told_so_on_both_sides() {
 }
 
 #[test]
-fn a_server_that_does_not_answer_is_named_and_another_asked() {
+fn an_unresponsive_server_is_named_and_another_is_used() {
     let w = World::servers(3).clients(1).start();
     w.at(11).kv_put("color", "red");
     let about = w.at(11).get("/v1/agent/self").unwrap().ok().json();
-    let asked = about["Stats"]["consul"]["current_server"].as_str().unwrap();
+    let current_server = about["Stats"]["consul"]["current_server"].as_str().unwrap();
     let silent = (1..=3)
-        .find(|n| asked == format!("{}:8300", w.address(*n)))
+        .find(|n| current_server == format!("{}:8300", w.address(*n)))
         .unwrap();
     w.pause(silent);
     w.until("the agent to answer", || {
@@ -117,7 +117,7 @@ fn a_server_that_does_not_answer_is_named_and_another_asked() {
         let log = w.log(11);
         let mut lines = log.lines();
         lines
-            .any(|line| line.contains("rpc.no_answer") && line.contains(asked))
+            .any(|line| line.contains("rpc.no_answer") && line.contains(current_server))
             .then_some(())
     });
     assert!(metric(&w.at(11), "weft_rpc_client_retries_total").unwrap() >= 1.0);
@@ -156,7 +156,7 @@ fn tls_that_cannot_work_ends_the_start_with_the_reason() {
     let garbage = w.path("garbage.pem");
     std::fs::write(&garbage, "not a certificate").unwrap();
     let garbage = format!("\"{}\"", garbage.display());
-    for (n, said_of_tls, words) in [
+    for (n, tls_settings, expected) in [
         (
             11,
             format!("cert_file = \"/nowhere/c.pem\" key_file = {key}"),
@@ -199,14 +199,14 @@ fn tls_that_cannot_work_ends_the_start_with_the_reason() {
         w.add_client(n);
         w.argument(
             n,
-            format!("-hcl=tls {{ internal_rpc {{ {said_of_tls} }} }}"),
+            format!("-hcl=tls {{ internal_rpc {{ {tls_settings} }} }}"),
         );
-        let (status, told) = w.run_to_end(n);
-        assert_eq!(status.code(), Some(78), "{said_of_tls}: {told}");
-        for word in words {
+        let (status, printed) = w.run_to_end(n);
+        assert_eq!(status.code(), Some(78), "{tls_settings}: {printed}");
+        for word in expected {
             assert!(
-                told.contains(word),
-                "{said_of_tls}: {word:?} is missing: {told}"
+                printed.contains(word),
+                "{tls_settings}: {word:?} is missing: {printed}"
             );
         }
     }

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use weft_harness::{World, said, weft};
+use weft_harness::{World, output_text, weft};
 
 #[test]
 fn two_processes_cannot_share_a_data_dir() {
@@ -16,15 +16,18 @@ fn two_processes_cannot_share_a_data_dir() {
     w.add(2);
     let data_dir = w.data_dir(1);
     w.keep_data_in(2, &data_dir);
-    let (status, told) = w.run_to_end(2);
+    let (status, printed) = w.run_to_end(2);
     assert!(!status.success());
-    for words in [
+    for expected in [
         data_dir.to_str().unwrap(),
         "in use by another weft process",
         &format!("(pid {pid})"),
         "stop that one",
     ] {
-        assert!(told.contains(words), "{words:?} is missing: {told}");
+        assert!(
+            printed.contains(expected),
+            "{expected:?} is missing: {printed}"
+        );
     }
     assert_eq!(
         w.at(1).kv_get("color", "").as_deref(),
@@ -45,18 +48,21 @@ fn a_port_in_use_is_named() {
         let mut w = World::servers(1);
         let taken = format!("{}:{port}", w.address(1));
         let _held = TcpListener::bind(&taken).unwrap();
-        let (status, told) = w.run_to_end(1);
+        let (status, printed) = w.run_to_end(1);
         assert!(!status.success(), "{part}");
         assert!(
-            told.contains(&taken),
-            "{part}: the address is missing: {told}"
+            printed.contains(&taken),
+            "{part}: the address is missing: {printed}"
         );
-        assert!(told.to_lowercase().contains("in use"), "{part}: {told}");
+        assert!(
+            printed.to_lowercase().contains("in use"),
+            "{part}: {printed}"
+        );
     }
 }
 
 #[test]
-fn data_of_another_cluster_is_not_let_in() {
+fn a_server_with_data_of_another_cluster_is_refused() {
     let mut ours = World::plain(3).start();
     let mut theirs = World::plain(1).start();
     ours.at(1).kv_put("color", "red");
@@ -69,7 +75,8 @@ fn data_of_another_cluster_is_not_let_in() {
     ours.launch(4);
     ours.until("the reason in the log of either side", || {
         let both: String = ours.names().into_iter().map(|n| ours.log(n)).collect();
-        both.contains("another cluster").then_some(())
+        // Gossip refuses it if both sides know their cluster's id by then, else the servers do.
+        (both.contains("reason=gossip.cluster") || both.contains("another cluster")).then_some(())
     });
     assert_eq!(ours.at(1).kv_get("color", "").as_deref(), Some("red"));
     let servers = ours.raft_servers(1);
@@ -91,10 +98,13 @@ fn the_network_is_refused_without_keys() {
             .args(["agent", "-server", "-bootstrap-expect=1", "-node=s1"])
             .arg(format!("-data-dir={}", w.data_dir(1).display()));
         let output = command.args(arguments).output().unwrap();
-        let told = said(&output);
-        assert_eq!(output.status.code(), Some(78), "{told}");
-        for words in reasons.iter().chain(&["fix:"]) {
-            assert!(told.contains(words), "{words:?} is missing: {told}");
+        let printed = output_text(&output);
+        assert_eq!(output.status.code(), Some(78), "{printed}");
+        for expected in reasons.iter().chain(&["fix:"]) {
+            assert!(
+                printed.contains(expected),
+                "{expected:?} is missing: {printed}"
+            );
         }
         assert!(!w.data_dir(1).exists(), "nothing was made");
     }
@@ -104,7 +114,7 @@ fn the_network_is_refused_without_keys() {
 fn configuration_errors_name_the_place_and_the_remedy() {
     let w = World::servers(1);
     let file = w.path("agent.hcl");
-    for (text, words) in [
+    for (text, expected) in [
         (
             "datacenter = \"dc1\"\nserver = true\nbind_adr = \"127.0.0.1\"\n",
             &["agent.hcl:3:1", "bind_adr", "did you mean \"bind_addr\"?"][..],
@@ -131,10 +141,10 @@ fn configuration_errors_name_the_place_and_the_remedy() {
             .arg(format!("-data-dir={}", w.data_dir(1).display()))
             .output()
             .unwrap();
-        let told = said(&output);
-        assert_eq!(output.status.code(), Some(78), "{text}: {told}");
-        for word in words {
-            assert!(told.contains(word), "{word:?} is missing: {told}");
+        let printed = output_text(&output);
+        assert_eq!(output.status.code(), Some(78), "{text}: {printed}");
+        for word in expected {
+            assert!(printed.contains(word), "{word:?} is missing: {printed}");
         }
         let validated = w.cli(1, &["validate", file.to_str().unwrap()]);
         assert!(!validated.status.success(), "validate accepts {text}");
@@ -142,7 +152,7 @@ fn configuration_errors_name_the_place_and_the_remedy() {
 }
 
 #[test]
-fn words_that_nobody_reads_break_nothing() {
+fn closed_output_streams_do_not_stop_the_agent() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let wrong = Command::new(weft())

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 use weft_harness::mesh::{Application, ask, proxy, register};
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 /// What an agent's check finds: exit code, and ids by status.
 fn checked(world: &World, n: usize, more: &[&str]) -> (Option<i32>, Vec<(String, String)>) {
     let output = world.cli(n, &[&["check", "-o", "json"], more].concat());
-    let found: Value =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)));
+    let found: Value = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{}", output_text(&output)));
     let rows = found["Checks"].as_array().unwrap().iter();
     let text = |row: &Value, name: &str| row[name].as_str().unwrap().to_owned();
     let rows = rows.map(|row| (text(row, "Status"), text(row, "ID")));
@@ -78,10 +78,10 @@ fn a_check_names_what_is_wrong_and_nothing_else() {
         assert!(!skipped.contains(&of_servers), "{skipped:?}");
     }
 
-    let brief = said(&w.cli(11, &["check", "-only=agent"]));
+    let brief = output_text(&w.cli(11, &["check", "-only=agent"]));
     assert!(brief.starts_with("WARN  a copy of data_dir"), "{brief}");
     assert!(brief.contains("nothing has failed, 1 warning."), "{brief}");
-    let all = said(&w.cli(11, &["check", "-only=agent", "-v"]));
+    let all = output_text(&w.cli(11, &["check", "-only=agent", "-v"]));
     assert!(!brief.contains("  ok  ") && all.contains("  ok  the agent answers: client c11"));
 
     drop(db);
@@ -101,13 +101,13 @@ fn a_check_names_what_is_wrong_and_nothing_else() {
             .all(|id| failed.contains(id));
         (code == Some(1) && is_named).then_some(())
     });
-    let text = said(&w.cli(11, &["check", "-only=servers"]));
+    let text = output_text(&w.cli(11, &["check", "-only=servers"]));
     assert!(text.contains("FAIL  no leader is known"), "{text}");
 
     w.kill(11);
     let (code, found) = checked(&w, 11, &["-only=dns"]);
     let failed = of(&found, "critical");
     assert_eq!((code, failed), (Some(1), vec!["agent.answers"]));
-    let text = said(&w.cli(11, &["check", "-only=sevrers"]));
+    let text = output_text(&w.cli(11, &["check", "-only=sevrers"]));
     assert!(text.contains("no check's id begins with"), "{text}");
 }

@@ -15,7 +15,7 @@ use hyper::body::{Bytes, Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 /// Answers every HTTP/1 request with `answer` and closes.
 fn http_peer(answer: String) -> String {
@@ -301,7 +301,7 @@ fn commands_are_refused_until_a_key_allows_them() {
 }
 
 #[test]
-fn what_hangs_floods_or_leads_astray_disturbs_nothing_else() {
+fn hanging_flooding_and_redirecting_checks_disturb_no_others() {
     let w = World::servers(1).with("-enable-script-checks").start();
     let at = w.at(1);
     let word = format!("7300{}", std::process::id());
@@ -321,17 +321,17 @@ fn what_hangs_floods_or_leads_astray_disturbs_nothing_else() {
             .unwrap()
             .ok();
     }
-    let told = |id: &str, words: &str| {
-        w.until(&format!("{id} to say {words}"), || {
+    let printed = |id: &str, expected: &str| {
+        w.until(&format!("{id} to say {expected}"), || {
             let check = check(&at, id);
             let output = check["Output"].as_str()?.to_owned();
-            (check["Status"] == "critical" && output.contains(words)).then_some(output)
+            (check["Status"] == "critical" && output.contains(expected)).then_some(output)
         })
     };
-    told("hangs", "Timed out (500ms) running check\n\nbegun\n");
-    let flood = told("floods", "Killed: wrote more than 64 MiB of output");
+    printed("hangs", "Timed out (500ms) running check\n\nbegun\n");
+    let flood = printed("floods", "Killed: wrote more than 64 MiB of output");
     assert!(flood.len() < 4_096 + 200, "{} bytes", flood.len());
-    told(
+    printed(
         "astray",
         "refused to follow a redirect to 169.254.169.254:80: it is a link-local address",
     );
@@ -402,14 +402,18 @@ fn health_is_the_same_after_a_restart() {
     let log = w.log(1)[before..].to_owned();
     assert!(!log.contains("check changed status"), "{log}");
     let listed = w.cli(1, &["catalog", "services"]);
-    assert!(said(&listed).contains("web"), "{}", said(&listed));
+    assert!(
+        output_text(&listed).contains("web"),
+        "{}",
+        output_text(&listed)
+    );
 }
 
 #[test]
 fn link_local_targets_wait_for_a_key() {
     let file =
         r#"-hcl=check { name = "meta" tcp = "169.254.7.7:9" interval = "1s" timeout = "100ms" }"#;
-    let said = |w: &World| {
+    let check_output = |w: &World| {
         w.until("the check to have run", || {
             let check = check(&w.at(1), "meta");
             let output = check["Output"].as_str().unwrap_or_default().to_owned();
@@ -418,13 +422,13 @@ fn link_local_targets_wait_for_a_key() {
     };
     let w = World::servers(1).with(file).start();
     assert_eq!(
-        said(&w),
+        check_output(&w),
         "refused to send to 169.254.7.7:9: it is link-local, where clouds hand out credentials; enable_link_local_checks allows it"
     );
     let w = World::servers(1)
         .with(file)
         .with("-hcl=enable_link_local_checks = true")
         .start();
-    let said = said(&w);
-    assert!(!said.contains("refused to send"), "{said}");
+    let printed = check_output(&w);
+    assert!(!printed.contains("refused to send"), "{printed}");
 }

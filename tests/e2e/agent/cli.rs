@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use weft_harness::fake::FakeAgent;
-use weft_harness::{World, said, weft};
+use weft_harness::{World, output_text, weft};
 
 /// Examples that are not run here, by how they begin, and why.
 const NOT_RUN: &[(&str, &str)] = &[
@@ -136,8 +136,8 @@ fn the_examples_of_every_help_run() {
         let stage = if needs_acls { &closed } else { &open };
         let output = stage.play(&example);
         if output.status.code() != Some(expected.map_or(0, |(_, code)| *code)) {
-            let (status, said) = (output.status, said(&output));
-            wrong.push(format!("weft {verb} -h: {example}\n{status}: {said}"));
+            let (status, printed) = (output.status, output_text(&output));
+            wrong.push(format!("weft {verb} -h: {example}\n{status}: {printed}"));
         }
         ran += 1;
     }
@@ -269,7 +269,7 @@ impl Stage {
             &stage.files,
             "weft snapshot save backup.snap && weft tls ca create",
         );
-        assert!(saved.status.success(), "{}", said(&saved));
+        assert!(saved.status.success(), "{}", output_text(&saved));
         stage
     }
 
@@ -429,7 +429,7 @@ impl Stage {
 }
 
 #[test]
-fn every_verb_answers_in_json_when_asked_to() {
+fn every_verb_prints_json_on_request() {
     let stage = Stage::new();
     let place = stage.files.clone();
     let run = |line: &str| stage.shell(&place, line);
@@ -466,10 +466,10 @@ fn every_verb_answers_in_json_when_asked_to() {
         ),
     ] {
         let output = run(&format!("weft {line} -o json"));
-        assert!(output.status.success(), "{line}: {}", said(&output));
-        let said: Value = serde_json::from_slice(&output.stdout)
-            .unwrap_or_else(|_| panic!("{line}: {}", said(&output)));
-        assert_eq!(said, expected, "{line}");
+        assert!(output.status.success(), "{line}: {}", output_text(&output));
+        let printed: Value = serde_json::from_slice(&output.stdout)
+            .unwrap_or_else(|_| panic!("{line}: {}", output_text(&output)));
+        assert_eq!(printed, expected, "{line}");
     }
     for line in [
         "keygen",
@@ -485,11 +485,11 @@ fn every_verb_answers_in_json_when_asked_to() {
         "config list -kind service-defaults",
     ] {
         let output = run(&format!("weft {line} -o json"));
-        assert!(output.status.success(), "{line}: {}", said(&output));
+        assert!(output.status.success(), "{line}: {}", output_text(&output));
         assert!(
             serde_json::from_slice::<Value>(&output.stdout).is_ok(),
             "{line}: {}",
-            said(&output)
+            output_text(&output)
         );
     }
     for (line, code, word) in [
@@ -508,17 +508,17 @@ fn every_verb_answers_in_json_when_asked_to() {
             output.status.code(),
             Some(code),
             "{line}: {}",
-            said(&output)
+            output_text(&output)
         );
         let error: Value = serde_json::from_slice(&output.stderr)
-            .unwrap_or_else(|_| panic!("{line}: {}", said(&output)));
+            .unwrap_or_else(|_| panic!("{line}: {}", output_text(&output)));
         assert_eq!(error["error"]["code"], word, "{line}");
-        assert!(output.stdout.is_empty(), "{line}: {}", said(&output));
+        assert!(output.stdout.is_empty(), "{line}: {}", output_text(&output));
     }
 }
 
 #[test]
-fn a_bundle_holds_what_was_asked_for_and_no_secret() {
+fn a_bundle_has_the_requested_parts_and_no_secret() {
     let token = "11111111-2222-3333-4444-555555555555";
     let (gossip_key, hook_token) = ("c2l4dGVlbiBieXRlcyEhIQ==", "the-hooks-own");
     // Nobody listens at port 1: the agent's log then says what it tried to reach.
@@ -660,12 +660,12 @@ fn index_of(out: &Path) -> Value {
 }
 
 #[test]
-fn a_recording_of_an_agent_that_hangs_ends_when_asked_to() {
+fn a_recording_of_a_hanging_agent_can_be_interrupted() {
     let w = World::plain(0);
     let hanging = FakeAgent::start(|_| None);
-    let half = FakeAgent::start(|asked| {
+    let half = FakeAgent::start(|request| {
         let about = json!({"Config": {"NodeName": "half"}}).to_string();
-        asked
+        request
             .starts_with("GET /v1/agent/self")
             .then_some((200, about))
     });
@@ -695,19 +695,19 @@ fn a_recording_of_an_agent_that_hangs_ends_when_asked_to() {
             w.path(&nth.to_string()),
             format!("GET /v1/agent/{hangs_at}"),
         );
-        let before = agent.asked(&path);
+        let before = agent.requests(&path);
         let capture = format!("-capture={capture}");
         let mut recording = record(agent, &out, &[&capture, "-duration=1h"])
             .spawn()
             .unwrap();
-        w.until(&path, || (agent.asked(&path) > before).then_some(()));
-        let asked_at = w.now();
+        w.until(&path, || (agent.requests(&path) > before).then_some(()));
+        let requested_at = w.now();
         let process = rustix::process::Pid::from_child(&recording);
         rustix::process::kill_process(process, Signal::INT).unwrap();
         let status = w.until("its end", || recording.try_wait().unwrap());
         assert_eq!(status.code(), Some(code), "{hangs_at}");
         // The limit of a request is longer.
-        assert!((w.now() - asked_at).as_secs() < 8, "{hangs_at}");
+        assert!((w.now() - requested_at).as_secs() < 8, "{hangs_at}");
         assert_eq!(out.exists(), missing.is_some(), "{hangs_at}");
         let Some(missing) = missing else { continue };
         let index = index_of(&out);
@@ -730,24 +730,24 @@ fn an_agent_that_hangs_is_not_waited_for_without_end() {
     let w = World::plain(0);
     let agent = FakeAgent::start(|_| None);
     let output = finish(&w, record(&agent, &w.path("out"), &[]));
-    assert_eq!(output.status.code(), Some(7), "{}", said(&output));
-    let told = said(&output);
+    assert_eq!(output.status.code(), Some(7), "{}", output_text(&output));
+    let printed = output_text(&output);
     assert!(
-        told.contains("/v1/agent/self: no answer within 10s"),
-        "{told}"
+        printed.contains("/v1/agent/self: no answer within 10s"),
+        "{printed}"
     );
     assert!(!w.path("out").exists());
 
-    let agent = FakeAgent::start(|asked| {
+    let agent = FakeAgent::start(|request| {
         let about = json!({"Config": {"NodeName": "half"}}).to_string();
-        asked
+        request
             .starts_with("GET /v1/agent/self")
             .then_some((200, about))
     });
     let out = w.path("out");
     let arguments = ["-capture=logs,metrics", "-duration=1s", "-interval=1s"];
     let output = finish(&w, record(&agent, &out, &arguments));
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
     let index = index_of(&out);
     let reasons = index["Missing"].to_string();
     for path in ["/v1/agent/monitor", "/v1/agent/metrics"] {
@@ -762,10 +762,10 @@ fn an_agent_that_hangs_is_not_waited_for_without_end() {
 fn metrics_are_missing_only_if_no_sample_was_answered() {
     let w = World::plain(0);
     for (failing, missing) in [(1, false), (usize::MAX, true)] {
-        let asked_for = AtomicUsize::new(0);
-        let agent = FakeAgent::start(move |asked| {
-            let failed = asked.starts_with("GET /v1/agent/metrics")
-                && asked_for.fetch_add(1, Ordering::Relaxed) < failing;
+        let requested = AtomicUsize::new(0);
+        let agent = FakeAgent::start(move |request| {
+            let failed = request.starts_with("GET /v1/agent/metrics")
+                && requested.fetch_add(1, Ordering::Relaxed) < failing;
             Some(if failed {
                 (500, "not now".to_owned())
             } else {
@@ -775,7 +775,7 @@ fn metrics_are_missing_only_if_no_sample_was_answered() {
         let out = w.path(if missing { "none" } else { "some" });
         let arguments = ["-capture=metrics", "-duration=4s", "-interval=1s"];
         let output = record(&agent, &out, &arguments).output().unwrap();
-        assert_eq!(output.status.code(), Some(0), "{}", said(&output));
+        assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
         let index = index_of(&out);
         let failed = index["MetricsFailed"].as_u64().unwrap();
         assert!(if missing { failed >= 1 } else { failed == 1 }, "{index}");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 /// Three servers and one agent, `c11`.
 fn three_and_one() -> World {
@@ -25,7 +25,7 @@ fn metric(at: &Api, name: &str) -> f64 {
 }
 
 #[test]
-fn what_is_registered_at_an_agent_is_found_everywhere() {
+fn a_service_registered_at_an_agent_is_found_everywhere() {
     let w = three_and_one();
     let (agent, server) = (w.at(11), w.at(1));
     let service = r#"{"Name":"web","ID":"web1","Port":80,"Check":{"CheckID":"alive","TTL":"10m"}}"#;
@@ -75,7 +75,7 @@ fn what_is_registered_at_an_agent_is_found_everywhere() {
 }
 
 #[test]
-fn an_agent_says_what_it_is_and_serves_every_command() {
+fn a_client_agent_reports_its_role_and_serves_every_command() {
     let w = three_and_one();
     let about = w.at(11).get("/v1/agent/self").unwrap().ok().json();
     assert_eq!(about["Config"]["Server"], false);
@@ -85,8 +85,12 @@ fn an_agent_says_what_it_is_and_serves_every_command() {
     assert_eq!(about["Member"]["Tags"]["role"], "node");
     let say = |arguments: &[&str]| {
         let output = w.cli(11, arguments);
-        assert!(output.status.success(), "{arguments:?}: {}", said(&output));
-        said(&output)
+        assert!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            output_text(&output)
+        );
+        output_text(&output)
     };
     let members = say(&["members"]);
     let own = members
@@ -129,7 +133,7 @@ fn an_agent_registers_again_what_a_restored_snapshot_lacks() {
     let archive = w.path("backup.snap");
     let run = |verb: &str| {
         let done = w.cli(1, &["snapshot", verb, archive.to_str().unwrap()]);
-        assert!(done.status.success(), "{}", said(&done));
+        assert!(done.status.success(), "{}", output_text(&done));
     };
     let wait_for_service = || {
         w.until("the service to be in the catalog", || {
@@ -269,17 +273,17 @@ fn no_acknowledged_write_is_lost_when_the_leader_dies() {
 }
 
 #[test]
-fn reads_never_fail_when_the_server_an_agent_asks_is_gone() {
+fn reads_never_fail_when_the_agents_server_is_gone() {
     let mut w = three_and_one();
     w.at(11).kv_put("color", "red");
     for _ in 0..2 {
         let about = w.at(11).get("/v1/agent/self").unwrap().ok().json();
-        let asked = about["Stats"]["consul"]["current_server"]
+        let current_server = about["Stats"]["consul"]["current_server"]
             .as_str()
             .unwrap()
             .to_owned();
         let victim = (1..=3)
-            .find(|n| asked == format!("{}:8300", w.address(*n)))
+            .find(|n| current_server == format!("{}:8300", w.address(*n)))
             .unwrap();
         w.kill(victim);
         for _ in 0..20 {
@@ -289,7 +293,10 @@ fn reads_never_fail_when_the_server_an_agent_asks_is_gone() {
             );
         }
         let now = w.at(11).get("/v1/agent/self").unwrap().ok().json();
-        assert_ne!(now["Stats"]["consul"]["current_server"], asked.as_str());
+        assert_ne!(
+            now["Stats"]["consul"]["current_server"],
+            current_server.as_str()
+        );
         w.restart(victim);
     }
     assert!(metric(&w.at(11), "weft_rpc_client_retries_total") >= 1.0);
@@ -383,13 +390,13 @@ fn an_agent_that_leaves_is_gone_from_the_catalog() {
         (!rows.as_array()?.is_empty()).then_some(())
     });
     let left = w.cli(11, &["leave"]);
-    assert!(left.status.success(), "{}", said(&left));
+    assert!(left.status.success(), "{}", output_text(&left));
     assert!(w.wait_exit(11).success());
     w.until("the node to go", || {
         let nodes = w.at(1).get("/v1/catalog/nodes").ok()?.text();
         (!nodes.contains("c11")).then_some(())
     });
-    let members = said(&w.cli(1, &["members"]));
+    let members = output_text(&w.cli(1, &["members"]));
     let line = members
         .lines()
         .find(|line| line.starts_with("c11 "))
@@ -398,7 +405,7 @@ fn an_agent_that_leaves_is_gone_from_the_catalog() {
 }
 
 #[test]
-fn without_a_server_an_agent_says_so_and_answers_what_it_can() {
+fn without_a_server_an_agent_reports_it_and_serves_local_data() {
     let mut w = World::plain(0);
     w.add_client(11);
     w.launch(11);

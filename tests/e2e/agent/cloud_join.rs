@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use weft_harness::fake::FakeAgent;
-use weft_harness::{World, said, weft};
+use weft_harness::{World, output_text, weft};
 
 #[test]
 fn a_server_finds_itself_and_a_client_agent_finds_the_server() {
@@ -17,9 +17,9 @@ fn a_server_finds_itself_and_a_client_agent_finds_the_server() {
         {"status": {"phase": "Running", "podIP": server}},
         {"status": {"phase": "Failed", "podIP": "192.0.2.1"}},
     ]});
-    let cloud = FakeAgent::start(move |asked| {
+    let cloud = FakeAgent::start(move |request| {
         let list = "GET /api/v1/namespaces/default/pods?labelSelector=app%3Dweft&";
-        let status = if asked.starts_with(list) { 200 } else { 404 };
+        let status = if request.starts_with(list) { 200 } else { 404 };
         Some((status, pods.to_string()))
     });
     let config = json!({
@@ -58,12 +58,12 @@ fn a_server_finds_itself_and_a_client_agent_finds_the_server() {
         command.output().unwrap()
     };
     let output = discover(&query);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let found: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(
         found,
         json!({"Provider": "k8s", "Addresses": [w.address(1)]})
     );
     let output = discover(&query.replace("app=weft", "app=other"));
-    assert_eq!(output.status.code(), Some(4), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(4), "{}", output_text(&output));
 }

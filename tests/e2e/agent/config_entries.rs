@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 const SPLIT: &str = r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":90,"ServiceSubset":"v1"},{"Weight":10,"ServiceSubset":"v2"}]}"#;
 const SUBSETS: &str = r#"
@@ -36,9 +36,9 @@ fn entries_reach_every_server_and_outlive_them() {
     let early = w.cli(1, &["config", "write", &split]);
     assert_eq!(early.status.code(), Some(1));
     assert!(
-        said(&early).contains("does not permit advanced routing or splitting behavior"),
+        output_text(&early).contains("does not permit advanced routing or splitting behavior"),
         "{}",
-        said(&early)
+        output_text(&early)
     );
     for (file, what) in [
         (&defaults, "service-defaults/web"),
@@ -46,7 +46,10 @@ fn entries_reach_every_server_and_outlive_them() {
         (&split, "service-splitter/web"),
     ] {
         let written = w.cli(w.follower(), &["config", "write", file]);
-        assert_eq!(said(&written), format!("Config entry written: {what}\n"));
+        assert_eq!(
+            output_text(&written),
+            format!("Config entry written: {what}\n")
+        );
     }
 
     let seen: Vec<Value> = w
@@ -73,9 +76,9 @@ fn entries_reach_every_server_and_outlive_them() {
     );
     assert_eq!(deleted.status.code(), Some(1));
     assert!(
-        said(&deleted).contains(r#"service "web" does not have a subset named "v1""#),
+        output_text(&deleted).contains(r#"service "web" does not have a subset named "v1""#),
         "{}",
-        said(&deleted)
+        output_text(&deleted)
     );
 
     w.kill(w.leader());
@@ -101,7 +104,7 @@ fn entries_reach_every_server_and_outlive_them() {
         );
     }
     assert_eq!(
-        said(&w.cli(1, &["config", "list", "-kind", "service-splitter"])),
+        output_text(&w.cli(1, &["config", "list", "-kind", "service-splitter"])),
         "web\n"
     );
 }
@@ -115,7 +118,7 @@ fn a_snapshot_brings_entries_back_and_wakes_their_watchers() {
     let file = w.path("backup.snap");
     let file = file.to_str().unwrap();
     let saved = w.cli(1, &["snapshot", "save", file]);
-    assert!(saved.status.success(), "{}", said(&saved));
+    assert!(saved.status.success(), "{}", output_text(&saved));
     put(r#"{"Kind":"service-defaults","Name":"web","Protocol":"grpc"}"#);
     put(r#"{"Kind":"service-router","Name":"web"}"#);
     let before = at.get("/v1/config/service-defaults/web").unwrap().index();
@@ -128,7 +131,7 @@ fn a_snapshot_brings_entries_back_and_wakes_their_watchers() {
         }
     });
     let restored = w.cli(1, &["snapshot", "restore", file]);
-    assert!(restored.status.success(), "{}", said(&restored));
+    assert!(restored.status.success(), "{}", output_text(&restored));
     let woken = watcher.join().unwrap().unwrap();
     assert_eq!(woken.json()["Protocol"], "http");
     assert!(woken.index() > before, "the index never runs back");
@@ -140,7 +143,7 @@ fn the_command_line_reads_compares_and_refuses() {
     let w = World::servers(1).start();
     let run = |arguments: &[&str]| {
         let output = w.cli(1, &[&["config"], arguments].concat());
-        (output.status.code(), said(&output))
+        (output.status.code(), output_text(&output))
     };
     let file = w.path("entry.hcl");
     let path = file.to_str().unwrap();

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use weft_harness::{World, said, weft};
+use weft_harness::{World, output_text, weft};
 
 /// weft under the name that such programs look for.
 fn consul(w: &World) -> PathBuf {
@@ -76,7 +76,7 @@ fn a_server_starts_as_gos_test_library_starts_it() {
 }
 
 #[test]
-fn a_first_server_may_be_told_to_join_itself() {
+fn a_first_server_may_have_itself_in_retry_join() {
     let mut w = World::servers(1);
     let address = w.address(1);
     w.argument(1, format!("-join={address}"));
@@ -89,7 +89,7 @@ fn run(program: &std::path::Path, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn the_version_is_consuls_to_those_who_ask_consul() {
+fn consuls_tools_get_a_consul_version() {
     let w = World::plain(0);
     let consul = consul(&w);
     for arguments in [["--version"], ["-version"], ["-v"], ["version"]] {
@@ -113,8 +113,8 @@ fn the_version_is_consuls_to_those_who_ask_consul() {
 }
 
 #[test]
-fn a_command_that_only_consul_has_says_what_to_do() {
-    for (line, words) in [
+fn a_command_that_only_consul_has_names_the_alternative() {
+    for (line, expected) in [
         (
             "troubleshoot upstreams -envoy-admin-endpoint=127.0.0.1:19000",
             &["weft check"][..],
@@ -127,12 +127,15 @@ fn a_command_that_only_consul_has_says_what_to_do() {
     ] {
         let arguments: Vec<_> = line.split(' ').collect();
         let output = run(weft().as_ref(), &arguments);
-        let told = said(&output);
-        assert_eq!(output.status.code(), Some(2), "{line}: {told}");
-        for word in words {
-            assert!(told.contains(word), "{line}: {word:?} is missing: {told}");
+        let printed = output_text(&output);
+        assert_eq!(output.status.code(), Some(2), "{line}: {printed}");
+        for word in expected {
+            assert!(
+                printed.contains(word),
+                "{line}: {word:?} is missing: {printed}"
+            );
         }
-        assert!(!told.contains("unrecognized"), "{line}: {told}");
+        assert!(!printed.contains("unrecognized"), "{line}: {printed}");
     }
 }
 
@@ -155,25 +158,32 @@ fn service_files_are_registered_as_the_agent_reads_them_or_not_at_all() {
     );
     for verb in ["register", "deregister"] {
         let both = w.cli(1, &["services", verb, "web.json", "wrong.json"]);
-        let told = said(&both);
-        assert_eq!(both.status.code(), Some(1), "{told}");
-        for words in [
+        let printed = output_text(&both);
+        assert_eq!(both.status.code(), Some(1), "{printed}");
+        for expected_text in [
             "service.prot",
             "did you mean \"port\"?",
             "did you mean \"deregister_critical_service_after\"?",
         ] {
-            assert!(told.contains(words), "{words:?} is missing: {told}");
+            assert!(
+                printed.contains(expected_text),
+                "{expected_text:?} is missing: {printed}"
+            );
         }
         // Before the first was sent; then, before it was taken away.
         let expected: &[&str] = if verb == "register" { &[] } else { &["web-1"] };
         assert_eq!(registered(), expected, "{verb}");
         let one = w.cli(1, &["services", verb, "web.json"]);
-        assert!(one.status.success(), "{}", said(&one));
+        assert!(one.status.success(), "{}", output_text(&one));
         let expected: &[&str] = if verb == "register" { &["web-1"] } else { &[] };
         assert_eq!(registered(), expected, "{verb}");
     }
     let both = w.cli(1, &["services", "register", "-port=1", "web.json"]);
-    assert!(said(&both).contains("not both"), "{}", said(&both));
+    assert!(
+        output_text(&both).contains("not both"),
+        "{}",
+        output_text(&both)
+    );
 
     let info = w.cli(1, &["info"]);
     let info = String::from_utf8(info.stdout).unwrap();

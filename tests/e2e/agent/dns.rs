@@ -70,7 +70,7 @@ fn names_of_others_go_to_the_recursors_in_order() {
 }
 
 #[test]
-fn what_a_recursor_cuts_is_fetched_by_tcp_and_cut_for_the_client_only() {
+fn a_truncated_recursor_response_is_fetched_by_tcp_and_cut_for_the_client_only() {
     let many = (0..100).map(|n| [198, 51, 100, n]).collect();
     let recursor = Recursor::start(Does::Addresses(many));
     let w = World::servers(1)

@@ -5,7 +5,7 @@ use weft_harness::machines::in_own_network;
 use weft_harness::{World, netns};
 
 #[test]
-fn an_answer_comes_from_the_address_that_was_asked() {
+fn a_response_comes_from_the_queried_address() {
     in_own_network(answers_come_from_each_address);
 }
 
@@ -26,7 +26,7 @@ fn answers_come_from_each_address() {
             .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
             .start();
         let node = format!("{}.node.consul", w.node(1));
-        for asked in [
+        for request in [
             "127.0.0.5",
             "10.78.0.5",
             "2001:db8::5",
@@ -34,13 +34,13 @@ fn answers_come_from_each_address() {
             "::1",
         ] {
             // A connected socket takes nothing from another address, as resolvers do.
-            assert_eq!(dns::udp(asked, &node, AAAA, None).rcode, 0, "{asked}");
+            assert_eq!(dns::udp(request, &node, AAAA, None).rcode, 0, "{request}");
             assert_eq!(
-                dns::udp(asked, "www.example", A, None).answers,
+                dns::udp(request, "www.example", A, None).answers,
                 ["www.example. 60 A 192.0.2.1"],
-                "{asked}, once a recursor has answered"
+                "{request}, once a recursor has answered"
             );
-            assert_eq!(dns::tcp(asked, &node, AAAA).rcode, 0, "{asked} by TCP");
+            assert_eq!(dns::tcp(request, &node, AAAA).rcode, 0, "{request} by TCP");
         }
     }
 }

@@ -320,7 +320,7 @@ fn malformed_messages() -> Vec<Case> {
 }
 
 #[test]
-fn whatever_is_malformed_gets_its_code_and_is_counted_by_its_cause() {
+fn each_malformed_query_gets_its_code_and_is_counted_by_its_cause() {
     let w = World::servers(1).clients(1).start();
     let (at, server) = (w.at(11), w.address(11));
     let web = r#"{"Node":"n1","Address":"10.0.0.1","Service":{"Service":"web","Port":80}}"#;

@@ -39,15 +39,15 @@ fn interrupt_during(
 ) -> (FakeAgent, Option<i32>, String) {
     let flags = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
     let shared = Arc::clone(&flags);
-    let agent = FakeAgent::start(move |asked| {
+    let agent = FakeAgent::start(move |query| {
         let [is_received, is_interrupted] = &*shared;
-        if asked.starts_with(request) {
+        if query.starts_with(request) {
             is_received.store(true, Ordering::SeqCst);
             while !is_interrupted.load(Ordering::SeqCst) {
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
-        let status = if asked.starts_with("GET") { 404 } else { 200 };
+        let status = if query.starts_with("GET") { 404 } else { 200 };
         Some((status, r#"{"ID":"me"}"#.to_owned()))
     });
     let [is_received, is_interrupted] = &*flags;
@@ -64,7 +64,7 @@ fn lock_destroys_a_session_that_was_being_created() {
     let w = World::plain(0);
     let (agent, code, stderr) = interrupt_during(&w, CREATE_SESSION, &LOCK);
     assert!(code == Some(1) && stderr.contains("SIGINT"), "{stderr}");
-    assert_eq!(agent.asked("PUT /v1/session/destroy/me"), 1);
+    assert_eq!(agent.requests("PUT /v1/session/destroy/me"), 1);
     assert!(!w.path("started").exists());
 }
 
@@ -79,7 +79,7 @@ fn a_proxy_and_a_gateway_remove_a_registration_that_was_being_made() {
         let (agent, code, stderr) = interrupt_during(&w, REGISTER, &arguments);
         assert_eq!(code, Some(0), "{line}: {stderr}");
         assert_eq!(
-            agent.asked("PUT /v1/agent/service/deregister/"),
+            agent.requests("PUT /v1/agent/service/deregister/"),
             1,
             "{line}"
         );
@@ -92,7 +92,7 @@ fn a_command_stops_although_the_agent_never_answers() {
     let agent = FakeAgent::start(|_| None);
     let child = spawn(&w, &agent, &LOCK);
     w.until("the request", || {
-        (agent.asked(CREATE_SESSION) == 1).then_some(())
+        (agent.requests(CREATE_SESSION) == 1).then_some(())
     });
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     let (code, stderr) = end(&w, child);

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 /// A world whose agent `n` reads `limits.hcl` beside its flags, so that a reload can change it.
 fn with_file(w: &mut World, n: usize) -> impl Fn(&str) + use<> {
@@ -17,7 +17,7 @@ fn with_file(w: &mut World, n: usize) -> impl Fn(&str) + use<> {
 
 fn reload(w: &World, n: usize) {
     let reloaded = w.cli(n, &["reload"]);
-    assert!(reloaded.status.success(), "{}", said(&reloaded));
+    assert!(reloaded.status.success(), "{}", output_text(&reloaded));
 }
 
 /// Sum of the samples of a metric that have `label`.

@@ -108,7 +108,7 @@ fn a_query_written_at_one_server_is_executed_by_all_over_http_and_dns() {
 }
 
 #[test]
-fn what_is_wrong_with_a_query_is_said_and_nothing_is_written() {
+fn an_invalid_query_gets_its_error_and_is_not_stored() {
     let w = World::servers(1).start();
     let at = w.at(1);
     let kept = create(&at, &json!({"Name": "kept", "Service": {"Service": "db"}}));

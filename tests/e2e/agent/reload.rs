@@ -1,7 +1,7 @@
 //! SIGHUP: service files and the log level are taken anew; a bad file changes nothing.
 
 use rustix::process::Signal;
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 #[test]
 fn a_reload_takes_new_services_and_the_log_level_and_refuses_bad_files() {
@@ -45,9 +45,9 @@ fn a_reload_takes_new_services_and_the_log_level_and_refuses_bad_files() {
     assert!(w.log(1).contains("bad.hcl"), "the file is named");
     let refused = w.cli(1, &["reload"]);
     assert!(
-        !refused.status.success() && said(&refused).contains("nmae"),
+        !refused.status.success() && output_text(&refused).contains("nmae"),
         "{}",
-        said(&refused)
+        output_text(&refused)
     );
     assert!(services()["cache"].is_null(), "all or nothing");
     assert_eq!(
@@ -59,7 +59,7 @@ fn a_reload_takes_new_services_and_the_log_level_and_refuses_bad_files() {
     std::fs::remove_file(dir.join("bad.hcl")).unwrap();
     std::fs::remove_file(dir.join("db.hcl")).unwrap();
     let reloaded = w.cli(1, &["reload"]);
-    assert!(reloaded.status.success(), "{}", said(&reloaded));
+    assert!(reloaded.status.success(), "{}", output_text(&reloaded));
     w.until("the mended configuration", || {
         (services()["cache"]["Port"] == 6379 && services()["db"].is_null()).then_some(())
     });

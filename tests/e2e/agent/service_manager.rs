@@ -12,10 +12,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 use weft_harness::World;
 
-/// The socket of a service manager, and all it has heard.
+/// The socket of a service manager, and all it has received.
 struct Manager {
     socket: UnixDatagram,
-    heard: Vec<String>,
+    received: Vec<String>,
 }
 
 impl Manager {
@@ -26,7 +26,7 @@ impl Manager {
             .unwrap();
         Self {
             socket,
-            heard: Vec::new(),
+            received: Vec::new(),
         }
     }
 
@@ -41,10 +41,10 @@ impl Manager {
         w.until(what, || {
             let mut message = [0; 4_096];
             while let Ok(length) = self.socket.recv(&mut message) {
-                self.heard
+                self.received
                     .push(String::from_utf8_lossy(&message[..length]).into_owned());
             }
-            let found = (self.heard.iter().enumerate().skip(from)).find(|(_, text)| fits(text));
+            let found = (self.received.iter().enumerate().skip(from)).find(|(_, text)| fits(text));
             found.map(|(at, text)| (at, text.clone()))
         })
     }
@@ -54,10 +54,10 @@ fn has(line: &'static str) -> impl Fn(&str) -> bool {
     move |message| message.lines().any(|one| one == line)
 }
 
-fn status_with(words: &'static str) -> impl Fn(&str) -> bool {
+fn status_with(expected: &'static str) -> impl Fn(&str) -> bool {
     move |message| {
         let mut lines = message.lines();
-        lines.any(|one| one.starts_with("STATUS=") && one.contains(words))
+        lines.any(|one| one.starts_with("STATUS=") && one.contains(expected))
     }
 }
 
@@ -70,7 +70,7 @@ fn notified(w: &World, n: usize) -> Command {
 }
 
 #[test]
-fn the_manager_hears_ready_status_reload_life_and_the_end() {
+fn the_manager_gets_ready_status_reload_watchdog_and_stopping() {
     let mut w = World::servers(1).clients(1);
     w.argument(1, "-hcl=log_level = \"info\"");
     let mut manager = Manager::at(&w);
@@ -90,7 +90,7 @@ fn the_manager_hears_ready_status_reload_life_and_the_end() {
     manager.hear(&w, alive + 1, "a second one", has("WATCHDOG=1"));
 
     for by_signal in [true, false] {
-        let before = manager.heard.len().max(ready + 1);
+        let before = manager.received.len().max(ready + 1);
         if by_signal {
             w.signal(1, Signal::HUP);
         } else {
@@ -117,7 +117,7 @@ fn the_manager_hears_ready_status_reload_life_and_the_end() {
         "{metrics}"
     );
 
-    let before = manager.heard.len();
+    let before = manager.received.len();
     assert!(w.stop(1).success());
     manager.hear(&w, before, "STOPPING=1", has("STOPPING=1"));
 }
@@ -136,7 +136,7 @@ fn an_agent_is_ready_once_it_has_joined() {
     );
     w.until("its API", || w.at(11).get("/v1/agent/self").ok());
     let early: Vec<_> = manager
-        .heard
+        .received
         .iter()
         .filter(|text| has("READY=1")(text))
         .collect();
@@ -156,7 +156,7 @@ fn an_agent_is_ready_once_it_has_joined() {
     // A process that is stopped shows no sign of life: no timer of another process does it in its place.
     w.pause(11);
     std::thread::sleep(Duration::from_millis(300));
-    manager.heard.clear();
+    manager.received.clear();
     let mut message = [0; 4_096];
     while manager.socket.recv(&mut message).is_ok() {}
     std::thread::sleep(Duration::from_secs(4));
@@ -297,7 +297,7 @@ fn a_socket_for_nothing_is_refused_by_its_name() {
     let address = w.address(1);
     let tcp = shared(TcpListener::bind(format!("{address}:8500")).unwrap());
     let udp = shared(UdpSocket::bind(format!("{address}:8600")).unwrap());
-    for (name, socket, words) in [
+    for (name, socket, expected) in [
         ("weft.socket", &tcp, "no such name; it must be http"),
         (
             "http",
@@ -312,11 +312,11 @@ fn a_socket_for_nothing_is_refused_by_its_name() {
         let command = activated(&w, 1, &[(name, socket)]);
         w.launch_as(1, command);
         let status = w.wait_exit(1);
-        let said = w.log(1)[before..].to_owned();
-        assert_eq!(status.code(), Some(78), "{name}: {said}");
+        let printed = w.log(1)[before..].to_owned();
+        assert_eq!(status.code(), Some(78), "{name}: {printed}");
         assert!(
-            said.contains(words) && said.contains(&format!("{name:?}")),
-            "{name}: {said}"
+            printed.contains(expected) && printed.contains(&format!("{name:?}")),
+            "{name}: {printed}"
         );
     }
     // One that is open to the network is judged as an address of the configuration would be.
@@ -357,8 +357,11 @@ fn the_package_can_be_removed_when_a_unit_does_not_stop() {
         .output()
         .unwrap();
     assert!(output.status.success(), "rpm would keep the package");
-    let told = weft_harness::said(&output);
-    assert!(told.contains("weft.service was not stopped"), "{told}");
+    let printed = weft_harness::output_text(&output);
+    assert!(
+        printed.contains("weft.service was not stopped"),
+        "{printed}"
+    );
     let calls = std::fs::read_to_string(calls).unwrap();
     for unit in ["weft.service", "weft-proxy.service", "weft-snapshot.timer"] {
         assert!(
@@ -375,7 +378,11 @@ fn address_templates_find_the_default_route_where_only_processes_are_seen() {
         let sandbox = "mount -t proc -o subset=pid proc /proc && ip link set lo up && ip link add out0 type bridge && ip link set out0 up \
         && ip address add 10.77.9.2/24 dev out0 && ip route add default via 10.77.9.1 dev out0";
         let made = Command::new("sh").args(["-c", sandbox]).output().unwrap();
-        assert!(made.status.success(), "{}", weft_harness::said(&made));
+        assert!(
+            made.status.success(),
+            "{}",
+            weft_harness::output_text(&made)
+        );
         let w = World::plain(0);
         let file = w.path("agent.hcl");
         let template =
@@ -387,8 +394,8 @@ fn address_templates_find_the_default_route_where_only_processes_are_seen() {
             .arg(&file)
             .output()
             .unwrap();
-        let told = weft_harness::said(&validated);
-        assert!(validated.status.success(), "{told}");
-        assert!(told.contains("10.77.9.2"), "{told}");
+        let printed = weft_harness::output_text(&validated);
+        assert!(validated.status.success(), "{printed}");
+        assert!(printed.contains("10.77.9.2"), "{printed}");
     });
 }

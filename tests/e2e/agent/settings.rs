@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::json;
 use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 const WARNINGS: &str = "x-weft-warnings";
 
@@ -32,7 +32,7 @@ fn an_authorization_that_would_never_happen_is_refused() {
     };
     let refused = write(true);
     assert_eq!(refused.status.code(), Some(1));
-    let text = said(&refused);
+    let text = output_text(&refused);
     assert!(
         text.contains("EnvoyExtensions[0] would have no effect"),
         "{text}"
@@ -45,7 +45,7 @@ fn an_authorization_that_would_never_happen_is_refused() {
     // What may be left out is, and is named.
     let taken = write(false);
     assert_eq!(taken.status.code(), Some(0));
-    let text = said(&taken);
+    let text = output_text(&taken);
     assert!(
         text.contains("warning: service-defaults db: EnvoyExtensions[0] has no effect"),
         "{text}"
@@ -64,7 +64,7 @@ fn an_authorization_that_would_never_happen_is_refused() {
 }
 
 #[test]
-fn a_protocol_that_nobody_knows_is_refused() {
+fn an_unknown_protocol_is_refused() {
     let w = World::servers(1).start();
     let at = w.at(1);
     let defaults =
@@ -111,7 +111,11 @@ fn settings_without_effect_are_named_where_they_are_looked_for() {
         Some(0),
         "it carries traffic all the same"
     );
-    assert!(said(&checked).contains(setting), "{}", said(&checked));
+    assert!(
+        output_text(&checked).contains(setting),
+        "{}",
+        output_text(&checked)
+    );
 
     // An entry that is about no proxy.
     let provider = json!({"Kind": "jwt-provider", "Name": "okta", "CacheConfig": {"Size": 9}, "JSONWebKeySet": {"Local": {"Filename": "/k"}}});
@@ -119,10 +123,10 @@ fn settings_without_effect_are_named_where_they_are_looked_for() {
     let warned = written(&at, &provider);
     assert!(warned.starts_with(unused), "{warned}");
     w.until("the status to name it", || {
-        let status = said(&w.cli(1, &["proxy", "status"]));
+        let status = output_text(&w.cli(1, &["proxy", "status"]));
         status.contains(unused).then_some(())
     });
-    let checked = said(&w.cli(1, &["check", "-only=mesh.settings"]));
+    let checked = output_text(&w.cli(1, &["check", "-only=mesh.settings"]));
     for named in [setting, unused] {
         assert!(checked.contains(named), "{checked}");
     }

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;
 
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 /// Waits for a line that begins and ends so.
 fn hear(w: &World, socket: &UdpSocket, begins: &str, ends: &str) -> Vec<String> {
@@ -72,8 +72,8 @@ fn figures_are_sent_in_each_form_under_consuls_names() {
     stream
         .set_read_timeout(Some(weft_harness::TIME_LIMIT))
         .unwrap();
-    let mut told = BufReader::new(stream).lines().map(Result::unwrap);
-    assert!(told.any(|line| line == "acme.server.isLeader:1|g"));
+    let mut printed = BufReader::new(stream).lines().map(Result::unwrap);
+    assert!(printed.any(|line| line == "acme.server.isLeader:1|g"));
 
     // The names are the same for those who come and ask, and a reload changes what is shown.
     let shown = || {
@@ -84,7 +84,7 @@ fn figures_are_sent_in_each_form_under_consuls_names() {
     assert!(shown().contains(r#"weft_telemetry_pushes_total{form="statsd",outcome="sent"}"#));
     write(r#""-acme.server""#);
     let reloaded = w.cli(1, &["reload"]);
-    assert!(reloaded.status.success(), "{}", said(&reloaded));
+    assert!(reloaded.status.success(), "{}", output_text(&reloaded));
     assert!(!shown().contains("acme_server_isLeader") && shown().contains("acme_runtime"));
     hear(&w, &statsd, "acme.runtime.num_goroutines:", "|g");
 }

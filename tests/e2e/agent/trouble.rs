@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use weft_harness::load::Load;
-use weft_harness::{World, said, times};
+use weft_harness::{World, output_text, times};
 
 #[test]
 fn no_order_of_troubles_loses_a_write() {
-    let mut dice = Dice::from_env();
+    let mut random = SeededRandom::from_env();
     let mut w = World::servers(3)
         .with("-hcl=autopilot { server_stabilization_time = \"1s\" }")
         .start();
@@ -20,12 +20,12 @@ fn no_order_of_troubles_loses_a_write() {
         w.until("writes and reads to flow", || {
             (load.acknowledged() > writes + 20 && load.reads() > reads + 20).then_some(())
         });
-        let victim = if dice.below(2) == 0 {
+        let victim = if random.below(2) == 0 {
             w.leader()
         } else {
             w.follower()
         };
-        let trouble = TROUBLES[dice.below(TROUBLES.len())];
+        let trouble = TROUBLES[random.below(TROUBLES.len())];
         println!("step {step}: {trouble:?} of s{victim}");
         befall(&mut w, trouble, victim);
         w.settle();
@@ -74,7 +74,7 @@ fn befall(w: &mut World, trouble: Trouble, victim: usize) {
         Trouble::Transfer => {
             // It may be refused, to the leader itself for one; that is no reason to lose anything.
             let moved = w.cli(victim, &["operator", "raft", "transfer-leader"]);
-            println!("{}", said(&moved).trim_end());
+            println!("{}", output_text(&moved).trim_end());
         }
         Trouble::LoseDisk => {
             w.kill(victim);
@@ -83,7 +83,7 @@ fn befall(w: &mut World, trouble: Trouble, victim: usize) {
         }
         Trouble::Leave => {
             let left = w.cli(victim, &["leave"]);
-            assert!(left.status.success(), "{}", said(&left));
+            assert!(left.status.success(), "{}", output_text(&left));
             w.wait_exit(victim);
             w.restart(victim);
         }
@@ -114,9 +114,9 @@ fn voters(w: &World) -> usize {
 }
 
 /// SplitMix64: the same seed, the same troubles.
-struct Dice(u64);
+struct SeededRandom(u64);
 
-impl Dice {
+impl SeededRandom {
     fn from_env() -> Self {
         let seed = match std::env::var("WEFT_SEED") {
             Ok(text) => text.parse().expect("WEFT_SEED is a number"),

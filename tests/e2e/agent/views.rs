@@ -226,7 +226,7 @@ fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
     std::thread::sleep(Duration::from_secs(3));
 
     // Questions all the while, over the loss, the time without servers, and their return.
-    let (over, asked, failed) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let (over, request, failed) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let (api, address) = (world.at(12), world.address(12));
@@ -236,7 +236,7 @@ fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
                 let good = answer.rcode == 0
                     && answer.answers.len() == 1
                     && read.is_ok_and(|read| read.status == 200);
-                asked.fetch_add(2, Ordering::SeqCst);
+                request.fetch_add(2, Ordering::SeqCst);
                 failed.fetch_add(u64::from(!good), Ordering::SeqCst);
                 std::thread::sleep(Duration::from_millis(10));
             }
@@ -302,8 +302,8 @@ fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
             "agent {agent}: an age of {age} s forgets the time before"
         );
     }
-    assert_eq!(failed.load(Ordering::SeqCst), 0, "of {asked:?}");
-    assert!(asked.load(Ordering::SeqCst) > 100);
+    assert_eq!(failed.load(Ordering::SeqCst), 0, "of {request:?}");
+    assert!(request.load(Ordering::SeqCst) > 100);
 
     for n in [1, 2, 3] {
         world.launch(n);

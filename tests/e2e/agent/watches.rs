@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 const AGENT: usize = 11;
 const READS_APP: &str = r#"key_prefix "app/" { policy = "read" }"#;
@@ -51,7 +51,11 @@ fn without_a_command_the_first_answer_is_shown() {
     );
     let shown = |arguments: &[&str]| {
         let output = w.cli_with(AGENT, reader.token(), &[&["watch"], arguments].concat());
-        assert!(output.status.success(), "{arguments:?}: {}", said(&output));
+        assert!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            output_text(&output)
+        );
         serde_json::from_slice::<Value>(&output.stdout).unwrap()
     };
     let key = shown(&["-type=key", "-key=app/a"]);
@@ -75,7 +79,7 @@ fn without_a_command_the_first_answer_is_shown() {
 }
 
 #[test]
-fn a_command_is_told_of_each_change_until_it_fails() {
+fn a_handler_gets_each_change_until_it_fails() {
     let mut w = cluster();
     let at = w.at(1);
     at.kv_put("app/a", "1");
@@ -123,11 +127,11 @@ fn a_command_is_told_of_each_change_until_it_fails() {
 }
 
 #[test]
-fn each_event_is_told_once() {
+fn each_event_reaches_the_handler_once() {
     let w = cluster();
     let fire = |name: &str, payload: &str| {
         let fired = w.cli(AGENT, &["event", "-name", name, payload]);
-        assert!(fired.status.success(), "{}", said(&fired));
+        assert!(fired.status.success(), "{}", output_text(&fired));
     };
     fire("deploy", "one");
     let rules = r#"event "deploy" { policy = "read" }"#;
@@ -191,13 +195,13 @@ fn signals_reach_the_command_and_end_the_watch() {
     assert_eq!(status.code(), Some(0));
 
     // Nobody there: at once, as the address may be wrong.
-    let nobody = w.cli(
+    let unused = w.cli(
         1,
         &["watch", "-type=nodes", "-http-addr=127.0.0.1:1", "true"],
     );
-    assert_eq!(nobody.status.code(), Some(5), "{}", said(&nobody));
+    assert_eq!(unused.status.code(), Some(5), "{}", output_text(&unused));
     let bad = w.cli(1, &["watch", "-type=nodes", "-filter=x ==", "true"]);
-    assert_eq!(bad.status.code(), Some(1), "{}", said(&bad));
+    assert_eq!(bad.status.code(), Some(1), "{}", output_text(&bad));
 }
 
 #[test]
@@ -274,9 +278,9 @@ fn an_agent_runs_the_watches_of_its_configuration_and_takes_new_ones() {
     std::fs::write(&config, bad.to_string()).unwrap();
     let refused = w.cli(AGENT, &["reload"]);
     assert!(
-        said(&refused).contains("enable_local_script_checks"),
+        output_text(&refused).contains("enable_local_script_checks"),
         "{}",
-        said(&refused)
+        output_text(&refused)
     );
     at.kv_put("app/c", "1");
     w.until("the change after it", || {

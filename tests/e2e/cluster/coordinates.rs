@@ -1,7 +1,7 @@
 //! Network coordinates: every node gets one, the time between two can be told, and the nearest comes first.
 
 use serde_json::Value;
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 fn coordinates(w: &World, n: usize) -> Vec<Value> {
     let all = w.at(n).get("/v1/coordinate/nodes").unwrap().ok().json();
@@ -23,9 +23,9 @@ fn every_node_learns_where_it_lies_and_the_nearest_comes_first() {
         let sure = |row: &Value| row["Coord"]["Error"].as_f64().unwrap() < 1.5;
         (rows.len() == 3 && rows.iter().all(sure)).then_some(())
     });
-    let told = w.cli(2, &["rtt", "s1", "s3"]);
-    assert!(told.status.success(), "{}", said(&told));
-    let text = said(&told);
+    let printed = w.cli(2, &["rtt", "s1", "s3"]);
+    assert!(printed.status.success(), "{}", output_text(&printed));
+    let text = output_text(&printed);
     let milliseconds: f64 = text
         .strip_prefix("Estimated s1 <-> s3 rtt: ")
         .and_then(|text| text.split(' ').next())
@@ -34,22 +34,22 @@ fn every_node_learns_where_it_lies_and_the_nearest_comes_first() {
     assert!(milliseconds > 0.0 && milliseconds < 500.0, "{text}");
     let own = w.cli(2, &["rtt", "s1"]);
     assert!(
-        said(&own).starts_with("Estimated s1 <-> s2 rtt: "),
+        output_text(&own).starts_with("Estimated s1 <-> s2 rtt: "),
         "{}",
-        said(&own)
+        output_text(&own)
     );
     let wide = w.until("coordinates between the servers of all datacenters", || {
         let output = w.cli(2, &["rtt", "-wan", "s1.dc1", "s3.dc1"]);
         output.status.success().then_some(output)
     });
     assert!(
-        said(&wide).contains("(using WAN coordinates)"),
+        output_text(&wide).contains("(using WAN coordinates)"),
         "{}",
-        said(&wide)
+        output_text(&wide)
     );
     let unknown = w.cli(2, &["rtt", "s1", "nobody"]);
     assert!(!unknown.status.success());
-    assert!(said(&unknown).contains("Could not find a coordinate for node \"nobody\""));
+    assert!(output_text(&unknown).contains("Could not find a coordinate for node \"nobody\""));
 
     // A node without an agent, reported as lying far away, comes last, and the one asked first.
     let index = w.at(1).get("/v1/catalog/nodes").unwrap().ok().index();
@@ -103,7 +103,7 @@ fn every_node_learns_where_it_lies_and_the_nearest_comes_first() {
 }
 
 #[test]
-fn who_disables_coordinates_reports_none() {
+fn an_agent_with_disabled_coordinates_reports_none() {
     let w = World::servers(1)
         .with("-hcl=disable_coordinates = true")
         .start();

@@ -17,16 +17,19 @@ fn refused(w: &mut World, of: usize, n: usize) {
     let to = w.path(&format!("copy-{n}"));
     copy(&w.data_dir(of), &to);
     w.keep_data_in(n, &to);
-    let (status, told) = w.run_to_end(n);
-    assert_eq!(status.code(), Some(78), "{told}");
-    for words in [
+    let (status, printed) = w.run_to_end(n);
+    assert_eq!(status.code(), Some(78), "{printed}");
+    for expected in [
         &w.address(of),
         &w.address(n),
         "is a copy",
         "remove this data_dir",
         "node_name",
     ] {
-        assert!(told.contains(words), "{words:?} is missing: {told}");
+        assert!(
+            printed.contains(expected),
+            "{expected:?} is missing: {printed}"
+        );
     }
 }
 
@@ -72,9 +75,9 @@ fn a_server_whose_original_is_dead_moves_and_keeps_what_comes_back_out() {
         (is_there && servers.len() == 3).then_some(())
     });
     // Now the former one is the copy.
-    let (status, told) = w.run_to_end(of);
-    assert_eq!(status.code(), Some(78), "{told}");
-    assert!(told.contains(&w.address(7)), "{told}");
+    let (status, printed) = w.run_to_end(of);
+    assert_eq!(status.code(), Some(78), "{printed}");
+    assert!(printed.contains(&w.address(7)), "{printed}");
     assert_eq!(w.at(7).kv_get("color", "").as_deref(), Some("red"));
 }
 

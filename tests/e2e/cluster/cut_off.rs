@@ -113,8 +113,8 @@ fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
         (reply.status == 200).then_some(())
     });
     let woken = world.now();
-    let news = waiting.join().unwrap().unwrap();
-    assert_eq!((news.status, news.text().as_str()), (200, what));
+    let update = waiting.join().unwrap().unwrap();
+    assert_eq!((update.status, update.text().as_str()), (200, what));
     let woken = world.now().saturating_sub(woken);
     println!(
         "{what}: read after {read:?}, written after {written:?} more, seen after {woken:?} more"
@@ -143,11 +143,11 @@ fn first(world: &World, n: usize, probe: impl Fn(&Api) -> Option<()>) -> Duratio
 fn lead_the_agent(world: &World) -> usize {
     world.until("the agent's server to lead", || {
         let about = world.at(AGENT).get("/v1/agent/self").ok()?.json();
-        let asked = about["Stats"]["consul"]["current_server"]
+        let request = about["Stats"]["consul"]["current_server"]
             .as_str()?
             .to_owned();
-        let is_asked = |s: &usize| format!("{}:8300", world.address(*s)) == asked;
-        let server = SERVERS.into_iter().find(is_asked)?;
+        let is_current = |s: &usize| format!("{}:8300", world.address(*s)) == request;
+        let server = SERVERS.into_iter().find(is_current)?;
         let leader = world.confirmed_leader(&SERVERS);
         if leader == server {
             return Some(server);

@@ -56,7 +56,7 @@ fn lock_delays_and_ttls_last_over_a_leader_that_was_restarted() {
 }
 
 #[test]
-fn a_join_token_is_good_for_its_time_whoever_leads() {
+fn a_join_token_lasts_for_its_time_under_every_leader() {
     let ttl = Duration::from_secs(10);
     let mut w = World::servers(3)
         .with(format!("-hcl={NO_COORDINATES}"))

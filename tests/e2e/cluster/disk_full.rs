@@ -29,10 +29,10 @@ fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
         (reply.status != 200).then_some(reply)
     });
     assert_eq!(refused.status, 500);
-    for words in ["disk nearly full", "reads go on", dir.to_str().unwrap()] {
+    for expected in ["disk nearly full", "reads go on", dir.to_str().unwrap()] {
         assert!(
-            refused.text().contains(words),
-            "{words:?} is missing: {}",
+            refused.text().contains(expected),
+            "{expected:?} is missing: {}",
             refused.text()
         );
     }
@@ -200,6 +200,6 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     if output.status.success() {
         Ok(())
     } else {
-        Err(weft_harness::said(&output))
+        Err(weft_harness::output_text(&output))
     }
 }

@@ -1,23 +1,23 @@
 //! User events: fired at one server, heard by all it is for, once.
 
 use serde_json::Value;
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 /// The payloads of the events of this name that server `n` heard, as base64.
-fn heard(w: &World, n: usize, name: &str) -> Vec<Value> {
+fn received_events(w: &World, n: usize, name: &str) -> Vec<Value> {
     let path = format!("/v1/event/list?name={name}");
     let listed = w.at(n).get(&path).unwrap().ok().json();
     listed.as_array().unwrap().clone()
 }
 
-fn until_heard(w: &World, n: usize, name: &str, count: usize) -> Vec<Value> {
+fn until_received(w: &World, n: usize, name: &str, count: usize) -> Vec<Value> {
     w.until(&format!("s{n} to hear {count} {name}"), || {
-        Some(heard(w, n, name)).filter(|events| events.len() == count)
+        Some(received_events(w, n, name)).filter(|events| events.len() == count)
     })
 }
 
 #[test]
-fn an_event_fired_at_one_server_is_heard_by_all_it_is_for() {
+fn an_event_fired_at_one_server_reaches_all_selected_nodes() {
     let w = World::servers(3).start();
     w.at(2)
         .put(
@@ -35,13 +35,13 @@ fn an_event_fired_at_one_server_is_heard_by_all_it_is_for() {
         std::thread::spawn(move || at.get("/v1/event/list?index=1&wait=80s").unwrap().ok())
     };
     let fired = w.cli(1, &["event", "-name=deploy", "1.4.2"]);
-    assert!(fired.status.success(), "{}", said(&fired));
-    let id = said(&fired);
+    assert!(fired.status.success(), "{}", output_text(&fired));
+    let id = output_text(&fired);
     let id = id.trim().strip_prefix("Event ID: ").unwrap().to_owned();
     let woken = waiting.join().unwrap();
     assert_eq!(woken.json()[0]["ID"], id.as_str());
     for n in w.names() {
-        let events = until_heard(&w, n, "deploy", 1);
+        let events = until_received(&w, n, "deploy", 1);
         assert_eq!(events[0]["ID"], id.as_str());
         assert_eq!(events[0]["Payload"], "MS40LjI=");
         assert!(events[0]["LTime"].as_u64() > Some(0));
@@ -55,19 +55,25 @@ fn an_event_fired_at_one_server_is_heard_by_all_it_is_for() {
     fire("/v1/event/fire/by-other-tag?service=web&tag=green");
     fire("/v1/event/fire/last");
     for n in w.names() {
-        until_heard(&w, n, "last", 1);
+        until_received(&w, n, "last", 1);
     }
-    let who = |name: &str| -> Vec<usize> {
-        let hears = |n: &usize| !heard(&w, *n, name).is_empty();
+    let identity = |name: &str| -> Vec<usize> {
+        let hears = |n: &usize| !received_events(&w, *n, name).is_empty();
         w.names().into_iter().filter(hears).collect()
     };
-    w.until("s3 to hear it", || (who("by-node") == [1, 3]).then_some(()));
-    w.until("s2 to hear it", || (who("by-service") == [2]).then_some(()));
-    w.until("s2 to hear it", || (who("by-tag") == [2]).then_some(()));
-    assert!(who("by-other-tag").is_empty());
+    w.until("s3 to hear it", || {
+        (identity("by-node") == [1, 3]).then_some(())
+    });
+    w.until("s2 to hear it", || {
+        (identity("by-service") == [2]).then_some(())
+    });
+    w.until("s2 to hear it", || {
+        (identity("by-tag") == [2]).then_some(())
+    });
+    assert!(identity("by-other-tag").is_empty());
 
     // Heard once, although every exchange of full states tells of it again.
-    assert_eq!(heard(&w, 2, "deploy").len(), 1);
+    assert_eq!(received_events(&w, 2, "deploy").len(), 1);
     let metrics = w
         .at(2)
         .get("/v1/agent/metrics?format=prometheus")
@@ -81,11 +87,11 @@ fn an_event_fired_at_one_server_is_heard_by_all_it_is_for() {
 }
 
 #[test]
-fn a_server_that_joins_later_hears_only_what_comes_later() {
+fn a_server_that_joins_later_gets_only_later_events() {
     let mut w = World::servers(3).start();
     w.at(1).put("/v1/event/fire/before", "").unwrap().ok();
     for n in w.names() {
-        until_heard(&w, n, "before", 1);
+        until_received(&w, n, "before", 1);
     }
     w.add(4);
     w.restart(4);
@@ -95,9 +101,9 @@ fn a_server_that_joins_later_hears_only_what_comes_later() {
     });
     w.at(4).put("/v1/event/fire/after", "").unwrap().ok();
     for n in w.names() {
-        until_heard(&w, n, "after", 1);
+        until_received(&w, n, "after", 1);
     }
-    assert!(heard(&w, 4, "before").is_empty());
+    assert!(received_events(&w, 4, "before").is_empty());
 }
 
 #[test]
@@ -117,7 +123,7 @@ fn an_event_that_cannot_be_carried_is_refused_with_the_reason() {
         large.header("x-weft-reason").unwrap(),
         "gossip.event_too_large"
     );
-    assert!(heard(&w, 1, "large").is_empty());
+    assert!(received_events(&w, 1, "large").is_empty());
     for (arguments, word) in [
         (&["event"][..], "name must be specified"),
         (
@@ -128,6 +134,10 @@ fn an_event_that_cannot_be_carried_is_refused_with_the_reason() {
     ] {
         let refused = w.cli(1, arguments);
         assert!(!refused.status.success());
-        assert!(said(&refused).contains(word), "{}", said(&refused));
+        assert!(
+            output_text(&refused).contains(word),
+            "{}",
+            output_text(&refused)
+        );
     }
 }

@@ -8,7 +8,7 @@ use weft_harness::machines::{Network, in_own_network};
 use weft_harness::mesh::{Application, problems};
 use weft_harness::process::output_of;
 use weft_harness::wait::until;
-use weft_harness::{Api, World, dns, said};
+use weft_harness::{Api, World, dns, output_text};
 
 /// Fields that follow the address of the agent, its own re-registration, the time at which it renews something, or the
 /// stored form of a config entry.
@@ -101,7 +101,7 @@ fn snapshots_restore_whole() {
         let w = World::plain(1).with(format!("-node-id={id}")).start();
         let archive = format.join("snapshot.tgz");
         let restored = w.cli(1, &["snapshot", "restore", archive.to_str().unwrap()]);
-        assert!(restored.status.success(), "{}", said(&restored));
+        assert!(restored.status.success(), "{}", output_text(&restored));
         // The agent's own services came from its data directory, and the CA has a new root beside the restored one.
         let elsewhere = ["/v1/agent/", "/service/web", "/v1/connect/"];
         let replicated: Vec<_> = before
@@ -170,6 +170,6 @@ fn open_production_cluster(format: &str) {
     app.kv_put("app/color", "blue");
     let snapshot = folder.join("snapshot.tgz");
     let restored = home.cli(11, &["snapshot", "restore", snapshot.to_str().unwrap()]);
-    assert!(restored.status.success(), "{}", said(&restored));
+    assert!(restored.status.success(), "{}", output_text(&restored));
     assert_eq!(app.kv_get("app/color", "").as_deref(), Some("red"));
 }

@@ -2,15 +2,15 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 const OLD: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const NEW: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 
 fn keyring(w: &World, n: usize, argument: &str) -> String {
     let done = w.cli(n, &["keyring", argument]);
-    assert!(done.status.success(), "{argument}: {}", said(&done));
-    said(&done)
+    assert!(done.status.success(), "{argument}: {}", output_text(&done));
+    output_text(&done)
 }
 
 fn alive(w: &World, n: usize) -> usize {
@@ -27,7 +27,7 @@ fn keys_are_rotated_under_traffic() {
 
     let early = w.cli(2, &["keyring", &format!("-use={NEW}")]);
     assert!(!early.status.success());
-    let text = said(&early);
+    let text = output_text(&early);
     assert!(
         text.contains("3/3 nodes reported failure") && text.contains("s2: "),
         "{text}"
@@ -70,7 +70,7 @@ fn keys_are_rotated_under_traffic() {
 }
 
 #[test]
-fn members_say_why() {
+fn members_show_the_reason_of_their_status() {
     let mut w = World::servers(3).start();
     let gone = w.follower();
     let through = w.leader();
@@ -101,11 +101,15 @@ fn members_say_why() {
     });
     // Who found it dead is still told.
     let shown = w.cli(through, &["members", "-why"]);
-    assert!(said(&shown).contains("by s"), "{}", said(&shown));
+    assert!(
+        output_text(&shown).contains("by s"),
+        "{}",
+        output_text(&shown)
+    );
 }
 
 #[test]
-fn of_two_nodes_with_one_name_the_late_one_ends_and_says_why() {
+fn of_two_nodes_with_one_name_the_later_one_exits_with_the_reason() {
     let mut w = World::plain(3).start();
     w.add_client(11);
     w.argument(11, "-node=s2");

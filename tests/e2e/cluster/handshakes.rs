@@ -18,14 +18,14 @@ use weft_proto::clock::{Clock as _, SystemClock};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Valid from five minutes ago until `life` from now, by a clock that is ahead by `ahead`, or behind.
-fn dated(params: &mut CertificateParams, life: Duration, ahead: i32) {
+/// Valid from five minutes ago until `lifetime` from now, by a clock that is ahead by `ahead`, or behind.
+fn dated(params: &mut CertificateParams, lifetime: Duration, ahead: i32) {
     let now = Duration::from_millis(SystemClock::new().wall().get());
     let off = MINUTE * ahead.unsigned_abs();
     let theirs = if ahead < 0 { now - off } else { now + off };
     let by_that_clock = rcgen::date_time_ymd(1970, 1, 1) + theirs;
     params.not_before = by_that_clock - MINUTE * 5;
-    params.not_after = by_that_clock + life;
+    params.not_after = by_that_clock + lifetime;
 }
 
 fn leaf(root: &Issuer<'_, KeyPair>, change: impl FnOnce(&mut CertificateParams)) -> Leaf {
@@ -50,7 +50,7 @@ fn uris(of: &[&str]) -> Vec<SanType> {
 }
 
 #[test]
-fn whoever_cannot_prove_who_it_is_is_turned_away_with_a_reason() {
+fn a_peer_without_a_valid_certificate_is_refused_with_a_reason() {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     dated(&mut params, MINUTE * 60 * 24 * 100, 0);
@@ -129,9 +129,9 @@ fn whoever_cannot_prove_who_it_is_is_turned_away_with_a_reason() {
     for reason in reasons.chain(["tls.not_tls"]) {
         w.until(&format!("{reason} in the status"), || {
             let proxies = at.get("/v1/agent/connect/proxies").ok()?.json();
-            let told = proxies[0]["TurnedAway"].as_array()?.clone();
-            let told = told.iter().any(|row| row["Reason"] == reason);
-            told.then_some(())
+            let printed = proxies[0]["TurnedAway"].as_array()?.clone();
+            let printed = printed.iter().any(|row| row["Reason"] == reason);
+            printed.then_some(())
         });
         let metrics = at
             .get("/v1/agent/metrics?format=prometheus")

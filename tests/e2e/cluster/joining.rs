@@ -133,8 +133,8 @@ fn a_machine_with_a_token_joins_by_one_command_and_stays_without_it() {
     // The token is worth nothing on another machine, be it under the same name.
     let mut thief = Machine::new(&mut w, 5, "thief");
     let stolen = thief.token_file(&text(&made, "Token"));
-    let said = thief.refused(&w, &[&stolen]);
-    assert!(said.contains("used already"), "{said}");
+    let printed = thief.refused(&w, &[&stolen]);
+    assert!(printed.contains("used already"), "{printed}");
     assert!(!thief.identity().join("agent.pem").exists());
 }
 
@@ -144,19 +144,22 @@ fn tokens_of_no_use_are_refused_with_the_reason() {
     let mut db = Machine::new(&mut w, 4, "db-1");
     let open = token(&w, "db-1", "10m");
     let open = db.token_file(&text(&open, "Token"));
-    let said = db.refused(&w, &[&open, "-node=db-2"]);
-    assert!(said.contains("\"db-1\"") && said.contains("db-2"), "{said}");
-    let said = db.refused(&w, &["-join-token=weft-join-1.AAAA"]);
-    assert!(said.contains("not a join token"), "{said}");
+    let printed = db.refused(&w, &[&open, "-node=db-2"]);
+    assert!(
+        printed.contains("\"db-1\"") && printed.contains("db-2"),
+        "{printed}"
+    );
+    let printed = db.refused(&w, &["-join-token=weft-join-1.AAAA"]);
+    assert!(printed.contains("not a join token"), "{printed}");
     let revoked = token(&w, "db-1", "10m");
     let path = format!("/v1/operator/join-token/{}", text(&revoked, "ID"));
     w.at(1).delete(&path).unwrap().ok();
-    let said = db.refused(&w, &[&format!("-join-token={}", text(&revoked, "Token"))]);
-    assert!(said.contains("join_token.unknown"), "{said}");
+    let printed = db.refused(&w, &[&format!("-join-token={}", text(&revoked, "Token"))]);
+    assert!(printed.contains("join_token.unknown"), "{printed}");
     let short = token(&w, "db-1", "1s");
     std::thread::sleep(Duration::from_millis(1_500));
-    let said = db.refused(&w, &[&format!("-join-token={}", text(&short, "Token"))]);
-    assert!(said.contains("has expired"), "{said}");
+    let printed = db.refused(&w, &[&format!("-join-token={}", text(&short, "Token"))]);
+    assert!(printed.contains("has expired"), "{printed}");
     // What was refused has cost the good token nothing.
     db.start(&[&open]);
     passing(&w, "db-1");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use weft_harness::fake::FakeAgent;
-use weft_harness::{World, said, weft};
+use weft_harness::{World, output_text, weft};
 
 /// `weft lock …` at server 1, in the world's directory.
 fn lock(w: &World, arguments: &[&str]) -> Child {
@@ -56,11 +56,11 @@ fn one_at_a_time_and_nothing_is_left_behind() {
     let mut holder = lock(&w, &["job", first]);
     wait_for(&w, "order", "in");
     let refused = w.cli(1, &["lock", "-try=1s", "job", "echo never >>order"]);
-    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{}", output_text(&refused));
     assert!(
-        said(&refused).contains("Lock acquisition failed"),
+        output_text(&refused).contains("Lock acquisition failed"),
         "{}",
-        said(&refused)
+        output_text(&refused)
     );
     let mut second = lock(&w, &["job", "echo second $CONSUL_LOCK_HELD >>order"]);
     std::fs::write(w.path("go"), "").unwrap();
@@ -77,7 +77,7 @@ fn one_at_a_time_and_nothing_is_left_behind() {
     // Somebody else's key is not taken for a lock.
     w.at(1).kv_put("taken/.lock", "mine");
     let taken = w.cli(1, &["lock", "taken", "true"]);
-    assert_eq!(taken.status.code(), Some(6), "{}", said(&taken));
+    assert_eq!(taken.status.code(), Some(6), "{}", output_text(&taken));
 }
 
 #[test]
@@ -91,14 +91,14 @@ fn a_semaphore_has_as_many_places_as_it_was_made_with() {
     wait_for(&w, "in", "a");
     wait_for(&w, "in", "b");
     let third = w.cli(1, &["lock", "-n=2", "-try=1s", "pool", "true"]);
-    assert_eq!(third.status.code(), Some(1), "{}", said(&third));
+    assert_eq!(third.status.code(), Some(1), "{}", output_text(&third));
     assert_eq!(
         keys(&w, "pool").len(),
         3,
         "the document and two contenders: the third left nothing"
     );
     let other = w.cli(1, &["lock", "-n=3", "-try=1s", "pool", "true"]);
-    assert_eq!(other.status.code(), Some(6), "{}", said(&other));
+    assert_eq!(other.status.code(), Some(6), "{}", output_text(&other));
     std::fs::write(w.path("go"), "").unwrap();
     assert_eq!(end(&w, &mut a), (0, String::new()));
     assert_eq!(end(&w, &mut b), (0, String::new()));
@@ -106,7 +106,7 @@ fn a_semaphore_has_as_many_places_as_it_was_made_with() {
 }
 
 #[test]
-fn a_child_hears_signals_and_ends_when_the_lock_is_lost() {
+fn a_child_gets_signals_and_ends_when_the_lock_is_lost() {
     let w = World::plain(1).start();
     let child = "trap 'echo hup >>seen' HUP; trap 'echo term >>seen; exit 7' TERM; echo up >>seen; \
                  while :; do sleep 0.05; done";
@@ -158,7 +158,7 @@ fn a_child_hears_signals_and_ends_when_the_lock_is_lost() {
 }
 
 #[test]
-fn a_child_gets_our_input_and_its_words_as_they_are() {
+fn a_child_gets_our_input_and_its_arguments_unchanged() {
     let w = World::plain(1).start();
     let mut child = Command::new(weft())
         .args([
@@ -184,7 +184,7 @@ fn a_child_gets_our_input_and_its_words_as_they_are() {
         "input\na b -n\n"
     );
     let missing = w.cli(1, &["lock", "-shell=false", "job", "/does/not/exist"]);
-    assert_eq!(missing.status.code(), Some(1), "{}", said(&missing));
+    assert_eq!(missing.status.code(), Some(1), "{}", output_text(&missing));
     let failed = w.cli(1, &["lock", "job", "exit 3"]);
     assert_eq!(
         failed.status.code(),
@@ -210,18 +210,18 @@ fn a_lock_is_lost_when_its_session_cannot_be_renewed() {
 /// An agent with whom a lock is won. It renews its session, and answers nothing that comes later.
 fn silent_once_held() -> FakeAgent {
     let held = AtomicBool::new(false);
-    FakeAgent::start(move |asked| {
-        let said = |value: Value| Some((200, value.to_string()));
+    FakeAgent::start(move |request| {
+        let printed = |value: Value| Some((200, value.to_string()));
         let pair =
             json!([{"Session": "me", "Flags": 3_304_740_253_564_472_344_u64, "ModifyIndex": 5}]);
-        match asked.split_once("/v1/").unwrap().1 {
-            "session/create" => said(json!({"ID": "me"})),
-            "session/renew/me" => said(json!([])),
+        match request.split_once("/v1/").unwrap().1 {
+            "session/create" => printed(json!({"ID": "me"})),
+            "session/renew/me" => printed(json!([])),
             acquire if acquire.starts_with("kv/job/.lock?acquire=") => {
                 held.store(true, Ordering::Relaxed);
-                said(json!(true))
+                printed(json!(true))
             }
-            "kv/job/.lock?consistent" if held.load(Ordering::Relaxed) => said(pair),
+            "kv/job/.lock?consistent" if held.load(Ordering::Relaxed) => printed(pair),
             "kv/job/.lock?consistent" => Some((404, String::new())),
             _ => None,
         }
@@ -248,9 +248,13 @@ fn a_lock_is_lost_when_its_watch_is_not_answered() {
     let (code, stderr) = end(&w, &mut holder);
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("Lock lost"), "{stderr}");
-    assert!(agent.asked("PUT /v1/session/renew/") > 0);
+    assert!(agent.requests("PUT /v1/session/renew/") > 0);
     for farewell in ["kv/job/.lock?release=", "session/destroy/"] {
-        assert_eq!(agent.asked(&format!("PUT /v1/{farewell}")), 1, "{farewell}");
+        assert_eq!(
+            agent.requests(&format!("PUT /v1/{farewell}")),
+            1,
+            "{farewell}"
+        );
     }
 }
 
@@ -270,7 +274,7 @@ fn an_agent_that_hangs_does_not_hold_up_the_end() {
 }
 
 #[test]
-fn a_child_at_our_terminal_hears_each_ctrl_c_once() {
+fn a_child_at_our_terminal_gets_each_ctrl_c_once() {
     let w = World::plain(1).start();
     let child = "trap \"echo int >>seen\" INT; echo up >>seen; while [ ! -e go ]; do :; done";
     let address = format!("{}:8500", w.address(1));
@@ -287,17 +291,17 @@ fn a_child_at_our_terminal_hears_each_ctrl_c_once() {
         .spawn()
         .unwrap();
     wait_for(&w, "seen", "up");
-    let heard = || {
+    let received = || {
         let seen = std::fs::read_to_string(w.path("seen")).unwrap();
         seen.matches("int").count()
     };
     let keys = terminal.stdin.as_mut().unwrap();
     for nth in 1..=5 {
         keys.write_all(b"\x03").unwrap();
-        w.until("the signal", || (heard() >= nth).then_some(()));
+        w.until("the signal", || (received() >= nth).then_some(()));
         // Time for another one, which must not come.
         std::thread::sleep(Duration::from_millis(300));
-        assert_eq!(heard(), nth);
+        assert_eq!(received(), nth);
     }
     std::fs::write(w.path("go"), "").unwrap();
     let status = w.until("the end", || terminal.try_wait().unwrap());

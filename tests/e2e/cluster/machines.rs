@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use weft_harness::dns::{self, A};
 use weft_harness::machines::{Machine, Network, in_own_network};
-use weft_harness::{Api, World, said, times};
+use weft_harness::{Api, World, output_text, times};
 
 const SERVERS: [usize; 3] = [1, 2, 3];
 const AGENTS: [usize; 5] = [11, 12, 13, 14, 15];
 const CACHED: &str = "/v1/health/service/web?cached";
 
 #[test]
-fn a_pool_of_machines_lives_through_it_all() {
+fn a_pool_of_machines_survives_all_faults() {
     in_own_network(fail_and_return);
 }
 
@@ -123,7 +123,7 @@ impl Pool {
 
     fn keys_are_changed_under_traffic(&mut self, writer: &Writer) {
         let old = self.files().gossip_key();
-        let new = said(&self.cli(1, &["keygen"])).trim().to_owned();
+        let new = output_text(&self.cli(1, &["keygen"])).trim().to_owned();
         for step in [
             format!("-install={new}"),
             format!("-use={new}"),
@@ -136,7 +136,7 @@ impl Pool {
             writer.goes_on(self, 5);
             self.wait_all_alive();
         }
-        let listed = said(&self.cli(13, &["keyring", "-list"]));
+        let listed = output_text(&self.cli(13, &["keyring", "-list"]));
         assert!(listed.contains(&format!("{new} [8/8]")), "{listed}");
         assert!(!listed.contains(&old), "{listed}");
         // A server that joins later needs the new key.
@@ -417,27 +417,27 @@ impl Reader {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
-            let (mut asked, mut wrong) = (0, Vec::new());
+            let (mut request_count, mut wrong) = (0, Vec::new());
             while !stopped.load(Ordering::SeqCst) {
                 let answer = found(machine, &api);
-                asked += 1;
+                request_count += 1;
                 if answer != (2, 2) {
-                    wrong.push(format!("{name}: {answer:?} in round {asked}"));
+                    wrong.push(format!("{name}: {answer:?} in round {request_count}"));
                 }
                 std::thread::sleep(Duration::from_millis(10));
             }
-            (asked, wrong)
+            (request_count, wrong)
         });
         Self { stop, thread }
     }
 
     fn finish(self) {
         self.stop.store(true, Ordering::SeqCst);
-        let (asked, wrong) = self.thread.join().unwrap();
+        let (request_count, wrong) = self.thread.join().unwrap();
         assert!(
-            wrong.is_empty() && asked > 0,
-            "of {asked} rounds: {wrong:?}"
+            wrong.is_empty() && request_count > 0,
+            "of {request_count} rounds: {wrong:?}"
         );
-        println!("{asked} rounds of DNS and cached reads without servers, all answered");
+        println!("{request_count} rounds of DNS and cached reads without servers, all answered");
     }
 }

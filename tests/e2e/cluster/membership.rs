@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 #[test]
 fn a_follower_that_leaves_is_no_longer_counted() {
@@ -10,7 +10,7 @@ fn a_follower_that_leaves_is_no_longer_counted() {
     w.at(1).kv_put("color", "red");
     let gone = w.follower();
     let left = w.cli(gone, &["leave"]);
-    assert!(left.status.success(), "{}", said(&left));
+    assert!(left.status.success(), "{}", output_text(&left));
     assert!(w.wait_exit(gone).success());
     w.until("two voters", || (voters(&w).len() == 2).then_some(()));
     assert!(!voters(&w).contains_key(&format!("s{gone}")));
@@ -68,7 +68,7 @@ fn a_read_replica_serves_clients_and_never_votes() {
         voters(&w).contains_key("s5").then_some(())
     });
     assert!(!voters(&w).contains_key("s4"));
-    let listed = said(&w.cli(4, &["operator", "raft", "list-peers"]));
+    let listed = output_text(&w.cli(4, &["operator", "raft", "list-peers"]));
     let replica = listed.lines().find(|line| line.starts_with("s4 "));
     assert!(replica.unwrap().contains("false"), "{listed}");
 }
@@ -79,7 +79,7 @@ fn the_leader_may_leave_too() {
     w.at(1).kv_put("color", "red");
     let gone = w.leader();
     let left = w.cli(gone, &["leave"]);
-    assert!(left.status.success(), "{}", said(&left));
+    assert!(left.status.success(), "{}", output_text(&left));
     assert!(w.wait_exit(gone).success());
     w.settle();
     w.until("two voters", || (voters(&w).len() == 2).then_some(()));
@@ -98,7 +98,7 @@ fn leadership_goes_where_the_operator_wants_it() {
             1,
             &["operator", "raft", "transfer-leader", &format!("-id={id}")],
         );
-        assert!(moved.status.success(), "{}", said(&moved));
+        assert!(moved.status.success(), "{}", output_text(&moved));
         w.until("the chosen one to lead", || {
             (w.leader() == to).then_some(())
         });
@@ -119,7 +119,7 @@ fn a_dead_server_can_be_removed_and_replaced() {
         through,
         &["operator", "raft", "remove-peer", &format!("-id={id}")],
     );
-    assert!(removed.status.success(), "{}", said(&removed));
+    assert!(removed.status.success(), "{}", output_text(&removed));
     assert_eq!(voters(&w).len(), 2);
     let again = w
         .at(through)
@@ -200,7 +200,7 @@ fn voters(w: &World) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_second_server_of_the_same_name_evicts_nobody() {
+fn a_second_server_of_the_same_name_evicts_no_other() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let before = voters(&w);
@@ -217,7 +217,7 @@ fn a_second_server_of_the_same_name_evicts_nobody() {
 }
 
 #[test]
-fn autopilot_says_how_well_the_servers_are() {
+fn autopilot_reports_the_health_of_the_servers() {
     let mut w = World::servers(3).start();
     let health = |w: &World| {
         let reply = w.at(w.leader()).get("/v1/operator/autopilot/health").ok()?;

@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 use serde_json::Value;
-use weft_harness::{World, said, weft};
+use weft_harness::{World, output_text, weft};
 
 /// `weft recover` on the files of server `n`.
 fn recover(w: &World, n: usize, arguments: &[&str]) -> Output {
@@ -18,15 +18,15 @@ fn recover(w: &World, n: usize, arguments: &[&str]) -> Output {
 }
 
 fn report(output: &Output) -> Value {
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(output)))
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", output_text(output)))
 }
 
 #[track_caller]
 fn refused(output: &Output, reason: &str) -> String {
-    assert!(!output.status.success(), "{}", said(output));
-    let told = said(output);
-    assert!(told.contains(reason), "{told}");
-    told
+    assert!(!output.status.success(), "{}", output_text(output));
+    let printed = output_text(output);
+    assert!(printed.contains(reason), "{printed}");
+    printed
 }
 
 /// Name and vote of each member of Raft, as server `n` sees it.
@@ -76,8 +76,11 @@ fn two_of_three_are_lost_and_nothing_acknowledged_is() {
         w.at(1 + n % 3).kv_put(&format!("k{n}"), n.to_string());
     }
     let before = index_of(&w, 1, "k49");
-    let told = refused(&recover(&w, 1, &[]), "recover.running");
-    assert!(told.contains("in use by another weft process"), "{told}");
+    let printed = refused(&recover(&w, 1, &[]), "recover.running");
+    assert!(
+        printed.contains("in use by another weft process"),
+        "{printed}"
+    );
 
     // One server down is no reason: the two others are a quorum.
     w.kill(1);
@@ -94,7 +97,7 @@ fn two_of_three_are_lost_and_nothing_acknowledged_is() {
         std::fs::rename(w.data_dir(n), w.path(&format!("lost-s{n}"))).unwrap();
     }
     let dry = recover(&w, 1, &["-o", "json"]);
-    assert!(dry.status.success(), "{}", said(&dry));
+    assert!(dry.status.success(), "{}", output_text(&dry));
     let dry = report(&dry);
     assert_eq!(
         (&dry["node"], &dry["recovered"], &dry["holds"]["keys"]),
@@ -113,14 +116,18 @@ fn two_of_three_are_lost_and_nothing_acknowledged_is() {
     );
     let again = report(&recover(&w, 1, &["-o", "json", "-dry-run"]));
     assert_eq!(again, dry, "a dry run changes nothing");
-    let shown = said(&recover(&w, 1, &[]));
-    for words in ["50 keys", "Nothing was changed", "s2", "s3", "this server"] {
-        assert!(shown.contains(words), "{words:?} is missing: {shown}");
+    let shown = output_text(&recover(&w, 1, &[]));
+    for expected in ["50 keys", "Nothing was changed", "s2", "s3", "this server"] {
+        assert!(shown.contains(expected), "{expected:?} is missing: {shown}");
     }
 
     let done = recover(&w, 1, &["-yes"]);
-    assert!(done.status.success(), "{}", said(&done));
-    assert!(said(&done).contains("Recovered: s1"), "{}", said(&done));
+    assert!(done.status.success(), "{}", output_text(&done));
+    assert!(
+        output_text(&done).contains("Recovered: s1"),
+        "{}",
+        output_text(&done)
+    );
     refused(&recover(&w, 1, &["-yes"]), "recover.alone");
     w.restart(1);
     for n in 0..50 {
@@ -159,9 +166,9 @@ fn a_lost_server_that_comes_back_with_its_old_data_is_kept_out() {
     w.restart(1);
     w.at(1).kv_put("color", "blue");
     // One of the lost: alone it is no quorum, and the recovered cluster does not take it in.
-    let (status, told) = w.run_to_end(2);
-    assert_eq!(status.code(), Some(70), "{told}");
-    assert!(told.contains("recover.superseded"), "{told}");
+    let (status, printed) = w.run_to_end(2);
+    assert_eq!(status.code(), Some(70), "{printed}");
+    assert!(printed.contains("recover.superseded"), "{printed}");
     // Both, which would be a quorum of the old membership.
     w.launch(2);
     w.launch(3);
@@ -196,8 +203,8 @@ fn a_mistaken_recovery_does_not_end_a_quorum_that_works() {
     for n in [2, 3] {
         w.until("the recovery to be heard of", || {
             let log = w.log(n);
-            let told = log.contains("recover.superseded") && log.contains("working quorum");
-            told.then_some(())
+            let printed = log.contains("recover.superseded") && log.contains("working quorum");
+            printed.then_some(())
         });
     }
     w.at(2).kv_put("color", "green");
@@ -230,13 +237,13 @@ fn of_several_survivors_the_one_with_the_newest_log_goes_on() {
         std::fs::write(file(n), recover(&w, n, &["-o", "json"]).stdout).unwrap();
     }
     let compare = |n: usize| format!("-compare={}", file(n).display());
-    let told = refused(
+    let printed = refused(
         &recover(&w, behind, &[&compare(leader), "-yes"]),
         "recover.not_newest",
     );
-    assert!(told.contains(&format!("s{leader}")), "{told}");
+    assert!(printed.contains(&format!("s{leader}")), "{printed}");
     let done = recover(&w, leader, &[&compare(behind), "-yes"]);
-    assert!(done.status.success(), "{}", said(&done));
+    assert!(done.status.success(), "{}", output_text(&done));
     w.restart(leader);
     assert_eq!(w.at(leader).kv_get("color", "").as_deref(), Some("blue"));
 }
@@ -261,10 +268,10 @@ fn consuls_peers_file_is_taken_up() {
     let folders: Vec<_> = (1..=2).map(|n| w.data_dir(n).join("raft")).collect();
     let file = |n: usize| folders[n - 1].join("peers.json");
     std::fs::write(file(1), "[\"10.9.9.9:8300\"]").unwrap();
-    let (status, told) = w.run_to_end(1);
+    let (status, printed) = w.run_to_end(1);
     assert!(
-        !status.success() && told.contains("recover.peers_file"),
-        "{told}"
+        !status.success() && printed.contains("recover.peers_file"),
+        "{printed}"
     );
     assert!(file(1).exists(), "a file that is refused stays");
 

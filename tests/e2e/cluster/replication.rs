@@ -7,9 +7,9 @@ fn three_servers_form_a_cluster_and_each_answers() {
     let w = World::servers(3).start();
     let leader = w.leader();
     for n in w.names() {
-        let told = w.at(n).get("/v1/status/leader").unwrap().ok().json();
+        let printed = w.at(n).get("/v1/status/leader").unwrap().ok().json();
         assert_eq!(
-            told,
+            printed,
             format!("{}:8300", w.address(leader)),
             "s{n} names the leader"
         );
@@ -100,7 +100,7 @@ fn every_server_takes_writes_and_sees_them_at_once() {
 }
 
 #[test]
-fn stale_reads_say_how_old_they_are() {
+fn stale_reads_report_their_age() {
     let w = World::servers(3).start();
     w.at(w.leader()).kv_put("color", "red");
     let follower = w.follower();
@@ -196,7 +196,7 @@ fn a_server_with_bootstrap_does_not_take_silence_for_an_answer() {
 }
 
 #[test]
-fn discovery_may_be_stale_and_keys_unchecked_when_that_is_said() {
+fn settings_allow_stale_discovery_and_unchecked_keys() {
     let w = World::servers(1)
         .with("-hcl=discovery_max_stale = \"10s\"")
         .with("-hcl=disable_kv_key_validation = true")

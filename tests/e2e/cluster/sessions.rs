@@ -7,7 +7,7 @@ use std::time::Duration;
 use weft_harness::{Api, World, times};
 
 #[test]
-fn a_session_nobody_renews_gives_its_lock_back_after_its_ttl_and_the_delay() {
+fn an_unrenewed_session_releases_its_lock_after_its_ttl_and_the_delay() {
     let (ttl, delay) = (Duration::from_secs(2), Duration::from_secs(3));
     let w = World::servers(3)
         .with("-hcl=session_ttl_min = \"1s\"")
@@ -142,7 +142,7 @@ fn a_dead_node_takes_its_sessions_along() {
 }
 
 #[test]
-fn a_session_made_after_an_agent_came_back_without_its_data_lives() {
+fn a_session_made_after_an_agent_came_back_without_its_data_stays_valid() {
     let mut w = World::servers(3).clients(1).start();
     let node_id = |w: &World| {
         let node = w.at(1).get("/v1/catalog/node/c11").unwrap().ok().json();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use weft_harness::{Api, World, acl, said, times};
+use weft_harness::{Api, World, acl, output_text, times};
 
 #[test]
 fn restoring_brings_back_what_was_saved() {
@@ -192,7 +192,11 @@ fn a_damaged_archive_is_refused_and_nothing_changes() {
         let bad = w.path("bad.snap");
         std::fs::write(&bad, &bytes).unwrap();
         let refused = w.cli(1, &["snapshot", "restore", bad.to_str().unwrap()]);
-        assert!(!refused.status.success(), "{what}: {}", said(&refused));
+        assert!(
+            !refused.status.success(),
+            "{what}: {}",
+            output_text(&refused)
+        );
     }
     restore(&w, 1, &file);
     assert_eq!(w.at(1).kv_get("color", "").as_deref(), Some("saved"));
@@ -251,7 +255,7 @@ fn an_archive_is_counted_by_kind_and_by_key() {
     let inspect = |more: &[&str]| {
         let arguments = [&["snapshot", "inspect", "-o", "json"], more, &[path]].concat();
         let output = w.cli(1, &arguments);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
         serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
     };
     let counts = |report: &serde_json::Value, list: &str| -> Vec<(String, u64)> {
@@ -288,7 +292,7 @@ fn an_archive_is_counted_by_kind_and_by_key() {
     assert_eq!(keys(&["-kvdepth=1"]), named(&[("app", 40), ("top", 1)]));
     assert_eq!(keys(&["-kvfilter=app/d"]), named(&[("app/db", 20)]));
     let alone = w.cli(1, &["snapshot", "inspect", "-kvdepth=1", path]);
-    assert_eq!(alone.status.code(), Some(2), "{}", said(&alone));
+    assert_eq!(alone.status.code(), Some(2), "{}", output_text(&alone));
 }
 
 #[test]
@@ -312,7 +316,7 @@ fn a_folder_keeps_the_youngest_archives_and_each_was_restored_once() {
     let mut seen = Vec::new();
     for _ in 0..3 {
         let saved = w.cli(1, &["snapshot", "save", "-verify", "-keep=2", folder_text]);
-        assert!(saved.status.success(), "{}", said(&saved));
+        assert!(saved.status.success(), "{}", output_text(&saved));
         seen.push(names().pop().unwrap());
     }
     assert_eq!(names(), seen[1..], "the two youngest stay");
@@ -332,14 +336,18 @@ fn a_folder_keeps_the_youngest_archives_and_each_was_restored_once() {
     assert_eq!(restored["restored"]["keys"], 1, "{restored}");
 
     let refused = w.cli(1, &["snapshot", "save", "-keep=2", mine.to_str().unwrap()]);
-    assert!(said(&refused).contains("is not one"), "{}", said(&refused));
+    assert!(
+        output_text(&refused).contains("is not one"),
+        "{}",
+        output_text(&refused)
+    );
 }
 
 fn save(w: &World, n: usize, file: &Path) {
     let saved = w.cli(n, &["snapshot", "save", file.to_str().unwrap()]);
-    assert!(saved.status.success(), "{}", said(&saved));
+    assert!(saved.status.success(), "{}", output_text(&saved));
     let inspected = w.cli(n, &["snapshot", "inspect", file.to_str().unwrap()]);
-    assert!(inspected.status.success(), "{}", said(&inspected));
+    assert!(inspected.status.success(), "{}", output_text(&inspected));
 }
 
 fn restore(w: &World, n: usize, file: &Path) {
@@ -353,7 +361,7 @@ fn restore(w: &World, n: usize, file: &Path) {
             file.to_str().unwrap(),
         ],
     );
-    assert!(restored.status.success(), "{}", said(&restored));
+    assert!(restored.status.success(), "{}", output_text(&restored));
 }
 
 /// Somebody who follows a key with blocking queries, as a Consul client does.

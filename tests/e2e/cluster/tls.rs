@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use weft_harness::profile::ClusterFiles;
-use weft_harness::{World, said, weft};
+use weft_harness::{World, output_text, weft};
 
 #[test]
 fn servers_with_the_keys_of_weft_init_form_a_cluster_and_answer_https() {
@@ -29,18 +29,18 @@ fn servers_with_the_keys_of_weft_init_form_a_cluster_and_answer_https() {
         "-client-key=dc1-cli-consul-0-key.pem",
         "color",
     ];
-    let told = ask(&with_all);
+    let printed = ask(&with_all);
     assert_eq!(
-        String::from_utf8_lossy(&told.stdout).trim(),
+        String::from_utf8_lossy(&printed.stdout).trim(),
         "red",
         "{}",
-        said(&told)
+        output_text(&printed)
     );
     let without_certificate = ask(&["kv", "get", "-ca-file=consul-agent-ca.pem", "color"]);
     assert!(
         !without_certificate.status.success(),
         "HTTPS asks for a certificate: {}",
-        said(&without_certificate)
+        output_text(&without_certificate)
     );
     let without_ca = ask(&[
         "kv",
@@ -52,12 +52,12 @@ fn servers_with_the_keys_of_weft_init_form_a_cluster_and_answer_https() {
     assert!(
         !without_ca.status.success(),
         "nobody trusts an unknown CA: {}",
-        said(&without_ca)
+        output_text(&without_ca)
     );
 }
 
 #[test]
-fn who_lacks_the_keys_stays_outside_and_is_told_why() {
+fn an_agent_without_the_keys_is_refused_with_the_reason() {
     let mut w = World::servers(3).start();
     w.at(1).kv_put("color", "red");
     let key = w.files().gossip_key();
@@ -73,7 +73,7 @@ fn who_lacks_the_keys_stays_outside_and_is_told_why() {
     let clear = format!("-hcl=encrypt = \"{key}\"");
     let strange_gossip = format!("-hcl=encrypt = \"{other_key}\"");
     let other_ca = format!("-config-dir={}", other.display());
-    for (what, arguments, words) in [
+    for (what, arguments, expected) in [
         ("no certificate", vec![clear], &["TLS", "tls"][..]),
         (
             "a certificate of another CA",
@@ -107,10 +107,10 @@ fn who_lacks_the_keys_stays_outside_and_is_told_why() {
                         || line.contains("[ERROR]")
                 })
                 .collect();
-            let told = reasons
+            let printed = reasons
                 .iter()
-                .find(|line| words.iter().any(|word| line.contains(word)))?;
-            println!("{what}: {told}");
+                .find(|line| expected.iter().any(|word| line.contains(word)))?;
+            println!("{what}: {printed}");
             Some(())
         });
         let servers = w.raft_servers(1);
@@ -147,7 +147,7 @@ fn an_agent_without_the_server_role_needs_a_certificate_of_any_kind() {
             file(ca, "consul-agent-ca.pem")
         )
     };
-    for (n, what, config, words) in [
+    for (n, what, config, expected) in [
         (11, "a certificate", tls(&keys, Some(&keys)), None),
         (12, "clear text", String::new(), Some("requires TLS")),
         (13, "no certificate", tls(&keys, None), Some("ertificate")),
@@ -174,9 +174,9 @@ fn an_agent_without_the_server_role_needs_a_certificate_of_any_kind() {
             (!reply.text().contains("No known Consul servers")).then_some(reply)
         });
         let text = answer.text();
-        match words {
+        match expected {
             None => assert_eq!(answer.status, 200, "{what}: {text}"),
-            Some(words) => {
+            Some(expected) => {
                 assert_eq!(answer.status, 500, "{what}: {text}");
                 assert_eq!(
                     answer.header("x-weft-reason").unwrap(),
@@ -184,9 +184,9 @@ fn an_agent_without_the_server_role_needs_a_certificate_of_any_kind() {
                     "{what}"
                 );
                 // How far a refusal gets before the connection is gone, chance decides.
-                let told = |by: &str| words.split('|').any(|word| by.contains(word));
-                assert!(told(&text), "{what}: {text}");
-                assert!(told(&w.log(n)), "{what}: {}", w.log(n));
+                let has_reason = |by: &str| expected.split('|').any(|word| by.contains(word));
+                assert!(has_reason(&text), "{what}: {text}");
+                assert!(has_reason(&w.log(n)), "{what}: {}", w.log(n));
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use weft_harness::dns::{self, A};
-use weft_harness::{Api, World, acl, said};
+use weft_harness::{Api, World, acl, output_text};
 
 /// Probes between datacenters are slow by default.
 const FAST: &str = "-hcl=gossip_wan { gossip_interval = \"50ms\" probe_interval = \"200ms\" probe_timeout = \"100ms\" suspicion_mult = 2 }";
@@ -57,7 +57,11 @@ fn any_agent_answers_for_the_other_datacenter() {
         (pool(&first.at(1)) == ["s1.dc1", "s1.dc2", "s2.dc2"]).then_some(())
     });
     let listed = first.cli(1, &["members", "-wan"]);
-    assert!(said(&listed).contains("s2.dc2 "), "{}", said(&listed));
+    assert!(
+        output_text(&listed).contains("s2.dc2 "),
+        "{}",
+        output_text(&listed)
+    );
     assert_eq!(pool(&first.at(11)), [""; 0], "a client agent is not in it");
 
     register(&second.at(1));
@@ -65,7 +69,7 @@ fn any_agent_answers_for_the_other_datacenter() {
     assert_eq!(second.at(2).kv_get("color", "").as_deref(), Some("red"));
     assert_eq!(first.at(1).kv_get("color", ""), None);
     let there = first.cli(11, &["kv", "get", "-datacenter=dc2", "color"]);
-    assert_eq!(said(&there).trim(), "red");
+    assert_eq!(output_text(&there).trim(), "red");
     for path in [
         "/v1/kv/color?",
         "/v1/catalog/nodes?",
@@ -100,7 +104,7 @@ fn any_agent_answers_for_the_other_datacenter() {
 
     let distance = first.until("coordinates of the other datacenter", || {
         let output = first.cli(1, &["rtt", "-wan", "s1.dc1", "s1.dc2"]);
-        output.status.success().then(|| said(&output))
+        output.status.success().then(|| output_text(&output))
     });
     assert!(distance.contains("(using WAN coordinates)"), "{distance}");
 }

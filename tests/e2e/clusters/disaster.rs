@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_harness::mesh::{Application, ask, proxy, register, register_gateway};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 const SERVERS: [usize; 3] = [1, 2, 3];
 const RECOVERY_MAX: Duration = Duration::from_secs(15);
@@ -123,7 +123,7 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
 
     let restored = w.cli(1, &["snapshot", "restore", &backup]);
     let begun = w.now();
-    assert_eq!(said(&restored), "Restored snapshot\n");
+    assert_eq!(output_text(&restored), "Restored snapshot\n");
 
     assert_eq!(root_of(&w.at(1)), root);
     // What needs the servers: a registration, a new leaf certificate, and news of the peer.
@@ -176,13 +176,13 @@ fn a_restore_without_the_recovery_key_is_refused_until_the_loss_is_accepted() {
     let own = root_of(&new.at(1));
     let refused = new.cli(1, &["snapshot", "restore", &backup]);
     assert!(
-        !refused.status.success() && said(&refused).contains("recovery_key_file"),
+        !refused.status.success() && output_text(&refused).contains("recovery_key_file"),
         "{}",
-        said(&refused)
+        output_text(&refused)
     );
     assert_eq!(root_of(&new.at(1)), own);
 
-    let restored = said(&new.cli(1, &["snapshot", "restore", "-without-keys", &backup]));
+    let restored = output_text(&new.cli(1, &["snapshot", "restore", "-without-keys", &backup]));
     assert!(
         restored.contains("a new root signs")
             && restored.contains("tokens of this cluster no longer work")
@@ -214,7 +214,7 @@ fn agents_find_servers_that_were_restored_at_other_addresses() {
     w.until("the agents to miss their server", || {
         [11, 12]
             .iter()
-            .all(|n| said(&w.cli(*n, &["members", "-status=failed"])).contains("failed"))
+            .all(|n| output_text(&w.cli(*n, &["members", "-status=failed"])).contains("failed"))
             .then_some(())
     });
     w.move_to(1, 7);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use weft_harness::dns::{self, A, SRV};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 /// Size of DNS responses that the tests accept.
 const EDNS: Option<u16> = Some(4_096);
@@ -21,7 +21,11 @@ fn register(agent: &Api, service: &str, port: u16) {
 #[track_caller]
 fn run(w: &World, n: usize, arguments: &[&str]) -> String {
     let output = w.cli(n, arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", said(&output));
+    assert!(
+        output.status.success(),
+        "{arguments:?}: {}",
+        output_text(&output)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -40,7 +44,7 @@ fn peer(east: &World, west: &World) {
     let token = format!("-peering-token={}", new_token(east, "west"));
     let established = west.until("the peering to be established", || {
         let output = west.cli(11, &["peering", "establish", "-name=east", &token]);
-        output.status.success().then(|| said(&output))
+        output.status.success().then(|| output_text(&output))
     });
     assert_eq!(
         established,
@@ -94,7 +98,8 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
             dns::udp(&at, &target, A, EDNS).answers.pop()
         });
         assert!(found.ends_with(&format!(" A {address}")), "{found}");
-        let explained = said(&west.cli(n, &["explain", "dns", "orders.service.east.peer.consul"]));
+        let explained =
+            output_text(&west.cli(n, &["explain", "dns", "orders.service.east.peer.consul"]));
         assert!(
             explained.contains(&format!("DNS returns {address}")),
             "{explained}"
@@ -130,7 +135,7 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
     assert_eq!(kept[0]["Service"]["Port"], 8080, "{kept}");
     // The diagnosis names the step that fails.
     let doctor = west.cli(1, &["peering", "doctor", "-name=east"]);
-    let findings = said(&doctor);
+    let findings = output_text(&doctor);
     assert_eq!(doctor.status.code(), Some(1), "{findings}");
     assert!(findings.contains("FAIL  "), "{findings}");
     assert!(findings.contains("0 of 128 MiB are used"), "{findings}");
@@ -186,7 +191,7 @@ fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
     let voided = new_token(&east, "west");
     let good = new_token(&east, "west");
     let own = new_token(&west, "north");
-    for (name, token, words) in [
+    for (name, token, expected) in [
         ("east", "nonsense!", "base64"),
         ("east", &good[..good.len() / 2], "token"),
         ("East_1", &good, "name"),
@@ -195,10 +200,13 @@ fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
     ] {
         let refused = establish(name, token);
         let text = refused.text();
-        assert!(refused.status >= 400, "{name} {words}: {text}");
-        assert!(text.contains(words), "{name} {words}: {text}");
+        assert!(refused.status >= 400, "{name} {expected}: {text}");
+        assert!(text.contains(expected), "{name} {expected}: {text}");
         let reason = refused.header("X-Weft-Reason").unwrap_or_default();
-        assert!(reason.starts_with("peering."), "{name} {words}: {reason}");
+        assert!(
+            reason.starts_with("peering."),
+            "{name} {expected}: {reason}"
+        );
     }
     establish("east", &good).ok();
     west.until("the peering to be active", || {

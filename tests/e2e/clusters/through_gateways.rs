@@ -9,7 +9,7 @@ use weft_harness::machines::{Network, in_own_network};
 use weft_harness::mesh::{Application, Call, ask, counted, proxy, register, register_gateway};
 use weft_harness::peer::{Leaf, Peer};
 use weft_harness::wait::until;
-use weft_harness::{World, dns, said};
+use weft_harness::{World, dns, output_text};
 
 /// The clusters, each with the first three octets of its own network. `orders` is a service of both.
 const CLUSTERS: [(&str, &str); 2] = [("east", "10.81.1"), ("west", "10.81.2")];
@@ -211,7 +211,7 @@ impl PeeredClusters {
         let explain = ["explain", "call", "shop", "internal", "-o", "json"];
         until("the missing export to be explained", || {
             let explained = self.west.cli(APPS, &explain);
-            let is_it = said(&explained).contains("proxy.not_imported");
+            let is_it = output_text(&explained).contains("proxy.not_imported");
             (explained.status.code() == Some(1) && is_it).then_some(())
         });
 
@@ -284,9 +284,11 @@ impl PeeredClusters {
 /// What the steps are made of.
 impl PeeredClusters {
     /// Waits until `who` answers `shop` at one of its upstreams.
-    fn answers(&self, upstream: &str, who: &str) {
-        until(&format!("{who} to answer"), || {
-            self.called(upstream).ok().filter(|answer| answer == who)
+    fn answers(&self, upstream: &str, identity: &str) {
+        until(&format!("{identity} to answer"), || {
+            self.called(upstream)
+                .ok()
+                .filter(|answer| answer == identity)
         });
     }
 
@@ -319,7 +321,7 @@ fn allow(cluster: &World, sources: Value) {
 fn succeeds(cluster: &World, n: usize, arguments: &[&str]) -> Option<String> {
     let output = cluster.cli(n, arguments);
     if !output.status.success() {
-        println!("{}: {}", arguments[1], said(&output).trim());
+        println!("{}: {}", arguments[1], output_text(&output).trim());
         return None;
     }
     Some(String::from_utf8(output.stdout).unwrap())

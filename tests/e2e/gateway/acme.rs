@@ -114,7 +114,11 @@ fn a_certificate_is_issued_and_renewed_while_requests_are_served() {
     assert_eq!(state(&at), ("issued".to_owned(), String::new()));
 
     let renewed = w.cli(11, &["acme", "renew", "shop"]);
-    assert!(renewed.status.success(), "{}", weft_harness::said(&renewed));
+    assert!(
+        renewed.status.success(),
+        "{}",
+        weft_harness::output_text(&renewed)
+    );
     let second = w.until("another certificate", || {
         let served = visit(&address, HOST, &root).expect("every request is answered");
         (served != first).then_some(served)
@@ -239,7 +243,11 @@ fn the_test_authority_of_lets_encrypt_issues_and_renews() {
         visit(&address, DNS_HOST, &root.0).ok()
     });
     let renewed = w.cli(11, &["acme", "renew", "shop"]);
-    assert!(renewed.status.success(), "{}", weft_harness::said(&renewed));
+    assert!(
+        renewed.status.success(),
+        "{}",
+        weft_harness::output_text(&renewed)
+    );
     w.until("another certificate", || {
         let served = visit(&address, DNS_HOST, &root.0).expect("every request is answered");
         (served != first).then_some(())

@@ -344,7 +344,11 @@ fn a_gateway_calls_services_as_intentions_allow() {
             "-host=web.example",
         ],
     );
-    assert!(exposed.status.success(), "{}", weft_harness::said(&exposed));
+    assert!(
+        exposed.status.success(),
+        "{}",
+        weft_harness::output_text(&exposed)
+    );
     let gateway =
         json!({"Name": "front", "Kind": "ingress-gateway", "Address": address, "Port": 8081});
     register_gateway(&at, &gateway);

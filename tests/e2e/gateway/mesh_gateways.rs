@@ -5,7 +5,7 @@ use weft_harness::mesh::{
     Application, counted, intend, problems, proxy, register, register_gateway,
 };
 use weft_harness::peer::{Leaf, Peer};
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 #[test]
 fn a_gateway_forwards_connections_by_server_name() {
@@ -46,10 +46,10 @@ fn a_gateway_forwards_connections_by_server_name() {
     });
 
     assert_eq!(problems(&agent), Vec::<String>::new());
-    let status = said(&w.cli(11, &["proxy", "status"]));
+    let status = output_text(&w.cli(11, &["proxy", "status"]));
     assert!(status.contains(&at) && status.contains("db=1"), "{status}");
     let checked = w.cli(11, &["check", "-only=mesh.certificates"]);
-    assert_eq!(checked.status.code(), Some(0), "{}", said(&checked));
+    assert_eq!(checked.status.code(), Some(0), "{}", output_text(&checked));
 
     // Without the service, its name leads nowhere any more.
     for id in ["db-sidecar-proxy", "db"] {

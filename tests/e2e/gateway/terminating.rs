@@ -14,7 +14,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 use weft_harness::dns::{Does, Recursor};
 use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 use weft_identity::CertificateFields;
 
 const BANK: &str = "api.bank.example";
@@ -126,10 +126,10 @@ fn register_gateway(agent: &Api, address: &str, service: &str) {
 /// Registers a caller without an application of its own, and returns the address of its upstream.
 fn register_caller(w: &World, n: usize, name: &str, number: u16, called: &str) -> String {
     let upstream = format!("{}:{}", w.address(n), 9_190 + number);
-    let nobody = format!("{}:{}", w.address(n), 8_080 + number);
-    let nobody = nobody.parse().unwrap();
-    let sidecar = proxy(name, 21_000 + number, nobody, &[(called, &upstream)]);
-    register(&w.at(n), nobody, &sidecar);
+    let unused = format!("{}:{}", w.address(n), 8_080 + number);
+    let unused = unused.parse().unwrap();
+    let sidecar = proxy(name, 21_000 + number, unused, &[(called, &upstream)]);
+    register(&w.at(n), unused, &sidecar);
     upstream
 }
 
@@ -208,7 +208,7 @@ fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
         let reason = answer.header("x-weft-reason");
         (answer.status == 503 && reason == Some("egress.no_gateway")).then_some(())
     });
-    let explained = said(&w.cli(1, &["explain", "call", "web", "bank"]));
+    let explained = output_text(&w.cli(1, &["explain", "call", "web", "bank"]));
     assert!(explained.contains("no terminating gateway"), "{explained}");
 }
 

@@ -8,7 +8,7 @@ use weft_harness::World;
 use weft_harness::mesh::{Application, Call, ask, counted, intend, problems, proxy, register};
 
 #[test]
-fn what_is_amiss_has_a_name_and_disturbs_nobody() {
+fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
     let w = World::servers(1)
         .clients(1)
         .with("-log-level=debug")
@@ -36,9 +36,9 @@ fn what_is_amiss_has_a_name_and_disturbs_nobody() {
     let mut stream = TcpStream::connect(format!("{}:21000", w.address(1))).unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     // An alert or a reset: no answer of the application's either way.
-    let mut heard = Vec::new();
-    let _ = stream.read_to_end(&mut heard);
-    assert!(!heard.starts_with(b"db"), "{heard:?}");
+    let mut received = Vec::new();
+    let _ = stream.read_to_end(&mut received);
+    assert!(!received.starts_with(b"db"), "{received:?}");
     w.until("the caller without TLS to be counted", || {
         let metric = "weft_proxy_handshakes_refused_total";
         refused(&there, metric, "tls.not_tls").then_some(())
@@ -82,8 +82,8 @@ fn what_is_amiss_has_a_name_and_disturbs_nobody() {
     for port in [":21002", ":21001"] {
         w.until(&format!("the status to name {port}"), || {
             let found = problems(&here);
-            let says = |p: &&String| p.starts_with("proxy.listen ") && p.contains(port);
-            found.iter().find(says).map(drop)
+            let has_text = |p: &&String| p.starts_with("proxy.listen ") && p.contains(port);
+            found.iter().find(has_text).map(drop)
         });
     }
     assert!(w.log(11).contains("reason=proxy.listen"));
@@ -103,8 +103,8 @@ fn what_is_amiss_has_a_name_and_disturbs_nobody() {
         "service.source=web",
         "request_bytes=6",
     ];
-    let is_told = |line: &str| to_db.iter().all(|field| line.contains(field));
-    assert!(closed.into_iter().any(is_told), "{log}");
+    let is_reported = |line: &str| to_db.iter().all(|field| line.contains(field));
+    assert!(closed.into_iter().any(is_reported), "{log}");
 
     // Whoever was well goes on.
     assert_eq!(open.ask("two").unwrap(), "db");

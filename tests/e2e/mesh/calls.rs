@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use weft_harness::mesh::{Application, Call, ask, counted, intend, proxy, register};
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 /// `web` calls `db`, in one world on one host and in the other from an agent that is no server.
 fn web_calls_db(db_at: usize, web_at: usize) {
@@ -27,7 +27,7 @@ fn web_calls_db(db_at: usize, web_at: usize) {
     });
     intend(&here, "web", "db", "allow");
     w.until("db to answer web", || {
-        ask(&upstream).ok().filter(|who| who == "db")
+        ask(&upstream).ok().filter(|identity| identity == "db")
     });
     let mut open = Call::open(&upstream).unwrap();
     assert_eq!(open.ask("one").unwrap(), "db");
@@ -53,7 +53,7 @@ fn web_calls_db(db_at: usize, web_at: usize) {
 
     intend(&here, "web", "db", "allow");
     w.until("db to answer web again", || ask(&upstream).ok());
-    let status = said(&w.cli(web_at, &["proxy", "status"]));
+    let status = output_text(&w.cli(web_at, &["proxy", "status"]));
     assert!(status.contains("db=1"), "{status}");
     assert!(counted(&there, "weft_proxy_connections_opened_total", &pair) >= 3);
 }
@@ -99,7 +99,7 @@ fn other_programs_see_the_chain_that_proxies_follow_and_near_instances_come_firs
     // The plan is there a moment before the proxy listens.
     let answer = w.until("an answer through the proxies", || ask(&upstream).ok());
     assert_eq!(answer, "db");
-    let chain = said(&w.cli(11, &["config", "chain", "-o", "json", "db"]));
+    let chain = output_text(&w.cli(11, &["config", "chain", "-o", "json", "db"]));
     for expected in [r#""ConnectTimeout": "2s""#, r#""Mode": "failover""#] {
         assert!(chain.contains(expected), "{chain}");
     }

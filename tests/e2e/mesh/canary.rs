@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_harness::mesh::{intend, proxy, register};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 /// Few requests and short steps. Latencies mean nothing on a busy machine.
 const SETTINGS: [&str; 4] = [
@@ -83,9 +83,9 @@ impl Shop {
             register(agent, version.address, &sidecar);
         }
         let local = format!("{}:9191", w.address(11));
-        let nobody = format!("{}:8080", w.address(11)).parse().unwrap();
-        let web = proxy("web", 21_001, nobody, &[("shop", &local)]);
-        register(&first, nobody, &web);
+        let unused = format!("{}:8080", w.address(11)).parse().unwrap();
+        let web = proxy("web", 21_001, unused, &[("shop", &local)]);
+        register(&first, unused, &web);
         let shop = Self {
             upstream: Api::new(&local),
             second: new,
@@ -139,9 +139,9 @@ fn start(w: &World, steps: &str) {
     // The servers accept canaries once all of them have said that they know them, and the earlier one has ended.
     w.until("the canary to start", || {
         let output = w.cli(11, &arguments);
-        let text = said(&output);
+        let text = output_text(&output);
         let early = ["older version", "no instance", "runs already"];
-        let is_early = early.iter().any(|words| text.contains(words));
+        let is_early = early.iter().any(|expected| text.contains(expected));
         assert!(output.status.success() || is_early, "{text}");
         output.status.success().then_some(())
     });
@@ -184,7 +184,7 @@ fn a_version_that_begins_to_fail_gets_no_requests_until_it_is_repaired() {
     let w = World::servers(1).clients(2).start();
     let shop = Shop::open(&w);
     let unknown = w.cli(11, &["canary", "start", "-to=v9", "shop"]);
-    assert!(!unknown.status.success(), "{}", said(&unknown));
+    assert!(!unknown.status.success(), "{}", output_text(&unknown));
 
     start(&w, "50,100");
     wait_for(&w, "v2 to answer requests", |canary| {
@@ -195,7 +195,7 @@ fn a_version_that_begins_to_fail_gets_no_requests_until_it_is_repaired() {
     assert_eq!(canary["Reason"], "canary.errors", "{canary}");
     shop.wait_for_only(&w, "v1");
     let status = w.cli(11, &["canary", "status", "-watch", "shop"]);
-    let text = said(&status);
+    let text = output_text(&status);
     assert_eq!(status.status.code(), Some(1), "{text}");
     assert!(text.contains("requests with errors (limit 20 %)"), "{text}");
 

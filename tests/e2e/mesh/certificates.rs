@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
-use weft_harness::{Api, World, said, times};
+use weft_harness::{Api, World, output_text, times};
 use weft_identity::ca::{TrustDomain, verify_client_chain};
 use weft_proto::clock::{Clock as _, SystemClock};
 
@@ -48,10 +48,10 @@ fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts(
     let known = ready(&w, &agent);
     let web = agent.as_service("web");
     let first = leaf(&web, "web");
-    let who = proven(&first, &known).unwrap();
+    let identity = proven(&first, &known).unwrap();
     let uri = first["ServiceURI"].as_str().unwrap();
     assert_eq!(
-        who,
+        identity,
         format!("{uri} {}", first["SerialNumber"].as_str().unwrap())
     );
     assert!(uri.ends_with("/ns/default/dc/dc1/svc/web"), "{uri}");
@@ -73,7 +73,7 @@ fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts(
     // No key lies in clear text in what the servers keep or save.
     let saved = w.path("state.snap");
     let output = w.cli(1, &["snapshot", "save", saved.to_str().unwrap()]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     for n in [1, 2, 3] {
         w.kill(n);
     }
@@ -94,7 +94,7 @@ fn a_leaf_is_proven_by_the_roots_of_any_agent_and_outlives_servers_and_restarts(
 }
 
 #[test]
-fn roots_rotate_while_leaves_are_asked_for() {
+fn roots_rotate_while_leaves_are_requested() {
     let w = World::servers(3).clients(1).start();
     let agent = w.at(11);
     let before = ready(&w, &agent);
@@ -107,21 +107,25 @@ fn roots_rotate_while_leaves_are_asked_for() {
     let done = AtomicBool::new(false);
     let serials = std::thread::scope(|scope| {
         let asking = scope.spawn(|| {
-            let (mut serials, mut asked) = (BTreeSet::new(), 0);
-            while !done.load(Ordering::Relaxed) || asked < 20 {
-                let leaf = leaf(&agent, &format!("svc-{asked}"));
+            let (mut serials, mut request) = (BTreeSet::new(), 0);
+            while !done.load(Ordering::Relaxed) || request < 20 {
+                let leaf = leaf(&agent, &format!("svc-{request}"));
                 // Whoever knows only the very first root accepts the newest leaf.
                 proven(&leaf, &before).unwrap();
                 assert!(serials.insert(leaf["SerialNumber"].as_str().unwrap().to_owned()));
-                asked += 1;
+                request += 1;
             }
             serials
         });
         for n in 0..rotations {
             let drill = w.cli(1, &["ca", "drill"]);
-            assert!(said(&drill).contains("proven: "), "{}", said(&drill));
+            assert!(
+                output_text(&drill).contains("proven: "),
+                "{}",
+                output_text(&drill)
+            );
             let rotated = w.cli(w.leader(), &["ca", "rotate"]);
-            assert!(rotated.status.success(), "{}", said(&rotated));
+            assert!(rotated.status.success(), "{}", output_text(&rotated));
             w.until("the new root at the agent", || {
                 let count = roots(&agent)["Roots"].as_array()?.len();
                 (count == n as usize + 2).then_some(())
@@ -139,13 +143,13 @@ fn roots_rotate_while_leaves_are_asked_for() {
     assert_eq!(active, 1);
     let status = w.cli(1, &["ca", "status"]);
     assert!(
-        said(&status).contains("Trust domain: "),
+        output_text(&status).contains("Trust domain: "),
         "{}",
-        said(&status)
+        output_text(&status)
     );
     // Without a bridge, who knows only older roots refuses.
     let forced = w.cli(1, &["ca", "rotate", "-force"]);
-    assert!(forced.status.success(), "{}", said(&forced));
+    assert!(forced.status.success(), "{}", output_text(&forced));
     let leaf = leaf(&w.at(2), "after-force");
     assert!(
         proven(&leaf, &before)

@@ -13,7 +13,7 @@ use weft_harness::{Api, TIME_LIMIT, World};
 /// An application that answers at once, but for `/slow`: it says that it was asked, and waits for the test.
 struct Slow {
     address: SocketAddr,
-    asked: Receiver<()>,
+    received_requests: Receiver<()>,
     answers: Sender<()>,
 }
 
@@ -21,7 +21,7 @@ impl Slow {
     fn start(address: &str) -> Self {
         let listener = TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap();
-        let (tells, asked) = channel();
+        let (tells, received_requests) = channel();
         let (answers, may_answer) = channel();
         let may_answer = Arc::new(Mutex::new(may_answer));
         thread::spawn(move || {
@@ -33,7 +33,7 @@ impl Slow {
         });
         Self {
             address,
-            asked,
+            received_requests,
             answers,
         }
     }
@@ -73,9 +73,9 @@ fn a_request_under_way_is_answered_when_its_service_is_deregistered() {
         let db = Slow::start(&format!("{}:5432", w.address(1)));
         register(&there, db.address, &proxy("db", 21_000, db.address, &[]));
         let upstream = format!("{}:9191", w.address(caller));
-        let nobody = format!("{}:8080", w.address(caller)).parse().unwrap();
-        let web = proxy("web", 21_001, nobody, &[("db", &upstream)]);
-        register(&here, nobody, &web);
+        let unused = format!("{}:8080", w.address(caller)).parse().unwrap();
+        let web = proxy("web", 21_001, unused, &[("db", &upstream)]);
+        register(&here, unused, &web);
         w.until("db to answer web", || {
             let answer = Api::new(&upstream).get("/fast").ok()?;
             (answer.status == 200).then_some(())
@@ -85,7 +85,7 @@ fn a_request_under_way_is_answered_when_its_service_is_deregistered() {
         client.set_read_timeout(Some(TIME_LIMIT)).unwrap();
         let request = b"POST /slow HTTP/1.1\r\nHost: db\r\nConnection: close\r\n\r\n";
         client.write_all(request).unwrap();
-        db.asked.recv_timeout(TIME_LIMIT).unwrap();
+        db.received_requests.recv_timeout(TIME_LIMIT).unwrap();
         for id in ["db-sidecar-proxy", "db"] {
             let path = format!("/v1/agent/service/deregister/{id}");
             there.as_service("db").put(&path, "").unwrap().ok();
@@ -95,11 +95,11 @@ fn a_request_under_way_is_answered_when_its_service_is_deregistered() {
             (answer.status == 503).then_some(())
         });
         db.answers.send(()).unwrap();
-        let mut heard = String::new();
-        client.read_to_string(&mut heard).unwrap();
+        let mut received = String::new();
+        client.read_to_string(&mut received).unwrap();
         assert!(
-            heard.starts_with("HTTP/1.1 200 OK\r\n") && heard.ends_with("done"),
-            "caller at {caller}: {heard:?}"
+            received.starts_with("HTTP/1.1 200 OK\r\n") && received.ends_with("done"),
+            "caller at {caller}: {received:?}"
         );
     }
 }

@@ -10,7 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
-use weft_harness::{World, said};
+use weft_harness::{World, output_text};
 
 const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const METHOD: &str =
@@ -99,7 +99,7 @@ fn an_envoy_has_the_configuration_of_its_proxy_and_reports_what_it_refuses() {
         token,
         &["connect", "envoy", "-sidecar-for=web", "-bootstrap"],
     );
-    assert!(printed.status.success(), "{}", said(&printed));
+    assert!(printed.status.success(), "{}", output_text(&printed));
     let bootstrap: Value = serde_json::from_slice(&printed.stdout).unwrap();
     assert_eq!(bootstrap["node"]["id"], "web-sidecar-proxy");
     let agent = &bootstrap["static_resources"]["clusters"][0]["load_assignment"]["endpoints"][0];

@@ -1,7 +1,7 @@
 //! Who may call whom: written anywhere, decided everywhere alike, also where no server is left to ask.
 
 use serde_json::{Value, json};
-use weft_harness::{Api, World, said};
+use weft_harness::{Api, World, output_text};
 
 fn allowed(at: &Api, source: &str, destination: &str) -> (bool, String) {
     let path = format!("/v1/connect/intentions/check?source={source}&destination={destination}");
@@ -38,7 +38,7 @@ fn precedence_decides_and_agents_decide_without_servers() {
         allowed(&agent, "web", "db"),
         (false, "intention.default_deny".into())
     );
-    for (arguments, says) in [
+    for (arguments, has_text) in [
         (
             &["intention", "create", "-deny", "*", "db"][..],
             "Created: * => db (deny)\nwarning: no service db in the catalog\n",
@@ -48,10 +48,10 @@ fn precedence_decides_and_agents_decide_without_servers() {
             "Created: web => db (allow)\nwarning: no service web in the catalog\nwarning: no service db in the catalog\n",
         ),
     ] {
-        assert_eq!(said(&w.cli(11, arguments)), says);
+        assert_eq!(output_text(&w.cli(11, arguments)), has_text);
     }
     let twice = w.cli(11, &["intention", "create", "web", "db"]);
-    assert_eq!(twice.status.code(), Some(1), "{}", said(&twice));
+    assert_eq!(twice.status.code(), Some(1), "{}", output_text(&twice));
     assert_eq!(
         allowed(&agent, "web", "db"),
         (true, "intention.allow".into())
@@ -62,10 +62,10 @@ fn precedence_decides_and_agents_decide_without_servers() {
     );
     let denied = w.cli(1, &["intention", "check", "api", "db"]);
     assert_eq!(
-        (denied.status.code(), said(&denied)),
+        (denied.status.code(), output_text(&denied)),
         (Some(2), "Denied\n".to_owned())
     );
-    let table = said(&w.cli(1, &["intention", "match", "db"]));
+    let table = output_text(&w.cli(1, &["intention", "match", "db"]));
     let lines: Vec<&str> = table.lines().collect();
     assert!(
         lines[1].starts_with("web") && lines[2].starts_with('*'),

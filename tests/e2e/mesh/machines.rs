@@ -14,7 +14,7 @@ use rustix::thread::set_thread_uid;
 use serde_json::{Value, json};
 use weft_harness::machines::{Machine, Network, in_own_network};
 use weft_harness::mesh::{Application, Call, ask, counted, intend, problems, proxy, register};
-use weft_harness::{Api, World, cannot_run, dns, said};
+use weft_harness::{Api, World, cannot_run, dns, output_text};
 
 const SERVERS: [usize; 3] = [1, 2, 3];
 /// `web` is on the first, `db` on the next two, `report` on the last.
@@ -30,7 +30,7 @@ fn services_call_each_other_from_machine_to_machine() {
 fn call_through_changes() {
     let mut mesh = Mesh::start(World::servers(3));
     let mut applications = mesh.services_are_registered();
-    mesh.nobody_may_call_who_is_not_allowed();
+    mesh.a_caller_that_is_not_allowed_is_refused();
     mesh.a_denial_ends_what_is_open_and_nothing_else();
     let web = Caller::start(mesh.machine(11));
     mesh.roots_are_replaced(&web);
@@ -51,7 +51,7 @@ fn agents_restart_without_servers_and_their_intentions_hold() {
         let world = World::servers(3);
         let mut mesh = Mesh::start(world);
         let mut applications = mesh.services_are_registered();
-        mesh.nobody_may_call_who_is_not_allowed();
+        mesh.a_caller_that_is_not_allowed_is_refused();
         applications.push(mesh.serve(13, "db"));
         mesh.answers(11, &[12, 13]);
         mesh.servers_are_away();
@@ -103,7 +103,7 @@ impl Mesh {
         applications
     }
 
-    fn nobody_may_call_who_is_not_allowed(&self) {
+    fn a_caller_that_is_not_allowed_is_refused(&self) {
         for (machine, source) in [(11, "web"), (14, "report")] {
             self.until(&format!("{source} to be refused by db"), || {
                 self.on(machine, || ask(DB)).err()?;
@@ -141,11 +141,11 @@ impl Mesh {
     /// Leaves of the new root come by and by (`tests/e2e/mesh/rotation.rs`); trust in it comes at once.
     fn roots_are_replaced(&self, web: &Caller) {
         let rotated = self.cli(1, &["ca", "rotate"]);
-        assert!(rotated.status.success(), "{}", said(&rotated));
+        assert!(rotated.status.success(), "{}", output_text(&rotated));
         let began = self.now();
         let roots = self.at(1).get("/v1/connect/ca/roots").unwrap().ok();
         for machine in AGENTS {
-            self.until(&format!("{machine} to work by the new roots"), || {
+            self.until(&format!("{machine} to use the new roots"), || {
                 let index = proxies(&self.at(machine))[0]["Index"].as_u64();
                 (machine == 13 || index? >= roots.index()).then_some(())
             });
@@ -207,7 +207,7 @@ impl Mesh {
         intend(&self.at(11), "web", "db", "allow");
         self.until("web to be allowed", || self.on(11, || ask(&place)).ok());
         let cleaned = self.cli(11, &[&redirect[..], &["-cleanup"]].concat());
-        assert!(cleaned.status.success(), "{}", said(&cleaned));
+        assert!(cleaned.status.success(), "{}", output_text(&cleaned));
         assert!(
             self.on(11, || Call::open(&place)).is_err(),
             "the rules are gone"
@@ -227,13 +227,13 @@ impl Mesh {
             |metric: &str, label: &str| counted(&self.at(11), metric, &["source=\"web\"", label]);
         // Observed: it passes, and is listed.
         let observed = redirect(&[only, "-egress=observe"]);
-        assert!(observed.status.success(), "{}", said(&observed));
+        assert!(observed.status.success(), "{}", output_text(&observed));
         assert_eq!(self.ask_as_application(&place).unwrap(), "outside");
         let opened = "weft_proxy_connections_opened_total";
         let to_outside = "destination=\"(outside)\"";
         assert_eq!(seen(opened, to_outside), 1);
         self.until("the host to be suggested", || {
-            let suggested = said(&self.cli(11, &["intention", "suggest", "-egress"]));
+            let suggested = output_text(&self.cli(11, &["intention", "suggest", "-egress"]));
             let has_it = suggested.contains(&self.address(14));
             (has_it && suggested.contains("Port = 8443")).then_some(())
         });
@@ -245,7 +245,7 @@ impl Mesh {
         };
         write(json!({"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true}}));
         let blocked = redirect(&[only, "-egress=block"]);
-        assert!(blocked.status.success(), "{}", said(&blocked));
+        assert!(blocked.status.success(), "{}", output_text(&blocked));
         self.until("the call to be denied", || {
             self.ask_as_application(&place).err()
         });
@@ -254,13 +254,13 @@ impl Mesh {
         let explain = ["explain", "call", "web", place.as_str(), "-o", "json"];
         self.until("the denial to be explained", || {
             let explained = self.cli(11, &explain);
-            let is_it = said(&explained).contains("egress.denied");
+            let is_it = output_text(&explained).contains("egress.denied");
             (explained.status.code() == Some(1) && is_it).then_some(())
         });
         // Excluded calls do not reach the proxy, nor do those of other users.
         assert_eq!(self.on(11, || ask(&place)).unwrap(), "outside");
         let excluded = redirect(&[only, "-egress=block", "-exclude-outbound-port=8443"]);
-        assert!(excluded.status.success(), "{}", said(&excluded));
+        assert!(excluded.status.success(), "{}", output_text(&excluded));
         assert_eq!(self.ask_as_application(&place).unwrap(), "outside");
         assert!(redirect(&[only, "-egress=block"]).status.success());
         // Allowed: db stands for the host, so its instances answer.
@@ -291,7 +291,7 @@ impl Mesh {
             deleted.unwrap().ok();
         }
         let cleaned = redirect(&["-cleanup"]);
-        assert!(cleaned.status.success(), "{}", said(&cleaned));
+        assert!(cleaned.status.success(), "{}", output_text(&cleaned));
         self.on(14, move || drop(outside));
         println!("calls to the outside were listed, denied, excluded and allowed");
     }
@@ -406,8 +406,8 @@ impl Mesh {
         self.at(14).register(&new);
         self.until("the new service to be without a certificate", || {
             let problems = problems(&self.at(14));
-            let said = problems.iter().any(|p| p.starts_with("proxy.leaf_unknown"));
-            said.then_some(())
+            let printed = problems.iter().any(|p| p.starts_with("proxy.leaf_unknown"));
+            printed.then_some(())
         });
         println!("without servers all goes on, also after a restart; what is new waits");
     }
@@ -454,8 +454,8 @@ impl Mesh {
                 Some((call.ask("hello").ok()?, call))
             });
             let calls = calls.collect::<Option<Vec<_>>>()?;
-            let heard: BTreeSet<_> = calls.into_iter().map(|(who, _)| who).collect();
-            (heard == expected).then_some(())
+            let received: BTreeSet<_> = calls.into_iter().map(|(identity, _)| identity).collect();
+            (received == expected).then_some(())
         });
     }
 

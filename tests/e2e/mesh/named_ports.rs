@@ -27,9 +27,9 @@ fn web_calls_each_port(db_at: usize) {
         calls_db["Proxy"]["Upstreams"][upstream]["DestinationPort"] = port.into();
     }
     register(&here, web.address(), &calls_db);
-    for (bind, who) in binds.iter().zip(["main", "main", "admin"]) {
-        w.until(&format!("{who} to answer at {bind}"), || {
-            ask(bind).ok().filter(|name| name == who)
+    for (bind, identity) in binds.iter().zip(["main", "main", "admin"]) {
+        w.until(&format!("{identity} to answer at {bind}"), || {
+            ask(bind).ok().filter(|name| name == identity)
         });
     }
     assert!(ask(&binds[3]).is_err(), "there is no such port");

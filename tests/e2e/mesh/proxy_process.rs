@@ -69,7 +69,7 @@ impl Load {
                 let mut failures = Vec::new();
                 let mut staying = (n < 3).then(|| Call::open(&way).unwrap());
                 while !stop.load(Ordering::Relaxed) {
-                    let said = match &mut staying {
+                    let printed = match &mut staying {
                         Some(call) if speaks_http => call.get().and_then(|(_, stays)| {
                             if !stays {
                                 *call = Call::open(&way)?;
@@ -80,7 +80,7 @@ impl Load {
                         None if speaks_http => Call::open(&way).and_then(|mut c| c.get()).map(drop),
                         None => ask(&way).map(drop),
                     };
-                    match said {
+                    match printed {
                         Ok(()) => drop(done.fetch_add(1, Ordering::Relaxed)),
                         Err(error) => {
                             failures
@@ -271,7 +271,7 @@ fn a_proxy_in_a_process_of_its_own_prefers_near_instances() {
         "PrioritizeByLocality": {"Mode": "failover"}});
     at.put("/v1/config", resolver.to_string()).unwrap().ok();
     w.until("only the near one to be called", || {
-        let is_near = |_| ask(&upstream).is_ok_and(|who| who == "near");
+        let is_near = |_| ask(&upstream).is_ok_and(|identity| identity == "near");
         (0..30).all(is_near).then_some(())
     });
     let removed = at.put("/v1/agent/service/deregister/db-sidecar-proxy", "");
@@ -408,13 +408,13 @@ fn a_service_manager_may_start_the_proxies() {
     let path = w.path("proxies.sock");
     let socket = UnixListener::bind(&path).unwrap();
     rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::empty()).unwrap();
-    let words = format!(
+    let text = format!(
         "exec 3<&{}; LISTEN_PID=$$ LISTEN_FDS=1 exec \"$0\" proxy run",
         socket.as_raw_fd()
     );
     let mut managed = Command::new("bash");
     let mut managed = managed
-        .args(["-c", &words, weft_harness::weft()])
+        .args(["-c", &text, weft_harness::weft()])
         .spawn()
         .unwrap();
     drop(socket);

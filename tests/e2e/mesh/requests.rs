@@ -91,18 +91,18 @@ fn a_new_version_gets_the_requests_that_it_is_meant_to_get() {
         caller.put("/v1/config", entry.to_string()).unwrap().ok();
     }
     let upstream = format!("{}:9191", w.address(12));
-    let nobody = format!("{}:8080", w.address(12)).parse().unwrap();
+    let unused = format!("{}:8080", w.address(12)).parse().unwrap();
     register(
         &caller,
-        nobody,
-        &proxy("web", 21_001, nobody, &[("shop", &upstream)]),
+        unused,
+        &proxy("web", 21_001, unused, &[("shop", &upstream)]),
     );
 
     let shop = Api::new(&upstream).with_token(w.token());
     let name =
         |node| w.at(node).get("/v1/agent/self").unwrap().ok().json()["Config"]["NodeName"].clone();
     let (first, second) = (name(1), name(11));
-    let asked = |path: &str| {
+    let request = |path: &str| {
         let answer = shop.get(path).ok().filter(|answer| answer.status == 200)?;
         Some((
             answer.json()["Config"]["NodeName"].clone(),
@@ -110,22 +110,22 @@ fn a_new_version_gets_the_requests_that_it_is_meant_to_get() {
         ))
     };
     w.until("the first version to answer", || {
-        asked("/v1/agent/self").filter(|(who, _)| *who == first)
+        request("/v1/agent/self").filter(|(identity, _)| *identity == first)
     });
     w.until("the second version to answer who asks for it", || {
-        asked("/next/v1/agent/self").filter(|(who, _)| *who == second)
+        request("/next/v1/agent/self").filter(|(identity, _)| *identity == second)
     });
     for _ in 0..20 {
-        assert_eq!(asked("/v1/agent/self"), Some((first.clone(), None)));
+        assert_eq!(request("/v1/agent/self"), Some((first.clone(), None)));
         let next = Some((second.clone(), Some("next".to_owned())));
-        assert_eq!(asked("/next/v1/agent/self"), next);
+        assert_eq!(request("/next/v1/agent/self"), next);
     }
     caller
         .put("/v1/config", split([0, 100]).to_string())
         .unwrap()
         .ok();
     w.until("all requests to go to the second version", || {
-        asked("/v1/agent/self").filter(|(who, _)| *who == second)
+        request("/v1/agent/self").filter(|(identity, _)| *identity == second)
     });
     assert_eq!(problems(&caller), Vec::<String>::new());
 }
@@ -154,9 +154,9 @@ fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass(
         caller.put("/v1/config", entry.to_string()).unwrap().ok();
     }
     let upstream = format!("{}:9191", w.address(12));
-    let nobody = format!("{}:8080", w.address(12)).parse().unwrap();
-    let sidecar = proxy("web", 21_001, nobody, &[("shop", &upstream)]);
-    register(&caller, nobody, &sidecar);
+    let unused = format!("{}:8080", w.address(12)).parse().unwrap();
+    let sidecar = proxy("web", 21_001, unused, &[("shop", &upstream)]);
+    register(&caller, unused, &sidecar);
 
     let shop = Api::new(&upstream).with_token(w.token());
     let node_name = |api: &Api| {
@@ -203,7 +203,7 @@ fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass(
 }
 
 #[test]
-fn what_is_carried_can_be_seen() {
+fn requests_appear_in_metrics_and_logs() {
     let w = World::servers(1).clients(1).start();
     let (there, here) = (w.at(1), w.at(11));
     intend(&here, "web", "keys", "allow");

@@ -55,9 +55,9 @@ fn leaves_and_roots_change_under_load_and_no_connection_fails() {
     let mut peer = Peer::knowing(&as_web, "db");
     let mut learned = begun;
     while w.now() < begun + LEAF_TTL * lifetimes {
-        let life = (w.now() - begun).as_secs() / LEAF_TTL.as_secs();
+        let lifetime_number = (w.now() - begun).as_secs() / LEAF_TTL.as_secs();
         // Three lives to a root: the one before has retired by then.
-        if life >= u64::from(rotations + 1) * 3 {
+        if lifetime_number >= u64::from(rotations + 1) * 3 {
             let answer = w.at(1).put("/v1/operator/ca/rotate", "").unwrap().ok();
             active.insert(answer.json()["ActiveRootID"].to_string());
             rotations += 1;
@@ -67,10 +67,11 @@ fn leaves_and_roots_change_under_load_and_no_connection_fails() {
             peer = Peer::knowing(&as_web, "db");
             learned = w.now();
         }
-        ask(&upstream).unwrap_or_else(|why| panic!("call {calls} in life {life}: {why}"));
+        ask(&upstream)
+            .unwrap_or_else(|why| panic!("call {calls} in lifetime {lifetime_number}: {why}"));
         let serial = peer
             .ask(&there, &Leaf::of(&as_web, "web"))
-            .unwrap_or_else(|why| panic!("handshake {calls} in life {life}: {why}"));
+            .unwrap_or_else(|why| panic!("handshake {calls} in lifetime {lifetime_number}: {why}"));
         serials.insert(serial);
         calls += 1;
         std::thread::sleep(Duration::from_millis(20));

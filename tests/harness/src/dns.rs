@@ -249,12 +249,12 @@ impl Recursor {
         let (seen, does) = (recursor.seen.clone(), recursor.does.clone());
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
-                let Some(asked) = take(&mut stream) else {
+                let Some(request) = take(&mut stream) else {
                     continue;
                 };
                 let doing = does.lock().unwrap().clone();
-                note(&seen, &asked, 0, true);
-                if let Some(answer) = answer(&asked, &doing, false) {
+                note(&seen, &request, 0, true);
+                if let Some(answer) = answer(&request, &doing, false) {
                     let _ = stream.write_all(&framed(&answer));
                 }
             }
@@ -272,18 +272,18 @@ impl Recursor {
     }
 }
 
-fn note(seen: &Mutex<Vec<Seen>>, asked: &[u8], port: u16, tcp: bool) {
+fn note(seen: &Mutex<Vec<Seen>>, request: &[u8], port: u16, tcp: bool) {
     seen.lock().unwrap().push(Seen {
-        name: name(asked, 12).0,
-        id: u16::from_be_bytes([asked[0], asked[1]]),
+        name: name(request, 12).0,
+        id: u16::from_be_bytes([request[0], request[1]]),
         port,
         tcp,
     });
 }
 
-fn answer(asked: &[u8], does: &Does, udp: bool) -> Option<Vec<u8>> {
-    let end = name(asked, 12).1 + 4;
-    let kind = number(asked, end - 4);
+fn answer(request: &[u8], does: &Does, udp: bool) -> Option<Vec<u8>> {
+    let end = name(request, 12).1 + 4;
+    let kind = number(request, end - 4);
     let (code, addresses): (u8, &[[u8; 4]]) = match does {
         Does::Addresses(all) if kind == usize::from(A) => (0, all),
         Does::Addresses(_) => (0, &[]),
@@ -293,11 +293,11 @@ fn answer(asked: &[u8], does: &Does, udp: bool) -> Option<Vec<u8>> {
     let cut = udp && end + addresses.len() * 16 > 512;
     let addresses = if cut { &[] } else { addresses };
     let count = u16::try_from(addresses.len()).unwrap();
-    let mut out = asked[..2].to_vec();
+    let mut out = request[..2].to_vec();
     out.extend([0x81 | if cut { 2 } else { 0 }, 0x80 | code, 0, 1]);
     out.extend(count.to_be_bytes());
     out.extend([0; 4]);
-    out.extend(&asked[12..end]);
+    out.extend(&request[12..end]);
     for address in addresses {
         out.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
         out.extend(address);

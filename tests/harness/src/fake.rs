@@ -11,7 +11,7 @@ use std::thread;
 /// Serves until the test's process ends.
 pub struct FakeAgent {
     address: String,
-    asked: Arc<Mutex<Vec<String>>>,
+    received_requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl FakeAgent {
@@ -20,16 +20,19 @@ impl FakeAgent {
     pub fn start(answer: impl Fn(&str) -> Option<(u16, String)> + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port of loopback");
         let address = listener.local_addr().expect("it is bound").to_string();
-        let (answer, asked) = (Arc::new(answer), Arc::new(Mutex::default()));
-        let heard = Arc::clone(&asked);
+        let (answer, received_requests) = (Arc::new(answer), Arc::new(Mutex::default()));
+        let received = Arc::clone(&received_requests);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (answer, heard) = (Arc::clone(&answer), Arc::clone(&heard));
+                let (answer, received) = (Arc::clone(&answer), Arc::clone(&received));
                 // Who hangs up early is a client that was stopped.
-                thread::spawn(move || drop(serve(stream, &*answer, &heard)));
+                thread::spawn(move || drop(serve(stream, &*answer, &received)));
             }
         });
-        Self { address, asked }
+        Self {
+            address,
+            received_requests,
+        }
     }
 
     pub fn address(&self) -> &str {
@@ -37,16 +40,22 @@ impl FakeAgent {
     }
 
     /// How many requests began like this.
-    pub fn asked(&self, begin: &str) -> usize {
-        let asked = self.asked.lock().expect("nobody panics with it");
-        asked.iter().filter(|one| one.starts_with(begin)).count()
+    pub fn requests(&self, begin: &str) -> usize {
+        let received_requests = self
+            .received_requests
+            .lock()
+            .expect("nobody panics with it");
+        received_requests
+            .iter()
+            .filter(|one| one.starts_with(begin))
+            .count()
     }
 }
 
 fn serve(
     mut stream: TcpStream,
     answer: &dyn Fn(&str) -> Option<(u16, String)>,
-    heard: &Mutex<Vec<String>>,
+    received: &Mutex<Vec<String>>,
 ) -> io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
     let (mut first, mut body_bytes) = (String::new(), 0);
@@ -65,7 +74,7 @@ fn serve(
     io::copy(&mut reader.by_ref().take(body_bytes), &mut io::sink())?;
     let request = first.trim_end().trim_end_matches(" HTTP/1.1");
     let answered = answer(request);
-    heard
+    received
         .lock()
         .expect("nobody panics with it")
         .push(request.to_owned());

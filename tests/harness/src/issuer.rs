@@ -83,7 +83,7 @@ impl TokenIssuer {
 
     /// How often the keys were requested.
     pub fn key_requests(&self) -> usize {
-        self.server.asked(KEYS)
+        self.server.requests(KEYS)
     }
 }
 

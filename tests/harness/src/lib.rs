@@ -36,7 +36,7 @@ mod loopback;
 
 pub use api::Api;
 pub use cluster::World;
-pub use process::{said, weft};
+pub use process::{output_text, weft};
 pub use profile::Profile;
 pub use wait::TIME_LIMIT;
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::netns::{self, BridgeLink};
-use crate::{cannot_run, said};
+use crate::{cannot_run, output_text};
 
 const INSIDE: &str = "WEFT_TEST_INSIDE_NAMESPACES";
 /// A hardware address that no machine has.
@@ -23,9 +23,12 @@ pub fn in_own_network(test: impl FnOnce()) {
         .env(INSIDE, "1")
         .output()
         .expect("unshare runs, as it did a moment ago");
-    print!("{}", said(&done));
+    print!("{}", output_text(&done));
     assert!(done.status.success(), "the run in namespaces failed");
-    assert!(said(&done).contains(" 1 passed"), "no test is named {name}");
+    assert!(
+        output_text(&done).contains(" 1 passed"),
+        "no test is named {name}"
+    );
 }
 
 /// A bridge for machines.

@@ -215,8 +215,8 @@ pub fn register_gateway(agent: &Api, gateway: &Value) {
 /// Says who may call whom; `action`: `allow` or `deny`.
 pub fn intend(agent: &Api, source: &str, destination: &str, action: &str) {
     let path = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
-    let said = agent.put(&path, json!({"Action": action}).to_string());
-    said.expect("the agent answers").ok();
+    let printed = agent.put(&path, json!({"Action": action}).to_string());
+    printed.expect("the agent answers").ok();
 }
 
 /// A metric's value; `labels` as `name="value"`, all of which it must carry.

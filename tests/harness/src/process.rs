@@ -99,7 +99,7 @@ pub fn log_tail(log: &Path, lines_max: usize) -> String {
 }
 
 /// What a command printed, both streams.
-pub fn said(output: &Output) -> String {
+pub fn output_text(output: &Output) -> String {
     format!(
         "{}{}",
         String::from_utf8_lossy(&output.stdout),
@@ -113,7 +113,7 @@ pub fn output_of(command: &mut Command) -> io::Result<String> {
     let failed = |cause: &dyn Display| io::Error::other(format!("{command:?}: {cause}"));
     let output = output.map_err(|cause| failed(&cause))?;
     if !output.status.success() {
-        return Err(failed(&said(&output).trim_end()));
+        return Err(failed(&output_text(&output).trim_end()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

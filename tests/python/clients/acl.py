@@ -56,10 +56,10 @@ def run(token, *arguments):
 
 def made(token, *arguments):
     """What a command has created or read."""
-    code, said = run(token, *arguments, "-format=json")
+    code, output = run(token, *arguments, "-format=json")
     if code != 0:
-        raise RuntimeError(f"consul {' '.join(arguments)}: {said}")
-    return json.loads(said)
+        raise RuntimeError(f"consul {' '.join(arguments)}: {output}")
+    return json.loads(output)
 
 
 def bootstrap():
@@ -77,8 +77,8 @@ def bootstrap():
 def check_command_line(management, folder):
     """Everything that `consul acl` manages; returns a token for applications."""
     report = Report("consul acl")
-    code, said = run("", "acl", "bootstrap")
-    report.check("a second bootstrap is refused", (code, "no longer allowed" in said), (1, True))
+    code, output = run("", "acl", "bootstrap")
+    report.check("a second bootstrap is refused", (code, "no longer allowed" in output), (1, True))
     policy = made(management, "acl", "policy", "create", "-name=app", f"-rules={APP_RULES}")
     found = made(management, "acl", "policy", "read", "-name=app")
     report.check("a policy is read by its name", (found["ID"], found["Rules"]), (policy["ID"], APP_RULES))
@@ -90,8 +90,8 @@ def check_command_line(management, folder):
     report.check("a token has its role", [role["Name"] for role in token["Roles"]], ["apps"])
     itself = made(token["SecretID"], "acl", "token", "read", "-self")
     report.check("it may read itself", itself["AccessorID"], token["AccessorID"])
-    code, said = run(token["SecretID"], "acl", "token", "list")
-    report.check("but not the others", (code, "Permission denied" in said), (1, True))
+    code, output = run(token["SecretID"], "acl", "token", "list")
+    report.check("but not the others", (code, "Permission denied" in output), (1, True))
     copy = made(management, "acl", "token", "clone", f"-id={token['AccessorID']}")
     report.check("a clone has the role too", [role["Name"] for role in copy["Roles"]], ["apps"])
     changed = made(management, "acl", "token", "update", f"-id={copy['AccessorID']}", "-merge-roles",
@@ -100,8 +100,8 @@ def check_command_line(management, folder):
     report.check("an update adds an identity", (changed["Description"], identities), ("second", ["cart"]))
     code, _ = run(management, "acl", "token", "delete", f"-id={copy['AccessorID']}")
     report.check("a token is deleted", code, 0)
-    code, said = run(copy["SecretID"], "kv", "get", "app/a")
-    report.check("and has no rights any more", (code, "403" in said), (1, True))
+    code, output = run(copy["SecretID"], "kv", "get", "app/a")
+    report.check("and has no rights any more", (code, "403" in output), (1, True))
     code, _ = run(management, "acl", "set-agent-token", "agent", management)
     report.check("the agent gets its token", code, 0)
     check_login(report, management, folder)
@@ -116,8 +116,8 @@ def check_login(report, management, folder):
          '-selector=value.team == "pay"')
     (folder / "jwt").write_text(LOGIN)
     sink = folder / "token"
-    code, said = run("", "login", "-method=ci", f"-bearer-token-file={folder}/jwt", f"-token-sink-file={sink}")
-    report.check("login", (code, said), (0, ""))
+    code, output = run("", "login", "-method=ci", f"-bearer-token-file={folder}/jwt", f"-token-sink-file={sink}")
+    report.check("login", (code, output), (0, ""))
     secret = sink.read_text()
     itself = made(secret, "acl", "token", "read", "-self")
     report.check("the binding rule gives it the role", [role["Name"] for role in itself["Roles"]], ["apps"])

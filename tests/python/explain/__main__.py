@@ -51,7 +51,7 @@ class Examiner:
 
     async def ask(self, fault):
         """The explanation, or an object with the error."""
-        _, output = await self.mesh.agents[fault.asked].run(f"weft explain {fault.question} -o json")
+        _, output = await self.mesh.agents[fault.asking_node].run(f"weft explain {fault.question} -o json")
         try:
             return json.loads(output)
         except ValueError:

@@ -524,5 +524,5 @@ FAULTS = [
         "weft session destroy",
         requests=(("/session/create", {"Name": "importer"}, "s1"), ("/kv/leader/importer?acquire={ID}", "me", "s1")),
     ),
-    Fault("no server can be reached", "call shop billing", "servers", "weft members", lost="s1", asked="c2"),
+    Fault("no server can be reached", "call shop billing", "servers", "weft members", lost="s1", asking_node="c2"),
 ]

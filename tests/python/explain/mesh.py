@@ -28,7 +28,7 @@ class Mesh:
     def __init__(self, folder, faults):
         self.faults = faults
         self.services = [service for fault in faults for service in fault.services]
-        nodes = {SERVER} | {service.node for service in self.services} | {fault.asked for fault in faults}
+        nodes = {SERVER} | {service.node for service in self.services} | {fault.asking_node for fault in faults}
         self.agents = {node: Agent(folder, node, ADDRESSES[node], token=TOKEN) for node in sorted(nodes, reverse=True)}
         self.server = self.agents[SERVER]
         self.ports, self.listeners = {}, []
@@ -91,7 +91,7 @@ class Mesh:
             response = await self.agents[node].put(path.format_map(response), body)
 
     async def is_ready(self):
-        """All nodes are there, and the proxies beside `shop` work by the newest configuration."""
+        """All nodes are there, and the proxies beside `shop` use the newest configuration."""
         nodes = await self.server.get("/catalog/nodes") or []
         proxies = await self.server.get("/agent/connect/proxies") or []
         is_current = all(proxy["Index"] == proxy["AppliedIndex"] for proxy in proxies)

@@ -57,4 +57,4 @@ class Fault:
     repairs: bool = False
     # The node that has failed when the question is asked, and the node where it is asked.
     lost: str = ""
-    asked: str = SERVER
+    asking_node: str = SERVER

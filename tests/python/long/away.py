@@ -35,7 +35,7 @@ from .steps import UPSTREAMS_FROM, new_cluster, run, running
 
 HOUR = 3600
 # By default, leaf certificates are valid for 72 hours, and renewed after 36 at the latest.
-LIFE_HOURS, RENEWAL_HOURS = 72, 36
+LIFETIME_HOURS, RENEWAL_HOURS = 72, 36
 # `shop` may call the first of these services, but not the second one.
 PORTS = {"orders": 9001, "ledger": 9002}
 READS = (
@@ -458,7 +458,7 @@ async def expiry(folder: pathlib.Path, _options: argparse.Namespace) -> str:
     """The servers are away for longer than the certificates are valid."""
     async with running_mesh(folder, 12) as mesh:
         mesh.server.kill()
-        mesh.clock.set(LIFE_HOURS + 8)
+        mesh.clock.set(LIFETIME_HOURS + 8)
 
         async def refusal(reason: str) -> str:
             return await reach("refusal", lambda: describe(mesh.orders), lambda text: reason in text and "expired" in text)
@@ -504,8 +504,8 @@ def parse() -> argparse.Namespace:
     options = parser.parse_args()
     if unknown := set(options.steps) - set(STEPS):
         parser.error(f"unknown steps: {', '.join(sorted(unknown))}")
-    if not 0 < options.hours < LIFE_HOURS or options.rate <= 0:
-        parser.error(f"--hours must be between 1 and {LIFE_HOURS - 1}, and --rate above 0")
+    if not 0 < options.hours < LIFETIME_HOURS or options.rate <= 0:
+        parser.error(f"--hours must be between 1 and {LIFETIME_HOURS - 1}, and --rate above 0")
     return options
 
 

@@ -1,4 +1,4 @@
-/** Writes that wait until the proxies work by them: `?wait-for-proxies=10s`. */
+/** Writes that wait until the proxies use them: `?wait-for-proxies=10s`. */
 import { count, duration, names } from "../core/format";
 
 /** Answer of such a write; `Result` is the usual answer. */

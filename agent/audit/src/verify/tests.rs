@@ -156,7 +156,7 @@ fn files_are_verified_in_the_order_of_the_log() {
 }
 
 #[test]
-fn logs_of_two_agents_are_told_apart() {
+fn logs_of_two_agents_are_verified_separately() {
     let folder = tempfile::tempdir().unwrap();
     let (first, second) = (folder.path().join("a"), folder.path().join("b"));
     fs::write(&first, sample_lines(5).concat()).unwrap();

@@ -139,7 +139,7 @@ impl RawCheck {
             (!self.os_service.is_empty(), "os_service"),
         ]
         .into_iter()
-        .filter(|(asked, _)| *asked)
+        .filter(|(is_given, _)| *is_given)
         .map(|(_, name)| name)
         .collect()
     }

@@ -114,8 +114,8 @@ fn set_destination(proxy: &mut Map<String, Value>, parent: &v1::Service) {
         return;
     }
     let (address, port) = ("LocalServiceAddress", "LocalServicePort");
-    let says_where = is_set(proxy, address) || is_set(proxy, port);
-    if !says_where && !parent.socket_path.is_empty() {
+    let has_address = is_set(proxy, address) || is_set(proxy, port);
+    if !has_address && !parent.socket_path.is_empty() {
         let path = json!(parent.socket_path);
         proxy.insert("LocalServiceSocketPath".to_owned(), path);
         return;

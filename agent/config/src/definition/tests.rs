@@ -116,7 +116,7 @@ fn defaults_are_filled_in() {
 }
 
 #[test]
-fn services_are_refused_in_consuls_words() {
+fn invalid_services_get_consuls_error_texts() {
     let meta: Value = (0..65)
         .map(|n| (format!("k{n}"), json!("v")))
         .collect::<serde_json::Map<_, _>>()
@@ -214,7 +214,7 @@ fn services_are_refused_in_consuls_words() {
 }
 
 #[test]
-fn checks_are_refused_in_consuls_words() {
+fn invalid_checks_get_consuls_error_texts() {
     let cases = [
         (json!({"TTL": "1s"}), "Missing check name"),
         (
@@ -364,7 +364,7 @@ fn mesh_objects_become_canonical_json() {
 }
 
 #[test]
-fn what_is_saved_reads_back_the_same() {
+fn a_saved_definition_reads_back_unchanged() {
     let parsed = service(json!({
         "ID": "a", "Name": "b", "Tags": ["x"], "Address": "h", "Meta": {"k": "v"}, "EnableTagOverride": true,
         "Ports": [{"Name": "http", "Port": 1, "Default": true}], "SocketPath": "/s",

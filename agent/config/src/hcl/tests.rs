@@ -146,7 +146,7 @@ fn line_ends_of_every_system_are_the_same() {
 }
 
 #[test]
-fn says_where_and_what() {
+fn a_syntax_error_has_its_position_and_cause() {
     for (text, expected) in [
         ("a = ", "1:5 expected a value, found the end of the text"),
         (
@@ -275,7 +275,7 @@ proptest! {
     }
 
     #[test]
-    fn what_json_refuses_is_refused(text in "[\\[\\]{}:,\"a1 .-]{0,24}") {
+    fn invalid_json_is_refused(text in "[\\[\\]{}:,\"a1 .-]{0,24}") {
         let ours = read(&SourceText::text("t", format!("{{{text}}}")), ConfigFormat::Json);
         let serde: Result<Value, _> = serde_json::from_str(&format!("{{{text}}}"));
         prop_assert_eq!(ours.is_ok(), serde.is_ok());

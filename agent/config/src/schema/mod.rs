@@ -11,4 +11,5 @@ mod search;
 pub(crate) use agent_keys::TOP;
 pub(crate) use definition_keys::{CHECK, SERVICE};
 pub(crate) use schema_key::{KeyEffect, SchemaKey, ValueKind};
+pub use search::has_no_effect;
 pub(crate) use search::{find, lookup, most_similar, walk};

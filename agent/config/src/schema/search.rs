@@ -5,6 +5,7 @@
 
 use weft_base::{likely_edits, nearest_name};
 
+use super::KeyEffect;
 use super::agent_keys::TOP;
 use super::schema_key::{SchemaKey, ValueKind};
 
@@ -88,6 +89,12 @@ pub(crate) fn lookup(path: &str) -> Option<&'static SchemaKey> {
         found = Some(key);
     }
     found
+}
+
+/// Whether the key at a dotted path is accepted and ignored.
+#[must_use]
+pub fn has_no_effect(path: &str) -> bool {
+    lookup(path).is_some_and(|key| matches!(key.effect, KeyEffect::Inert | KeyEffect::Silent))
 }
 
 /// Every key outside definitions, with its dotted path; a section comes before its contents.

@@ -41,7 +41,7 @@ fn a_command_that_would_not_be_run_is_found_before_the_start() {
 }
 
 #[test]
-fn checks_reach_what_the_keys_say() {
+fn check_settings_decide_which_targets_are_reachable() {
     let checks = ok("").checks;
     assert!(!checks.link_local && !checks.agent_tls);
     let checks = ok("enable_link_local_checks = true enable_agent_tls_for_checks = true").checks;

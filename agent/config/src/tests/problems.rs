@@ -340,7 +340,7 @@ fn auto_keys_without_effect_are_reported() {
 }
 
 #[test]
-fn words_left_out_of_a_key_are_found() {
+fn a_key_with_missing_parts_gets_a_suggestion() {
     for (key, meant) in [
         ("deregister_after", "deregister_critical_service_after"),
         (

@@ -115,7 +115,7 @@ impl ChangeDetector {
         index: Option<u64>,
         body: &[u8],
     ) -> Result<Option<WatchUpdate>, WatchResponseError> {
-        let asked = std::mem::take(&mut self.index);
+        let last_index = std::mem::take(&mut self.index);
         let absent = status == StatusCode::NOT_FOUND && self.may_be_absent() && index.is_some();
         if !status.is_success() && !absent {
             let text = String::from_utf8_lossy(body).trim().to_owned();
@@ -124,7 +124,7 @@ impl ChangeDetector {
         let index = index
             .filter(|index| *index > 0)
             .ok_or(WatchResponseError::NoIndex)?;
-        if index == asked {
+        if index == last_index {
             self.index = index;
             return Ok(None);
         }
@@ -133,10 +133,10 @@ impl ChangeDetector {
         } else {
             serde_json::from_slice(body).map_err(WatchResponseError::NotJson)?
         };
-        let json: Arc<str> = self.shaped(value, asked).to_string().into();
+        let json: Arc<str> = self.shaped(value, last_index).to_string().into();
         // An index that decreases means that the servers' state was restored, so start again from zero. Indexes of
         // events are not ordered.
-        let back = index < asked && !matches!(self.plan, WatchPlan::Event(_));
+        let back = index < last_index && !matches!(self.plan, WatchPlan::Event(_));
         self.index = if back { 0 } else { index };
         if self.last.as_ref() == Some(&json) {
             return Ok(None);
@@ -150,7 +150,7 @@ impl ChangeDetector {
     }
 
     /// Converts a response to the format in which Consul passes it to handlers.
-    fn shaped(&self, value: Value, asked: u64) -> Value {
+    fn shaped(&self, value: Value, last_index: u64) -> Value {
         match &self.plan {
             WatchPlan::Key(_) => match value {
                 Value::Array(mut pairs) if !pairs.is_empty() => with_session(pairs.swap_remove(0)),
@@ -160,7 +160,7 @@ impl ChangeDetector {
                 Value::Array(pairs) => pairs.into_iter().map(with_session).collect(),
                 other => other,
             },
-            WatchPlan::Event(_) => unseen(value, asked),
+            WatchPlan::Event(_) => unseen(value, last_index),
             _ => value,
         }
     }
@@ -175,14 +175,14 @@ fn with_session(mut pair: Value) -> Value {
 }
 
 /// Returns the events after the one with the index `asked`, or all events if that one is no longer in the list.
-fn unseen(events: Value, asked: u64) -> Value {
+fn unseen(events: Value, last_index: u64) -> Value {
     let Value::Array(mut events) = events else {
         return events;
     };
     let index = |event: &Value| event["ID"].as_str().and_then(index_of_event);
     if let Some(at) = events
         .iter()
-        .position(|event| asked > 0 && index(event) == Some(asked))
+        .position(|event| last_index > 0 && index(event) == Some(last_index))
     {
         events.drain(..=at);
     }
@@ -203,20 +203,22 @@ mod tests {
 
     fn follower(kind: &str) -> ChangeDetector {
         let key = (kind == "key").then(|| "a".to_owned());
-        let asked = WatchParameters {
+        let last_index = WatchParameters {
             kind: kind.into(),
             key,
             ..WatchParameters::default()
         };
-        ChangeDetector::new(WatchPlan::new(asked).unwrap())
+        ChangeDetector::new(WatchPlan::new(last_index).unwrap())
     }
 
-    fn news(follower: &mut ChangeDetector, index: u64, body: &str) -> Option<String> {
-        let news = follower.process_response(StatusCode::OK, Some(index), body.as_bytes());
-        news.unwrap().map(|news| news.json.to_string())
+    fn next_body(follower: &mut ChangeDetector, index: u64, body: &str) -> Option<String> {
+        let next_body = follower.process_response(StatusCode::OK, Some(index), body.as_bytes());
+        next_body
+            .unwrap()
+            .map(|next_body| next_body.json.to_string())
     }
 
-    fn asked(follower: &ChangeDetector) -> Option<String> {
+    fn last_index(follower: &ChangeDetector) -> Option<String> {
         let query = follower.next_query().query;
         query
             .into_iter()
@@ -225,33 +227,41 @@ mod tests {
     }
 
     #[test]
-    fn only_another_answer_is_news() {
+    fn only_a_changed_response_is_an_update() {
         let mut f = follower("nodes");
-        assert_eq!(asked(&f), None);
-        assert_eq!(news(&mut f, 5, "[1]").as_deref(), Some("[1]"));
-        assert_eq!(asked(&f).as_deref(), Some("5"));
-        assert_eq!(news(&mut f, 5, "[2]"), None, "the wait ran out");
-        assert_eq!(news(&mut f, 6, "[1]"), None, "something else has changed");
-        assert_eq!(asked(&f).as_deref(), Some("6"));
-        assert_eq!(news(&mut f, 7, "[2]").as_deref(), Some("[2]"));
+        assert_eq!(last_index(&f), None);
+        assert_eq!(next_body(&mut f, 5, "[1]").as_deref(), Some("[1]"));
+        assert_eq!(last_index(&f).as_deref(), Some("5"));
+        assert_eq!(next_body(&mut f, 5, "[2]"), None, "the wait ran out");
+        assert_eq!(
+            next_body(&mut f, 6, "[1]"),
+            None,
+            "something else has changed"
+        );
+        assert_eq!(last_index(&f).as_deref(), Some("6"));
+        assert_eq!(next_body(&mut f, 7, "[2]").as_deref(), Some("[2]"));
     }
 
     #[test]
-    fn an_index_that_runs_back_and_a_failure_begin_anew() {
+    fn a_lower_index_or_a_failure_resets_the_watch() {
         let mut f = follower("nodes");
-        news(&mut f, 9, "[1]");
-        assert_eq!(news(&mut f, 3, "[1]"), None);
-        assert_eq!(asked(&f), None);
-        assert_eq!(news(&mut f, 3, "[1]"), None, "the same data is no news");
-        assert_eq!(asked(&f).as_deref(), Some("3"));
+        next_body(&mut f, 9, "[1]");
+        assert_eq!(next_body(&mut f, 3, "[1]"), None);
+        assert_eq!(last_index(&f), None);
+        assert_eq!(
+            next_body(&mut f, 3, "[1]"),
+            None,
+            "the same data is no news"
+        );
+        assert_eq!(last_index(&f).as_deref(), Some("3"));
         let error = f.process_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             None,
             b"No cluster leader\n",
         );
         assert!(error.unwrap_err().is_retryable());
-        assert_eq!(asked(&f), None);
-        assert_eq!(news(&mut f, 4, "[1]"), None);
+        assert_eq!(last_index(&f), None);
+        assert_eq!(next_body(&mut f, 4, "[1]"), None);
         assert!(
             !f.process_response(StatusCode::BAD_REQUEST, None, b"x")
                 .unwrap_err()
@@ -274,7 +284,7 @@ mod tests {
             .unwrap()
             .unwrap();
         assert_eq!((absent.index, &*absent.json), (4, "null"));
-        let shown = news(&mut f, 5, r#"[{"Key":"a","Flags":0}]"#).unwrap();
+        let shown = next_body(&mut f, 5, r#"[{"Key":"a","Flags":0}]"#).unwrap();
         assert_eq!(shown, r#"{"Flags":0,"Key":"a","Session":""}"#);
         // A path that is not there has no index.
         assert!(
@@ -284,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_told_once_each() {
+    fn each_event_is_delivered_once() {
         let (one, two) = (
             "b54fe110-7af5-cafc-d1fb-afc8ba432b1c",
             "5b7e1bd8-3ea1-1f75-0c12-4f42b36c3d2a",
@@ -292,13 +302,13 @@ mod tests {
         let list = |ids: &[&str]| json!(ids.iter().map(|id| json!({"ID": id})).collect::<Vec<_>>());
         let index = |id| index_of_event(id).unwrap();
         let mut f = follower("event");
-        assert_eq!(news(&mut f, 1, "[]").as_deref(), Some("[]"));
-        let first = news(&mut f, index(one), &list(&[one]).to_string()).unwrap();
+        assert_eq!(next_body(&mut f, 1, "[]").as_deref(), Some("[]"));
+        let first = next_body(&mut f, index(one), &list(&[one]).to_string()).unwrap();
         assert_eq!(first, list(&[one]).to_string());
-        let second = news(&mut f, index(two), &list(&[one, two]).to_string()).unwrap();
+        let second = next_body(&mut f, index(two), &list(&[one, two]).to_string()).unwrap();
         assert_eq!(second, list(&[two]).to_string());
         assert_eq!(
-            asked(&f),
+            last_index(&f),
             Some(index(two).to_string()),
             "whichever is larger"
         );

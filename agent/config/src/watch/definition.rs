@@ -44,8 +44,8 @@ impl WatchDefinition {
     /// Errors: missing, contradictory or unknown settings.
     pub fn parse(value: &Value) -> Result<Self, DefinitionError> {
         let mut fields = ObjectReader::open("", value, UnknownKeys::Refuse)?;
-        let asked = read_parameters(&mut fields)?;
-        let plan = WatchPlan::new(asked).map_err(|error| invalid(error.to_string()))?;
+        let parameters = read_parameters(&mut fields)?;
+        let plan = WatchPlan::new(parameters).map_err(|error| invalid(error.to_string()))?;
         let definition = Self {
             plan,
             token: fields.text(&["token"])?,
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused() {
+    fn a_contradictory_watch_is_refused() {
         for (value, expected) in [
             (json!({}), "needs a type"),
             (json!({"type": "nodes"}), "needs args"),

@@ -103,11 +103,11 @@ impl WatchPlan {
     /// Validates the parameters of a watch.
     ///
     /// Errors: the type is unknown, a parameter is missing, or a parameter would be ignored.
-    pub fn new(mut asked: WatchParameters) -> Result<Self, WatchPlanError> {
-        let kind = std::mem::take(&mut asked.kind);
+    pub fn new(mut given: WatchParameters) -> Result<Self, WatchPlanError> {
+        let kind = std::mem::take(&mut given.kind);
         let mut take = ParameterReader {
             kind: &kind,
-            parameters: asked,
+            parameters: given,
         };
         let plan = match kind.as_str() {
             "" => return Err(WatchPlanError::NoType),
@@ -271,7 +271,7 @@ fn without_leading_slash(key: String) -> String {
 mod tests {
     use super::*;
 
-    fn asked(kind: &str) -> WatchParameters {
+    fn parameters(kind: &str) -> WatchParameters {
         WatchParameters {
             kind: kind.into(),
             ..WatchParameters::default()
@@ -283,8 +283,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn asks(asked: WatchParameters, expected: &str) {
-        let question = WatchPlan::new(asked).unwrap().request();
+    fn asks(parameters: WatchParameters, expected: &str) {
+        let question = WatchPlan::new(parameters).unwrap().request();
         let query = question
             .query
             .iter()
@@ -298,51 +298,51 @@ mod tests {
         asks(
             WatchParameters {
                 key: some("/a/b"),
-                ..asked("key")
+                ..parameters("key")
             },
             "/v1/kv/a/b?",
         );
         asks(
             WatchParameters {
                 prefix: some("a/"),
-                ..asked("keyprefix")
+                ..parameters("keyprefix")
             },
             "/v1/kv/a/?recurse=",
         );
         asks(
             WatchParameters {
                 filter: some("x"),
-                ..asked("services")
+                ..parameters("services")
             },
             "/v1/catalog/services?filter=x",
         );
-        asks(asked("nodes"), "/v1/catalog/nodes?");
+        asks(parameters("nodes"), "/v1/catalog/nodes?");
         let service = WatchParameters {
             service: some("web"),
             tags: vec!["a".into(), "b".into()],
             passing_only: Some(true),
-            ..asked("service")
+            ..parameters("service")
         };
         asks(service, "/v1/health/service/web?tag=a&tag=b&passing=1");
         asks(
             WatchParameters {
                 service: some("web"),
-                ..asked("checks")
+                ..parameters("checks")
             },
             "/v1/health/checks/web?",
         );
         asks(
             WatchParameters {
                 state: some("critical"),
-                ..asked("checks")
+                ..parameters("checks")
             },
             "/v1/health/state/critical?",
         );
-        asks(asked("checks"), "/v1/health/state/any?");
+        asks(parameters("checks"), "/v1/health/state/any?");
         asks(
             WatchParameters {
                 name: some("deploy"),
-                ..asked("event")
+                ..parameters("event")
             },
             "/v1/event/list?name=deploy",
         );
@@ -358,27 +358,30 @@ mod tests {
             kind: kind.into(),
             name,
         };
-        for (asked, error) in [
-            (asked(""), WatchPlanError::NoType),
-            (asked("keys"), WatchPlanError::UnknownType("keys".into())),
+        for (parameters, error) in [
+            (parameters(""), WatchPlanError::NoType),
             (
-                asked("connect_leaf"),
+                parameters("keys"),
+                WatchPlanError::UnknownType("keys".into()),
+            ),
+            (
+                parameters("connect_leaf"),
                 WatchPlanError::Mesh("connect_leaf".into()),
             ),
-            (asked("key"), missing("key", "key")),
+            (parameters("key"), missing("key", "key")),
             (
                 WatchParameters {
                     key: some("/"),
-                    ..asked("key")
+                    ..parameters("key")
                 },
                 missing("key", "key"),
             ),
-            (asked("keyprefix"), missing("keyprefix", "prefix")),
-            (asked("service"), missing("service", "service")),
+            (parameters("keyprefix"), missing("keyprefix", "prefix")),
+            (parameters("service"), missing("service", "service")),
             (
                 WatchParameters {
                     key: some("a"),
-                    ..asked("nodes")
+                    ..parameters("nodes")
                 },
                 foreign("nodes", "key"),
             ),
@@ -386,14 +389,14 @@ mod tests {
                 WatchParameters {
                     name: some("a"),
                     service: some("s"),
-                    ..asked("service")
+                    ..parameters("service")
                 },
                 foreign("service", "name"),
             ),
             (
                 WatchParameters {
                     filter: some("a"),
-                    ..asked("event")
+                    ..parameters("event")
                 },
                 foreign("event", "filter"),
             ),
@@ -401,12 +404,12 @@ mod tests {
                 WatchParameters {
                     service: some("a"),
                     state: some("any"),
-                    ..asked("checks")
+                    ..parameters("checks")
                 },
                 WatchPlanError::ServiceAndState,
             ),
         ] {
-            assert_eq!(WatchPlan::new(asked), Err(error));
+            assert_eq!(WatchPlan::new(parameters), Err(error));
         }
     }
 }

@@ -59,7 +59,7 @@ fn sections(kind: u8, count: usize) -> ResponseSections {
 
 proptest! {
     #[test]
-    fn answers_fit_keep_one_and_say_so(kind in 0u8..3, count in 1usize..600, edns in proptest::option::of(512u16..4096), tcp: bool, tc: bool) {
+    fn a_truncated_response_keeps_one_record_and_sets_tc(kind in 0u8..3, count in 1usize..600, edns in proptest::option::of(512u16..4096), tcp: bool, tc: bool) {
         let via = if tcp { DnsTransport::Tcp } else { UDP };
         let (bytes, trimmed) = encode(&question(edns), sections(kind, count), via, ResponseStyle { set_tc: tc, ..PLAIN }).unwrap();
         let max = if tcp { MESSAGE_MAX_BYTES } else { usize::from(edns.unwrap_or(512)).max(512) };
@@ -152,7 +152,7 @@ fn one_answer_more_is_made_than_is_sent() {
 }
 
 #[test]
-fn an_answer_that_is_too_large_alone_is_asked_for_by_tcp() {
+fn a_single_oversized_record_needs_tcp() {
     let mut big = sections(2, 0);
     big.answers.push(text(&name(1), 600));
     let (reply, cut) = ask(big, None);
@@ -194,7 +194,7 @@ fn a_name_that_occurs_again_is_a_pointer_however_many_there_are() {
 }
 
 #[test]
-fn the_question_is_echoed_as_asked() {
+fn the_question_is_echoed_unchanged() {
     let (bytes, _) = encode(&question(None), sections(0, 1), UDP, PLAIN).unwrap();
     let text = String::from_utf8_lossy(&bytes).into_owned();
     assert!(text.contains("wEb"), "letter case of the question is kept");

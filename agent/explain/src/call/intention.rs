@@ -315,15 +315,15 @@ pub(super) fn observed_denial(
         return needs_token.then_some(step);
     }
     if !decision.allowed {
-        let asked = (request.method.as_str(), request.path.as_str());
-        return Some(judged(case, service, &decision, asked));
+        let sent_request = (request.method.as_str(), request.path.as_str());
+        return Some(judged(case, service, &decision, sent_request));
     }
     let node = cluster.node_name(failure.node);
     let proxy = cluster.proxy(failure.node, &request.instance);
     let is_behind = proxy.is_some_and(|proxy| proxy.applied_index < decision.index);
     if is_behind && !request.outbound {
         let text = format!(
-            "the proxy of {service} on {node} still denies the call, because it works by older intentions"
+            "the proxy of {service} on {node} still denies the call, because it uses older intentions"
         );
         let step = INTENTION.failed(text).because("call.proxy_behind");
         return Some(step.mended_by(on_node("systemctl restart weft-proxy", &node)));

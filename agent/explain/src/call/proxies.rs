@@ -185,11 +185,11 @@ fn one_proxy(
     if let Some(step) = problem(case, proxy, observed, is_caller) {
         return step;
     }
-    // While another program has the port of one proxy, the agent does not know what the others work by.
+    // While another program has the port of one proxy, the agent does not know which configuration the others use.
     let has_conflict = observed.problems.iter().any(is_port_conflict);
     if observed.applied_index < observed.wanted_index && !has_conflict {
         let text = format!(
-            "{id} on {node} works by the configuration {}, but the newest is {}",
+            "{id} on {node} uses the configuration {}, but the newest is {}",
             observed.applied_index, observed.wanted_index
         );
         return PROXIES

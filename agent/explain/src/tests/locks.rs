@@ -129,7 +129,7 @@ fn a_held_lock_names_its_holder_and_the_command_that_frees_it() {
         change(&mut locked);
         locked
     };
-    for (locked, said, remedy) in [
+    for (locked, printed, remedy) in [
         (
             with(|_| ()),
             "has no TTL: it lives until its node fails or somebody destroys it",
@@ -158,7 +158,7 @@ fn a_held_lock_names_its_holder_and_the_command_that_frees_it() {
         assert_eq!(explanation.summary, summary);
         let cause = explanation.cause().unwrap();
         assert_eq!((&*cause.id, &*cause.remedy), ("lock", remedy));
-        assert!(texts(&explanation).contains(said), "{explanation:#?}");
+        assert!(texts(&explanation).contains(printed), "{explanation:#?}");
     }
 }
 

@@ -20,14 +20,14 @@ use crate::{LogLines, LogStreamLevel, ProcessControl};
 /// Records the calls it receives.
 #[derive(Default)]
 pub(crate) struct TestCluster {
-    pub(crate) asked: Mutex<Vec<String>>,
+    pub(crate) requests: Mutex<Vec<String>>,
     /// Receives the fired events.
     pub(super) events: Mutex<Option<UserEvents>>,
 }
 
 impl TestCluster {
     fn note(&self, what: impl Into<String>) {
-        self.asked.lock().push(what.into());
+        self.requests.lock().push(what.into());
     }
 }
 
@@ -184,7 +184,7 @@ impl PoolMembership for TestCluster {
         if body.len() > 512 {
             return Err(UserEventError::TooLarge("too large".to_owned()));
         }
-        let time = 2 + self.asked.lock().len() as u64;
+        let time = 2 + self.requests.lock().len() as u64;
         self.note("fire");
         let events = self.events.lock().clone();
         events.expect("a world").receive(id, time, &body);

@@ -153,9 +153,9 @@ fn apply(backend: &TestBackend, op: Op) {
 }
 
 #[tokio::test]
-async fn while_acls_are_disabled_every_endpoint_says_so() {
+async fn while_acls_are_disabled_every_endpoint_reports_it() {
     let world = World::start().await;
-    let mut asked = 0;
+    let mut request_count = 0;
     for route in crate::routes() {
         let is_acl = [
             "/v1/acl/",
@@ -173,9 +173,9 @@ async fn while_acls_are_disabled_every_endpoint_says_so() {
         let answer = world.ask(&request, "{}").await;
         let found = (answer.status, answer.text());
         assert_eq!(found, (401, "ACL support disabled".to_owned()), "{request}");
-        asked += 1;
+        request_count += 1;
     }
-    assert!(asked > 40);
+    assert!(request_count > 40);
     world.stop().await;
 }
 
@@ -314,7 +314,7 @@ async fn an_expanded_token_contains_its_policies_and_roles() {
 }
 
 #[tokio::test]
-async fn invalid_changes_are_refused_in_consuls_words() {
+async fn invalid_changes_get_consuls_error_texts() {
     let world = AclWorld::start().await;
     let policy = world
         .policy("kv-ro", r#"key_prefix "" { policy = "read" }"#)

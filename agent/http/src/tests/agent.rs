@@ -3,7 +3,7 @@
 use super::world::World;
 
 #[tokio::test]
-async fn the_agent_tells_about_itself() {
+async fn the_agent_describes_itself() {
     let world = World::start().await;
     let about = world.get("/v1/agent/self").await.json();
     assert_eq!(about["Config"]["Datacenter"], "dc1");
@@ -73,7 +73,7 @@ async fn the_agent_tells_about_itself() {
         ])
         .await;
     assert_eq!(
-        *world.cluster.asked.lock(),
+        *world.cluster.requests.lock(),
         ["join [\"10.0.0.9\"]", "force-leave n3 true", "leave"]
     );
     world.stop().await;

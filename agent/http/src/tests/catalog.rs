@@ -18,7 +18,7 @@ async fn with_pg() -> World {
 }
 
 #[tokio::test]
-async fn what_is_registered_is_found() {
+async fn registered_nodes_and_services_can_be_read() {
     let world = with_pg().await;
     let row = format!(r#"[{{"Node":{NODE},"Service":{SERVICE},"Checks":[{CHECK}]}}]"#);
     let flat = r#"[{"ID":"","Node":"ext-1","Address":"10.9.0.1","Datacenter":"dc1","TaggedAddresses":{},"NodeMeta":{"rack":"r2"},"ServiceKind":"","ServiceID":"pg1","ServiceName":"pg","ServiceTags":["v2"],"ServiceAddress":"","ServiceTaggedAddresses":{},"ServiceWeights":{"Passing":1,"Warning":1},"ServiceMeta":{},"ServicePort":5432,"ServiceSocketPath":"","ServiceEnableTagOverride":false,"ServiceProxy":{"Mode":"","MeshGateway":{},"Expose":{}},"ServiceConnect":{},"CreateIndex":1,"ModifyIndex":1}]"#;
@@ -140,7 +140,7 @@ async fn operators_see_and_change_raft_and_autopilot() {
         ])
         .await;
     assert_eq!(
-        *world.cluster.asked.lock(),
+        *world.cluster.requests.lock(),
         ["remove Some(\"r9\") None", "transfer Some(\"r2\")"]
     );
     world.stop().await;
@@ -166,7 +166,7 @@ async fn snapshots_stream_out_and_in() {
         .check(&[("PUT /v1/snapshot", "bad", 500, "checksum mismatch")])
         .await;
     assert_eq!(
-        *world.cluster.asked.lock(),
+        *world.cluster.requests.lock(),
         ["restore 300000 bytes", "fire"]
     );
     world.stop().await;
@@ -210,7 +210,7 @@ async fn dashboards_see_the_catalog_summed_up() {
 }
 
 #[tokio::test]
-async fn what_the_catalog_cannot_hold_is_refused() {
+async fn invalid_registrations_are_refused() {
     let world = World::start().await;
     let meta =
         r#"{"Node":"a","Address":"10.0.0.1","Service":{"Service":"s","Meta":{"bad key":"v"}}}"#;
@@ -229,7 +229,7 @@ async fn what_the_catalog_cannot_hold_is_refused() {
 }
 
 #[tokio::test]
-async fn usage_says_how_fresh_it_is() {
+async fn usage_has_the_headers_of_a_read() {
     let world = with_pg().await;
     world
         .backend
@@ -268,7 +268,7 @@ async fn a_node_is_found_by_the_beginning_of_its_id() {
     ] {
         let path = format!(
             "/v1/catalog/node/{}",
-            crate::query::percent_encode(text, false)
+            crate::request::query::percent_encode(text, false)
         );
         let answer = world.get(&path).await.json();
         assert_eq!(answer["Node"]["Node"].as_str(), found, "{text}: {answer}");

@@ -140,7 +140,7 @@ async fn an_entry_is_shown_as_consul_shows_it() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said() {
+async fn an_invalid_entry_gets_its_error() {
     let world = World::start().await;
     for (request, body, status, reason, words) in [
         (
@@ -337,7 +337,7 @@ async fn a_gateway_is_shown_with_its_status_and_routes() {
 const WEBS: &str = r#"service_prefix "web" { policy = "read" intentions = "deny" }"#;
 
 #[tokio::test]
-async fn rights_are_asked_by_kind() {
+async fn the_required_permission_depends_on_the_kind() {
     let world = World::with_rules(WEBS).await;
     let entry = |text: &str| {
         let entry = weft_catalog::config_entry::ParsedConfigEntry::parse(

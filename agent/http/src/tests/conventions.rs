@@ -40,7 +40,7 @@ async fn headers_are_spelled_as_go_spells_them() {
 }
 
 #[tokio::test]
-async fn paths_and_methods_are_refused_in_consuls_words() {
+async fn wrong_paths_and_methods_get_consuls_error_texts() {
     let world = World::start().await;
     world
         .check(&[
@@ -133,7 +133,7 @@ async fn answers_are_indented_and_compressed_on_demand() {
         "Endpoint is blocked by agent configuration",
     )])
     .await;
-    assert!(dev.cluster.asked.lock().is_empty());
+    assert!(dev.cluster.requests.lock().is_empty());
     dev.stop().await;
 }
 

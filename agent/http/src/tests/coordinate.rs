@@ -167,7 +167,7 @@ async fn near_sorts_by_distance_and_the_lost_come_last() {
 }
 
 #[tokio::test]
-async fn coordinates_wake_who_waits_for_them_and_nobody_else() {
+async fn coordinates_wake_only_their_own_watchers() {
     let world = world().await;
     let nodes = world.get("/v1/coordinate/nodes").await.index();
     let web = world.get("/v1/health/service/web").await.index();

@@ -57,7 +57,7 @@ async fn lists_are_narrowed_by_name_alone() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_an_event_is_said() {
+async fn an_invalid_event_gets_its_error() {
     let world = World::start().await;
     let large = "x".repeat(600);
     world

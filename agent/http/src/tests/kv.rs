@@ -36,7 +36,7 @@ async fn keys_are_written_read_and_deleted() {
 }
 
 #[tokio::test]
-async fn bad_key_requests_are_refused_in_consuls_words() {
+async fn bad_key_requests_get_consuls_error_texts() {
     let world = World::start().await;
     world
         .check(&[
@@ -135,7 +135,7 @@ async fn values_are_limited_by_the_bytes_that_arrive() {
 
 /// Python's and Go's clients read the response only after they have sent the whole body.
 #[tokio::test]
-async fn who_sends_too_much_reads_the_refusal() {
+async fn a_client_with_an_oversized_value_receives_the_refusal() {
     let world = World::with(|config| config.limits.kv_max_value_bytes = 100).await;
     // More than the sockets' buffers hold: unread, it would reset the connection.
     let large = vec![b'x'; 16 * 1024 * 1024];

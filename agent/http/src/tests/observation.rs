@@ -154,7 +154,7 @@ async fn a_name_that_may_not_be_read_is_hidden() {
 }
 
 #[tokio::test]
-async fn answers_of_the_web_ui_say_that_they_omit_rows() {
+async fn responses_for_the_web_ui_mark_omitted_rows() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
     with_sidecar(&world, "n2", "web").await;

@@ -261,7 +261,7 @@ async fn the_agents_default_token_stands_in_for_a_missing_one() {
 }
 
 #[tokio::test]
-async fn lists_hide_rows_and_tell_those_with_a_token() {
+async fn lists_hide_rows_and_mark_that_for_callers_with_a_token() {
     let world = with_services(DENY).await;
     let nodes = r#"node_prefix "" { policy = "read" }"#;
     let narrow = format!(r#"{nodes} service "web" {{ policy = "read" }}"#);
@@ -457,7 +457,7 @@ async fn an_ended_session_is_unknown_and_not_forbidden() {
 }
 
 #[tokio::test]
-async fn what_only_the_default_policy_allows_is_reported_for_every_token() {
+async fn calls_allowed_only_by_the_default_policy_are_reported_for_every_token() {
     let world = with_services(AclDefaults {
         allow: true,
         key_list_policy: false,

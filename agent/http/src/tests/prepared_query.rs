@@ -57,7 +57,7 @@ async fn rights_are_judged_by_the_name_the_query_has_when_it_is_changed() {
 }
 
 #[tokio::test]
-async fn near_ip_is_the_client_or_whom_a_proxy_forwards_for() {
+async fn near_ip_is_the_client_or_the_forwarded_address() {
     let world = World::start().await;
     for n in 0..6 {
         let body =

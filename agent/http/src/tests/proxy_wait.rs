@@ -96,7 +96,7 @@ async fn proxies_that_stay_behind_are_named() {
     let request = "PUT /v1/config?wait-for-proxies=50ms";
     let answer = world.ask_as("t", request, everywhere).await.json();
     let behind = json!([
-        {"Node": "n2", "ID": "db-proxy", "Service": "db", "Why": "it works by index 1"},
+        {"Node": "n2", "ID": "db-proxy", "Service": "db", "Why": "it uses index 1"},
         {"Node": "hidden", "ID": "web-proxy", "Service": "web",
             "Why": "its agent has not reported: it cannot be reached, or has an older version"},
     ]);

@@ -244,7 +244,7 @@ async fn a_body_that_stalls_is_given_up_and_a_slow_one_is_taken() {
         );
     }
     assert_eq!(world.get("/v1/kv/slow").await.status, 404);
-    assert_eq!(*world.cluster.asked.lock(), Vec::<String>::new());
+    assert_eq!(*world.cluster.requests.lock(), Vec::<String>::new());
     for request in ["PUT /v1/kv/slow", "PUT /v1/snapshot"] {
         let (status, text) = upload(&world, request, 10).await;
         assert_eq!(
@@ -253,12 +253,15 @@ async fn a_body_that_stalls_is_given_up_and_a_slow_one_is_taken() {
         );
     }
     assert_eq!(world.get("/v1/kv/slow").await.status, 200);
-    assert_eq!(*world.cluster.asked.lock(), ["restore 4000 bytes", "fire"]);
+    assert_eq!(
+        *world.cluster.requests.lock(),
+        ["restore 4000 bytes", "fire"]
+    );
     world.stop().await;
 }
 
 #[tokio::test]
-async fn a_connection_that_never_says_a_word_gives_its_place_back() {
+async fn a_silent_connection_releases_its_permit() {
     let world = impatient().await;
     let mut silent = TcpStream::connect(world.address).await.unwrap();
     let mut nothing = Vec::new();
@@ -269,7 +272,7 @@ async fn a_connection_that_never_says_a_word_gives_its_place_back() {
 }
 
 #[tokio::test]
-async fn a_huge_head_is_refused_and_the_server_lives_on() {
+async fn a_huge_head_is_refused_and_the_server_keeps_running() {
     let world = World::start().await;
     let answer = world
         .send(

@@ -20,7 +20,7 @@ async fn pages_of_other_origins_may_not_use_the_api() {
         assert!(answer.text().contains("http://evil.example"));
         assert!(answer.text().contains("http_config.response_headers"));
     }
-    assert!(world.cluster.asked.lock().is_empty());
+    assert!(world.cluster.requests.lock().is_empty());
     for headers in [
         "Origin: http://localhost\r\nSec-Fetch-Site: same-origin\r\n",
         "Origin: http://localhost\r\n",

@@ -22,7 +22,7 @@ mod tests {
     use super::cut;
 
     #[test]
-    fn output_is_cut_at_a_character_and_says_so() {
+    fn output_is_cut_at_a_character_and_marked() {
         let cases = [
             ("abc", 4, 3, "abc"),
             ("abcd", 4, 4, "abcd"),

@@ -57,7 +57,7 @@ fn change_byte(dir: &Path, at: usize) {
 }
 
 #[test]
-fn what_was_saved_is_found_again_with_mode_0600() {
+fn saved_objects_are_loaded_again_and_have_mode_0600() {
     let dir = tempfile::tempdir().unwrap();
     let (store, found) = open(dir.path());
     assert!(found.is_incomplete, "there was nothing");
@@ -130,7 +130,7 @@ fn a_write_that_was_cut_short_is_dropped_and_what_it_replaced_stays() {
 }
 
 #[test]
-fn damage_is_told_and_costs_only_what_it_hit() {
+fn damage_is_reported_and_loses_only_the_damaged_records() {
     for hit in [1, 2, 3] {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = open(dir.path());
@@ -196,7 +196,7 @@ fn the_mark_goes_before_the_damage_is_made_good() {
 }
 
 #[test]
-fn a_lost_log_is_told() {
+fn a_lost_log_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     put(&store, "web", 1);
@@ -207,7 +207,7 @@ fn a_lost_log_is_told() {
 }
 
 #[test]
-fn a_failed_write_is_reported_and_the_next_one_starts_anew() {
+fn a_failed_write_is_reported_and_the_next_one_rewrites_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path());
     put(&store, "web", 1);
@@ -316,7 +316,7 @@ fn the_files_of_an_earlier_build_are_taken_over_once() {
 }
 
 #[test]
-fn a_take_over_that_was_cut_short_is_finished_and_a_detour_is_told() {
+fn an_interrupted_migration_is_finished_and_a_downgrade_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     write_earlier(root, "services/ab", json!({"ID": "web", "A": 1}));
@@ -337,7 +337,7 @@ fn a_take_over_that_was_cut_short_is_finished_and_a_detour_is_told() {
 }
 
 #[test]
-fn damaged_files_of_an_earlier_build_are_kept_and_told() {
+fn damaged_files_of_an_earlier_build_are_kept_and_reported() {
     for damage in [
         &b"{\"ID\":\"x\",\"Sum\":\"00\"}"[..],
         b"",

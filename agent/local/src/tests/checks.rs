@@ -74,7 +74,7 @@ async fn run_http(value: Value, output_max: usize) -> (CheckStatus, String) {
 }
 
 #[tokio::test]
-async fn http_statuses_are_judged_and_told() {
+async fn http_statuses_decide_the_health_and_the_output() {
     let cases = [
         ("200 OK", CheckStatus::Passing),
         ("204 No Content", CheckStatus::Passing),
@@ -101,7 +101,7 @@ async fn http_statuses_are_judged_and_told() {
 }
 
 #[tokio::test]
-async fn http_requests_carry_what_was_asked_and_the_defaults() {
+async fn http_requests_have_the_configured_and_the_default_headers() {
     let (address, mut requests) = target(vec![answer("200 OK", "", "")]).await;
     run_http(json!({"HTTP": format!("http://{address}")}), 10).await;
     let plain = requests.recv().await.unwrap().to_lowercase();
@@ -256,7 +256,7 @@ async fn a_status_counts_though_the_body_never_ends() {
 }
 
 #[tokio::test]
-async fn http_output_is_cut_and_failures_are_told() {
+async fn http_output_is_cut_and_failures_are_reported() {
     let (address, _requests) = target(vec![answer("200 OK", "", &"x".repeat(100))]).await;
     let (_, output) = run_http(json!({"HTTP": format!("http://{address}/")}), 7).await;
     assert!(
@@ -300,7 +300,7 @@ async fn http_output_is_cut_and_failures_are_told() {
 }
 
 #[tokio::test]
-async fn a_check_that_asks_something_else_than_before_runs_soon() {
+async fn a_check_with_a_changed_target_runs_soon() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let local = open(None);
     local.start_checks(None);
@@ -354,7 +354,7 @@ async fn redirects_do_not_lead_to_what_hands_out_credentials() {
 }
 
 #[tokio::test]
-async fn another_host_is_not_told_the_secrets_of_the_first() {
+async fn a_redirect_to_another_host_drops_the_credentials() {
     let (other, mut seen) = target(vec![answer("200 OK", "", "")]).await;
     let port = other.rsplit_once(':').unwrap().1;
     let hop = |to: String| answer("307 Temporary Redirect", &format!("Location: {to}\r\n"), "");

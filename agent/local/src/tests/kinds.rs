@@ -93,9 +93,9 @@ async fn run_grpc(target: &str) -> (CheckStatus, String) {
 }
 
 #[tokio::test]
-async fn grpc_checks_speak_the_health_protocol() {
+async fn grpc_checks_use_the_health_protocol() {
     let at = health_server().await;
-    let told = |service: &str, what: &str| format!("gRPC check {at}{service}: {what}");
+    let reported = |service: &str, what: &str| format!("gRPC check {at}{service}: {what}");
     let cases = [
         ("", CheckStatus::Passing, "success"),
         (
@@ -121,7 +121,7 @@ async fn grpc_checks_speak_the_health_protocol() {
     ];
     for (service, status, what) in cases {
         let seen = run_grpc(&format!("{at}{service}")).await;
-        assert_eq!(seen, (status, told(service, what)));
+        assert_eq!(seen, (status, reported(service, what)));
     }
 }
 
@@ -139,7 +139,7 @@ async fn server_that_sends_and_closes(words: &'static [u8]) -> String {
 }
 
 #[tokio::test]
-async fn peers_that_speak_something_else_are_critical() {
+async fn targets_with_another_protocol_are_critical() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let closed = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -292,7 +292,7 @@ async fn run_docker(container: &str, socket: &std::path::Path) -> (CheckStatus, 
 #[tokio::test]
 async fn docker_checks_run_a_command_in_the_container() {
     let dir = tempfile::tempdir().unwrap();
-    let said = b"\x01\0\0\0\0\0\0\x05fine \x02\0\0\0\0\0\0\x04here".to_vec();
+    let printed = b"\x01\0\0\0\0\0\0\x05fine \x02\0\0\0\0\0\0\x04here".to_vec();
     let cases = [
         (0, CheckStatus::Passing),
         (1, CheckStatus::Warning),
@@ -301,7 +301,7 @@ async fn docker_checks_run_a_command_in_the_container() {
     ];
     for (code, status) in cases {
         let socket = dir.path().join(format!("{code}.sock"));
-        let seen = engine(&socket, said.clone(), code);
+        let seen = engine(&socket, printed.clone(), code);
         assert_eq!(
             run_docker("web-1", &socket).await,
             (status, "fine here".to_owned())
@@ -344,7 +344,7 @@ async fn a_container_that_floods_output_is_critical_and_leaves_its_tail() {
 }
 
 #[tokio::test]
-async fn os_service_checks_ask_systemctl() {
+async fn os_service_checks_run_systemctl() {
     let dir = tempfile::tempdir().unwrap();
     let fake = dir.path().join("systemctl");
     let script = "#!/bin/sh\n[ \"$1 $2\" = 'is-active --' ] || exit 9\ncase $3 in cron) echo active;; *) echo inactive; exit 3;; esac\n";
@@ -405,25 +405,25 @@ async fn the_body_of_an_answer_is_not_kept_beyond_the_limit() {
 }
 
 /// A server that sends its whole response and closes immediately, so that the client sees both at the same time.
-async fn server_that_closes_after_its_response(says: Vec<u8>) -> String {
+async fn server_that_closes_after_its_response(response: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         // Wait until the client has sent its whole request.
-        let mut asked = vec![0; 4_096];
+        let mut request = vec![0; 4_096];
         loop {
-            let read = stream.read(&mut asked);
+            let read = stream.read(&mut request);
             match tokio::time::timeout(Duration::from_millis(100), read).await {
                 Ok(Ok(0) | Err(_)) => return,
                 Ok(Ok(_)) => {}
                 Err(_) => break,
             }
         }
-        stream.write_all(&says).await.unwrap();
+        stream.write_all(&response).await.unwrap();
         stream.shutdown().await.unwrap();
         // Do not drop the stream before the client has read the response: a TCP reset would discard it.
-        let _ = stream.read(&mut asked).await;
+        let _ = stream.read(&mut request).await;
     });
     at
 }

@@ -172,7 +172,7 @@ async fn a_damaged_file_is_set_aside_and_the_rest_is_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_later_build_refuses_is_set_aside() {
+async fn a_saved_definition_that_is_now_invalid_is_set_aside() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) =
         RegistrationStore::open(dir.path(), persisted::id_of, &SealingKey::none()).unwrap();
@@ -193,7 +193,7 @@ async fn what_a_later_build_refuses_is_set_aside() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_told_to_the_caller() {
+async fn a_full_disk_is_reported_to_the_caller() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     // Prevent the creation of a new log, so that only the space in the current one is left.
@@ -213,7 +213,7 @@ async fn a_full_disk_is_told_to_the_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_ids_are_told_in_consuls_words() {
+async fn unknown_ids_get_consuls_error_texts() {
     let local = open(None);
     let texts = [
         local.deregister_service("x").await.unwrap_err(),
@@ -291,7 +291,7 @@ fn the_node_id_is_kept_and_checked() {
 }
 
 #[tokio::test]
-async fn what_runs_keeps_its_health_over_a_restart() {
+async fn checks_keep_their_status_over_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = listener.local_addr().unwrap().to_string();

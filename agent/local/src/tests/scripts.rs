@@ -96,8 +96,8 @@ async fn a_command_that_hangs_is_killed_with_all_it_started() {
             64,
         )
         .await;
-        let told = "Timed out (500ms) running check\n\nhello\n";
-        assert_eq!(result, RunResult::timed_out(told.to_owned()));
+        let reported = "Timed out (500ms) running check\n\nhello\n";
+        assert_eq!(result, RunResult::timed_out(reported.to_owned()));
         until("nothing is left", || !runs(&word)).await;
     }
 }

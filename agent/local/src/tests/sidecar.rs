@@ -26,7 +26,7 @@ fn proxy(local: &LocalState, id: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_left_out_is_as_the_service_has_it() {
+async fn a_sidecar_takes_its_defaults_from_the_service() {
     let local = open(None);
     let web = service(json!({
         "ID": "web-1", "Name": "web", "Port": 80, "Address": "10.1.1.1", "Tags": ["a"], "Meta": {"k": "v"},
@@ -76,7 +76,7 @@ async fn what_is_left_out_is_as_the_service_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_said_holds() {
+async fn explicit_sidecar_settings_override_the_defaults() {
     let local = open(None);
     let sidecar = json!({"Name": "edge", "Port": 5000, "Tags": ["t"], "Meta": {"own": "1"}, "Token": "u",
         "Weights": {"Passing": 9}, "Check": {"TTL": "10s"},
@@ -112,7 +112,7 @@ async fn what_is_said_holds() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_sidecars_are_refused() {
     let nested = json!({"Connect": {"SidecarService": {}}});
     for (sidecar, reason) in [
         (json!({"ID": "own"}), "service.sidecar.id"),

@@ -88,7 +88,7 @@ async fn nothing_is_written_when_all_agrees() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_others_wrote_under_this_node_is_undone() {
+async fn foreign_writes_under_this_node_are_undone() {
     let (cluster, local) = (Cluster::new(), open(None));
     cluster.register_elsewhere(foreign("consul"), Some(foreign_check("serfHealth", "")));
     cluster.register_elsewhere(

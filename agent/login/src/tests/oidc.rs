@@ -77,7 +77,7 @@ fn id_token(nonce: &str, changes: &Value) -> Value {
 #[tokio::test]
 async fn a_user_logs_in_with_the_browser() {
     let test = BrowserTest::new();
-    let asked = test.begin().await;
+    let received_requests = test.begin().await;
     for (name, value) in [
         ("tenant", "a"),
         ("response_type", "code"),
@@ -86,10 +86,13 @@ async fn a_user_logs_in_with_the_browser() {
         ("scope", "openid groups"),
         ("code_challenge_method", "S256"),
     ] {
-        assert_eq!(asked[name], value, "{name}");
+        assert_eq!(received_requests[name], value, "{name}");
     }
-    test.answer_code(&id_token(&asked["nonce"], &json!({})));
-    let claims = test.complete(&asked["state"], CLIENT_NONCE).await.unwrap();
+    test.answer_code(&id_token(&received_requests["nonce"], &json!({})));
+    let claims = test
+        .complete(&received_requests["state"], CLIENT_NONCE)
+        .await
+        .unwrap();
     assert!(claims.matches("value.team == pay and \"dev\" in list.groups"));
     assert_eq!(claims.meta()["host"], "laptop");
 
@@ -107,14 +110,14 @@ async fn a_user_logs_in_with_the_browser() {
         ("the code", REDIRECT)
     );
     assert_eq!(sent["code_verifier"].len(), 43);
-    assert_ne!(sent["code_verifier"], asked["code_challenge"]);
+    assert_ne!(sent["code_verifier"], received_requests["code_challenge"]);
 }
 
 #[tokio::test]
 async fn a_login_that_was_changed_or_took_too_long_begins_again() {
     let test = BrowserTest::new();
-    let asked = test.begin().await;
-    let (state, nonce) = (&asked["state"], &asked["nonce"]);
+    let received_requests = test.begin().await;
+    let (state, nonce) = (&received_requests["state"], &received_requests["nonce"]);
     test.answer_code(&id_token("of another login", &json!({})));
     assert_eq!(
         test.complete(state, CLIENT_NONCE)
@@ -135,16 +138,16 @@ async fn a_login_that_was_changed_or_took_too_long_begins_again() {
 #[tokio::test]
 async fn the_id_token_must_be_for_this_client() {
     let test = BrowserTest::new();
-    let asked = test.begin().await;
+    let received_requests = test.begin().await;
     for (changes, expected) in [
         (json!({"aud": "another client"}), "login.token.audience"),
         (json!({"iss": "https://evil.example"}), "login.token.issuer"),
         (json!({"exp": NOW - 3_600}), "login.token.expired"),
         (json!({"exp": null}), "login.token.no_expiry"),
     ] {
-        test.answer_code(&id_token(&asked["nonce"], &changes));
+        test.answer_code(&id_token(&received_requests["nonce"], &changes));
         let error = test
-            .complete(&asked["state"], CLIENT_NONCE)
+            .complete(&received_requests["state"], CLIENT_NONCE)
             .await
             .unwrap_err();
         assert_eq!(error.reason(), expected);
@@ -154,27 +157,33 @@ async fn the_id_token_must_be_for_this_client() {
 #[tokio::test]
 async fn missing_claims_are_read_from_the_provider() {
     let test = BrowserTest::new();
-    let asked = test.begin().await;
+    let received_requests = test.begin().await;
     test.answer_code(&id_token(
-        &asked["nonce"],
+        &received_requests["nonce"],
         &json!({"groups": null, "team": "pay"}),
     ));
     // Without them the login goes on, and the binding rules decide.
-    let claims = test.complete(&asked["state"], CLIENT_NONCE).await.unwrap();
+    let claims = test
+        .complete(&received_requests["state"], CLIENT_NONCE)
+        .await
+        .unwrap();
     assert!(claims.matches("list.groups is empty"));
     for (sub, found) in [("eve", true), ("mallory", false)] {
         let info = json!({"sub": sub, "groups": ["ops"], "team": "changed"});
         test.login.provider.answer(USER_INFO, 200, &info);
-        let claims = test.complete(&asked["state"], CLIENT_NONCE).await.unwrap();
+        let claims = test
+            .complete(&received_requests["state"], CLIENT_NONCE)
+            .await
+            .unwrap();
         assert_eq!(claims.matches("\"ops\" in list.groups"), found);
         assert!(claims.matches("value.team == pay"));
     }
 }
 
 #[tokio::test]
-async fn refusals_of_the_provider_name_who_can_act() {
+async fn refusals_of_the_provider_name_the_party_that_can_act() {
     let test = BrowserTest::new();
-    let asked = test.begin().await;
+    let received_requests = test.begin().await;
     let provider = &test.login.provider;
     provider.answer(
         TOKEN_URL,
@@ -182,13 +191,13 @@ async fn refusals_of_the_provider_name_who_can_act() {
         &json!({"error": "invalid_grant", "error_description": "expired"}),
     );
     let user = test
-        .complete(&asked["state"], CLIENT_NONCE)
+        .complete(&received_requests["state"], CLIENT_NONCE)
         .await
         .unwrap_err();
     assert!(matches!(user, LoginError::Denied { .. }), "{user}");
     provider.answer(TOKEN_URL, 401, &json!({"error": "invalid_client"}));
     let operator = test
-        .complete(&asked["state"], CLIENT_NONCE)
+        .complete(&received_requests["state"], CLIENT_NONCE)
         .await
         .unwrap_err();
     assert!(

@@ -23,11 +23,12 @@ use weft_proxy::plan::passthrough::{
 };
 
 use super::pending_data::PendingData;
-use crate::chain::DiscoveryTarget;
-use crate::cluster_place::ClusterPlace;
-use crate::compile::{self, NodeContext, is_gateway};
-use crate::hostnames::HostnameFollower;
-use crate::inputs::CatalogInputReader;
+use crate::chain::cluster_place::ClusterPlace;
+use crate::chain::resolver::DiscoveryTarget;
+use crate::compile::proxy;
+use crate::compile::proxy::{NodeContext, is_gateway};
+use crate::inputs::hostnames::HostnameFollower;
+use crate::inputs::reader::CatalogInputReader;
 use crate::problem::ProxyProblem;
 
 /// Service kind of mesh gateways.
@@ -371,7 +372,7 @@ impl<'a> ServerNameReader<'a> {
                 // One at a time, because each has a label.
                 let row = std::slice::from_ref(row);
                 let instance: Arc<str> = label(&row[0], &applications.rows).into();
-                let found = compile::endpoints(target, row, ("", &|_| false));
+                let found = proxy::endpoints(target, row, ("", &|_| false));
                 found.into_iter().map(move |found| PassthroughEndpointPlan {
                     address: found.plan.address,
                     weight: found.plan.weight,
@@ -559,7 +560,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_name_says_what_is_called() {
+    fn a_server_name_identifies_the_called_service() {
         let service = |name, datacenter| Some(CalledTarget::Service { name, datacenter });
         let exported = |service, peer| Some(CalledTarget::Exported { service, peer });
         for (name, expected) in [

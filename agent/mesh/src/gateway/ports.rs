@@ -25,8 +25,9 @@ use weft_proxy::plan::{
 use super::certificates::CertificateUse;
 use super::reader::GatewayReader;
 use super::settings::GatewaySettings;
-use crate::chain;
-use crate::compile::{self, CONNECTIONS_MAX, IDLE_TIMEOUT, NodeContext, OpaqueSettings};
+use crate::chain::entries::is_http;
+use crate::compile::proxy;
+use crate::compile::proxy::{CONNECTIONS_MAX, IDLE_TIMEOUT, NodeContext, OpaqueSettings};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
 /// An upstream without a listener: its requests arrive at the gateway's ports.
@@ -56,7 +57,7 @@ impl GatewayPortCompiler<'_> {
         }
         let mut ports = Vec::new();
         for (port, listeners) in by_port {
-            let http = compile::http_of_protocol(&listeners[0].protocol, self.node);
+            let http = proxy::http_of_protocol(&listeners[0].protocol, self.node);
             let mut plans = Vec::new();
             for listener in &listeners {
                 if self.may_share_port(listeners[0], listener) {
@@ -83,7 +84,7 @@ impl GatewayPortCompiler<'_> {
 
     /// Whether a listener treats requests like the first one of its port: as HTTP or as TCP.
     fn may_share_port(&mut self, first: &BoundListener, listener: &BoundListener) -> bool {
-        let is_same = chain::is_http(&first.protocol) == chain::is_http(&listener.protocol);
+        let is_same = is_http(&first.protocol) == is_http(&listener.protocol);
         if !is_same {
             let what = format!(
                 "listener {} is not served: port {} belongs to listener {} with protocol {}",
@@ -196,7 +197,7 @@ impl GatewayPortCompiler<'_> {
         let locality = self.settings.locality.as_ref();
         let branches = chain.branches.iter().map(|branch| {
             let branch = (branch, None, self.settings.mesh_gateways);
-            compile::branch_of(
+            proxy::branch_of(
                 branch,
                 settings,
                 &endpoints,
@@ -232,7 +233,7 @@ impl GatewayPortCompiler<'_> {
             idle_timeout: IDLE_TIMEOUT,
             max_connections: limit_or(max_connections, CONNECTIONS_MAX),
             max_pending: limit_or(limits.max_pending_requests, CONNECTIONS_MAX),
-            http: http.map(compile::upstream_http),
+            http: http.map(proxy::upstream_http),
         });
         name
     }

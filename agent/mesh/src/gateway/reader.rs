@@ -15,12 +15,14 @@ use weft_proto::v1;
 use weft_proxy::plan::gateway::AcmeAnswersPlan;
 
 use super::certificates::{CertificateUse, GatewayCertificates, UsableCertificate, WantedKeys};
-use crate::chain::{self, DiscoveryChain, DiscoveryTarget};
-use crate::cluster_place::GatewayMode;
-use crate::compile::TargetEndpoints;
-use crate::endpoint_budget::{read_rule_endpoints, read_service_endpoints};
-use crate::inputs::{CatalogInputReader, with_entry_problems};
-use crate::locality::KnownEndpoints;
+use crate::chain::cluster_place::GatewayMode;
+use crate::chain::endpoint_budget::{read_rule_endpoints, read_service_endpoints};
+use crate::chain::entries::is_http;
+use crate::chain::locality::KnownEndpoints;
+use crate::chain::resolver;
+use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget};
+use crate::compile::proxy::TargetEndpoints;
+use crate::inputs::reader::{CatalogInputReader, with_entry_problems};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
 /// Name of the only `proxy-defaults` entry.
@@ -119,8 +121,8 @@ impl<'a> GatewayReader<'a> {
         let mut fetch = |kind: Kind, name: &str| self.entry(kind, name);
         let service = rules.first().and_then(|rule| rule.services.first());
         let chain = with_entry_problems(&mut fetch, |fetch| match service {
-            _ if chain::is_http(protocol) => chain::resolve_rules(rules, datacenter, fetch),
-            Some(service) => chain::resolve(&service.name, protocol, datacenter, fetch),
+            _ if is_http(protocol) => resolver::resolve_rules(rules, datacenter, fetch),
+            Some(service) => resolver::resolve(&service.name, protocol, datacenter, fetch),
             None => DiscoveryChain::default(),
         });
         let mut index = 0;
@@ -128,7 +130,7 @@ impl<'a> GatewayReader<'a> {
         self.note_index(index);
         let known = &mut *self.endpoints.borrow_mut();
         let read = &mut |target: &DiscoveryTarget| self.read_endpoints(target);
-        if chain::is_http(protocol) {
+        if is_http(protocol) {
             read_rule_endpoints(&mut chain, rules, known, read);
         } else if let Some(service) = service {
             read_service_endpoints(&mut chain, &service.name, known, read);

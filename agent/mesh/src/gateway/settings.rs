@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 use weft_proto::v1;
 use weft_proxy::plan::gateway::ClientAddressPlan;
 
-use crate::cluster_place::GatewayMode;
-use crate::compile::OpaqueSettings;
+use crate::chain::cluster_place::GatewayMode;
+use crate::compile::proxy::OpaqueSettings;
 use crate::problem::ProxyProblem;
 
 /// Value of `proxy_protocol` with which connections must begin with the PROXY protocol.

@@ -26,9 +26,9 @@ use weft_proxy::plan::external::{
 
 use super::certificate_files::{CertificateFiles, CertificatePair, CertificatePaths, PairResult};
 use super::pending_data::PendingData;
-use crate::compile::is_gateway;
-use crate::hostnames::HostnameFollower;
-use crate::inputs::CatalogInputReader;
+use crate::compile::proxy::is_gateway;
+use crate::inputs::hostnames::HostnameFollower;
+use crate::inputs::reader::CatalogInputReader;
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
 /// Maximum number of services of one gateway. Each needs a certificate.

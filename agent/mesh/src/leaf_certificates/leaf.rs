@@ -83,7 +83,7 @@ pub type GatewayKeys = BTreeMap<String, Result<Secret<String>, String>>;
 
 impl LeafWithKey {
     /// Time between signing and expiry.
-    pub(super) fn life_seconds(&self) -> i64 {
+    pub(super) fn lifetime_seconds(&self) -> i64 {
         self.not_after.saturating_sub(self.issued()).max(1)
     }
 

@@ -165,12 +165,12 @@ impl LeafCertificates {
         });
         let now = seconds_now(&*clock);
         let found = disk.as_ref().map(LeafStore::load).unwrap_or_default();
-        let asked = clock.monotonic();
+        let requested_at = clock.monotonic();
         let (mut entries, mut expired) = (BTreeMap::new(), BTreeMap::new());
         for (service, leaf) in found {
             let leaf = Arc::new(leaf);
             if leaf.not_after > now as i64 {
-                entries.insert(service, Arc::new(LeafEntry::new(Some(leaf), asked)));
+                entries.insert(service, Arc::new(LeafEntry::new(Some(leaf), requested_at)));
             } else {
                 expired.insert(service, leaf);
             }
@@ -437,7 +437,7 @@ impl LeafCertificates {
                 Err(why) => Some(why),
             };
             plan.failures = earlier_failures.saturating_add(1);
-            let pause = backoff(leaf.life_seconds()).pause_after(plan.failures);
+            let pause = backoff(leaf.lifetime_seconds()).pause_after(plan.failures);
             let pause = jittered(pause, 0.5..=1.0, &mut *inner.rng.lock());
             // The wall clock may be the cause of the failure and may be corrected, so measure with the monotonic clock.
             plan.retry_at = inner.clock.monotonic() + pause;
@@ -454,7 +454,7 @@ impl LeafCertificates {
 }
 
 impl LeafEntry {
-    fn new(leaf: Option<Arc<LeafWithKey>>, asked: Duration) -> Self {
+    fn new(leaf: Option<Arc<LeafWithKey>>, requested_at: Duration) -> Self {
         Self {
             leaf: watch::Sender::new(leaf),
             request_lock: tokio::sync::Mutex::default(),
@@ -462,7 +462,7 @@ impl LeafEntry {
                 due: None,
                 retry_at: Duration::ZERO,
                 failures: 0,
-                last_requested: asked,
+                last_requested: requested_at,
                 is_renewing: false,
                 planned_for: None,
                 caller_token: Secret::new(String::new()),
@@ -575,7 +575,7 @@ impl LeafCertificatesInner {
             // If this machine's clock is fast, the certificate may already be due for renewal, and so would be the next
             // one.
             if due <= seconds_now(&*self.clock) {
-                plan.retry_at = self.clock.monotonic() + backoff(leaf.life_seconds()).max();
+                plan.retry_at = self.clock.monotonic() + backoff(leaf.lifetime_seconds()).max();
             }
         }
         tracing::info!(service.name = %service, ca.serial = %leaf.serial, ca.root = %leaf.root_id, "leaf certificate issued");
@@ -674,7 +674,7 @@ fn opened_keys(request: &KeyAndRequest, keys: Vec<v1::CaGatewayKey>) -> GatewayK
 
 /// Renewal time, between a third and a half of the lifetime. `share`: random, from 0 to 1.
 fn renewal_at(leaf: &LeafWithKey, share: f64) -> f64 {
-    leaf.issued() as f64 + leaf.life_seconds() as f64 * (1.0 / 3.0 + share / 6.0)
+    leaf.issued() as f64 + leaf.lifetime_seconds() as f64 * (1.0 / 3.0 + share / 6.0)
 }
 
 /// The time of the cut-off that makes the certificate invalid, in Unix milliseconds; `None`: it is valid.
@@ -704,15 +704,15 @@ fn early_renewal_at(
     };
     let spread = (SPREAD_PER_NODE.as_secs_f64() * nodes as f64)
         .min(most.as_secs_f64())
-        .min(leaf.life_seconds() as f64 / 10.0);
+        .min(leaf.lifetime_seconds() as f64 / 10.0);
     (!active).then_some(now + spread * share)
 }
 
 /// The pauses after failed renewals: at most a twentieth of the lifetime.
-fn backoff(life_seconds: i64) -> Backoff {
+fn backoff(lifetime_seconds: i64) -> Backoff {
     let first = Duration::from_millis(500);
-    let share_of_life = Duration::from_secs(life_seconds.max(0).unsigned_abs()) / 20;
-    Backoff::new(first, share_of_life.clamp(first, BACKOFF_MAX))
+    let share_of_lifetime = Duration::from_secs(lifetime_seconds.max(0).unsigned_abs()) / 20;
+    Backoff::new(first, share_of_lifetime.clamp(first, BACKOFF_MAX))
 }
 
 fn seconds_now(clock: &dyn Clock) -> f64 {

@@ -22,12 +22,12 @@ fn leaf(not_before: i64, not_after: i64) -> LeafWithKey {
 }
 
 #[test]
-fn a_leaf_is_renewed_between_a_third_and_a_half_of_its_life() {
+fn a_leaf_is_renewed_between_a_third_and_a_half_of_its_lifetime() {
     let leaf = leaf(1_000 - BACKDATED_SECONDS, 1_600);
     assert_eq!(renewal_at(&leaf, 0.0), 1_200.0);
     assert_eq!(renewal_at(&leaf, 1.0), 1_300.0);
     assert_eq!(
-        [259_200, 600, 6].map(|life| backoff(life).max().as_millis()),
+        [259_200, 600, 6].map(|lifetime| backoff(lifetime).max().as_millis()),
         [60_000, 30_000, 500]
     );
 }
@@ -276,12 +276,15 @@ async fn a_clock_that_is_days_ahead_does_not_use_up_the_ca() {
             "{why}"
         );
     }
-    let asked = server.0.load(Ordering::Relaxed);
-    assert!(asked < 20, "{asked} leaves signed in ten minutes");
+    let request_count = server.0.load(Ordering::Relaxed);
+    assert!(
+        request_count < 20,
+        "{request_count} leaves signed in ten minutes"
+    );
 
     clock.wall_ahead.store(0, Ordering::Relaxed);
     let (leaf, _) = leaves.get("web", 0, Duration::ZERO).await.unwrap();
-    assert_eq!(server.0.load(Ordering::Relaxed), asked + 1);
+    assert_eq!(server.0.load(Ordering::Relaxed), request_count + 1);
     assert!(leaf.not_after > i64::try_from(NOW / 1_000).unwrap());
 }
 
@@ -304,8 +307,11 @@ async fn a_leaf_that_is_due_when_it_is_made_is_not_renewed_at_once() {
             tokio::task::yield_now().await;
         }
     }
-    let asked = server.0.load(Ordering::Relaxed);
-    assert!(asked < 20, "{asked} leaves signed in ten minutes");
+    let request_count = server.0.load(Ordering::Relaxed);
+    assert!(
+        request_count < 20,
+        "{request_count} leaves signed in ten minutes"
+    );
 }
 
 #[tokio::test]
@@ -316,7 +322,7 @@ async fn a_cut_off_replaces_a_leaf_at_once_although_a_new_root_has_planned_it_fo
     };
     leaves.get("web", 0, Duration::ZERO).await.unwrap();
     let entry = leaves.entry("web").unwrap();
-    let asked_after = async |millis: u64, ca: &weft_proto::v1::MeshCa| {
+    let requested_after = async |millis: u64, ca: &weft_proto::v1::MeshCa| {
         clock.monotonic.fetch_add(millis, Ordering::Relaxed);
         leaves.renew_if_due("web", &entry, Some(ca));
         while entry.plan.lock().is_renewing {
@@ -326,15 +332,18 @@ async fn a_cut_off_replaces_a_leaf_at_once_although_a_new_root_has_planned_it_fo
     };
     // The server's certificates name neither a root nor an identity.
     let rotated = ca("r2", "", 0);
-    assert_eq!(asked_after(250, &rotated).await, 1, "planned for later");
+    assert_eq!(requested_after(250, &rotated).await, 1, "planned for later");
     let cut_off = ca("r2", "", NOW + 250);
-    assert_eq!(asked_after(250, &cut_off).await, 2);
+    assert_eq!(requested_after(250, &cut_off).await, 2);
     // The server's clock stands still, so that each new certificate is cut off, too.
-    let mut asked = 0;
+    let mut request_count = 0;
     for _ in 0..2_400 {
-        asked = asked_after(250, &cut_off).await;
+        request_count = requested_after(250, &cut_off).await;
     }
-    assert!((10..40).contains(&asked), "{asked} leaves in ten minutes");
+    assert!(
+        (10..40).contains(&request_count),
+        "{request_count} leaves in ten minutes"
+    );
 }
 
 #[tokio::test]

@@ -11,11 +11,11 @@ use weft_proto::v1;
 use weft_proxy::plan::ServicePlan;
 
 use super::{MeshReconciler, inherited_plan};
-use crate::compiled_mesh::CompiledMesh;
+use crate::compile::compiled_mesh::CompiledMesh;
+use crate::compile::settings;
 use crate::gateway::{self, MeshGatewayInputs};
-use crate::inputs::CatalogInputs;
+use crate::inputs::reader::CatalogInputs;
 use crate::problem::ProxyProblem;
-use crate::settings;
 use crate::state::ProxyRequests;
 
 impl MeshReconciler {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use weft_proxy::plan::{PeerTrustPlan, ServicePlan, TargetPlan};
 
 use super::{CatalogInputs, CompiledMesh, MeshReconciler};
-use crate::cluster_place::ClusterPlace;
-use crate::compile::server_name;
+use crate::chain::cluster_place::ClusterPlace;
+use crate::compile::proxy::server_name;
 use crate::problem::ProxyProblem;
 
 impl MeshReconciler {

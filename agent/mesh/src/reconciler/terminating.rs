@@ -16,11 +16,11 @@ use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
 use weft_proxy::plan::ServicePlan;
 
 use super::{MeshReconciler, inherited_plan};
-use crate::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
+use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
+use crate::compile::settings;
 use crate::gateway::{self, LinkInputs, TerminatingGateway, TerminatingGatewayCompiler};
-use crate::inputs::CatalogInputs;
+use crate::inputs::reader::CatalogInputs;
 use crate::problem::ProxyProblem;
-use crate::settings;
 use crate::state::ProxyRequests;
 
 /// In place of an application: connections to it fail.

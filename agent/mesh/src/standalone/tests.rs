@@ -33,7 +33,7 @@ fn intention(source: &str, destination: &str, action: &str) -> Value {
 }
 
 #[test]
-fn what_was_answered_is_in_the_plan() {
+fn the_agents_responses_become_the_plan() {
     let mut proxy = known();
     let row = |port: u16, status: &str| {
         json!({"Node": {"Node": "n", "Address": "10.0.0.1"}, "Service": {"ID": "db", "Address": "", "Port": port},
@@ -152,7 +152,7 @@ fn an_upstream_is_called_by_the_port_that_it_names() {
 }
 
 #[test]
-fn near_instances_come_first_if_the_chain_says_so() {
+fn near_instances_come_first_if_the_chain_prioritizes_locality() {
     let place = |zone: &str| json!({"Region": "eu", "Zone": zone});
     let row = |port: u16, node: Value, service: Value| {
         json!({"Node": {"Node": "n", "Address": "10.0.0.1", "Locality": node}, "Checks": [],
@@ -205,7 +205,7 @@ fn near_instances_come_first_if_the_chain_says_so() {
 }
 
 #[test]
-fn what_was_not_answered_is_a_problem_and_denies() {
+fn missing_responses_are_a_problem_and_deny_callers() {
     let (snapshot, problems) = proxy().snapshot();
     let reasons: Vec<&str> = problems.iter().map(|(reason, _)| *reason).collect();
     assert_eq!(reasons, ["proxy.roots_unknown"]);
@@ -250,7 +250,7 @@ fn intentions_decide_as_the_agent_would() {
 }
 
 #[test]
-fn a_stranger_is_whom_no_intention_names() {
+fn the_default_policy_is_probed_with_a_name_that_no_intention_has() {
     let named = |answer: Value| known().unmatched_caller(&answer);
     let id = |name: &str| Some(format!("spiffe://{DOMAIN}/ns/default/dc/dc1/svc/{name}"));
     assert_eq!(named(json!({ "web": null })), id("weft-nobody-0"));

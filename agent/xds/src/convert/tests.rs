@@ -219,7 +219,7 @@ fn a_plan_becomes_resources_of_all_kinds() {
 }
 
 #[test]
-fn what_envoy_cannot_do_is_reported_and_never_opens_anything() {
+fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
     let entry = json!({"Kind": "service-intentions", "Name": "web", "JWT": {"Providers": [{"Name": "corp"}]},
         "Sources": [{"Name": "api", "Action": "allow"}]});
     let mut target = target("db", "", 1);

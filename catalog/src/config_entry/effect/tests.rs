@@ -63,7 +63,7 @@ fn notices(entry: &Value) -> Vec<String> {
 }
 
 #[test]
-fn what_has_no_effect_is_named_where_it_stands() {
+fn a_setting_without_effect_is_reported_with_its_path() {
     for (entry, expected) in [
         (
             json!({"Kind": "service-defaults", "Protocol": "http", "MeshGateway": {}, "Expose": {}, "Meta": {"a": "b"}}),

@@ -13,10 +13,10 @@ use crate::ca::{
 };
 
 #[test]
-fn a_leaf_proves_who_its_holder_is_on_both_ends() {
+fn a_leaf_proves_the_identity_of_client_and_server() {
     let (authority, pems) = root();
-    let asked = create_request("spiffe://somebody.else/ns/default/dc/dc1/svc/admin").unwrap();
-    let public = csr_public_key(&asked.request).unwrap();
+    let request = create_request("spiffe://somebody.else/ns/default/dc/dc1/svc/admin").unwrap();
+    let public = csr_public_key(&request.request).unwrap();
     let leaf = authority
         .sign_leaf(&id("web"), &public, HOUR * 72, NOW)
         .unwrap();
@@ -39,13 +39,14 @@ fn a_leaf_proves_who_its_holder_is_on_both_ends() {
     assert!(facts.dns_names.is_empty() && facts.addresses.is_empty());
     // The key is also available in the form that Consul's API returns.
     assert!(
-        asked
+        request
             .key_sec1
             .reveal()
             .starts_with("-----BEGIN EC PRIVATE KEY-----\n")
     );
-    let sec1 = rustls_pki_types::PrivateKeyDer::from_pem_slice(asked.key_sec1.reveal().as_bytes())
-        .unwrap();
+    let sec1 =
+        rustls_pki_types::PrivateKeyDer::from_pem_slice(request.key_sec1.reveal().as_bytes())
+            .unwrap();
     let pair = KeyPair::from_der_and_sign_algo(&sec1, &PKCS_ECDSA_P256_SHA256).unwrap();
     assert_eq!(pair.subject_public_key_info(), public);
 }
@@ -73,7 +74,7 @@ fn no_leaf_outlives_its_root_and_no_root_is_used_beyond_its_end() {
 }
 
 #[test]
-fn a_bridge_lets_who_knows_only_the_old_root_trust_leaves_of_the_new_one() {
+fn cross_signing_lets_the_old_root_verify_leaves_of_the_new_one() {
     let ((old, old_pems), (new, new_pems)) = (root(), root());
     let (_, public) = crate::pki::create_key().unwrap();
     let leaf = der(&new

@@ -426,7 +426,7 @@ const BAD_LEAVES: &[(&str, Change, &str)] = &[
 ];
 
 #[test]
-fn whatever_is_wrong_with_a_leaf_is_refused_with_its_own_reason() {
+fn each_fault_of_a_leaf_is_refused_with_its_own_reason() {
     let (_, pems) = root();
     let (issuer, bundle) = (
         issuer(&pems),

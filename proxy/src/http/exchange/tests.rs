@@ -41,16 +41,21 @@ async fn between(request: &str) -> Between {
         let bytes = asker.input.split_to(length);
         let sent = forward::request(&head, &bytes, "/", HeaderOverrides::default());
         let mut flow = MessageTransfer::new(sent, head.length);
-        let asked = RequestSummary::by(&head, &bytes);
+        let request_summary = RequestSummary::by(&head, &bytes);
         let answer = |answered: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
-            forwarded_response(answered, asked.chunks, HeaderOverrides::default(), out);
+            forwarded_response(
+                answered,
+                request_summary.chunks,
+                HeaderOverrides::default(),
+                out,
+            );
             true
         };
         exchange(
             &mut asker,
             &mut answerer,
             &mut flow,
-            asked,
+            request_summary,
             TIMEOUTS,
             answer,
         )
@@ -125,14 +130,14 @@ fn a_request_goes_and_its_answer_comes() {
         ),
     ];
     run(async {
-        for (request, asked, answer, answered, stays) in cases {
+        for (request, request_summary, answer, answered, stays) in cases {
             let mut world = between(request).await;
-            let end = &asked[asked.len() - 4..];
+            let end = &request_summary[request_summary.len() - 4..];
             let mut seen = read(&mut world.application, end).await;
-            while seen.len() < asked.len() {
+            while seen.len() < request_summary.len() {
                 seen += &read(&mut world.application, end).await;
             }
-            assert_eq!(seen, *asked);
+            assert_eq!(seen, *request_summary);
             world
                 .application
                 .write_all(answer.as_bytes())
@@ -202,7 +207,7 @@ fn large_bodies_cross_both_ways_at_once() {
 }
 
 #[test]
-fn who_waits_for_a_hundred_gets_it_from_the_application() {
+fn a_client_that_expects_100_continue_gets_it_from_the_application() {
     run(async {
         let request =
             "PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
@@ -230,7 +235,7 @@ fn who_waits_for_a_hundred_gets_it_from_the_application() {
 }
 
 #[test]
-fn what_breaks_is_told_apart() {
+fn each_failure_of_an_exchange_has_its_own_error() {
     run(async {
         let get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
         let mut world = between(get).await;

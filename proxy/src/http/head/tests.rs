@@ -198,7 +198,7 @@ fn an_ambiguous_body_length_is_refused() {
 }
 
 #[test]
-fn connections_live_as_long_as_both_say() {
+fn connections_stay_open_if_both_sides_keep_them_alive() {
     let cases = [
         ("GET / HTTP/1.1|Host: a", true),
         ("GET / HTTP/1.1|Host: a|Connection: Close", false),
@@ -217,7 +217,7 @@ fn connections_live_as_long_as_both_say() {
 }
 
 #[test]
-fn what_connection_names_ends_here() {
+fn headers_named_in_connection_are_hop_by_hop() {
     let (head, _) =
         request("GET / HTTP/1.1|Host: a|X-Own: 1|Connection: x-own, ,close|Keep-Alive: 5|Y: 1")
             .unwrap();
@@ -298,15 +298,15 @@ fn a_value_ends_before_the_first_control_character() {
     }
 }
 
-fn response(lines: &str, asked: RequestSummary) -> Result<ResponseHead, MessageRefusal> {
+fn response(lines: &str, request: RequestSummary) -> Result<ResponseHead, MessageRefusal> {
     let bytes = (lines.replace('|', "\r\n") + "\r\n\r\n").into_bytes();
     let mut head = ResponseHead::default();
-    assert_eq!(head.parse(&bytes, asked)?, Some(bytes.len()), "{lines}");
+    assert_eq!(head.parse(&bytes, request)?, Some(bytes.len()), "{lines}");
     Ok(head)
 }
 
 #[test]
-fn answers_end_where_they_say() {
+fn the_length_of_a_response_follows_from_its_head() {
     let get = RequestSummary {
         head: false,
         upgrade: false,
@@ -398,8 +398,8 @@ fn answers_end_where_they_say() {
             false,
         ),
     ];
-    for (lines, asked, length, keeps_alive) in cases {
-        let head = response(lines, *asked).unwrap();
+    for (lines, request, length, keeps_alive) in cases {
+        let head = response(lines, *request).unwrap();
         assert_eq!(
             (head.length, head.keeps_alive),
             (*length, *keeps_alive),

@@ -265,7 +265,7 @@ enum ResponseProgress {
     Message(Http2MessageReader),
     /// There is none until the next request. Dropping the last stream would wake the task of the HTTP/2 connection, which
     /// the next request does anyway.
-    Over {
+    Finished {
         _last: RecvStream,
     },
 }
@@ -384,7 +384,7 @@ impl RequestConversion {
             put_unread(&mut self.interim, into);
             match &mut self.response {
                 _ if !self.interim.is_empty() => return Poll::Pending,
-                ResponseProgress::None | ResponseProgress::Over { .. } => return Poll::Pending,
+                ResponseProgress::None | ResponseProgress::Finished { .. } => return Poll::Pending,
                 ResponseProgress::Head { answer, is_head } => {
                     // An error is returned again with the response.
                     if let Some(Ok(interim)) = ready!(answer.poll_informational(cx)) {
@@ -406,7 +406,7 @@ impl RequestConversion {
                     if let ResponseProgress::Message(message) = over
                         && let Some(last) = message.into_ended()
                     {
-                        self.response = ResponseProgress::Over { _last: last };
+                        self.response = ResponseProgress::Finished { _last: last };
                     }
                     return Poll::Ready(Ok(()));
                 }

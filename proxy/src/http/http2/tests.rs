@@ -43,10 +43,10 @@ async fn between() -> h2::client::SendRequest<Bytes> {
     let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
     spawn_local(application_of(application));
     let called = Http2Connection::new(far).await.unwrap();
-    spawn_local(serve_for_ever(near, move |mut asked| {
+    spawn_local(serve_for_ever(near, move |mut request| {
         let mut answering = called.connection();
         spawn_local(async move {
-            let _ = tokio::io::copy_bidirectional(&mut asked, &mut answering).await;
+            let _ = tokio::io::copy_bidirectional(&mut request, &mut answering).await;
         });
     }));
     let (requests, connection) = h2::client::handshake(client).await.unwrap();
@@ -120,9 +120,11 @@ fn both_ways_flow_at_once_and_trailers_arrive() {
         for word in ["one", "two"] {
             send_data(&mut stream, word.into()).await.unwrap();
             // The response to each part arrives before the next part is sent.
-            let heard = body.data().await.unwrap().unwrap();
-            assert_eq!(heard, word.to_uppercase());
-            body.flow_control().release_capacity(heard.len()).unwrap();
+            let received = body.data().await.unwrap().unwrap();
+            assert_eq!(received, word.to_uppercase());
+            body.flow_control()
+                .release_capacity(received.len())
+                .unwrap();
         }
         let mut trailers = HeaderMap::new();
         trailers.insert("mine", "yes".parse().unwrap());
@@ -153,9 +155,9 @@ fn interim_responses_arrive_before_the_answer() {
         let request = b"GET / HTTP/1.1\r\nhost: db\r\n\r\n";
         asking.write_all(request).await.unwrap();
         let expected = "HTTP/1.1 103 \r\nlink: x\r\n\r\nHTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
-        let mut heard = vec![0; expected.len()];
-        asking.read_exact(&mut heard).await.unwrap();
-        assert_eq!(String::from_utf8(heard).unwrap(), expected);
+        let mut received = vec![0; expected.len()];
+        asking.read_exact(&mut received).await.unwrap();
+        assert_eq!(String::from_utf8(received).unwrap(), expected);
     });
 }
 
@@ -182,9 +184,9 @@ fn a_response_without_body_keeps_the_length_of_the_one_to_get() {
         ] {
             let request = format!("{request} HTTP/1.1\r\nhost: db\r\n\r\n");
             asking.write_all(request.as_bytes()).await.unwrap();
-            let mut heard = vec![0; expected.len()];
-            asking.read_exact(&mut heard).await.unwrap();
-            assert_eq!(String::from_utf8(heard).unwrap(), expected);
+            let mut received = vec![0; expected.len()];
+            asking.read_exact(&mut received).await.unwrap();
+            assert_eq!(String::from_utf8(received).unwrap(), expected);
         }
     });
 }
@@ -193,7 +195,7 @@ fn a_response_without_body_keeps_the_length_of_the_one_to_get() {
 fn a_small_body_is_sent_together_with_the_headers() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (tell, reported) = tokio::sync::oneshot::channel();
         spawn_local(async move {
             let mut connection = h2::server::handshake(application).await.unwrap();
             let (request, _answer) = connection.accept().await.unwrap().unwrap();
@@ -204,7 +206,7 @@ fn a_small_body_is_sent_together_with_the_headers() {
         let mut asking = Http2Connection::new(far).await.unwrap().connection();
         let request = b"PUT / HTTP/1.1\r\nhost: db\r\ncontent-length: 3\r\n\r\nabc";
         asking.write_all(request).await.unwrap();
-        assert!(told.await.unwrap());
+        assert!(reported.await.unwrap());
     });
 }
 
@@ -237,9 +239,9 @@ fn reuse_until_the_last(window: u32, bodies: &[usize]) {
             let head = format!("PUT / HTTP/1.1\r\nhost: db\r\ncontent-length: {bytes}\r\n\r\n");
             let request = [head.into_bytes(), vec![b'x'; bytes]].concat();
             asking.write_all(&request).await.unwrap();
-            let mut heard = vec![0; expected.len()];
-            asking.read_exact(&mut heard).await.unwrap();
-            assert_eq!(String::from_utf8(heard).unwrap(), expected);
+            let mut received = vec![0; expected.len()];
+            asking.read_exact(&mut received).await.unwrap();
+            assert_eq!(String::from_utf8(received).unwrap(), expected);
         }
         assert_eq!(asking.read(&mut [0]).await.unwrap(), 0);
         assert!(asking.write_all(b"GET ").await.is_err());
@@ -264,16 +266,16 @@ fn large_bodies_and_many_requests_share_a_connection() {
                 };
                 let hearing = async {
                     let mut body = answer.await.unwrap().into_body();
-                    let mut heard = Vec::new();
+                    let mut received = Vec::new();
                     while let Some(data) = body.data().await {
                         let data = data.unwrap();
                         body.flow_control().release_capacity(data.len()).unwrap();
-                        heard.extend_from_slice(&data);
+                        received.extend_from_slice(&data);
                     }
-                    heard
+                    received
                 };
-                let ((), heard) = tokio::join!(sending, hearing);
-                assert!(heard == sent.to_ascii_uppercase(), "request {n}");
+                let ((), received) = tokio::join!(sending, hearing);
+                assert!(received == sent.to_ascii_uppercase(), "request {n}");
             }
         };
         let all: Vec<_> = (0..20).map(|n| spawn_local(one(n))).collect();
@@ -308,14 +310,14 @@ fn a_response_is_complete_or_reset() {
         ] {
             let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
             let written = format!("{ok}{fields}\r\n{body}");
-            spawn_local(serve_for_ever(near, move |mut asked| {
+            spawn_local(serve_for_ever(near, move |mut query| {
                 let written = written.clone();
                 spawn_local(async move {
-                    asked.write_all(written.as_bytes()).await.unwrap();
-                    asked.flush().await.unwrap();
+                    query.write_all(written.as_bytes()).await.unwrap();
+                    query.flush().await.unwrap();
                     if closes {
                         // Fails if the response is incomplete.
-                        let _ = asked.shutdown().await;
+                        let _ = query.shutdown().await;
                     }
                 });
             }));
@@ -328,15 +330,15 @@ fn a_response_is_complete_or_reset() {
             let (answer, _) = ready.send_request(request, true).unwrap();
             let hearing = async {
                 let mut body = answer.await?.into_body();
-                let mut heard = Vec::new();
+                let mut received = Vec::new();
                 while let Some(data) = body.data().await {
-                    heard.extend_from_slice(&data?);
+                    received.extend_from_slice(&data?);
                 }
-                Ok::<_, h2::Error>(heard)
+                Ok::<_, h2::Error>(received)
             };
-            let heard = hearing.await.ok();
+            let received = hearing.await.ok();
             assert_eq!(
-                heard.as_deref(),
+                received.as_deref(),
                 expected.map(str::as_bytes),
                 "{fields}{body}"
             );
@@ -345,15 +347,15 @@ fn a_response_is_complete_or_reset() {
 }
 
 #[test]
-fn who_gives_up_is_no_longer_worked_for() {
+fn a_cancelled_stream_ends_its_request() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
-        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
-        spawn_local(serve_for_ever(near, move |mut asked| {
+        let (tell, mut reported) = tokio::sync::mpsc::unbounded_channel();
+        spawn_local(serve_for_ever(near, move |mut query| {
             let tell = tell.clone();
             spawn_local(async move {
                 let mut bytes = Vec::new();
-                let ended = asked.read_to_end(&mut bytes).await.is_ok();
+                let ended = query.read_to_end(&mut bytes).await.is_ok();
                 tell.send((ended, bytes)).unwrap();
             });
         }));
@@ -366,7 +368,7 @@ fn who_gives_up_is_no_longer_worked_for() {
         let (answer, mut stream) = ready.send_request(request, true).unwrap();
         stream.send_reset(h2::Reason::CANCEL);
         assert!(answer.await.is_err());
-        let (ended, bytes) = told.recv().await.unwrap();
+        let (ended, bytes) = reported.recv().await.unwrap();
         assert!(ended);
         // Whether the reset is sent before or after the head depends on the runtime.
         assert!(bytes.is_empty() || bytes.starts_with(b"GET /slow HTTP/1.1\r\nhost: db\r\n"));
@@ -378,7 +380,7 @@ fn who_gives_up_is_no_longer_worked_for() {
 fn an_application_sees_the_same_request_with_and_without_text() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
-        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        let (tell, mut reported) = tokio::sync::mpsc::unbounded_channel();
         spawn_local(async move {
             let mut connection = h2::server::handshake(application).await.unwrap();
             let mut unread = Vec::new();
@@ -428,7 +430,7 @@ fn an_application_sees_the_same_request_with_and_without_text() {
                 }
                 asking.write_all(body.as_bytes()).await.unwrap();
                 asking.flush().await.unwrap();
-                seen.push(told.recv().await.unwrap());
+                seen.push(reported.recv().await.unwrap());
                 let mut answer = [0; EMPTY_ANSWER.len()];
                 asking.read_exact(&mut answer).await.unwrap();
                 assert_eq!(answer, EMPTY_ANSWER);
@@ -454,19 +456,19 @@ fn request_ids_do_not_fill_the_table_of_headers() {
 fn a_client_needs_no_text() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
-        spawn_local(serve_for_ever(near, |mut asked| {
+        spawn_local(serve_for_ever(near, |mut query| {
             let (mut taken, mut parsed) = (RequestHead::default(), RequestHead::default());
-            let text = asked.take_request(&mut taken).unwrap();
+            let text = query.take_request(&mut taken).unwrap();
             assert_eq!(parsed.parse(&text).unwrap(), Some(text.len()));
             assert_eq!(format!("{taken:?}"), format!("{parsed:?}"));
-            assert!(asked.take_request(&mut taken).is_none());
+            assert!(query.take_request(&mut taken).is_none());
             spawn_local(async move {
                 let mut hints = Response::new(());
                 *hints.status_mut() = http::StatusCode::EARLY_HINTS;
-                asked.send_response(hints, BodyLength::None).unwrap();
+                query.send_response(hints, BodyLength::None).unwrap();
                 let answer = Response::new(());
-                asked.send_response(answer, BodyLength::Bytes(4)).unwrap();
-                asked.write_all(b"body").await.unwrap();
+                query.send_response(answer, BodyLength::Bytes(4)).unwrap();
+                query.write_all(b"body").await.unwrap();
             });
         }));
         let (requests, connection) = h2::client::handshake(client).await.unwrap();
@@ -493,16 +495,16 @@ fn the_parser_reads_the_heads_that_it_refuses() {
         // Longer than any known method.
         let method = "A".repeat(33);
         let expected = method.clone();
-        spawn_local(serve_for_ever(near, move |mut asked| {
+        spawn_local(serve_for_ever(near, move |mut query| {
             let expected = expected.clone();
             spawn_local(async move {
                 let mut head = RequestHead::default();
-                assert!(asked.take_request(&mut head).is_none());
-                let mut heard = vec![0; expected.len()];
-                asked.read_exact(&mut heard).await.unwrap();
-                assert_eq!(heard, expected.as_bytes());
+                assert!(query.take_request(&mut head).is_none());
+                let mut received = vec![0; expected.len()];
+                query.read_exact(&mut received).await.unwrap();
+                assert_eq!(received, expected.as_bytes());
                 let answer = b"HTTP/1.1 400 \r\ncontent-length: 0\r\n\r\n";
-                asked.write_all(answer).await.unwrap();
+                query.write_all(answer).await.unwrap();
             });
         }));
         let (requests, connection) = h2::client::handshake(client).await.unwrap();

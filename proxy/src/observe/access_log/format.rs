@@ -154,7 +154,7 @@ impl AccessLogFormat {
             LogFormatPlan::Text(form) => {
                 for piece in pieces(form) {
                     match piece {
-                        Ok(words) => text(&mut parts, words),
+                        Ok(message) => text(&mut parts, message),
                         Err(operator) => {
                             add_operator(&mut parts, operator, ValuePlace::Line, &mut unknown);
                         }
@@ -259,8 +259,8 @@ fn value(json: &Json, parts: &mut Vec<FormatPart>, unknown: &mut Vec<String>) {
             text(parts, "\"");
             for piece in found {
                 match piece {
-                    Ok(words) => {
-                        let quoted = Json::from(words).to_string();
+                    Ok(message) => {
+                        let quoted = Json::from(message).to_string();
                         text(parts, &quoted[1..quoted.len() - 1]);
                     }
                     Err(operator) => {
@@ -285,9 +285,9 @@ fn pieces(form: &str) -> impl Iterator<Item = Result<&str, &str>> {
             return Some(Ok(std::mem::take(&mut rest)));
         };
         if at > 0 {
-            let (words, more) = rest.split_at(at);
+            let (text, more) = rest.split_at(at);
             rest = more;
-            return Some(Ok(words));
+            return Some(Ok(text));
         }
         let inner = &rest[1..];
         match inner.find('%') {

@@ -77,7 +77,7 @@ impl LineBatch {
 #[derive(Debug, Default)]
 pub struct LineQueue {
     waiting: Mutex<QueuedLines>,
-    news: Notify,
+    has_lines: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -130,7 +130,7 @@ impl LineQueue {
         }
         drop(waiting);
         if is_first {
-            self.news.notify_one();
+            self.has_lines.notify_one();
         }
     }
 
@@ -153,18 +153,18 @@ impl LineQueue {
             }
         }
         drop(waiting);
-        self.news.notify_one();
+        self.has_lines.notify_one();
     }
 
     /// Waits for lines, and a little longer for more of them. Cancel-safe: a dropped future loses no line.
     pub async fn next(&self) -> LineBatch {
         loop {
-            let news = self.news.notified();
+            let has_lines = self.has_lines.notified();
             if !self.waiting.lock().batch.is_empty() {
                 tokio::time::sleep(GATHER).await;
                 return self.take();
             }
-            news.await;
+            has_lines.await;
         }
     }
 

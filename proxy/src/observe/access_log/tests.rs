@@ -468,7 +468,7 @@ fn a_form_of_ones_own_is_kept_to() {
 }
 
 #[test]
-fn what_is_not_known_is_named() {
+fn an_unknown_operator_is_named_in_the_error() {
     let unknown = |form: &str| AccessLogFormat::new(&LogFormatPlan::Text(form.into())).1;
     assert_eq!(unknown("%START_TIME% %REQ(A?B):3%"), Vec::<String>::new());
     assert_eq!(

@@ -70,8 +70,8 @@ impl ProxyShard {
         client: OutsideClient,
         (mut local, received): (AppSocket, BytesMut),
     ) {
-        let life = RelayHandle::new(self.context.tick.clone());
-        let requests = OutgoingHandle::Requests(Rc::downgrade(&life));
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        let requests = OutgoingHandle::Requests(Rc::downgrade(&relay_handle));
         self.connections
             .watch_gateway_client(&service, port.bind, requests);
         let connection = OutsideConnection {
@@ -91,9 +91,9 @@ impl ProxyShard {
             biased;
             () = self.serve_versions(connection, downstream) => return,
             // The port was removed, or the process ends.
-            () = life.stopped() => {}
+            () = relay_handle.stopped() => {}
         }
-        if life.is_cut_off() {
+        if relay_handle.is_cut_off() {
             local.abort();
         }
     }

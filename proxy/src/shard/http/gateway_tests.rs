@@ -233,14 +233,14 @@ async fn ask(io: &mut (impl AsyncRead + AsyncWrite + Unpin), lines: &str) -> Rec
     let request = lines.replace('|', "\r\n") + "\r\n\r\n";
     io.write_all(request.as_bytes()).await.unwrap();
     io.flush().await.unwrap();
-    let asked = RequestSummary {
+    let summary = RequestSummary {
         head: false,
         upgrade: false,
         chunks: true,
     };
     let (mut head, mut buffer) = (ResponseHead::default(), Vec::new());
     let length = loop {
-        if let Some(length) = head.parse(&buffer, asked).unwrap() {
+        if let Some(length) = head.parse(&buffer, summary).unwrap() {
             break length;
         }
         assert!(io.read_buf(&mut buffer).await.unwrap() > 0, "no response");
@@ -415,7 +415,7 @@ fn a_route_may_be_answered_by_the_gateway() {
 }
 
 #[test]
-fn clients_cannot_state_who_they_are() {
+fn clients_cannot_set_their_identity() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -507,10 +507,10 @@ fn the_proxy_protocol_is_for_trusted_peers_alone() {
             .write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
             .await
             .unwrap();
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         // Closing a connection with unread bytes resets it.
-        let _ = stream.read_to_end(&mut heard).await;
-        assert_eq!(heard, b"");
+        let _ = stream.read_to_end(&mut received).await;
+        assert_eq!(received, b"");
 
         let addresses = &mut gateway.plan.gateway_ports[0].client_addresses;
         addresses.trusted_proxies = vec!["192.0.2.0/24".to_owned()];
@@ -711,9 +711,9 @@ async fn talk(io: impl AsyncRead + AsyncWrite, text: &str) -> String {
         writing.write_all(text.as_bytes()).await.unwrap();
         writing.shutdown().await.unwrap();
     };
-    let mut heard = String::new();
-    let hearing = reading.read_to_string(&mut heard);
+    let mut received = String::new();
+    let hearing = reading.read_to_string(&mut received);
     let ((), result) = tokio::join!(saying, hearing);
     result.unwrap();
-    heard
+    received
 }

@@ -54,16 +54,14 @@ enum ApplicationOutcome {
     Refused(ErrorResponse, AttemptFailure),
     /// The response, with this status, was rejected for a retry elsewhere.
     Declined(u16),
-    /// A part of the response was sent; the rest is lost.
-    Cut,
-    /// The client has closed the connection.
-    Gone,
+    ResponseTruncated,
+    ClientClosed,
 }
 
 /// Result of an inbound request, as its downstream connection needs it.
 pub(super) enum InboundOutcome {
     /// The response was sent, with this status and these sizes of the request's and the response's body.
-    Over(ConnectionReuse, u16, (u64, u64)),
+    Forwarded(ConnectionReuse, u16, (u64, u64)),
     /// Nothing was sent; the caller has to send this response, or to retry the request.
     Refused(ErrorResponse, AttemptFailure),
     /// The response was rejected for a retry elsewhere.
@@ -87,7 +85,7 @@ pub(super) struct InboundRequest<'a> {
     pub(super) declines: &'a mut dyn FnMut(&ReceivedResponse<'_>) -> bool,
 }
 
-/// Who sends an inbound request to whom, and what is recorded about it.
+/// Caller and called service of an inbound request, and what is recorded about it.
 struct InboundCall<'a> {
     service: &'a Arc<MeshService>,
     caller: &'a Rc<AuthenticatedCaller>,
@@ -154,7 +152,7 @@ impl InboundRequest<'_> {
         let may_resend = matches!(transport, HttpTransport::Http2(_))
             || application.was_idle && request.is_idempotent();
         self.flow.keep(self.may_go_again || may_resend);
-        let (summary, mut start) = (request.asked(), ResponseStart::default());
+        let (summary, mut start) = (request.summary(), ResponseStart::default());
         let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
             start = ResponseStart {
                 status: response.head.status,
@@ -204,8 +202,8 @@ impl From<ExchangeFailure> for ApplicationOutcome {
     fn from(failure: ExchangeFailure) -> Self {
         match failure {
             ExchangeFailure::Refused(refused, failure) => Self::Refused(refused, failure),
-            ExchangeFailure::Cut => Self::Cut,
-            ExchangeFailure::Gone => Self::Gone,
+            ExchangeFailure::ResponseTruncated => Self::ResponseTruncated,
+            ExchangeFailure::ClientClosed => Self::ClientClosed,
         }
     }
 }
@@ -218,11 +216,11 @@ impl ProxyShard {
         caller: &Rc<AuthenticatedCaller>,
         io: A,
     ) {
-        let life = RelayHandle::new(self.context.tick.clone());
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
         self.connections.watch(
             service,
             caller,
-            IncomingHandle::Requests(Rc::downgrade(&life)),
+            IncomingHandle::Requests(Rc::downgrade(&relay_handle)),
         );
         let idle = service.inbound.as_ref().map(|inbound| inbound.idle_timeout);
         // Pinned first, because `select!` would copy this large future.
@@ -250,7 +248,7 @@ impl ProxyShard {
         tokio::select! {
             biased;
             // Denied by a new intention, or the certificate was revoked.
-            () = life.stopped() => {}
+            () = relay_handle.stopped() => {}
             () = serving => {}
         }
     }
@@ -305,7 +303,7 @@ impl ProxyShard {
             };
             let answering = self.answer_request(service, caller, &pair, &mut downstream, passing);
             let after = match answering.await {
-                InboundOutcome::Over(after, ..) => after,
+                InboundOutcome::Forwarded(after, ..) => after,
                 InboundOutcome::Refused(refused, _) => {
                     refuse(&mut downstream, &refused, Some(&request)).await
                 }
@@ -344,7 +342,7 @@ impl ProxyShard {
         let answer = self.call_application(&call, downstream, passing).await;
         let over = match &answer {
             // The request ends with the upgrade; what follows is counted as a connection.
-            ApplicationOutcome::Done(done, heard) if done.upgraded => *heard,
+            ApplicationOutcome::Done(done, response_began) if done.upgraded => *response_began,
             _ => self.context.clock.monotonic(),
         };
         let took = over.saturating_sub(began);
@@ -352,8 +350,8 @@ impl ProxyShard {
             ApplicationOutcome::Done(done, _) => (done.status, None),
             ApplicationOutcome::Declined(status) => (*status, None),
             ApplicationOutcome::Refused(refused, _) => (refused.status, Some(refused.reason)),
-            ApplicationOutcome::Cut => (0, Some("proxy.answer_cut")),
-            ApplicationOutcome::Gone => (0, Some("proxy.client_gone")),
+            ApplicationOutcome::ResponseTruncated => (0, Some("proxy.answer_cut")),
+            ApplicationOutcome::ClientClosed => (0, Some("proxy.client_gone")),
         };
         let ends = ConnectionAddresses::inbound(service, caller);
         let (waited, bytes) = match &answer {
@@ -404,7 +402,7 @@ impl ProxyShard {
                 } else {
                     ConnectionReuse::End
                 };
-                InboundOutcome::Over(after, done.status, done.bytes)
+                InboundOutcome::Forwarded(after, done.status, done.bytes)
             }
             ApplicationOutcome::Declined(_) => InboundOutcome::Declined,
             ApplicationOutcome::Refused(refused, failure) => {
@@ -412,8 +410,8 @@ impl ProxyShard {
                     .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 InboundOutcome::Refused(refused, failure)
             }
-            ApplicationOutcome::Cut | ApplicationOutcome::Gone => {
-                InboundOutcome::Over(ConnectionReuse::Abort, 0, (0, 0))
+            ApplicationOutcome::ResponseTruncated | ApplicationOutcome::ClientClosed => {
+                InboundOutcome::Forwarded(ConnectionReuse::Abort, 0, (0, 0))
             }
         }
     }
@@ -427,7 +425,7 @@ impl ProxyShard {
     ) -> ApplicationOutcome {
         let (service, request) = (call.service, passing.request);
         let Some(inbound) = &service.inbound else {
-            return ApplicationOutcome::Cut;
+            return ApplicationOutcome::ResponseTruncated;
         };
         let admitted = self.authorize_request(call, inbound, request).await;
         let admitted = admitted.and_then(|tokens| {
@@ -589,10 +587,13 @@ impl ProxyShard {
         } = *call;
         let began = self.context.clock.monotonic();
         self.recorder.metrics().opened(pair);
-        let life = RelayHandle::new(self.context.tick.clone());
-        self.connections
-            .watch(service, caller, IncomingHandle::Relay(Rc::downgrade(&life)));
-        let outcome = ConnectionRelay::new(upstream, downstream, life).await;
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        self.connections.watch(
+            service,
+            caller,
+            IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
+        );
+        let outcome = ConnectionRelay::new(upstream, downstream, relay_handle).await;
         let took = self.context.clock.monotonic().saturating_sub(began);
         self.recorder.metrics().closed(pair, &outcome, took);
     }

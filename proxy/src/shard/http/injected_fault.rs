@@ -50,7 +50,7 @@ pub(super) async fn inject_fault<A: RelayStream>(
             false => delay.min(call.limit.saturating_sub(took)),
         };
         if !wait(downstream, most).await {
-            return Some(RequestOutcome::Gone);
+            return Some(RequestOutcome::ClientClosed);
         }
         if call.is_late(context.clock.monotonic()) {
             let detail = format!(

@@ -42,8 +42,8 @@ impl ProxyShard {
         http: HttpSettings,
         mut local: AppSocket,
     ) {
-        let life = RelayHandle::new(self.context.tick.clone());
-        let requests = OutgoingHandle::Requests(Rc::downgrade(&life));
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        let requests = OutgoingHandle::Requests(Rc::downgrade(&relay_handle));
         self.connections
             .watch_call(&service, Some(&outbound), requests);
         {
@@ -53,10 +53,10 @@ impl ProxyShard {
                 biased;
                 () = calling => return,
                 // The upstream was removed, or the process ends.
-                () = life.stopped() => {}
+                () = relay_handle.stopped() => {}
             }
         }
-        if life.is_cut_off() {
+        if relay_handle.is_cut_off() {
             local.abort();
         }
     }

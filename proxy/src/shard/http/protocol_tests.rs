@@ -18,12 +18,12 @@ async fn speaking(answer: &'static [u8]) -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
-                let mut heard = vec![0; 16];
-                stream.read_exact(&mut heard).await.unwrap();
+                let mut received = vec![0; 16];
+                stream.read_exact(&mut received).await.unwrap();
                 let _ = stream.write_all(answer).await;
                 let _ = stream.shutdown().await;
                 // Closing the socket with unread bytes would reset the connection.
-                let _ = stream.read_to_end(&mut heard).await;
+                let _ = stream.read_to_end(&mut received).await;
             });
         }
     });
@@ -37,7 +37,7 @@ fn of_version(mesh: &TestMesh, uses_http2: bool) -> Node {
 }
 
 #[test]
-fn an_application_that_speaks_another_protocol_is_the_stated_cause() {
+fn an_application_with_another_protocol_is_the_stated_cause() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let cases: &[(bool, &[u8], &str)] = &[
@@ -88,9 +88,9 @@ fn an_application_that_has_answered_in_http_may_close_a_connection() {
             for answer in [&answer[..], b""] {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 // Unread bytes would turn the regular end into a reset.
-                let mut heard = Vec::new();
-                while !heard.ends_with(b"\r\n\r\n") {
-                    stream.read_buf(&mut heard).await.unwrap();
+                let mut received = Vec::new();
+                while !received.ends_with(b"\r\n\r\n") {
+                    stream.read_buf(&mut received).await.unwrap();
                 }
                 stream.write_all(answer).await.unwrap();
             }
@@ -117,11 +117,11 @@ fn a_caller_that_does_not_send_http_is_the_stated_cause() {
         for (sent, expected) in cases {
             let mut client = TcpStream::connect(web).await.unwrap();
             client.write_all(sent).await.unwrap();
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             // The client learns it at once, although its request has no end that HTTP knows.
-            client.read_to_end(&mut heard).await.unwrap();
-            let heard = String::from_utf8(heard).unwrap();
-            assert!(heard.starts_with("HTTP/1.1 400 "), "{heard}");
+            client.read_to_end(&mut received).await.unwrap();
+            let received = String::from_utf8(received).unwrap();
+            assert!(received.starts_with("HTTP/1.1 400 "), "{received}");
             let seen = near.record(|_| true).await;
             assert_eq!(seen.reason, WRONG_PROTOCOL);
             assert!(

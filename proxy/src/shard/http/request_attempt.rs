@@ -55,7 +55,8 @@ impl ProxyShard {
         let status = Cell::new(0);
         // Whether to reject this response and to retry the request.
         let declines = |answered: &ReceivedResponse<'_>, word: Option<&str>| {
-            call.heard.set(Some(self.context.clock.monotonic()));
+            call.response_began
+                .set(Some(self.context.clock.monotonic()));
             if call.route.retries.most == 0 {
                 return false;
             }
@@ -105,9 +106,12 @@ impl ProxyShard {
         caller.forwarded = Some(client_cert::element(&to.identity.spiffe, &[], own));
         let caller = Rc::new(caller);
         let pair = pair(to, &caller);
-        let life = RelayHandle::new(self.context.tick.clone());
-        self.connections
-            .watch(to, &caller, IncomingHandle::Requests(Rc::downgrade(&life)));
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        self.connections.watch(
+            to,
+            &caller,
+            IncomingHandle::Requests(Rc::downgrade(&relay_handle)),
+        );
         // The called service has its own HTTP settings, which apply to the forwarded head.
         let http = to.inbound.as_ref().and_then(|inbound| inbound.http);
         let mut request = match ParsedRequest::of(
@@ -116,7 +120,7 @@ impl ProxyShard {
         ) {
             Ok(request) => request,
             Err(refusal) => {
-                return AttemptOutcome::Over(RequestOutcome::Refused(refusal.into()));
+                return AttemptOutcome::Final(RequestOutcome::Refused(refusal.into()));
             }
         };
         // The response goes directly to the client, which may use HTTP/1.0.
@@ -140,11 +144,11 @@ impl ProxyShard {
             biased;
             result = self.answer_request(to, &caller, &pair, downstream, passing) => result,
             // The connection is not allowed any more.
-            () = life.stopped() => return AttemptOutcome::Over(RequestOutcome::Cut),
+            () = relay_handle.stopped() => return AttemptOutcome::Final(RequestOutcome::ResponseTruncated),
         };
         match result {
-            InboundOutcome::Over(after, status, bytes) => {
-                AttemptOutcome::Over(RequestOutcome::Over(after, status, bytes))
+            InboundOutcome::Forwarded(after, status, bytes) => {
+                AttemptOutcome::Final(RequestOutcome::Forwarded(after, status, bytes))
             }
             InboundOutcome::Refused(refused, _)
                 if UNPROCESSED_REASONS.contains(&refused.reason) =>
@@ -153,7 +157,7 @@ impl ProxyShard {
             }
             InboundOutcome::Refused(refused, failure) => AttemptOutcome::Failed(refused, failure),
             // A permit for the retry was taken, so the caller does not use this value.
-            InboundOutcome::Declined => AttemptOutcome::Over(RequestOutcome::Cut),
+            InboundOutcome::Declined => AttemptOutcome::Final(RequestOutcome::ResponseTruncated),
         }
     }
 
@@ -190,7 +194,7 @@ impl ProxyShard {
                     || upstream.was_idle && is_idempotent
                     || call.route.retries.most > 0,
             );
-            let summary = call.request.asked();
+            let summary = call.request.summary();
             // What follows from a response of the other proxy that is not forwarded.
             let mut withheld = None;
             let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
@@ -234,14 +238,14 @@ impl ProxyShard {
             .await;
             let error = match (outcome, withheld) {
                 (Ok(done), _) if done.upgraded => {
-                    return AttemptOutcome::Over(RequestOutcome::Upgraded(upstream.connection));
+                    return AttemptOutcome::Final(RequestOutcome::Upgraded(upstream.connection));
                 }
                 (Ok(done), _) => {
                     if done.upstream_reusable {
                         self.pools
                             .keep(PoolKey::Upstream(&key), upstream.connection);
                     }
-                    return AttemptOutcome::Over(RequestOutcome::Done(done));
+                    return AttemptOutcome::Final(RequestOutcome::Done(done));
                 }
                 (Err(ExchangeError::Declined), Some(outcome)) => return *outcome,
                 (Err(error), _) => error,
@@ -314,7 +318,7 @@ impl ProxyShard {
             }
             UpstreamConnection::Direct(stream) => HttpTransport::Direct(stream),
             // Services of this node are called without a connection.
-            UpstreamConnection::Here(_) => return Err(RefusalCause::new("proxy.no_endpoint")),
+            UpstreamConnection::SameNode(_) => return Err(RefusalCause::new("proxy.no_endpoint")),
         };
         Ok(upstream.into())
     }
@@ -416,7 +420,7 @@ impl RoutedRequest<'_> {
         );
         match cause.reason {
             // Another endpoint would not help.
-            "proxy.pending" => AttemptOutcome::Over(RequestOutcome::Refused(refused)),
+            "proxy.pending" => AttemptOutcome::Final(RequestOutcome::Refused(refused)),
             _ => AttemptOutcome::Unprocessed(refused),
         }
     }
@@ -429,8 +433,10 @@ impl RoutedRequest<'_> {
         };
         match reasons.evaluate(error, &self.pair.destination) {
             ExchangeFailure::Refused(refused, failure) => AttemptOutcome::Failed(refused, failure),
-            ExchangeFailure::Cut => AttemptOutcome::Over(RequestOutcome::Cut),
-            ExchangeFailure::Gone => AttemptOutcome::Over(RequestOutcome::Gone),
+            ExchangeFailure::ResponseTruncated => {
+                AttemptOutcome::Final(RequestOutcome::ResponseTruncated)
+            }
+            ExchangeFailure::ClientClosed => AttemptOutcome::Final(RequestOutcome::ClientClosed),
         }
     }
 
@@ -453,7 +459,7 @@ impl RoutedRequest<'_> {
             (deadline::GRPC_TIMEOUT, grpc.as_deref()),
             (ORIGINAL_PATH, original),
         ];
-        let traced = self.place.map(|trace| trace.fields()).unwrap_or_default();
+        let traced = self.trace.map(|trace| trace.fields()).unwrap_or_default();
         let traced = traced.iter().map(|(name, value)| (*name, value.as_str()));
         let present = fields.into_iter();
         let present = present.filter_map(|(name, value)| Some((name, value?)));
@@ -464,7 +470,7 @@ impl RoutedRequest<'_> {
         let payloads = self.tokens.set.iter();
         let payloads = payloads.map(|(name, value)| (name.as_str(), value.as_str()));
         set.extend(payloads.filter(|(name, _)| !changes.replaces(&name.to_ascii_lowercase())));
-        let mut removed = Cow::Borrowed(dropped(self.place));
+        let mut removed = Cow::Borrowed(dropped(self.trace));
         if !self.tokens.removed.is_empty() {
             let of_tokens = self.tokens.removed.iter().map(String::as_str);
             removed.to_mut().extend(of_tokens);

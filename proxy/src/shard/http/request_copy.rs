@@ -156,9 +156,9 @@ impl ProxyShard {
             mirror: None,
             is_from_outside: false,
             is_copy: true,
-            place: None,
-            asked: Cell::new((None, 0)),
-            heard: Cell::new(None),
+            trace: None,
+            last_attempt: Cell::new((None, 0)),
+            response_began: Cell::new(None),
             notes: RequestNotes::default(),
         };
         let mut downstream = HttpConnection::with_input(DiscardedResponse, copy.body);

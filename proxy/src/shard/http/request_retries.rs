@@ -99,12 +99,11 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) mirror: Option<MirrorPermit>,
     /// Whether this is the copy of a mirrored request.
     pub(super) is_copy: bool,
-    /// Trace context; `None`: tracing is disabled.
-    pub(super) place: Option<TraceContext>,
+    /// `None`: tracing is disabled.
+    pub(super) trace: Option<TraceContext>,
     /// The last endpoint tried, and the number of attempts.
-    pub(super) asked: Cell<(Option<SocketAddr>, u32)>,
-    /// Time at which the last response began.
-    pub(super) heard: Cell<Option<Duration>>,
+    pub(super) last_attempt: Cell<(Option<SocketAddr>, u32)>,
+    pub(super) response_began: Cell<Option<Duration>>,
     pub(super) notes: RequestNotes,
 }
 
@@ -112,24 +111,22 @@ pub(super) struct RoutedRequest<'a> {
 pub(super) enum RequestOutcome {
     Done(ExchangeOutcome),
     /// The response was sent, with this status and these sizes of the request's and the response's body.
-    Over(ConnectionReuse, u16, (u64, u64)),
+    Forwarded(ConnectionReuse, u16, (u64, u64)),
     Upgraded(HttpConnection<HttpTransport>),
     Refused(ErrorResponse),
-    /// A part of the response was sent; the rest is lost.
-    Cut,
-    /// The client has closed the connection.
-    Gone,
+    ResponseTruncated,
+    ClientClosed,
 }
 
 impl RequestOutcome {
     /// The status, and the reason id if the application did not answer. Status 0: there was no response.
     pub(super) fn result(&self) -> (u16, Option<&'static str>) {
         match self {
-            Self::Over(_, status, _) => (*status, None),
+            Self::Forwarded(_, status, _) => (*status, None),
             Self::Done(done) => (done.status, None),
             Self::Refused(refused) => (refused.status, refused.failure()),
-            Self::Cut | Self::Upgraded(_) => (0, Some("proxy.answer_cut")),
-            Self::Gone => (0, Some("proxy.client_gone")),
+            Self::ResponseTruncated | Self::Upgraded(_) => (0, Some("proxy.answer_cut")),
+            Self::ClientClosed => (0, Some("proxy.client_gone")),
         }
     }
 
@@ -137,15 +134,17 @@ impl RequestOutcome {
     fn bytes(&self) -> (u64, u64) {
         match self {
             Self::Done(done) => done.bytes,
-            Self::Over(_, _, bytes) => *bytes,
-            Self::Upgraded(_) | Self::Refused(_) | Self::Cut | Self::Gone => (0, 0),
+            Self::Forwarded(_, _, bytes) => *bytes,
+            Self::Upgraded(_) | Self::Refused(_) | Self::ResponseTruncated | Self::ClientClosed => {
+                (0, 0)
+            }
         }
     }
 }
 
 /// Result of one attempt.
 pub(super) enum AttemptOutcome {
-    Over(RequestOutcome),
+    Final(RequestOutcome),
     /// The application has not received the request.
     Unprocessed(ErrorResponse),
     /// The application may have received the request, but there was no response.
@@ -159,12 +158,12 @@ impl AttemptOutcome {
     fn verdict(&self) -> Option<Result<(), EndpointFailure>> {
         let of_status = |status| Some(EndpointFailure::of_status(status).map_or(Ok(()), Err));
         match self {
-            Self::Over(RequestOutcome::Done(done)) => of_status(done.status),
-            Self::Over(RequestOutcome::Over(_, status, _)) | Self::Declined(_, status) => {
+            Self::Final(RequestOutcome::Done(done)) => of_status(done.status),
+            Self::Final(RequestOutcome::Forwarded(_, status, _)) | Self::Declined(_, status) => {
                 of_status(*status)
             }
-            Self::Over(RequestOutcome::Upgraded(_)) => Some(Ok(())),
-            Self::Over(_) | Self::Failed(_, AttemptFailure::BadRequest) => None,
+            Self::Final(RequestOutcome::Upgraded(_)) => Some(Ok(())),
+            Self::Final(_) | Self::Failed(_, AttemptFailure::BadRequest) => None,
             Self::Failed(refused, _) => of_status(refused.status),
             // A new instance would be ejected just when it is ready.
             Self::Unprocessed(refused) if refused.reason == NO_INTENTIONS => None,
@@ -180,7 +179,7 @@ impl AttemptOutcome {
 /// Why an attempt is followed by another one, for people.
 fn retry_cause(attempt: &AttemptOutcome) -> String {
     match attempt {
-        AttemptOutcome::Over(_) => String::new(),
+        AttemptOutcome::Final(_) => String::new(),
         AttemptOutcome::Unprocessed(refused) | AttemptOutcome::Failed(refused, _) => {
             refused.detail.clone()
         }
@@ -285,7 +284,7 @@ impl ProxyShard {
                 RequestOutcome::Upgraded(upstream) => {
                     let relaying = self.relay_out((service, outbound), pair, downstream, upstream);
                     let bytes = Box::pin(relaying).await;
-                    RequestOutcome::Over(ConnectionReuse::End, 101, bytes)
+                    RequestOutcome::Forwarded(ConnectionReuse::End, 101, bytes)
                 }
                 answer => answer,
             }
@@ -297,7 +296,7 @@ impl ProxyShard {
         let now = self.context.clock.monotonic();
         // The request ends with the upgrade; what follows is counted as a connection.
         let over = match &answer {
-            RequestOutcome::Over(_, 101, _) => call.heard.get().unwrap_or(now),
+            RequestOutcome::Forwarded(_, 101, _) => call.response_began.get().unwrap_or(now),
             _ => now,
         };
         let took = over.saturating_sub(began);
@@ -323,7 +322,7 @@ impl ProxyShard {
             self.send_copy(&call, mirror, status);
         }
         match answer {
-            RequestOutcome::Over(after, ..) => after,
+            RequestOutcome::Forwarded(after, ..) => after,
             RequestOutcome::Done(done) if done.downstream_reusable => ConnectionReuse::Next,
             RequestOutcome::Done(_) => ConnectionReuse::End,
             RequestOutcome::Refused(refused) => {
@@ -340,9 +339,9 @@ impl ProxyShard {
                 };
                 refuse(downstream, &refused, Some(request)).await
             }
-            RequestOutcome::Cut | RequestOutcome::Upgraded(_) | RequestOutcome::Gone => {
-                ConnectionReuse::Abort
-            }
+            RequestOutcome::ResponseTruncated
+            | RequestOutcome::Upgraded(_)
+            | RequestOutcome::ClientClosed => ConnectionReuse::Abort,
         }
     }
 
@@ -419,9 +418,9 @@ impl ProxyShard {
             mirror: mirror
                 .and_then(|plan| MirrorPermit::acquire(&self.copies, &self.recorder, pair, plan)),
             is_copy: false,
-            place: trace,
-            asked: Cell::new((None, 0)),
-            heard: Cell::new(None),
+            trace,
+            last_attempt: Cell::new((None, 0)),
+            response_began: Cell::new(None),
             notes,
         }
     }
@@ -497,8 +496,8 @@ impl ProxyShard {
                 continue;
             };
             tried.push(endpoint.key());
-            let (_, tries) = call.asked.get();
-            call.asked.set((Some(endpoint.address), tries + 1));
+            let (_, tries) = call.last_attempt.get();
+            call.last_attempt.set((Some(endpoint.address), tries + 1));
             if call.notes.may_be_tapped() {
                 note_attempt(call, (target, &endpoint), tries, cause.take());
             }
@@ -513,7 +512,7 @@ impl ProxyShard {
             }
             drop(active);
             let (refused, failure) = match result {
-                AttemptOutcome::Over(answer) => return answer,
+                AttemptOutcome::Final(answer) => return answer,
                 AttemptOutcome::Unprocessed(refused) => {
                     unseen += 1;
                     if unseen < TRIES && flow.can_restart() {
@@ -555,10 +554,10 @@ impl ProxyShard {
     ) -> (u64, u64) {
         let began = self.context.clock.monotonic();
         self.recorder.metrics().opened(pair);
-        let life = RelayHandle::new(self.context.tick.clone());
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&life), outbound.idle_timeout);
+        let relay_handle = RelayHandle::new(self.context.tick.clone());
+        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.idle_timeout);
         self.connections.watch_call(service, Some(outbound), relay);
-        let outcome = ConnectionRelay::new(downstream, upstream, life).await;
+        let outcome = ConnectionRelay::new(downstream, upstream, relay_handle).await;
         let took = self.context.clock.monotonic().saturating_sub(began);
         self.recorder.metrics().closed(pair, &outcome, took);
         pair.direction.bytes(&outcome)
@@ -613,7 +612,7 @@ impl RoutedRequest<'_> {
         if changes.is_empty() {
             return Cow::Borrowed(changes);
         }
-        let (upstream, attempt) = self.asked.get();
+        let (upstream, attempt) = self.last_attempt.get();
         self.request.with_view(|request| {
             let variables = HeaderVariables {
                 request,
@@ -680,8 +679,8 @@ fn write_call(
         RequestOutcome::Refused(refused) => refused.detail.as_str(),
         _ => "",
     };
-    let (upstream, tries) = call.asked.get();
-    let heard = call.heard.get();
+    let (upstream, tries) = call.last_attempt.get();
+    let received = call.response_began.get();
     // A delayed request is marked, although it may have succeeded.
     let mark = match call.fault.delay.is_zero() {
         true => "",
@@ -690,7 +689,7 @@ fn write_call(
     let (service, pair) = (call.service, call.pair);
     let finished = FinishedRequest {
         request: call.request,
-        trace: call.place,
+        trace: call.trace,
         notes: &call.notes,
     };
     let ended = (took, is_well(status, reason));
@@ -701,7 +700,7 @@ fn write_call(
             reason: reason.unwrap_or(mark),
             detail,
             bytes: answer.bytes(),
-            waited: heard.map(|at| at.saturating_sub(call.began)),
+            waited: received.map(|at| at.saturating_sub(call.began)),
             upstream: upstream.as_ref().map(|address| address as _),
             local: match &client.gateway {
                 Some(port) => Some(port),

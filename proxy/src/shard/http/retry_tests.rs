@@ -46,9 +46,9 @@ async fn counting(deed: Deed, two: bool) -> (SocketAddr, Arc<AtomicUsize>) {
 }
 
 async fn in_one(deed: Deed, mut stream: TcpStream, count: Arc<AtomicUsize>) {
-    let mut heard = Vec::new();
-    while !heard.ends_with(b"end") {
-        if stream.read_buf(&mut heard).await.unwrap_or_default() == 0 {
+    let mut received = Vec::new();
+    while !received.ends_with(b"end") {
+        if stream.read_buf(&mut received).await.unwrap_or_default() == 0 {
             return;
         }
     }
@@ -187,7 +187,7 @@ fn a_condition_means_the_same_for_every_instance_and_protocol() {
 }
 
 #[test]
-fn a_status_is_retried_if_it_is_named_whoever_gives_it() {
+fn a_listed_status_is_retried_from_application_and_proxy() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for (deed, status) in [(Deed::Answers(418), 418), (Deed::HangsUp, 502)] {
@@ -272,7 +272,7 @@ async fn pick(by_goaway: bool, mut stream: TcpStream, count: Arc<AtomicUsize>) {
 }
 
 #[test]
-fn what_http_2_has_not_begun_is_sent_again_with_its_body() {
+fn an_unprocessed_http2_request_is_sent_again_with_its_body() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for (near, by_goaway) in [(false, true), (true, true), (false, false), (true, false)] {

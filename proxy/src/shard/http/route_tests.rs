@@ -237,13 +237,13 @@ async fn unwell(bad: u32, head: &'static str) -> SocketAddr {
     tokio::spawn(async move {
         let mut count = 0;
         while let Ok((mut stream, _)) = listener.accept().await {
-            let mut heard = Vec::new();
-            let is_whole = |heard: &[u8]| match heard.starts_with(b"POST") {
-                true => heard.ends_with(b"end"),
-                false => heard.ends_with(b"\r\n\r\n"),
+            let mut received = Vec::new();
+            let is_whole = |received: &[u8]| match received.starts_with(b"POST") {
+                true => received.ends_with(b"end"),
+                false => received.ends_with(b"\r\n\r\n"),
             };
-            while !is_whole(&heard) {
-                stream.read_buf(&mut heard).await.unwrap();
+            while !is_whole(&received) {
+                stream.read_buf(&mut received).await.unwrap();
             }
             count += 1;
             let head = if count <= bad {
@@ -260,7 +260,7 @@ async fn unwell(bad: u32, head: &'static str) -> SocketAddr {
 }
 
 #[test]
-fn a_request_is_asked_again_as_its_route_says() {
+fn a_request_is_retried_by_the_policy_of_its_route() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
@@ -306,20 +306,20 @@ fn a_route_has_only_so_much_time() {
         near.routes = vec![short];
         let web = near.caller(&mesh, "web", "db", &[db]).await;
         let asking = tokio::task::spawn_local(ask(web, "GET / HTTP/1.1|Host: db|grpc-timeout: 1H"));
-        let (mut asked, _) = listener.accept().await.unwrap();
-        let mut heard = Vec::new();
-        while !heard.ends_with(b"\r\n\r\n") {
-            asked.read_buf(&mut heard).await.unwrap();
+        let (mut request, _) = listener.accept().await.unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(b"\r\n\r\n") {
+            request.read_buf(&mut received).await.unwrap();
         }
-        let heard = String::from_utf8(heard).unwrap();
-        let left = heard
+        let received = String::from_utf8(received).unwrap();
+        let left = received
             .split("\r\n")
             .find_map(|line| line.strip_prefix("grpc-timeout: "));
         let left = crate::http::deadline::parse(left.unwrap().as_bytes()).unwrap();
-        assert!(left <= Duration::from_millis(200), "{heard}");
+        assert!(left <= Duration::from_millis(200), "{received}");
         assert!(
-            heard.contains("\r\nx-envoy-expected-rq-timeout-ms: "),
-            "{heard}"
+            received.contains("\r\nx-envoy-expected-rq-timeout-ms: "),
+            "{received}"
         );
         let (status, reason, _) = asking.await.unwrap();
         assert_eq!((status, reason.as_str()), (504, "proxy.timeout"));
@@ -345,7 +345,7 @@ fn a_body_that_cannot_be_read_is_not_read_again() {
 }
 
 #[test]
-fn a_service_that_is_about_to_start_is_asked_again() {
+fn a_request_to_a_starting_service_is_retried() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (mut near, far) = (node(&mesh), node(&mesh));

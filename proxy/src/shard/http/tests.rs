@@ -61,7 +61,7 @@ pub(super) async fn answer(name: &'static str, connection: u32, mut stream: TcpS
                 None => {}
             }
         };
-        let asked = String::from_utf8(buffer.drain(..length).collect()).unwrap();
+        let request = String::from_utf8(buffer.drain(..length).collect()).unwrap();
         let mut body = BodyParser::new(head.length);
         let mut bytes = 0;
         loop {
@@ -80,7 +80,7 @@ pub(super) async fn answer(name: &'static str, connection: u32, mut stream: TcpS
                 }
             }
         }
-        if asked.contains("upgrade: websocket") {
+        if request.contains("upgrade: websocket") {
             let changed =
                 b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
             stream.write_all(changed).await.unwrap();
@@ -88,7 +88,7 @@ pub(super) async fn answer(name: &'static str, connection: u32, mut stream: TcpS
             let _ = tokio::io::copy(&mut reading, &mut writing).await;
             return;
         }
-        let text = format!("{name}/{connection} {bytes} {asked}");
+        let text = format!("{name}/{connection} {bytes} {request}");
         let answer = format!(
             "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{text}",
             text.len()
@@ -119,14 +119,14 @@ impl Client {
     }
 
     pub(super) async fn hear(&mut self) -> (u16, String, String) {
-        let asked = crate::http::head::RequestSummary {
+        let request = crate::http::head::RequestSummary {
             head: false,
             upgrade: true,
             chunks: true,
         };
         let mut head = ResponseHead::default();
         let length = loop {
-            if let Some(length) = head.parse(&self.buffer, asked).unwrap() {
+            if let Some(length) = head.parse(&self.buffer, request).unwrap() {
                 break length;
             }
             let read = self.stream.read_buf(&mut self.buffer).await.unwrap();
@@ -267,7 +267,7 @@ fn requests_for_a_named_port_reach_it_or_are_refused() {
 }
 
 #[test]
-fn a_caller_may_what_its_permissions_say() {
+fn the_permissions_of_an_intention_decide_each_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (near, far) = (node(&mesh), node(&mesh));
@@ -346,7 +346,7 @@ fn services_of_one_node_meet_by_the_same_rules() {
 }
 
 #[test]
-fn what_is_malformed_goes_no_further() {
+fn a_malformed_request_is_not_forwarded() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (near, far) = (node(&mesh), node(&mesh));
@@ -412,7 +412,7 @@ fn a_request_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
 }
 
 #[test]
-fn a_request_nobody_has_seen_is_asked_elsewhere() {
+fn an_unprocessed_request_goes_to_another_endpoint() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (near, one, two) = (node(&mesh), node(&mesh), node(&mesh));
@@ -421,15 +421,15 @@ fn a_request_nobody_has_seen_is_asked_elsewhere() {
         let with = two
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
-        let nobody = free().await;
+        let unused = free().await;
         let web = near
-            .caller(&mesh, "web", "db", &[without, nobody, with])
+            .caller(&mesh, "web", "db", &[without, unused, with])
             .await;
         for n in 0..12 {
             let (status, reason, _) = ask(web, "GET / HTTP/1.1|Host: db").await;
             assert_eq!((status, reason.as_str()), (200, ""), "request {n}");
         }
-        let nowhere = near.caller(&mesh, "api", "db", &[nobody]).await;
+        let nowhere = near.caller(&mesh, "api", "db", &[unused]).await;
         let (status, reason, _) = ask(nowhere, "GET / HTTP/1.1|Host: db").await;
         assert_eq!((status, reason.as_str()), (503, "proxy.connect"));
     });
@@ -449,9 +449,9 @@ fn an_upgraded_connection_is_carried_until_it_is_denied() {
             .await;
         assert_eq!(status, 101);
         client.stream.write_all(b"hello").await.unwrap();
-        let mut heard = [0; 5];
-        client.stream.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"hello");
+        let mut received = [0; 5];
+        client.stream.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"hello");
         far.call_at(&mesh, "db", db, app, r#"[{"Name":"web","Action":"deny"}]"#)
             .await;
         let mut rest = Vec::new();
@@ -487,7 +487,7 @@ async fn application_of_two() -> SocketAddr {
 }
 
 #[test]
-fn applications_of_two_meet_and_are_refused_in_their_words() {
+fn http2_and_grpc_calls_get_refusals_in_their_protocol() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (mut near, mut far) = (node(&mesh), node(&mesh));
@@ -570,7 +570,7 @@ fn a_stream_begins_before_its_first_message() {
 }
 
 #[test]
-fn who_hangs_up_is_no_longer_worked_for() {
+fn a_client_that_disconnects_ends_its_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (near, far) = (node(&mesh), node(&mesh));
@@ -583,13 +583,13 @@ fn who_hangs_up_is_no_longer_worked_for() {
             .write_all(b"GET /slow HTTP/1.1\r\nHost: db\r\n\r\n")
             .await
             .unwrap();
-        let (mut asked, _) = listener.accept().await.unwrap();
-        let mut heard = vec![0; 4];
-        asked.read_exact(&mut heard).await.unwrap();
+        let (mut request, _) = listener.accept().await.unwrap();
+        let mut received = vec![0; 4];
+        request.read_exact(&mut received).await.unwrap();
         drop(client);
         // The application's connection is closed.
-        let _ = asked.read_to_end(&mut heard).await;
-        assert!(heard.starts_with(b"GET /slow"));
+        let _ = request.read_to_end(&mut received).await;
+        assert!(received.starts_with(b"GET /slow"));
     });
 }
 
@@ -602,12 +602,12 @@ fn an_answer_without_length_arrives_whole() {
         let app = listener.local_addr().unwrap();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let mut heard = vec![0; 16];
-                stream.read_exact(&mut heard).await.unwrap();
+                let mut received = vec![0; 16];
+                stream.read_exact(&mut received).await.unwrap();
                 stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n").await.unwrap();
                 stream.write_all(&[b'x'; 100_000]).await.unwrap();
                 stream.shutdown().await.unwrap();
-                let _ = stream.read_to_end(&mut heard).await;
+                let _ = stream.read_to_end(&mut received).await;
             }
         });
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
@@ -618,9 +618,12 @@ fn an_answer_without_length_arrives_whole() {
                 .write_all(b"GET / HTTP/1.1\r\nHost: db\r\n\r\n")
                 .await
                 .unwrap();
-            let mut heard = Vec::new();
-            client.read_to_end(&mut heard).await.unwrap();
-            assert_eq!(heard.iter().filter(|byte| **byte == b'x').count(), 100_000);
+            let mut received = Vec::new();
+            client.read_to_end(&mut received).await.unwrap();
+            assert_eq!(
+                received.iter().filter(|byte| **byte == b'x').count(),
+                100_000
+            );
         }
     });
 }

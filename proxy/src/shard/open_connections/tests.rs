@@ -45,11 +45,11 @@ impl Application {
         Self { listener, address }
     }
 
-    async fn asked(&self) -> TcpStream {
+    async fn summary(&self) -> TcpStream {
         let (mut stream, _) = self.listener.accept().await.unwrap();
-        let mut heard = Vec::new();
-        while !heard.ends_with(b"\r\n\r\n") {
-            assert!(stream.read_buf(&mut heard).await.unwrap() > 0);
+        let mut received = Vec::new();
+        while !received.ends_with(b"\r\n\r\n") {
+            assert!(stream.read_buf(&mut received).await.unwrap() > 0);
         }
         stream
     }
@@ -115,17 +115,17 @@ fn what_an_application_answers_arrives_whatever_is_removed_meanwhile() {
                 let mut client = TcpStream::connect(web).await.unwrap();
                 let request = b"GET / HTTP/1.1\r\nHost: db\r\n\r\n";
                 client.write_all(request).await.unwrap();
-                let mut asked = app.asked().await;
+                let mut query = app.summary().await;
                 change
                     .happens(&mesh, &near, &mut far, (db, app.address))
                     .await;
                 let answering = tokio::spawn(async move {
                     let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {BYTES}\r\n\r\n");
-                    asked.write_all(head.as_bytes()).await.unwrap();
-                    asked.write_all(&vec![b'x'; BYTES]).await.unwrap();
-                    asked.shutdown().await.unwrap();
+                    query.write_all(head.as_bytes()).await.unwrap();
+                    query.write_all(&vec![b'x'; BYTES]).await.unwrap();
+                    query.shutdown().await.unwrap();
                     // Read until the peer closes the connection.
-                    let _ = asked.read_to_end(&mut Vec::new()).await;
+                    let _ = query.read_to_end(&mut Vec::new()).await;
                 });
                 let (mut found, mut buffer) = (0, vec![0; 100_000]);
                 while found < BYTES {

@@ -45,8 +45,7 @@ pub(super) const WAITED: &str = "proxy.connect_waited";
 pub(super) enum UpstreamConnection {
     Tunnel(Tunnel),
     Direct(Box<DirectTlsStream<TcpStream>>),
-    /// A service of the same node.
-    Here(Arc<MeshService>),
+    SameNode(Arc<MeshService>),
 }
 
 /// Identifies the HTTP connections that a request may use.
@@ -206,7 +205,7 @@ impl ConnectionPools {
         limit: Duration,
     ) -> Result<UpstreamConnection, RefusalCause> {
         if let Some(here) = self.context.service_here(endpoint) {
-            return Ok(UpstreamConnection::Here(here));
+            return Ok(UpstreamConnection::SameNode(here));
         }
         let key = TunnelKey::new(target, endpoint);
         if let Some(tunnel) = self.tunnels.borrow().get(&key) {

@@ -41,16 +41,16 @@ fn a_caller_of_a_peer_needs_trust_an_export_and_an_intention() {
             let db = far.called(&east, "db", app, sources).await;
             let expected = east.spiffe("db");
             let web = near.caller_of(&west, "web", expected, &[db], None).await;
-            let heard = talk(web, "x").await.unwrap_or_default();
+            let received = talk(web, "x").await.unwrap_or_default();
             match refusal {
                 None => {
-                    assert_eq!(heard, "db:x");
+                    assert_eq!(received, "db:x");
                     let counted = far.running.counted().await;
                     let mut pairs = counted.pairs().keys();
                     assert!(pairs.any(|pair| &*pair.source == "web.west.peer"));
                 }
                 Some(reason) => {
-                    assert_eq!(heard, "", "{reason}");
+                    assert_eq!(received, "", "{reason}");
                     far.until_reason(reason).await;
                 }
             }

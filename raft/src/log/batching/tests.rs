@@ -107,10 +107,10 @@ impl World {
     }
 
     fn flushed(&self) -> FlushCallback {
-        let told = self.flushed.0.clone();
+        let reported = self.flushed.0.clone();
         Box::new(move |done| {
             if done.is_ok() {
-                told.send(()).ok();
+                reported.send(()).ok();
             }
         })
     }

@@ -595,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_before_the_committed_position_is_told_from_damage() {
+    fn a_tail_before_the_committed_position_is_distinguished_from_damage() {
         use RecordType::{Committed, Entry, Purge, Truncate};
         let two = [(Entry, 0, 4_096), (Entry, 1, 4_096)];
         check(&two, "last Some(1)");

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_authority_refuses_decides_what_is_tried_again() {
+    fn an_authoritys_error_decides_what_is_retried() {
         for (kind, reason, kept) in [
             ("rateLimited", "acme.rate_limited", KeptProgress::Order),
             ("accountDoesNotExist", "acme.account", KeptProgress::Nothing),

@@ -156,8 +156,8 @@ impl CertificateOrders<'_> {
             return Some(CertificateTask::Seal);
         }
         let next = self.next_advice.lock().get(&entry.name).copied();
-        let is_asked = next.is_some_and(|next| self.server.clock.monotonic() < next);
-        (state.certificate.is_some() && !is_asked).then_some(CertificateTask::Advice)
+        let is_requested = next.is_some_and(|next| self.server.clock.monotonic() < next);
+        (state.certificate.is_some() && !is_requested).then_some(CertificateTask::Advice)
     }
 
     /// Performs a task and returns the name of the certificate.

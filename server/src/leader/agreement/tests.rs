@@ -12,7 +12,7 @@ fn id(n: u128) -> RaftId {
 }
 
 #[test]
-fn what_a_quorum_computed_is_right() {
+fn the_state_hash_of_a_quorum_wins() {
     let members: Vec<RaftMember> = (1..=5)
         .map(|n| RaftMember {
             peer: weft_raft::Peer {
@@ -164,7 +164,7 @@ async fn a_corrupted_follower_is_noticed_and_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrupted_leader_takes_nobody_along() {
+async fn a_corrupted_leader_stops_no_other_server() {
     let servers = cluster().await;
     servers[0]
         .parts

@@ -5,7 +5,9 @@ use weft_proto::v1::peering_command::Change;
 
 use super::*;
 use crate::gateway::{MeshGatewayCompiler, MeshGatewayInputs};
-use crate::hostnames::{HostnameAddresses, HostnameFollower, HostnameMetrics, HostnameResolver};
+use crate::inputs::hostnames::{
+    HostnameAddresses, HostnameFollower, HostnameMetrics, HostnameResolver,
+};
 
 /// Knows no name.
 struct NoHosts;

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::gateway::{LinkInputs, TerminatingGateway, TerminatingGatewayCompiler};
-use crate::hostnames::{HostnameAddresses, HostnameFollower, HostnameMetrics, HostnameResolver};
+use crate::inputs::hostnames::{
+    HostnameAddresses, HostnameFollower, HostnameMetrics, HostnameResolver,
+};
 
 /// Knows the addresses of `bank.example`.
 struct OneHost;

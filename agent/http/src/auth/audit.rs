@@ -1,0 +1,209 @@
+//! What the audit log records about requests.
+//!
+//! Owns: which requests are recorded (changes, disclosed secrets and refusals), and the facts about each.
+//! Never: writes the log, and collects nothing if there is none. Values, bodies and query strings are left out, because
+//! they may hold secrets.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use http::request::Parts;
+use http::{Method, StatusCode, Uri};
+use parking_lot::Mutex;
+use weft_catalog::acl::{AclAccess, Authorizer};
+use weft_cluster::AuditEvent;
+
+use super::permission_check::PermissionCheck;
+use crate::api::HttpApi;
+use crate::request::error::{ApiError, WEFT_REASON};
+use crate::request::query::percent_decode;
+use crate::request::reply::ApiReply;
+use crate::route::ApiRoute;
+
+/// Maximum length of the names in one event. A transaction may change 128 keys with long names; the log entry at the
+/// event's index has them all.
+const NAMES_BYTES_MAX: usize = 4_096;
+/// Routes that change nothing although their method is not GET.
+const READS: [&str; 3] = [
+    "/v1/agent/connect/authorize",
+    "/v1/discovery-chain/",
+    "/v1/internal/acl/authorize",
+];
+/// Routes that return private keys or the whole state.
+const DISCLOSURES: [&str; 2] = ["/v1/agent/connect/ca/leaf/", "/v1/snapshot"];
+
+/// Facts about a request, collected while it is handled.
+pub(crate) struct AuditTrail {
+    method: Method,
+    uri: Uri,
+    client: Option<IpAddr>,
+    /// Node of the agent that forwarded the request, if any.
+    node: Option<String>,
+    caller: OnceLock<Arc<dyn Authorizer>>,
+    checks: Mutex<Vec<TracedCheck>>,
+    /// Catalog index of the last change.
+    index: AtomicU64,
+}
+
+struct TracedCheck {
+    check: PermissionCheck,
+    allowed: bool,
+}
+
+impl AuditTrail {
+    pub(crate) fn new(head: &Parts, client: Option<IpAddr>, node: Option<&str>) -> Arc<Self> {
+        Arc::new(Self {
+            method: head.method.clone(),
+            uri: head.uri.clone(),
+            client,
+            node: node.map(str::to_owned),
+            caller: OnceLock::new(),
+            checks: Mutex::default(),
+            index: AtomicU64::new(0),
+        })
+    }
+
+    /// Sets the permissions with which the request is answered.
+    pub(crate) fn set_caller(&self, authorizer: &Arc<dyn Authorizer>) {
+        // Each request has one caller, so the cell is still empty.
+        let _ = self.caller.set(Arc::clone(authorizer));
+    }
+
+    /// Notes a permission that the request required.
+    pub(crate) fn note(&self, check: PermissionCheck, allowed: bool) {
+        self.checks.lock().push(TracedCheck { check, allowed });
+    }
+
+    /// Sets the catalog index of a change.
+    pub(crate) fn set_index(&self, index: u64) {
+        self.index.store(index, Ordering::Relaxed);
+    }
+
+    /// Records the request if it may have changed something, disclosed a secret, or was refused.
+    pub(crate) fn record(
+        &self,
+        api: &HttpApi,
+        route: &'static ApiRoute,
+        reply: &ApiReply,
+        took: Duration,
+    ) {
+        let Some(sink) = &api.deps.audit else {
+            return;
+        };
+        let checks = self.checks.lock();
+        let denied = checks.iter().find(|traced| !traced.allowed);
+        let allowed = reply.status != StatusCode::FORBIDDEN && denied.is_none();
+        if allowed && !changes(route) && !DISCLOSURES.contains(&route.path) {
+            return;
+        }
+        let caller = self.caller.get();
+        let token = caller.and_then(|caller| caller.token());
+        let deciding = denied.or_else(|| checks.first()).and_then(|traced| {
+            let defaults = api.deps.access.defaults();
+            let path = api.explainer.explain(&**caller?, defaults, &traced.check);
+            path?.deciding
+        });
+        let reason = reply.headers.get(WEFT_REASON);
+        let reason = reason.and_then(|reason| reason.to_str().ok());
+        sink.record(AuditEvent {
+            accessor: token.map_or_else(String::new, |token| token.accessor_id.clone()),
+            auth_method: token.map_or_else(String::new, |token| token.auth_method.clone()),
+            source: self.client,
+            node: self.node.clone().unwrap_or_default(),
+            verb: self.method.as_str().to_owned(),
+            route: route.path,
+            resource: api.without_secrets(&self.resource(route, &checks)),
+            allowed,
+            status: reply.status.as_u16(),
+            reason: reason.unwrap_or_default().to_owned(),
+            policy: deciding.map_or_else(String::new, |rule| rule.source),
+            index: self.index.load(Ordering::Relaxed),
+            took,
+        });
+    }
+
+    /// The name in the path, or else the names whose permissions were checked.
+    fn resource(&self, route: &ApiRoute, checks: &[TracedCheck]) -> String {
+        let name = route.raw_name(self.uri.path()).as_bytes();
+        let name = percent_decode(name).unwrap_or_else(|| name.into());
+        if !name.is_empty() {
+            return String::from_utf8_lossy(&name).into_owned();
+        }
+        names(checks.iter().map(|traced| &traced.check))
+    }
+}
+
+/// The names to which the request needed write access, each once; with their resources if there are several.
+fn names<'c>(checks: impl Iterator<Item = &'c PermissionCheck>) -> String {
+    let mut distinct: Vec<&PermissionCheck> = Vec::new();
+    for check in checks.filter(|check| check.access == AclAccess::Write && !check.name.is_empty()) {
+        if !distinct.contains(&check) {
+            distinct.push(check);
+        }
+    }
+    if let [check] = distinct[..] {
+        return String::from_utf8_lossy(&check.name).into_owned();
+    }
+    let mut text = String::new();
+    for check in distinct {
+        let separator = if text.is_empty() { "" } else { ", " };
+        if text.len() + check.name.len() > NAMES_BYTES_MAX {
+            text.push_str(", …");
+            break;
+        }
+        let name = String::from_utf8_lossy(&check.name);
+        text.push_str(&format!("{separator}{} {name}", check.resource.as_str()));
+    }
+    text
+}
+
+/// Whether requests of a route may change something.
+fn changes(route: &ApiRoute) -> bool {
+    *route.method != Method::GET && !READS.contains(&route.path)
+}
+
+impl HttpApi {
+    /// Refuses a change that the audit log could not record.
+    pub(crate) fn check_audit_log(&self, route: &ApiRoute) -> Result<(), ApiError> {
+        let Some(sink) = self.deps.audit.as_ref().filter(|_| changes(route)) else {
+            return Ok(());
+        };
+        match sink.refuses() {
+            Some(why) => Err(ApiError::internal("audit.full", why)),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_catalog::acl::AclResource;
+
+    use super::*;
+
+    fn check(name: &str, access: AclAccess) -> PermissionCheck {
+        PermissionCheck {
+            resource: AclResource::Key,
+            name: name.as_bytes().into(),
+            access,
+        }
+    }
+
+    #[test]
+    fn each_changed_name_is_there_once_and_their_length_is_limited() {
+        let (read, a, b) = (
+            check("r", AclAccess::Read),
+            check("a", AclAccess::Write),
+            check("b", AclAccess::Write),
+        );
+        assert_eq!(names([&read, &a, &b, &a].into_iter()), "key a, key b");
+        assert_eq!(names([&read, &a].into_iter()), "a");
+        let long: Vec<_> = (0..40)
+            .map(|n| check(&format!("{n:0200}"), AclAccess::Write))
+            .collect();
+        let text = names(long.iter());
+        assert!(text.ends_with(", …") && text.len() < NAMES_BYTES_MAX + 400);
+    }
+}

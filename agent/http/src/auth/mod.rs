@@ -1,0 +1,11 @@
+//! Tokens of requests, their permissions, refusals and the audit log.
+
+pub(crate) mod audit;
+pub(crate) mod authorization;
+pub(crate) mod decision_path;
+pub(crate) mod denial;
+pub(crate) mod permission_check;
+pub(crate) mod request_token;
+pub(crate) mod row_scope;
+pub(crate) mod secret_masking;
+pub(crate) mod web_page;

@@ -1,0 +1,128 @@
+//! How much of what a request selects its token may read, decided without a look at the rows.
+//!
+//! A name in the path, a key prefix or a filter is a question about the rows. If a header or an index depended on what it
+//! finds among hidden rows, a series of requests would spell those out.
+//!
+//! Owns: which requests select rows, and the headers about hidden rows.
+//! Never: hides a single row; [`super::authorization`] does.
+//! Source: hashicorp/consul#21950.
+
+use http::{HeaderName, HeaderValue};
+use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclAccess, AclResource};
+
+use crate::request::call::ApiCall;
+use crate::request::reply::ApiReply;
+use crate::request::rows::NOT_CONTENT;
+use crate::route::RequiredPermission;
+
+/// Response header of lists from which rows were hidden, or may have been, as in Consul.
+const ROWS_HIDDEN: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
+/// Response header with the number of hidden rows.
+const ROWS_HIDDEN_COUNT: HeaderName = HeaderName::from_static("x-weft-filtered");
+/// Paths of the answers that people see in the web UI.
+const DASHBOARDS: &str = "/v1/internal/ui/";
+/// Parameters that change the form of a response, but not which rows it has.
+const NOT_SELECTING: [&str; 7] = [
+    "dc",
+    "pretty",
+    "near",
+    "recurse",
+    "keys",
+    "merge-central-config",
+    "token",
+];
+
+/// The resource to which all rows of a route belong that has a name in its path.
+fn named_resource(path: &str) -> Option<AclResource> {
+    Some(match path {
+        "/v1/catalog/service/"
+        | "/v1/catalog/connect/"
+        | "/v1/health/service/"
+        | "/v1/health/connect/"
+        | "/v1/health/checks/" => AclResource::Service,
+        "/v1/catalog/node/"
+        | "/v1/catalog/node-services/"
+        | "/v1/health/node/"
+        | "/v1/coordinate/node/"
+        | "/v1/internal/ui/node/" => AclResource::Node,
+        "/v1/session/node/" => AclResource::Session,
+        "/v1/kv/" => AclResource::Key,
+        _ => return None,
+    })
+}
+
+impl ApiCall {
+    /// Whether the caller may read some, and whether all, of the rows under the name in the path.
+    fn named_rights(&self) -> Option<(AclResource, bool, bool)> {
+        let resource = named_resource(self.route.path).filter(|_| self.peer().is_none())?;
+        let (name, authorizer) = (self.path_name_bytes().ok()?, self.guard.authorizer());
+        if resource == AclResource::Key && (self.query.has("recurse") || self.query.has("keys")) {
+            let (some, all) = authorizer.reads_keys_below(&name);
+            return Some((resource, some, all));
+        }
+        let is_allowed = authorizer.allows(resource, &name, AclAccess::Read).allowed;
+        Some((resource, is_allowed, is_allowed))
+    }
+
+    /// Whether the caller may read nothing of what the path names. It is then answered from an empty catalog, so that the
+    /// index does not show whether the name exists.
+    pub(crate) fn names_only_hidden_rows(&self) -> bool {
+        self.guard.is_enforced() && self.named_rights().is_some_and(|(_, some, _)| !some)
+    }
+
+    /// Adds the headers about hidden rows. Only a list of everything has their number; for a selection, the header says
+    /// whether the token could miss rows. Callers without a token get none, as in Consul, except in the web UI.
+    pub(crate) fn mark_filtered(&self, mut reply: ApiReply) -> ApiReply {
+        let is_anonymous = self.guard.accessor() == ANONYMOUS_ACCESSOR;
+        if !self.guard.is_enforced() || (is_anonymous && !self.route.path.starts_with(DASHBOARDS)) {
+            return reply;
+        }
+        let is_marked = if is_anonymous || self.selects_rows() {
+            self.may_miss_rows()
+        } else {
+            let count = self.guard.filtering().hidden_rows;
+            if count > 0 {
+                reply.headers.insert(ROWS_HIDDEN_COUNT, count.into());
+            }
+            count > 0
+        };
+        if is_marked {
+            reply
+                .headers
+                .insert(ROWS_HIDDEN, HeaderValue::from_static("true"));
+        }
+        reply
+    }
+
+    fn selects_rows(&self) -> bool {
+        let name = self.route.raw_name(self.head.uri.path());
+        let is_everything =
+            name.is_empty() || (self.route.path == "/v1/health/state/" && name == "any");
+        let mut parameters = self
+            .route
+            .parameters
+            .iter()
+            .filter(|name| !NOT_CONTENT.contains(name) && !NOT_SELECTING.contains(name));
+        self.head.method != http::Method::GET
+            || !is_everything
+            || parameters.any(|name| self.query.has(name))
+    }
+
+    /// Whether there could be a row in this selection that the caller may not read.
+    fn may_miss_rows(&self) -> bool {
+        let (RequiredPermission::Rows(declared) | RequiredPermission::Named(declared)) =
+            self.route.permission
+        else {
+            return false;
+        };
+        let (named, authorizer) = (self.named_rights(), self.guard.authorizer());
+        let mut read = declared
+            .iter()
+            .filter(|(_, access)| *access == AclAccess::Read);
+        read.any(|(resource, access)| match named {
+            Some((AclResource::Key, _, all)) => !all,
+            Some((named, _, all)) if named == *resource => !all,
+            _ => !authorizer.allows_all(*resource, *access),
+        })
+    }
+}

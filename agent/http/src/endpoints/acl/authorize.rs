@@ -1,0 +1,63 @@
+//! `/v1/internal/acl/authorize`: whether the request's token has some rights.
+//!
+//! Source: Consul HTTP API, "ACLs".
+
+use weft_proto::json::decode;
+
+use super::endpoint::{decode_failed, require_enabled};
+use super::right::parse_right;
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Maximum number of rights in a request, as in Consul.
+const RIGHTS_MAX: usize = 64;
+const DECODE_FAILED: &str = "Failed to decode request body";
+
+/// A right in a request, with the decision about it.
+struct DecidedRight {
+    resource: String,
+    segment: String,
+    access: String,
+    allowed: bool,
+}
+
+pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    require_enabled(&call)?;
+    let body = call.json().await?;
+    let rows = decode::rows(&body).map_err(|error| decode_failed(DECODE_FAILED, &error))?;
+    if rows.len() > RIGHTS_MAX {
+        let text = format!("Refusing to process more than {RIGHTS_MAX} authorizations at once");
+        return Err(ApiError::bad_request("acl.authorize.too_many", text));
+    }
+    let authorizer = call.guard.authorizer();
+    let mut decided = Vec::with_capacity(rows.len());
+    for row in &rows {
+        let text = |name| {
+            row.text(name)
+                .map_err(|error| decode_failed(DECODE_FAILED, &error))
+        };
+        let (resource, access, segment) = (text("Resource")?, text("Access")?, text("Segment")?);
+        let (kind, level) = parse_right(&resource, &access)
+            .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
+        let allowed = authorizer.allows(kind, segment.as_bytes(), level).allowed;
+        decided.push(DecidedRight {
+            resource,
+            segment,
+            access,
+            allowed,
+        });
+    }
+    Ok(ApiReply::json_from(|json| {
+        json.list(&decided, |json, right| {
+            json.object(|json| {
+                json.key("Resource").string(&right.resource);
+                if !right.segment.is_empty() {
+                    json.key("Segment").string(&right.segment);
+                }
+                json.key("Access").string(&right.access);
+                json.key("Allow").boolean(right.allowed);
+            });
+        });
+    }))
+}

@@ -1,0 +1,183 @@
+//! `GET /v1/acl/token/<accessor id>?expanded`: a token with all its policies and roles.
+//!
+//! Owns: the policies that stand for identities in this response.
+//! Source: Consul HTTP API, "ACL Tokens".
+
+use std::collections::BTreeMap;
+
+use weft_catalog::StateReader;
+use weft_catalog::acl::identity::{node_rules, rules_text, service_rules, template_rules};
+use weft_catalog::acl::secret_hash;
+use weft_proto::json::JsonWriter;
+use weft_proto::v1;
+
+use super::json::{HIDDEN, token_members, write_policy, write_role};
+use crate::request::call::ApiCall;
+
+/// Consul's default of `acl.down_policy`.
+const DOWN_POLICY_DEFAULT: &str = "extend-cache";
+
+/// Settings of the agent that answers, which the response contains.
+pub(super) struct ResolverFacts {
+    default_policy: &'static str,
+    down_policy: String,
+    node: String,
+}
+
+impl ResolverFacts {
+    pub(super) fn of(call: &ApiCall) -> Self {
+        let deps = &call.api.deps;
+        let down_policy = deps
+            .info
+            .debug_config
+            .pointer("/ACLResolverSettings/ACLDownPolicy")
+            .and_then(|value| value.as_str())
+            .unwrap_or(DOWN_POLICY_DEFAULT);
+        Self {
+            default_policy: default_policy(call),
+            down_policy: down_policy.to_owned(),
+            node: deps.info.node_name.clone(),
+        }
+    }
+}
+
+/// `acl.default_policy`, as in the configuration.
+pub(super) fn default_policy(call: &ApiCall) -> &'static str {
+    if call.api.deps.access.defaults().allow {
+        "allow"
+    } else {
+        "deny"
+    }
+}
+
+pub(super) fn write_expanded_token(
+    json: &mut JsonWriter,
+    reader: StateReader<'_>,
+    token: &v1::AclToken,
+    facts: &ResolverFacts,
+) {
+    let mut policies = ExpandedPolicies::default();
+    policies.add(
+        reader,
+        &token.policy_ids,
+        (
+            &token.service_identities,
+            &token.node_identities,
+            &token.templated_policies,
+        ),
+    );
+    let ids = token.role_ids.iter();
+    let roles: Vec<_> = ids.filter_map(|id| reader.acl_role(id).rows).collect();
+    for role in &roles {
+        policies.add(
+            reader,
+            &role.policy_ids,
+            (
+                &role.service_identities,
+                &role.node_identities,
+                &role.templated_policies,
+            ),
+        );
+    }
+    json.object(|json| {
+        token_members(json, reader, token, HIDDEN);
+        json.key("ExpandedPolicies");
+        list_or_null(json, policies.0.values(), write_policy);
+        json.key("ExpandedRoles");
+        list_or_null(json, roles.iter(), |json, role| {
+            write_role(json, reader, role);
+        });
+        json.key("NamespaceDefaultPolicyIDs").null();
+        json.key("NamespaceDefaultRoleIDs").null();
+        json.key("AgentACLDefaultPolicy")
+            .string(facts.default_policy);
+        json.key("AgentACLDownPolicy").string(&facts.down_policy);
+        json.key("ResolvedByAgent").string(&facts.node);
+    });
+}
+
+/// Writes a list; `null` if it is empty, as Go does.
+fn list_or_null<T>(
+    json: &mut JsonWriter,
+    rows: impl ExactSizeIterator<Item = T>,
+    write: impl FnMut(&mut JsonWriter, T),
+) {
+    if rows.len() == 0 {
+        json.null();
+    } else {
+        json.list(rows, write);
+    }
+}
+
+/// Identities of a token or a role.
+type IdentityLists<'a> = (
+    &'a [v1::AclServiceIdentity],
+    &'a [v1::AclNodeIdentity],
+    &'a [v1::AclTemplatedPolicy],
+);
+
+/// Policies by id, including those that stand for identities.
+#[derive(Default)]
+struct ExpandedPolicies(BTreeMap<String, v1::AclPolicy>);
+
+impl ExpandedPolicies {
+    fn add(
+        &mut self,
+        reader: StateReader<'_>,
+        policy_ids: &[String],
+        (services, nodes, templated): IdentityLists<'_>,
+    ) {
+        for policy in policy_ids
+            .iter()
+            .filter_map(|id| reader.acl_policy(id).rows)
+        {
+            self.insert(v1::AclPolicy::clone(policy));
+        }
+        for one in services {
+            let rules = service_rules(&one.service_name);
+            self.insert(synthetic_policy(
+                "builtin/service",
+                &rules,
+                &one.datacenters,
+            ));
+        }
+        for one in nodes {
+            let datacenter = std::slice::from_ref(&one.datacenter);
+            let rules = node_rules(&one.node_name);
+            self.insert(synthetic_policy("builtin/node", &rules, datacenter));
+        }
+        for one in templated {
+            let rules = template_rules(&one.template_name, &one.variable_name);
+            if let Some(rules) = rules {
+                self.insert(synthetic_policy(
+                    &one.template_name,
+                    &rules,
+                    &one.datacenters,
+                ));
+            }
+        }
+    }
+
+    fn insert(&mut self, policy: v1::AclPolicy) {
+        self.0.insert(policy.id.clone(), policy);
+    }
+}
+
+/// The policy that an identity or templated policy stands for. Its id is a hash of its rules.
+pub(super) fn synthetic_policy(
+    template: &str,
+    rules: &[v1::AclRule],
+    datacenters: &[String],
+) -> v1::AclPolicy {
+    let rules = rules_text(rules);
+    let hash = secret_hash(&rules);
+    let id: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    v1::AclPolicy {
+        name: format!("synthetic-policy-{id}"),
+        id,
+        description: format!("synthetic policy generated from templated policy: {template}"),
+        rules,
+        datacenters: datacenters.to_vec(),
+        ..v1::AclPolicy::default()
+    }
+}

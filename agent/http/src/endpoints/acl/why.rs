@@ -1,0 +1,240 @@
+//! `/v1/acl/why`: whether a token has a right, which rule decides that, and the command that grants it. Not in Consul.
+//!
+//! Owns: the question, the token that it is about, and the JSON of the answer.
+//! Never: decides. [`TokenAuthorizer`] does, as for every request.
+
+mod cause;
+mod command;
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use weft_acl::TokenSlot;
+use weft_catalog::CatalogState;
+use weft_catalog::acl::{
+    ANONYMOUS_ACCESSOR, AclAccess, AclDefaults, AclResource, DecisionPath, MatchedRule,
+    TokenAuthorizer, secret_hash,
+};
+use weft_proto::ids::UnixMillis;
+use weft_proto::json::JsonWriter;
+use weft_proto::v1;
+
+use super::endpoint::{current_state, require_enabled};
+use super::expanded_token::default_policy;
+use super::right::parse_right;
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::query::QueryString;
+use crate::request::reply::ApiReply;
+
+/// The right that is asked about.
+struct AskedRight {
+    resource: AclResource,
+    access: AclAccess,
+    /// Name of the service, key, node and so on; empty for resources without names.
+    name: String,
+}
+
+impl AskedRight {
+    fn parse(query: &QueryString) -> Result<Self, ApiError> {
+        let text = query.get("resource").unwrap_or_default();
+        let (resource, access) = text.split_once(':').ok_or_else(|| {
+            let text =
+                "Missing resource: set it to a resource and an access level, such as service:write";
+            ApiError::bad_request("acl.right.invalid", text)
+        })?;
+        let (resource, access) = parse_right(resource, access)
+            .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
+        let name = query.get("name").unwrap_or_default().to_owned();
+        Ok(Self {
+            resource,
+            access,
+            name,
+        })
+    }
+
+    fn decide(&self, authorizer: &TokenAuthorizer) -> DecisionPath {
+        authorizer.explain(self.resource, self.name.as_bytes(), self.access)
+    }
+}
+
+/// Writes `service:write on "web"`.
+impl std::fmt::Display for AskedRight {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.resource.as_str(), self.access.as_str())?;
+        if self.name.is_empty() {
+            Ok(())
+        } else {
+            write!(f, " on {:?}", self.name)
+        }
+    }
+}
+
+/// How the token came into the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TokenOrigin {
+    /// The request names it by its accessor id.
+    Accessor,
+    /// The request was sent with it.
+    Request,
+    /// It is the agent's `default` token, which the agent uses for requests without one.
+    AgentDefault,
+    /// There is none.
+    Missing,
+}
+
+/// What an explanation depends on.
+struct DecisionFacts<'a> {
+    state: &'a CatalogState,
+    right: &'a AskedRight,
+    token: Arc<v1::AclResolvedToken>,
+    origin: TokenOrigin,
+    authorizer: TokenAuthorizer,
+    path: DecisionPath,
+    defaults: AclDefaults,
+    datacenter: &'a str,
+    /// Node of the agent to which the client is connected.
+    agent: &'a str,
+    /// That agent is a client agent, which has forwarded the request.
+    is_forwarded: bool,
+    now: UnixMillis,
+}
+
+/// Why a token has a right or not, and the command that changes it; empty if nothing needs to change.
+#[derive(Debug, PartialEq, Eq)]
+struct AccessExplanation {
+    cause: String,
+    fix: String,
+}
+
+pub(crate) async fn explain(call: ApiCall) -> Result<ApiReply, ApiError> {
+    require_enabled(&call)?;
+    let right = AskedRight::parse(&call.query)?;
+    let state = current_state(&call).await?;
+    let (token, origin) = find_token(&call, &state)?;
+    let datacenter = &call.api.deps.info.datacenter;
+    let Some(token) = token else {
+        let explanation = cause::of_unknown_token(&right, origin, datacenter);
+        return Ok(answer(&call, &right, None, &explanation));
+    };
+    let (token, defaults) = (Arc::new(token), call.api.deps.access.defaults());
+    let authorizer = TokenAuthorizer::new(Arc::clone(&token), defaults);
+    let facts = DecisionFacts {
+        state: &state,
+        right: &right,
+        origin,
+        path: right.decide(&authorizer),
+        authorizer,
+        token,
+        defaults,
+        datacenter,
+        agent: call.agent_node(),
+        is_forwarded: call.forwarding_node().is_some(),
+        now: call.api.deps.clock.wall(),
+    };
+    let explanation = cause::explain(&facts);
+    Ok(answer(&call, &right, Some(&facts), &explanation))
+}
+
+/// The token that the question is about: the one that `accessor` names, else that of the request.
+fn find_token(
+    call: &ApiCall,
+    state: &CatalogState,
+) -> Result<(Option<v1::AclResolvedToken>, TokenOrigin), ApiError> {
+    let datacenter = &call.api.deps.info.datacenter;
+    if let Some(accessor) = call.query.get("accessor").filter(|id| !id.is_empty()) {
+        require_acl_read(call)?;
+        let token = state.resolve_accessor(accessor, datacenter);
+        return Ok((token, TokenOrigin::Accessor));
+    }
+    // A server uses its own `default` token only for its own clients.
+    let default: Arc<str> = match call.forwarding_node() {
+        None => call.api.deps.access.token(TokenSlot::Default),
+        Some(_) => "".into(),
+    };
+    let secret = match call.token() {
+        "" => &*default,
+        sent => sent,
+    };
+    if secret.is_empty() {
+        return Ok((state.resolve_token(&[], datacenter), TokenOrigin::Missing));
+    }
+    let origin = if secret == &*default {
+        TokenOrigin::AgentDefault
+    } else {
+        TokenOrigin::Request
+    };
+    let token = state.resolve_token(&secret_hash(secret), datacenter);
+    Ok((token, origin))
+}
+
+/// Any client may ask about its own token; the route therefore requires no permission. Asking about another one
+/// requires `acl:read`.
+fn require_acl_read(call: &ApiCall) -> Result<(), ApiError> {
+    let authorizer = call.guard.authorizer();
+    if authorizer
+        .allows(AclResource::Acl, b"", AclAccess::Read)
+        .allowed
+    {
+        return Ok(());
+    }
+    let accessor = authorizer.token().map(|token| token.accessor_id.as_str());
+    let token = match accessor {
+        None | Some(ANONYMOUS_ACCESSOR) => "anonymous token".to_owned(),
+        Some(accessor) => format!("token with AccessorID '{accessor}'"),
+    };
+    let text = format!("Permission denied: {token} lacks permission 'acl:read'");
+    Err(ApiError::new(StatusCode::FORBIDDEN, "acl.denied", text))
+}
+
+fn answer(
+    call: &ApiCall,
+    right: &AskedRight,
+    facts: Option<&DecisionFacts<'_>>,
+    explanation: &AccessExplanation,
+) -> ApiReply {
+    let token = facts.map(|facts| &*facts.token);
+    let path = facts.map(|facts| &facts.path);
+    ApiReply::json_from(|json| {
+        json.object(|json| {
+            let allowed = facts.is_some_and(DecisionFacts::is_allowed);
+            json.key("Allowed").boolean(allowed);
+            let accessor = token.map_or("", |token| &token.accessor_id);
+            json.key("AccessorID").string(accessor);
+            let description = token.map_or("", |token| &token.description);
+            json.key("Description").string(description);
+            json.key("Resource").string(right.resource.as_str());
+            json.key("Access").string(right.access.as_str());
+            json.key("Name").string(&right.name);
+            json.key("Rule");
+            match path.and_then(|path| path.deciding.as_ref()) {
+                Some(rule) => write_rule(json, rule),
+                None => json.null(),
+            }
+            let others = path.map(|path| path.others.as_slice());
+            json.key("OtherRules")
+                .list(others.unwrap_or_default(), write_rule);
+            json.key("DefaultPolicy").string(default_policy(call));
+            json.key("Cause").string(&explanation.cause);
+            json.key("Fix").string(&explanation.fix);
+        });
+    })
+}
+
+fn write_rule(json: &mut JsonWriter, rule: &MatchedRule) {
+    json.object(|json| {
+        json.key("Source").string(&rule.source);
+        json.key("Role").string(&rule.role);
+        json.key("Rule").string(&rule.text());
+    });
+}
+
+impl DecisionFacts<'_> {
+    fn is_expired(&self) -> bool {
+        self.token.expires_millis != 0 && self.token.expires_millis <= self.now.get()
+    }
+
+    fn is_allowed(&self) -> bool {
+        self.path.allowed && !self.is_expired()
+    }
+}

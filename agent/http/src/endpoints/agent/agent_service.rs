@@ -1,0 +1,283 @@
+//! `/v1/agent/service*` and `/v1/agent/health/service/*`.
+//!
+//! Owns: registering, listing and removing this agent's services, and blocking queries by content hash.
+//! Never: stores a registration; [`weft_local::LocalState`] does.
+//! Source: Consul HTTP API, "Service - Agent".
+
+use http::StatusCode;
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::effect;
+use weft_catalog::mesh;
+use weft_config::definition::{
+    AggregateStatus, RegistrationSource, ServiceDefinition, UnknownKeys,
+};
+use weft_local::{RegisterOptions, ServiceHealth};
+use weft_proto::json::{JsonWriter, records};
+use weft_proto::v1;
+
+use super::{agent_check, host_access};
+use crate::endpoints::config::config_entry::with_warnings;
+use crate::request::call::{ApiCall, parse_bool};
+use crate::request::error::ApiError;
+use crate::request::options;
+use crate::request::reply::ApiReply;
+use crate::request::rows::RowSelection;
+
+const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
+const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
+/// Without a charset, as in Consul's responses of these endpoints.
+const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
+
+pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let body = call.json().await?;
+    let mut definition = ServiceDefinition::parse(&body, UnknownKeys::Ignore)?;
+    let notices = effect::registration_notices(&body, &call.api.deps.info.datacenter);
+    if let Some(notice) = notices.iter().find(|notice| notice.is_refused) {
+        return Err(ApiError::bad_request("service.setting", notice.to_string()));
+    }
+    for one in [&definition]
+        .into_iter()
+        .chain(definition.sidecar.as_deref())
+    {
+        authorize(&call, one)?;
+        host_access::authorize(&call, &one.service, &definition.service)?;
+    }
+    keep_token(&mut definition, call.sent_token());
+    let subject = format!("service {}", definition.service.id);
+    let replace = call.query.get("replace-existing-checks");
+    let options = RegisterOptions {
+        replace_existing_checks: replace
+            .is_some_and(|text| text.is_empty() || parse_bool(text) == Some(true)),
+        source: RegistrationSource::Api,
+    };
+    call.api
+        .deps
+        .local
+        .register_service(definition, options)
+        .await?;
+    let warnings = notices.iter().map(|notice| notice.message_for(&subject));
+    Ok(with_warnings(ApiReply::empty(), warnings.collect()))
+}
+
+/// Checks the permissions for a registration.
+fn authorize(call: &ApiCall, definition: &ServiceDefinition) -> Result<(), ApiError> {
+    let service = &definition.service;
+    let write = |name: &str| {
+        let name = name.as_bytes();
+        call.guard
+            .require(AclResource::Service, name, AclAccess::Write)
+    };
+    write(&service.name)?;
+    // The id may belong to an existing service with another name: replacing it needs access to both.
+    require_write(call, &service.id)?;
+    for check in &definition.checks {
+        agent_check::require_on(call, &check.id)?;
+    }
+    let stored = call.api.deps.local.registration(&service.id);
+    if mesh::needs_mesh_write(service, stored.as_ref().map(|local| &local.service)) {
+        call.guard
+            .require(AclResource::Mesh, b"", AclAccess::Write)?;
+    }
+    // Callers of the destination are sent to its proxies.
+    mesh::destination(service).map_or(Ok(()), |name| write(&name))
+}
+
+/// Stores the request's token with the registration, so that the catalog is written with it later. A token in the body
+/// takes precedence.
+fn keep_token(definition: &mut ServiceDefinition, token: &str) {
+    if definition.token.is_empty() {
+        token.clone_into(&mut definition.token);
+    }
+    if let Some(sidecar) = &mut definition.sidecar {
+        keep_token(sidecar, token);
+    }
+}
+
+/// Requires write access to the name of the service with this id. An unknown id needs no permission, because there is
+/// nothing to change.
+fn require_write(call: &ApiCall, id: &str) -> Result<(), ApiError> {
+    let Some(local) = call.api.deps.local.registration(id) else {
+        return Ok(());
+    };
+    call.guard.require_for_id(
+        AclResource::Service,
+        (&local.service.name, id),
+        AclAccess::Write,
+    )
+}
+
+/// A service that the caller may not read is answered like one that does not exist.
+fn may_read(call: &ApiCall, service: &v1::Service) -> bool {
+    call.guard
+        .may_read(AclResource::Service, service.name.as_bytes())
+}
+
+pub(crate) async fn deregister(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.required_name_or(StatusCode::NOT_FOUND, "Missing service ID")?;
+    require_write(&call, &id)?;
+    call.api.deps.local.deregister_service(&id).await?;
+    Ok(ApiReply::empty())
+}
+
+pub(crate) async fn maintenance(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.required_name("Missing service ID")?;
+    let enable = call.enable()?;
+    require_write(&call, &id)?;
+    let local = &call.api.deps.local;
+    if enable {
+        local
+            .enable_service_maintenance(&id, call.query.get("reason").unwrap_or_default())
+            .await?;
+    } else {
+        local.disable_service_maintenance(&id).await?;
+    }
+    Ok(ApiReply::empty())
+}
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let selection = RowSelection::parse::<v1::Service>(&call)?;
+    let services = call.api.deps.local.services();
+    let datacenter = &call.api.deps.info.datacenter;
+    let shown = services.iter().filter(|(_, local)| {
+        selection.matches_filter(&local.service)
+            && call
+                .guard
+                .may_read(AclResource::Service, local.service.name.as_bytes())
+    });
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            for (id, local) in shown {
+                records::agent_service(json.dynamic_key(id), &local.service, datacenter, |_| {});
+            }
+        });
+    });
+    Ok(call.mark_filtered(reply))
+}
+
+pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.required_name("Missing service ID")?;
+    let known = call.query.get("hash").unwrap_or_default();
+    let wait = options::wait(&call.query)?;
+    let changes = call.api.deps.local.services_changed();
+    if !known.is_empty() {
+        let _slot = call.api.blocking_queries.enter(&call.api.limits(), None)?;
+        let same = || {
+            let service = call.api.deps.local.service(&id);
+            service.is_some_and(|(local, hash)| hash == known && may_read(&call, &local.service))
+        };
+        let changed = wait_while(changes, same);
+        tokio::select! {
+            () = changed => {}
+            () = tokio::time::sleep(call.api.wait_time(wait)) => {}
+            () = call.api.stopping.cancelled() => {}
+        }
+        call.renew_permissions().await?;
+    }
+    let service = call.api.deps.local.service(&id);
+    let Some((local, hash)) = service.filter(|(local, _)| may_read(&call, &local.service)) else {
+        return Err(ApiError::not_found(
+            "local.service.unknown",
+            format!("unknown service ID: {id}"),
+        ));
+    };
+
+    let datacenter = &call.api.deps.info.datacenter;
+    let reply = ApiReply::json_from(|json| {
+        records::agent_service(json, &local.service, datacenter, |json| {
+            json.key("ContentHash").string(&hash);
+        });
+    });
+    Ok(reply.with(CONTENT_HASH, header(&hash)))
+}
+
+/// Waits until `same` returns false. It is evaluated again after each change.
+async fn wait_while(mut changes: tokio::sync::watch::Receiver<u64>, same: impl Fn() -> bool) {
+    while same() {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn header(text: &str) -> HeaderValue {
+    HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""))
+}
+
+pub(crate) async fn health_by_id(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.required_name_or(StatusCode::INTERNAL_SERVER_ERROR, "Missing service ID")?;
+    let health = call.api.deps.local.health_by_id(&id);
+    let Some(health) = health.filter(|health| may_read(&call, &health.service.service)) else {
+        let empty = r#"{"AggregatedStatus":"critical","Service":null,"Checks":null}"#;
+        return Ok(absent(&call, format!("ServiceId {id} not found"), empty));
+    };
+
+    let mut json = JsonWriter::with_capacity(1_024);
+    write_health(&mut json, &call, &health);
+    Ok(present(&call, health.status, json))
+}
+
+pub(crate) async fn health_by_name(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let name = call.required_name_or(StatusCode::INTERNAL_SERVER_ERROR, "Missing service Name")?;
+    call.guard
+        .require(AclResource::Service, name.as_bytes(), AclAccess::Read)?;
+    let instances = call.api.deps.local.health_by_name(&name);
+    let Some(worst) = instances.iter().map(|health| health.status).max() else {
+        return Ok(absent(&call, format!("ServiceName {name} Not Found"), "[]"));
+    };
+    let mut json = JsonWriter::with_capacity(instances.len() * 1_024);
+    json.list(&instances, |json, health| write_health(json, &call, health));
+    Ok(present(&call, worst, json))
+}
+
+fn write_health(json: &mut JsonWriter, call: &ApiCall, health: &ServiceHealth) {
+    json.object(|json| {
+        json.key("AggregatedStatus").string(health.status.as_str());
+        let datacenter = &call.api.deps.info.datacenter;
+        records::agent_service(
+            json.key("Service"),
+            &health.service.service,
+            datacenter,
+            |_| {},
+        );
+        json.key("Checks").list(&health.checks, records::check);
+    });
+}
+
+fn wants_text(call: &ApiCall) -> bool {
+    let accept = call
+        .head
+        .headers
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok());
+    call.query.get("format") == Some("text")
+        || accept.is_some_and(|text| text.starts_with("text/plain"))
+}
+
+/// The status code reflects the health, because load balancers check nothing else.
+fn present(call: &ApiCall, status: AggregateStatus, json: JsonWriter) -> ApiReply {
+    let code = match status {
+        AggregateStatus::Passing => StatusCode::OK,
+        AggregateStatus::Warning => StatusCode::TOO_MANY_REQUESTS,
+        AggregateStatus::Critical | AggregateStatus::Maintenance => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let word = status.as_str();
+    let reply = if wants_text(call) {
+        ApiReply::text(word).with(CONTENT_TYPE, PLAIN)
+    } else {
+        ApiReply::json(json.into_bytes())
+    };
+    reply
+        .status(code)
+        .with(REASON, HeaderValue::from_static(word))
+}
+
+fn absent(call: &ApiCall, reason: String, json: &'static str) -> ApiReply {
+    let value = header(&reason);
+    let reply = if wants_text(call) {
+        ApiReply::text(reason).with(CONTENT_TYPE, PLAIN)
+    } else {
+        ApiReply::json(json)
+    };
+    reply.status(StatusCode::NOT_FOUND).with(REASON, value)
+}

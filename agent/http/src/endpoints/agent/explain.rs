@@ -1,0 +1,349 @@
+//! `/v1/agent/explain/*`: why a call, a request, a DNS name, the health of a service or a lock is as it is.
+//!
+//! Owns: collecting the facts: the state, and the reports of the agents concerned.
+//! Never: draws a conclusion; [`weft_explain`] does. Client agents forward these requests to a server, which has both.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use weft_catalog::ReadTrace;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_cluster::{ChangeQuery, ChangedKind, ReadConsistency, ReadError};
+use weft_explain::{
+    CallFacts, ClusterFacts, DnsFacts, DnsSubject, Explanation, LockFacts, OutsideTarget,
+    explain_call, explain_dns, explain_health, explain_lock, explain_outside, explain_request,
+    services_of_request,
+};
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Longest time to wait for reports: agents send the first one only on demand.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Pause between two requests for reports.
+const REPORT_PAUSE: Duration = Duration::from_millis(150);
+/// Duration of a step of traffic in milliseconds, and the number of steps that are read.
+const STEP_MILLIS: u64 = 15_000;
+const STEPS: u64 = 5;
+/// Problems with which a proxy does not settle.
+pub(crate) const STUCK: [&str; 3] = ["proxy.listen", "proxy.leaf_unknown", "proxy.roots_unknown"];
+/// Name of the `proxy-defaults`.
+const ALL_PROXIES: &str = "global";
+/// Maximum number of headers of the request in question.
+const HEADERS_MAX: usize = 64;
+
+/// `source` calls `destination`.
+pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let (source, destination) = (named(&call, "source")?, named(&call, "destination")?);
+    require_service(&call, source)?;
+    if let Some(target) = outside_target(&call, destination) {
+        return outside_call(&call, source, &target).await;
+    }
+    require_service(&call, destination)?;
+    let headers = headers(&call)?;
+    let has_leader = catch_up(&call).await?;
+    let nodes = nodes_of(&call, &[source, destination]);
+    // A failure that the latest change has repaired must not be explained.
+    let index = call.api.deps.backend.state().index().get();
+    let is_complete = |seen: &v1::ObserveReply| has_reports(seen, &nodes, index);
+    let observations = observe(&call, source, index, is_complete).await;
+    let changed_millis = last_change(&call, &[source, destination, ALL_PROXIES]);
+    let explanation = with_facts(&call, has_leader, &observations, |cluster| {
+        explain_call(&CallFacts {
+            cluster: ClusterFacts {
+                changed_millis,
+                ..*cluster
+            },
+            caller: source,
+            destination,
+            method: call.query.get("method").unwrap_or_default(),
+            path: call.query.get("path").unwrap_or_default(),
+            headers: &headers,
+        })
+    });
+    Ok(reply(&explanation))
+}
+
+/// `text` as a host outside the mesh; `None`: it is the name of a service.
+fn outside_target(call: &ApiCall, text: &str) -> Option<OutsideTarget> {
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    OutsideTarget::read(state.read(&trace), text)
+}
+
+/// `source` calls a host outside the mesh.
+async fn outside_call(
+    call: &ApiCall,
+    source: &str,
+    target: &OutsideTarget,
+) -> Result<ApiReply, ApiError> {
+    let has_leader = catch_up(call).await?;
+    let nodes = nodes_of(call, &[source]);
+    let is_complete = |seen: &v1::ObserveReply| has_reports(seen, &nodes, 0);
+    let observations = observe(call, source, 0, is_complete).await;
+    let explanation = with_facts(call, has_leader, &observations, |cluster| {
+        explain_outside(cluster, source, target)
+    });
+    Ok(reply(&explanation))
+}
+
+/// A failed or recorded request, by its request id or trace id.
+pub(crate) async fn request(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.required_name("Missing request id")?;
+    let has_leader = catch_up(&call).await?;
+    let is_found = |seen: &v1::ObserveReply| services_of_request(seen, &id).is_some();
+    let observations = observe(&call, "", 0, is_found).await;
+    let unknown = || {
+        let text = format!(
+            "No proxy has recorded a request with the id {id:?}: only failed requests and those of `weft tap` are recorded, for some minutes"
+        );
+        ApiError::not_found("explain.request_unknown", text)
+    };
+    let (source, destination) = services_of_request(&observations, &id).ok_or_else(unknown)?;
+    for service in [source, destination] {
+        require_service(&call, service)?;
+    }
+    let explanation = with_facts(&call, has_leader, &observations, |cluster| {
+        explain_request(cluster, &id)
+    });
+    Ok(reply(&explanation.ok_or_else(unknown)?))
+}
+
+/// What agents return for a DNS name.
+pub(crate) async fn dns(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let name = call.required_name("Missing DNS name")?;
+    let info = &call.api.deps.info;
+    let domains = info.dns_domains();
+    let datacenters = Vec::from_iter(
+        call.api
+            .deps
+            .datacenters
+            .iter()
+            .flat_map(|remote| remote.names()),
+    );
+    match DnsSubject::of_name(&name, &domains) {
+        DnsSubject::Service(service) => require_service(&call, &service)?,
+        DnsSubject::Node(node) => {
+            call.guard
+                .require(AclResource::Node, node.as_bytes(), AclAccess::Read)?;
+        }
+        DnsSubject::Other => {}
+    }
+    let has_leader = catch_up(&call).await?;
+    let observations = observe(&call, "", 0, |_| true).await;
+    let explanation = with_facts(&call, has_leader, &observations, |cluster| {
+        explain_dns(&DnsFacts {
+            cluster: *cluster,
+            name: &name,
+            record_type: call.query.get("type").unwrap_or_default(),
+            domains: &domains,
+            datacenters: &datacenters,
+            only_passing: info.debug_config["DNSOnlyPassing"] == true,
+        })
+    });
+    Ok(reply(&explanation))
+}
+
+/// The health of each instance of a service.
+pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let service = call.required_name("Missing service name")?;
+    require_service(&call, &service)?;
+    let has_leader = catch_up(&call).await?;
+    let observations = v1::ObserveReply::default();
+    let explanation = with_facts(&call, has_leader, &observations, |cluster| {
+        explain_health(cluster, &service)
+    });
+    Ok(reply(&explanation))
+}
+
+/// The lock on a key.
+pub(crate) async fn lock(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let key = call.path_name_bytes()?.into_owned();
+    if key.is_empty() {
+        return Err(ApiError::bad_request("kv.key.missing", "Missing key name"));
+    }
+    let may_read = |resource, name: &[u8]| call.guard.allows(resource, name, AclAccess::Read);
+    call.guard
+        .require(AclResource::Key, &key, AclAccess::Read)?;
+    let has_leader = catch_up(&call).await?;
+    let observations = v1::ObserveReply::default();
+    let explanation = with_facts(&call, has_leader, &observations, |cluster| {
+        explain_lock(&LockFacts {
+            cluster: *cluster,
+            key: &key,
+            cluster_time: call.api.deps.backend.cluster_time(),
+            shows_key: &|key: &[u8]| may_read(AclResource::Key, key),
+            shows_sessions: &|node: &str| may_read(AclResource::Session, node.as_bytes()),
+        })
+    });
+    Ok(reply(&explanation))
+}
+
+fn reply(explanation: &Explanation) -> ApiReply {
+    ApiReply::json_from(|json| explanation.write(json))
+}
+
+/// A query parameter with the name of a service.
+fn named<'c>(call: &'c ApiCall, parameter: &'static str) -> Result<&'c str, ApiError> {
+    let name = call.query.get(parameter).unwrap_or_default();
+    if name.is_empty() {
+        let text = format!("Missing query parameter {parameter:?}: the name of a service");
+        return Err(ApiError::bad_request("explain.parameter", text));
+    }
+    Ok(name)
+}
+
+/// The parameters `header=name:value`.
+fn headers(call: &ApiCall) -> Result<Vec<(String, String)>, ApiError> {
+    let headers = call.query.all("header").map(|header| {
+        let (name, value) = header.split_once(':')?;
+        Some((name.trim().to_owned(), value.trim().to_owned()))
+    });
+    let headers: Option<Vec<(String, String)>> = headers.take(HEADERS_MAX + 1).collect();
+    headers
+        .filter(|headers| headers.len() <= HEADERS_MAX)
+        .ok_or_else(|| {
+            let text = format!(
+                "Invalid query parameter \"header\": it has the form name:value, and there are at most {HEADERS_MAX}"
+            );
+            ApiError::bad_request("explain.parameter", text)
+        })
+}
+
+fn require_service(call: &ApiCall, service: &str) -> Result<(), ApiError> {
+    let name = service.as_bytes();
+    call.guard
+        .require(AclResource::Service, name, AclAccess::Read)
+}
+
+/// Waits until this server's state is as fresh as the request demands. Returns whether there is a leader: without one,
+/// an old state explains more than an error does.
+async fn catch_up(call: &ApiCall) -> Result<bool, ApiError> {
+    let backend = &call.api.deps.backend;
+    let fresh = backend.barrier(call.options()?.consistency).await;
+    call.renew_if_outdated().await?;
+    match fresh {
+        Ok(freshness) => Ok(freshness.known_leader),
+        Err(ReadError::NoLeader | ReadError::Timeout(_)) => {
+            backend.barrier(ReadConsistency::Stale).await?;
+            Ok(false)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Nodes with proxies of these services, in lower case.
+fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let reader = state.read(&trace);
+    let proxies = services
+        .iter()
+        .flat_map(|service| reader.connect_instances(service).rows);
+    proxies
+        .map(|proxy| proxy.node.name.to_ascii_lowercase())
+        .collect()
+}
+
+/// Whether all `nodes` have reported since their proxies have applied everything up to `index`.
+fn has_reports(seen: &v1::ObserveReply, nodes: &BTreeSet<String>, index: u64) -> bool {
+    let reports = seen.reports.iter();
+    let reports = reports.filter(|report| report.settled_index >= index || is_stuck(report));
+    let reported: BTreeSet<String> = reports
+        .map(|report| report.node_name.to_ascii_lowercase())
+        .collect();
+    nodes.is_subset(&reported)
+}
+
+/// Whether a node cannot settle, because one of its proxies has no port or no certificate.
+fn is_stuck(report: &v1::NodeReport) -> bool {
+    let mut problems = report.proxies.iter().flat_map(|proxy| &proxy.problems);
+    problems.any(|problem| STUCK.contains(&problem.reason.as_str()))
+}
+
+/// Reports of the agents, and the traffic of `service` in the last minute. Waits until the reports are complete, but
+/// not for long: a failed agent never reports. `settle_index`: agents report at once when their proxies use
+/// everything up to this index; 0: they report regularly.
+async fn observe(
+    call: &ApiCall,
+    service: &str,
+    settle_index: u64,
+    is_complete: impl Fn(&v1::ObserveReply) -> bool,
+) -> v1::ObserveReply {
+    let deps = &call.api.deps;
+    let Some(observer) = &deps.observer else {
+        return v1::ObserveReply::default();
+    };
+    let until = deps.clock.monotonic() + REPORT_TIMEOUT;
+    loop {
+        let step = deps.clock.wall().get() / STEP_MILLIS;
+        let request = v1::ObserveRequest {
+            traffic: Some(v1::TrafficQuery {
+                from_step: step.saturating_sub(STEPS),
+                until_step: step + 1,
+                service: service.to_ascii_lowercase(),
+            }),
+            proxies: true,
+            refusals: true,
+            findings: true,
+            settle_index,
+            ..v1::ObserveRequest::default()
+        };
+        let seen = observer.observe(request).await.reply;
+        if is_complete(&seen) || deps.clock.monotonic() >= until {
+            return seen;
+        }
+        tokio::time::sleep(REPORT_PAUSE).await;
+    }
+}
+
+/// Time of the latest change of a config entry or registration with one of these names, in Unix milliseconds; 0: none is
+/// known.
+fn last_change(call: &ApiCall, names: &[&str]) -> u64 {
+    let Some(observer) = &call.api.deps.observer else {
+        return 0;
+    };
+    let kinds = [ChangedKind::ConfigEntry, ChangedKind::Service];
+    let queries = names.iter().flat_map(|name| {
+        kinds.map(|kind| ChangeQuery {
+            kind: Some(kind),
+            name: (*name).to_owned(),
+            limit: 1,
+            ..ChangeQuery::default()
+        })
+    });
+    let pages = queries.map(|query| observer.changes(&query));
+    let times = pages.filter_map(|page| Some(page.changes.first()?.at_millis));
+    times.max().unwrap_or_default()
+}
+
+/// Calls `explain` with the newest state, and with the permissions of the caller.
+fn with_facts<T>(
+    call: &ApiCall,
+    has_leader: bool,
+    observations: &v1::ObserveReply,
+    explain: impl FnOnce(&ClusterFacts<'_>) -> T,
+) -> T {
+    let deps = &call.api.deps;
+    let (state, trace) = (deps.backend.state(), ReadTrace::off());
+    let shows = |resource: AclResource, name: &str| {
+        call.guard
+            .allows(resource, name.as_bytes(), AclAccess::Read)
+    };
+    let now = match observations.now_millis {
+        0 => deps.clock.wall(),
+        now => UnixMillis(now),
+    };
+    explain(&ClusterFacts {
+        reader: state.read(&trace),
+        datacenter: &deps.info.datacenter,
+        default_policy: call.api.config.default_intention_policy,
+        has_leader,
+        now,
+        changed_millis: 0,
+        observations,
+        shows_service: &|name: &str| shows(AclResource::Service, name),
+        shows_node: &|name: &str| shows(AclResource::Node, name),
+    })
+}

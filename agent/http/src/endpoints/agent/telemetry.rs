@@ -1,0 +1,338 @@
+//! `/v1/agent/metrics`, in Prometheus' text format and in Consul's JSON.
+//!
+//! Owns: the conversion of the registry's text to both, with Consul's names besides weft's.
+//! Source: Consul HTTP API, "View Metrics"; Prometheus docs, "Exposition formats".
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use http::StatusCode;
+use http::header::ACCEPT;
+use weft_proto::json::JsonWriter;
+
+use crate::api::HttpApi;
+use crate::endpoints::operator::autopilot;
+use crate::metrics::consul_metrics::{ConsulMetric, MetricValue, TextForm};
+use crate::metrics::metric_mapping;
+use crate::metrics::metric_sample::MetricSample;
+use crate::metrics::process_metrics::ProcessUsage;
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Prometheus' own text format, which every scraper reads.
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// The last line of OpenMetrics' text format.
+const END: &str = "# EOF\n";
+
+pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
+    call.api.deps.mesh.refresh_telemetry().await;
+    let figures = MetricsSnapshot::read(&call.api).await.map_err(|error| {
+        ApiError::internal(
+            "metrics.encode",
+            format!("cannot print the metrics: {error}"),
+        )
+    })?;
+    let accept = call
+        .head
+        .headers
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let open_metrics = accept.contains("openmetrics");
+    let prometheus = call.query.get("format") == Some("prometheus")
+        || open_metrics
+        || accept.contains("text/plain");
+    if prometheus && !call.api.config.prometheus {
+        let text = "Prometheus is not enabled: telemetry.prometheus_retention_time is 0s";
+        let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        return Err(ApiError::new(status, "metrics.prometheus_off", text));
+    }
+    let points = figures.points(&call.api);
+    // Prometheus prefers OpenMetrics, so Consul's names are in both formats.
+    if prometheus {
+        let (mut body, form, kind) = if open_metrics {
+            let body = figures.text.trim_end_matches(END).to_owned();
+            (body, TextForm::OpenMetrics, OPEN_METRICS)
+        } else {
+            (
+                to_prometheus_text(&figures.text),
+                TextForm::Prometheus,
+                PROMETHEUS,
+            )
+        };
+        let mut before = None;
+        for point in &points {
+            point.print(&mut body, before, form);
+            before = Some(point);
+        }
+        if open_metrics {
+            body.push_str(END);
+        }
+        return Ok(ApiReply::bytes(kind, body.into()));
+    }
+    let clock = &call.api.deps.clock;
+    let uptime = clock.monotonic().saturating_sub(call.api.started_at);
+    Ok(ApiReply::json_from(|json| {
+        write_json(
+            json,
+            (&figures.samples(), &points),
+            clock.wall().get(),
+            uptime,
+        )
+    }))
+}
+
+/// All metrics with Consul's names, with their current values.
+pub(crate) async fn points(api: &HttpApi) -> Vec<ConsulMetric> {
+    match MetricsSnapshot::read(api).await {
+        Ok(figures) => figures.points(api),
+        // Writing to a String cannot fail.
+        Err(_) => Vec::new(),
+    }
+}
+
+/// All metrics of this agent at one moment.
+struct MetricsSnapshot {
+    /// weft's metrics in OpenMetrics' text format.
+    text: String,
+    process: ProcessUsage,
+    /// Whether all servers are healthy; known to the leader only.
+    healthy: Option<bool>,
+}
+
+impl MetricsSnapshot {
+    async fn read(api: &HttpApi) -> Result<Self, std::fmt::Error> {
+        let mut text = String::with_capacity(16 * 1024);
+        prometheus_client::encoding::text::encode(&mut text, &api.deps.registry.lock())?;
+        text.truncate(text.trim_end_matches(END).len());
+        let process = ProcessUsage::read();
+        let tasks = tokio::runtime::Handle::current().metrics();
+        process.print(&mut text, tasks.num_alive_tasks());
+        text.push_str(END);
+        let healthy = autopilot::healthy(api).await;
+        Ok(Self {
+            text,
+            process,
+            healthy,
+        })
+    }
+
+    fn samples(&self) -> Vec<MetricSample<'_>> {
+        self.text.lines().filter_map(MetricSample::parse).collect()
+    }
+
+    fn points(&self, api: &HttpApi) -> Vec<ConsulMetric> {
+        let resident_bytes = self.process.resident_bytes;
+        metric_mapping::gather(api, &self.samples(), (resident_bytes, self.healthy))
+    }
+}
+
+/// Converts OpenMetrics to Prometheus' older format, in which the `HELP` and `TYPE` lines of counters include `_total`,
+/// and there is no end mark.
+fn to_prometheus_text(open_metrics: &str) -> String {
+    let mut out = String::with_capacity(open_metrics.len());
+    let mut help: Option<(&str, &str)> = None;
+    for line in open_metrics.lines() {
+        let mut words = line.splitn(4, ' ');
+        match (words.next(), words.next(), words.next(), words.next()) {
+            (Some("#"), Some("EOF"), ..) => {}
+            (Some("#"), Some("HELP"), Some(name), text) => {
+                help = Some((name, text.unwrap_or_default()))
+            }
+            (Some("#"), Some("TYPE"), Some(name), Some(kind)) => {
+                let suffix = if kind == "counter" { "_total" } else { "" };
+                if let Some((_, text)) = help.take().filter(|(of, _)| *of == name) {
+                    let _ = writeln!(out, "# HELP {name}{suffix} {text}");
+                }
+                let _ = writeln!(out, "# TYPE {name}{suffix} {kind}");
+            }
+            _ => {
+                out.push_str(line);
+                out.push('\n');
+            }
+        }
+    }
+    out
+}
+
+/// Writes Consul's JSON. Counters and their rates cover the time since the start, and each increment counts as one.
+/// Totals of seconds are written as gauges: Consul's clients expect whole numbers in counters.
+fn write_json(
+    json: &mut JsonWriter,
+    (samples, points): (&[MetricSample<'_>], &[ConsulMetric]),
+    now_millis: u64,
+    uptime: Duration,
+) {
+    let is_counter = |sample: &&MetricSample<'_>| {
+        sample.name.ends_with("_total") && sample.value.parse::<u64>().is_ok()
+    };
+    let is_part = |sample: &&MetricSample<'_>| {
+        ["_bucket", "_sum", "_count"]
+            .iter()
+            .any(|part| sample.name.ends_with(part))
+    };
+    json.object(|json| {
+        json.key("Timestamp").string(&timestamp(now_millis / 1_000));
+        json.key("Gauges").array(|json| {
+            for point in points {
+                if let MetricValue::Gauge(value) = point.value() {
+                    json.object(|json| {
+                        json.key("Name").string(point.name());
+                        json.key("Value").raw(&value.to_string());
+                        point.write_labels(json.key("Labels"));
+                    });
+                }
+            }
+            for sample in samples
+                .iter()
+                .filter(|sample| !is_counter(sample) && !is_part(sample))
+            {
+                write_gauge(json, sample.name, sample.value, &sample.labels);
+            }
+        });
+        json.key("Points").array(|_| {});
+        json.key("Counters").array(|json| {
+            for point in points {
+                if let MetricValue::Counter(total) = point.value() {
+                    json.object(|json| {
+                        write_total(json, point.name(), total, uptime);
+                        point.write_labels(json.key("Labels"));
+                    });
+                }
+            }
+            for sample in samples.iter().filter(is_counter) {
+                let total: f64 = sample.value.parse().unwrap_or_default();
+                json.object(|json| {
+                    write_total(json, sample.name, total, uptime);
+                    write_labels(json.key("Labels"), &sample.labels);
+                });
+            }
+        });
+        json.key("Samples").array(|json| {
+            for point in points {
+                if let MetricValue::Timer { count, sum } = point.value() {
+                    json.object(|json| {
+                        write_times(json, point.name(), (count, sum), uptime);
+                        point.write_labels(json.key("Labels"));
+                    });
+                }
+            }
+            let sums = samples
+                .iter()
+                .filter_map(|sample| Some((sample, sample.name.strip_suffix("_sum")?)));
+            for (sample, name) in sums {
+                let is_count = |other: &&MetricSample<'_>| {
+                    other.name.strip_suffix("_count") == Some(name) && other.labels == sample.labels
+                };
+                let number =
+                    |sample: &MetricSample<'_>| sample.value.parse::<f64>().unwrap_or_default();
+                let count = samples.iter().find(is_count).map_or(0.0, number);
+                json.object(|json| {
+                    write_times(json, name, (count, number(sample)), uptime);
+                    write_labels(json.key("Labels"), &sample.labels);
+                });
+            }
+        });
+    });
+}
+
+fn rate(total: f64, uptime: Duration) -> String {
+    format!("{:.4}", total / uptime.as_secs_f64().max(1.0))
+}
+
+/// Writes count, sum and mean since the start. Minimum, maximum and standard deviation are not recorded.
+fn write_times(json: &mut JsonWriter, name: &str, (count, sum): (f64, f64), uptime: Duration) {
+    let mean = if count > 0.0 { sum / count } else { 0.0 };
+    json.key("Name").string(name);
+    json.key("Count").raw(&count.to_string());
+    json.key("Rate").raw(&rate(sum, uptime));
+    json.key("Sum").raw(&sum.to_string());
+    json.key("Mean").raw(&mean.to_string());
+}
+
+fn write_gauge(json: &mut JsonWriter, name: &str, value: &str, labels: &[(&str, String)]) {
+    json.object(|json| {
+        json.key("Name").string(name);
+        json.key("Value").raw(value);
+        write_labels(json.key("Labels"), labels);
+    });
+}
+
+fn write_total(json: &mut JsonWriter, name: &str, total: f64, uptime: Duration) {
+    let each = if total > 0.0 { 1 } else { 0 };
+    json.key("Name").string(name);
+    json.key("Count").raw(&total.to_string());
+    json.key("Rate").raw(&rate(total, uptime));
+    json.key("Sum").raw(&total.to_string());
+    json.key("Min").number(each);
+    json.key("Max").number(each);
+    json.key("Mean").number(each);
+    json.key("Stddev").number(0);
+}
+
+fn write_labels(json: &mut JsonWriter, labels: &[(&str, String)]) {
+    json.object(|json| {
+        for (name, value) in labels {
+            json.dynamic_key(name).string(value);
+        }
+    });
+}
+
+/// Formats seconds since 1970 like Go prints a time: `2026-11-23 06:30:10 +0000 UTC`.
+fn timestamp(seconds: u64) -> String {
+    let text = weft_proto::clock::rfc3339(weft_proto::ids::UnixMillis(seconds * 1_000));
+    format!("{} {} +0000 UTC", &text[..10], &text[11..19])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "# HELP a_requests Requests.\n# TYPE a_requests counter\na_requests_total{route=\"/v1/\\\"x\",code=\"2xx\"} 4\n# HELP b Open.\n# TYPE b gauge\nb 7\nc NaN\n# EOF\n";
+
+    #[test]
+    fn counters_are_renamed_for_the_older_form() {
+        assert_eq!(
+            to_prometheus_text(TEXT),
+            "# HELP a_requests_total Requests.\n# TYPE a_requests_total counter\na_requests_total{route=\"/v1/\\\"x\",code=\"2xx\"} 4\n# HELP b Open.\n# TYPE b gauge\nb 7\nc NaN\n"
+        );
+    }
+
+    #[test]
+    fn json_shows_gauges_and_totals() {
+        let mut json = JsonWriter::default();
+        let samples: Vec<_> = TEXT.lines().filter_map(MetricSample::parse).collect();
+        write_json(&mut json, (&samples, &[]), 0, Duration::from_secs(2));
+        let value: serde_json::Value = serde_json::from_slice(&json.into_bytes()).unwrap();
+        assert_eq!(value["Timestamp"], "1970-01-01 00:00:00 +0000 UTC");
+        let gauges = value["Gauges"].as_array().unwrap();
+        assert_eq!(
+            gauges.last().unwrap(),
+            &serde_json::json!({"Name": "b", "Value": 7, "Labels": {}})
+        );
+        let counter = &value["Counters"][0];
+        assert_eq!(
+            (&counter["Count"], &counter["Rate"]),
+            (&serde_json::json!(4), &serde_json::json!(2.0))
+        );
+        assert_eq!(counter["Labels"]["route"], "/v1/\"x");
+    }
+
+    #[test]
+    fn seconds_are_not_counted() {
+        let mut json = JsonWriter::default();
+        let samples = [MetricSample::parse("waited_seconds_total 0.008").unwrap()];
+        write_json(&mut json, (&samples, &[]), 0, Duration::from_secs(2));
+        let value: serde_json::Value = serde_json::from_slice(&json.into_bytes()).unwrap();
+        assert_eq!(value["Counters"], serde_json::json!([]));
+        assert_eq!(value["Gauges"][0]["Value"], 0.008);
+    }
+
+    #[test]
+    fn times_are_printed_as_go_prints_them() {
+        assert_eq!(timestamp(1_795_415_410), "2026-11-23 06:30:10 +0000 UTC");
+        assert_eq!(timestamp(951_782_400), "2000-02-29 00:00:00 +0000 UTC");
+    }
+}

@@ -1,0 +1,35 @@
+//! `/v1/agent/views`: lists this agent's cached views of the catalog.
+//!
+//! Owns: the JSON. Never: starts a view, or keeps one from expiring.
+
+use weft_client::views::{ViewStatus, ViewUnavailable};
+use weft_proto::duration;
+use weft_proto::json::JsonWriter;
+
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Lists the views. A server has none, because it answers from its own state.
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let views = call.api.deps.views.as_ref();
+    let listed = views.map(|views| views.list()).unwrap_or_default();
+    Ok(ApiReply::json_from(|json| json.list(&listed, write_view)))
+}
+
+fn write_view(json: &mut JsonWriter, view: &ViewStatus) {
+    let topic = view.topic.to_wire();
+    json.object(|json| {
+        json.key("Kind").string(view.topic.kind());
+        json.key("Of").string(&topic.of);
+        json.key("Name").string(&topic.name);
+        json.key("State").string(view.standing.name());
+        let age = view.age.map(duration::format).unwrap_or_default();
+        json.key("Age").string(&age);
+        json.key("Index").number(view.index);
+        json.key("Bytes").number(view.bytes as u64);
+        json.key("Unused").string(&duration::format(view.unused));
+        let refused = view.refused.as_ref().map(ViewUnavailable::to_string);
+        json.key("Refused").string(&refused.unwrap_or_default());
+    });
+}

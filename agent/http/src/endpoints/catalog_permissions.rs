@@ -1,0 +1,169 @@
+//! Permissions for changes of the catalog without an agent.
+//!
+//! Owns: which names `/v1/catalog/register` and `/v1/catalog/deregister` need write access to, given the stored rows.
+//! Never: changes anything.
+//! Source: Consul HTTP API, "Catalog"; Consul's behaviour where the page is silent.
+
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::{ReadTrace, StateReader, mesh};
+use weft_proto::v1;
+
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+
+/// Checks the permissions for a registration. A node that does not change needs none, so that a service can be
+/// registered with rights on the service alone.
+pub(crate) async fn authorize_register(
+    call: &ApiCall,
+    register: &v1::Register,
+) -> Result<(), ApiError> {
+    if !call.guard.has_effect() {
+        return Ok(());
+    }
+    let state = call.state_for_permissions().await?;
+    let trace = ReadTrace::off();
+    let reader = state.read(&trace);
+    let nameless = v1::Node::default();
+    let node = register.node.as_ref().unwrap_or(&nameless);
+    let stored = reader.node(&node.name).rows;
+    if stored.is_none_or(|stored| !register.skip_node_update && changes(stored, node)) {
+        write(call, AclResource::Node, &node.name)?;
+        // The id may belong to a node with another name, which is then removed.
+        if let Some(renamed) = reader.txn_node(node) {
+            write(call, AclResource::Node, &renamed.name)?;
+        }
+    }
+    if let Some(service) = &register.service {
+        authorize_service(call, &reader, &node.name, service)?;
+    }
+    let is_registered = |id: &str| {
+        let service = register.service.as_ref();
+        service.is_some_and(|service| service.id.eq_ignore_ascii_case(id))
+    };
+    for check in &register.checks {
+        if check.service_id.is_empty() {
+            write(call, AclResource::Node, &node.name)?;
+        } else if !is_registered(&check.service_id) {
+            // The registration fails if there is no such service.
+            write_service(call, &reader, &node.name, &check.service_id)?;
+        }
+        authorize_replaced_check(call, &reader, &node.name, check)?;
+    }
+    Ok(())
+}
+
+/// Whether a registration changes the stored node. An empty id keeps the stored one.
+fn changes(stored: &v1::Node, node: &v1::Node) -> bool {
+    (!node.id.is_empty() && !node.id.eq_ignore_ascii_case(&stored.id))
+        || node.address != stored.address
+        || node.tagged_addresses != stored.tagged_addresses
+        || node.meta != stored.meta
+}
+
+fn authorize_service(
+    call: &ApiCall,
+    reader: &StateReader<'_>,
+    node: &str,
+    service: &v1::Service,
+) -> Result<(), ApiError> {
+    write(call, AclResource::Service, &service.name)?;
+    // The id may belong to an existing service with another name.
+    write_service(call, reader, node, &service.id)?;
+    if mesh::needs_mesh_write(service, reader.txn_service(node, service).map(|row| &**row)) {
+        write(call, AclResource::Mesh, "")?;
+    }
+    // Callers of the destination are sent to its proxies.
+    match mesh::destination(service) {
+        Some(destination) => write(call, AclResource::Service, &destination),
+        None => Ok(()),
+    }
+}
+
+/// Requires write access to the owner of an existing check with the same id.
+fn authorize_replaced_check(
+    call: &ApiCall,
+    reader: &StateReader<'_>,
+    node: &str,
+    check: &v1::Check,
+) -> Result<(), ApiError> {
+    let wanted = v1::Check {
+        node: node.to_owned(),
+        id: check.id.clone(),
+        name: check.name.clone(),
+        ..v1::Check::default()
+    };
+    match reader.txn_check(&wanted) {
+        Some(stored) => write_owner(call, stored),
+        None => Ok(()),
+    }
+}
+
+/// Checks the permissions for a deregistration. Write access to the node suffices for everything on it: an agent must be
+/// able to remove services whose tokens are gone.
+pub(crate) async fn authorize_deregister(
+    call: &ApiCall,
+    deregister: &v1::Deregister,
+) -> Result<(), ApiError> {
+    let node = &deregister.node;
+    let is_whole_node = deregister.service_id.is_empty() && deregister.check_id.is_empty();
+    let owns_node = call
+        .guard
+        .allows(AclResource::Node, node.as_bytes(), AclAccess::Write);
+    if is_whole_node || owns_node {
+        return write(call, AclResource::Node, node);
+    }
+    let state = call.state_for_permissions().await?;
+    let trace = ReadTrace::off();
+    let reader = state.read(&trace);
+    if !deregister.service_id.is_empty() {
+        return write_service(call, &reader, node, &deregister.service_id);
+    }
+    let wanted = v1::Check {
+        node: node.clone(),
+        id: deregister.check_id.clone(),
+        ..v1::Check::default()
+    };
+    match reader.txn_check(&wanted) {
+        Some(stored) => write_owner(call, stored),
+        // Nothing is removed.
+        None => Ok(()),
+    }
+}
+
+/// Requires write access to the name of an existing service. An unknown id needs no permission.
+fn write_service(
+    call: &ApiCall,
+    reader: &StateReader<'_>,
+    node: &str,
+    id: &str,
+) -> Result<(), ApiError> {
+    let wanted = v1::Service {
+        id: id.to_owned(),
+        ..v1::Service::default()
+    };
+    match reader.txn_service(node, &wanted) {
+        Some(stored) => {
+            call.guard
+                .require_for_id(AclResource::Service, (&stored.name, id), AclAccess::Write)
+        }
+        None => Ok(()),
+    }
+}
+
+/// Requires write access to the service of a check, or to the node of a node check.
+fn write_owner(call: &ApiCall, check: &v1::Check) -> Result<(), ApiError> {
+    if check.service_id.is_empty() {
+        write(call, AclResource::Node, &check.node)
+    } else {
+        call.guard.require_for_id(
+            AclResource::Service,
+            (&check.service_name, &check.id),
+            AclAccess::Write,
+        )
+    }
+}
+
+fn write(call: &ApiCall, resource: AclResource, name: &str) -> Result<(), ApiError> {
+    call.guard
+        .require(resource, name.as_bytes(), AclAccess::Write)
+}

@@ -1,0 +1,310 @@
+//! `/v1/canary/…`: new versions that get a rising share of a service's requests. Not in Consul.
+//!
+//! Owns: their JSON, and writing the entry that the leader uses.
+//! Never: changes a share; the leader does.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use serde_json::{Map, Value};
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::canary::{
+    CanaryAction, CanaryChange, CanaryCounts, CanaryEntry, CanaryFacts, CanaryFigures,
+    CanaryRequest, CanaryTraffic, CanaryWait, change_canary, next_action, p99, plan_canary,
+};
+use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
+use weft_catalog::{CANARY_MIN_VERSION, CatalogState, ReadTrace};
+use weft_cluster::ReadConsistency;
+use weft_proto::duration;
+use weft_proto::json::JsonWriter;
+use weft_proto::v1::{self, ConfigEntryVerb, outcome, stamped::Command};
+
+use crate::endpoints::ui::observation::{ExpectedNodes, observe, write_decimal};
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::{ApiCall, parse_bool};
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Maximum number of attempts to write a person's change.
+const WRITES_MAX: usize = 4;
+const NAME_MISSING: &str = "Missing service name";
+
+/// What is known about the current step.
+struct CanaryProgress {
+    counts: CanaryCounts,
+    wait: CanaryWait,
+}
+
+pub(crate) async fn start(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let service = call.required_name(NAME_MISSING)?;
+    call.guard
+        .require(AclResource::Service, service.as_bytes(), AclAccess::Write)?;
+    let body = match call.optional_json().await? {
+        Value::Null => Value::Object(Map::new()),
+        body => body,
+    };
+    let request = CanaryRequest::parse(&body)
+        .map_err(|error| ApiError::bad_request("canary.setting", error.to_string()))?;
+    if !request.to_service.is_empty() {
+        let name = request.to_service.as_bytes();
+        call.guard
+            .require(AclResource::Service, name, AclAccess::Read)?;
+    }
+    let state = fresh_state(&call).await?;
+    if state.cluster_version() < CANARY_MIN_VERSION {
+        let text = "a server of an older version does not know canaries: upgrade all servers first";
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            "canary.servers_outdated",
+            text,
+        ));
+    }
+    let now = call.api.deps.backend.cluster_time();
+    let canary = plan_canary(&state, &service, &request, now)?;
+    let known = entry_of(&state, &service);
+    let modify_index = known.map_or(0, |entry| entry.modify_index);
+    if !write(&call, &service, &canary, modify_index).await? {
+        return Err(contended(&service));
+    }
+    tracing::info!(service.name = %service, canary.version = canary.target.label(&service), "canary started");
+    Ok(shown(&service, &canary))
+}
+
+pub(crate) async fn pause(call: ApiCall) -> Result<ApiReply, ApiError> {
+    change(call, CanaryChange::Pause).await
+}
+
+pub(crate) async fn resume(call: ApiCall) -> Result<ApiReply, ApiError> {
+    change(call, CanaryChange::Resume).await
+}
+
+pub(crate) async fn promote(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let is_full = match call.query.get("full") {
+        None => false,
+        Some("") => true,
+        Some(text) => parse_bool(text).ok_or_else(|| {
+            let text = format!("full {text:?} is not true or false");
+            ApiError::bad_request("canary.setting", text)
+        })?,
+    };
+    let how = match is_full {
+        true => CanaryChange::PromoteFully,
+        false => CanaryChange::Promote,
+    };
+    change(call, how).await
+}
+
+pub(crate) async fn abort(call: ApiCall) -> Result<ApiReply, ApiError> {
+    change(call, CanaryChange::Abort).await
+}
+
+async fn change(call: ApiCall, change: CanaryChange) -> Result<ApiReply, ApiError> {
+    let service = call.required_name(NAME_MISSING)?;
+    // The leader may write the entry at the same time.
+    for _ in 0..WRITES_MAX {
+        let state = fresh_state(&call).await?;
+        let entry = known_entry(&state, &service)?;
+        let now = call.api.deps.backend.cluster_time();
+        let next = change_canary(&entry.name, canary_of(&entry)?, change, now)?;
+        if write(&call, &entry.name, &next, entry.modify_index).await? {
+            tracing::info!(service.name = %entry.name, canary.change = ?change, "canary changed by a user");
+            return Ok(shown(&entry.name, &next));
+        }
+    }
+    Err(contended(&service))
+}
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.config_entries(Kind::Canary);
+        let visible = answer.rows.iter().filter(|entry| {
+            let name = entry.name.as_bytes();
+            call.guard.may_read(AclResource::Service, name)
+        });
+        let canaries = visible.filter_map(|entry| match &entry.body {
+            ConfigEntryBody::Canary(canary) => Some((&entry.name, canary)),
+            _ => None,
+        });
+        let reply = ApiReply::json_from(|json| {
+            json.list(canaries, |json, (name, canary)| {
+                json.object(|json| write_members(json, name, canary, None));
+            });
+        });
+        ReadResult::coarse(answer.index.get(), reply)
+    })
+    .await
+}
+
+pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let service = call.required_name(NAME_MISSING)?;
+    call.guard
+        .require(AclResource::Service, service.as_bytes(), AclAccess::Read)?;
+    let state = fresh_state(&call).await?;
+    let entry = known_entry(&state, &service)?;
+    let canary = canary_of(&entry)?;
+    if !canary.is_active() || call.api.deps.observer.is_none() {
+        return Ok(shown(&entry.name, canary));
+    }
+    let wall = call.api.deps.clock.wall();
+    let mut traffic = CanaryTraffic::default();
+    let mut coverage = None;
+    for query in CanaryTraffic::queries(&entry.name, canary, wall) {
+        let queried = query.service.clone();
+        let request = v1::ObserveRequest {
+            traffic: Some(query),
+            ..v1::ObserveRequest::default()
+        };
+        let found = observe(&call, request, ExpectedNodes::WithProxies).await?;
+        traffic.add(&entry.name, canary, &queried, &found.reply.calls);
+        coverage = Some(found);
+    }
+    let now = call.api.deps.backend.cluster_time();
+    let progress = {
+        let trace = ReadTrace::off();
+        let times = (now, CanaryTraffic::step_at(wall));
+        let reader = state.read(&trace);
+        let facts = CanaryFacts::read(reader, &entry.name, canary, Some(&traffic), times);
+        CanaryProgress {
+            counts: facts.counts(canary),
+            wait: match next_action(&entry.name, canary, &facts) {
+                CanaryAction::Wait(wait) => wait,
+                // The leader is about to do it.
+                _ => CanaryWait::Time,
+            },
+        }
+    };
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| {
+            write_members(json, &entry.name, canary, Some(&progress));
+            if let Some(found) = &coverage {
+                found.write_coverage(json, &call);
+            }
+        });
+    }))
+}
+
+/// The state with everything that was committed before the request.
+async fn fresh_state(call: &ApiCall) -> Result<Arc<CatalogState>, ApiError> {
+    let backend = &call.api.deps.backend;
+    call.barrier(ReadConsistency::Default).await?;
+    Ok(backend.state())
+}
+
+fn entry_of(state: &CatalogState, service: &str) -> Option<Arc<ParsedConfigEntry>> {
+    let trace = ReadTrace::off();
+    let found = state.read(&trace).config_entry(Kind::Canary, service);
+    found.rows.cloned()
+}
+
+fn known_entry(state: &CatalogState, service: &str) -> Result<Arc<ParsedConfigEntry>, ApiError> {
+    entry_of(state, service).ok_or_else(|| unknown(service))
+}
+
+fn unknown(service: &str) -> ApiError {
+    let text = format!(
+        "there is no canary of {service:?}: start one with `weft canary start`, or list them with `weft canary list`"
+    );
+    ApiError::not_found("canary.unknown", text)
+}
+
+fn canary_of(entry: &ParsedConfigEntry) -> Result<&CanaryEntry, ApiError> {
+    match &entry.body {
+        ConfigEntryBody::Canary(canary) => Ok(canary),
+        _ => Err(unknown(&entry.name)),
+    }
+}
+
+fn contended(service: &str) -> ApiError {
+    let text = format!("the canary of {service} has just changed: look at it, and repeat this");
+    ApiError::new(StatusCode::CONFLICT, "canary.changed", text)
+}
+
+/// Writes the entry unless it has changed since `modify_index`. Returns whether it was written.
+async fn write(
+    call: &ApiCall,
+    service: &str,
+    canary: &CanaryEntry,
+    modify_index: u64,
+) -> Result<bool, ApiError> {
+    let body = ConfigEntryBody::Canary(Box::new(canary.clone()));
+    let entry = ParsedConfigEntry::checked(Kind::Canary, service.to_owned(), body);
+    let entry =
+        entry.map_err(|error| ApiError::bad_request("canary.setting", error.to_string()))?;
+    let command = Command::ConfigEntry(v1::ConfigEntryCommand {
+        verb: ConfigEntryVerb::Cas.into(),
+        entry: Some(v1::ConfigEntry {
+            modify_index,
+            ..entry.row()
+        }),
+    });
+    let written = call.write(command).await?;
+    Ok(written.result == Some(outcome::Result::Applied(true)))
+}
+
+fn shown(service: &str, canary: &CanaryEntry) -> ApiReply {
+    ApiReply::json_from(|json| {
+        json.object(|json| write_members(json, service, canary, None));
+    })
+}
+
+fn write_members(
+    json: &mut JsonWriter,
+    service: &str,
+    canary: &CanaryEntry,
+    progress: Option<&CanaryProgress>,
+) {
+    let time = |nanos: i64| match nanos {
+        0 => String::new(),
+        nanos => duration::format_nanos(nanos),
+    };
+    json.key("Service").string(service);
+    json.key("Version").string(canary.target.label(service));
+    json.key("Baseline").string(canary.baseline.label(service));
+    json.key("State").string(&canary.state);
+    json.key("Share").raw(&canary.share.text());
+    json.key("Step").number(u64::from(canary.step));
+    json.key("Steps")
+        .list(&canary.steps, |json, step| json.raw(&step.text()));
+    json.key("Every").string(&time(canary.every.nanos));
+    json.key("MaxErrors").raw(&canary.max_errors.text());
+    json.key("MaxLatency")
+        .string(&time(canary.max_latency.nanos));
+    json.key("MinRequests")
+        .number(u64::from(canary.min_requests));
+    json.key("StartedAt").string(&canary.started_at);
+    json.key("Since").string(&canary.since);
+    json.key("EndedAt").string(&canary.ended_at);
+    json.key("Reason").string(&canary.reason);
+    json.key("Message").string(&canary.message);
+    json.key("CreatedSubsets").object(|json| {
+        for (name, subset) in &canary.subsets {
+            json.dynamic_key(name).string(&subset.filter);
+        }
+    });
+    json.key("Checks").list(&canary.checks, |json, check| {
+        json.object(|json| {
+            json.key("Share").raw(&check.share.text());
+            write_counts(json, &check.counts);
+        });
+    });
+    if let Some(progress) = progress {
+        json.key("WaitsFor").string(progress.wait.as_str());
+        json.key("Current")
+            .object(|json| write_counts(json, &progress.counts));
+    }
+}
+
+fn write_counts(json: &mut JsonWriter, counts: &CanaryCounts) {
+    write_figures(json.key("New"), &counts.target);
+    write_figures(json.key("Present"), &counts.baseline);
+}
+
+fn write_figures(json: &mut JsonWriter, figures: &CanaryFigures) {
+    let number = |count: i64| u64::try_from(count).unwrap_or_default();
+    json.object(|json| {
+        json.key("Requests").number(number(figures.requests));
+        json.key("Errors").number(number(figures.errors));
+        let latency = p99(figures).unwrap_or_default();
+        write_decimal(json.key("P99Millis"), latency.as_secs_f64() * 1_000.0);
+    });
+}

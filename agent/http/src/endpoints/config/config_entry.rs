@@ -1,0 +1,410 @@
+//! `/v1/config`.
+//!
+//! Owns: reading, writing and deleting config entries over HTTP, and the permissions that each needs.
+//! Never: validates an entry; the catalog does, with the time that it gets from here.
+//! Source: Consul HTTP API, "Config".
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use http::header::{HeaderName, HeaderValue};
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::{
+    BOUND_API_GATEWAY, CONFIG_ENTRY_BYTES_MAX, ConfigEntryError, ConfigEntryKindError, Kind,
+    ParsedConfigEntry,
+};
+use weft_catalog::gateway;
+use weft_catalog::intention::DefaultPolicy;
+use weft_catalog::{ReadTrace, required_cluster_version};
+use weft_proto::json::{JsonWriter, decode};
+use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
+
+use super::config_plan::{self, PlannedChange};
+use super::proxy_wait::{ConcernedProxies, ProxyWait};
+use crate::endpoints::ui::service_links::destinations;
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+use crate::request::rows::RowSelection;
+
+/// Estimated JSON size of an entry.
+const ROW_BYTES: usize = 512;
+/// Response header with a warning, one for each setting that has no effect.
+const WARNINGS: HeaderName = HeaderName::from_static("x-weft-warnings");
+/// Maximum number of warnings in a response. One more header gives the number of the others.
+const WARNINGS_MAX: usize = 24;
+/// Maximum length of a warning.
+const WARNING_CHARS_MAX: usize = 400;
+
+pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let is_dry_run = config_plan::is_requested(&call)?;
+    let max = call
+        .api
+        .config
+        .limits
+        .max_body_bytes
+        .min(CONFIG_ENTRY_BYTES_MAX as u64);
+    let body = call
+        .body(
+            max,
+            "limits.http_max_request_body_size (at most 512KiB here)",
+        )
+        .await?;
+    let value = decode::parse(&body)
+        .map_err(|error| decode_failure("config.decode", &error.to_string()))?;
+    let (kind, name, body) = ParsedConfigEntry::decode(&value).map_err(refused)?;
+    // Before the validation, which can take seconds to compile the patterns of a large entry.
+    call.guard
+        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
+    let entry = Arc::new(ParsedConfigEntry::checked(kind, name, body).map_err(refused)?);
+    let expired = entry
+        .check_at(call.api.deps.clock.wall())
+        .map_err(refused)?;
+    authorize_destinations(&call, &entry)?;
+    let expected = cas(&call)?;
+    if is_dry_run {
+        let mut warnings = without_effect(&entry);
+        warnings.extend(expired);
+        warnings.extend(chain_warnings(&call, &entry));
+        let change = PlannedChange {
+            kind: entry.kind,
+            name: entry.name.clone(),
+            entry: Some(entry.row()),
+            expected,
+            warnings,
+        };
+        return config_plan::show(&call, change).await;
+    }
+    let wait = ProxyWait::prepare(&call)?;
+    let (verb, modify_index) = match expected {
+        Some(index) => (ConfigEntryVerb::Cas, index),
+        None => (ConfigEntryVerb::Set, 0),
+    };
+    let row = v1::ConfigEntry {
+        modify_index,
+        ..entry.row()
+    };
+    let written = run(&call, verb, row).await?;
+    if !written {
+        let reply = ApiReply::json_bool(false);
+        return wait.finish(&call, reply, ConcernedProxies::Nothing).await;
+    }
+    tracing::info!(config.kind = %entry.kind, config.name = %entry.name, "config entry written");
+    let mut warnings = without_effect(&entry);
+    warnings.extend(expired);
+    warnings.extend(chain_warnings(&call, &entry));
+    let reply = with_warnings(ApiReply::json_bool(true), warnings);
+    let concerned = ConcernedProxies::of_entry(entry.kind, &entry.name);
+    wait.finish(&call, reply, concerned).await
+}
+
+/// Requires read access to the services to which the entry leads requests.
+fn authorize_destinations(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(), ApiError> {
+    if !call.guard.is_enforced() {
+        return Ok(());
+    }
+    let others = destinations(&entry.body).into_iter();
+    let mut others = others.filter(|name| !name.is_empty() && *name != entry.name);
+    others.try_for_each(|name| {
+        call.guard
+            .require(AclResource::Service, name.as_bytes(), AclAccess::Read)
+    })
+}
+
+/// Warnings for settings of an entry that have no effect.
+fn without_effect(entry: &ParsedConfigEntry) -> Vec<String> {
+    if entry.notices().is_empty() {
+        return Vec::new();
+    }
+    let subject = format!("{} {}", entry.kind, entry.name);
+    let notices = entry.notices().iter();
+    notices.map(|notice| notice.message_for(&subject)).collect()
+}
+
+/// Warnings for parts of a router, splitter or resolver that no proxy can apply, given the other entries as they are
+/// now.
+fn chain_warnings(call: &ApiCall, entry: &Arc<ParsedConfigEntry>) -> Vec<String> {
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
+    let reader = state.read(&trace);
+    let datacenter = &call.api.deps.info.datacenter;
+    weft_mesh::chain_problems(entry, datacenter, &mut |kind, name| {
+        reader.config_entry(kind, name).rows.cloned()
+    })
+}
+
+/// Adds a header for each warning.
+pub(crate) fn with_warnings(mut reply: ApiReply, warnings: Vec<String>) -> ApiReply {
+    let more = warnings.len().saturating_sub(WARNINGS_MAX);
+    let last = (more > 0).then(|| format!("and {more} more"));
+    for warning in warnings.into_iter().take(WARNINGS_MAX).chain(last) {
+        // Headers are limited to ASCII, names in warnings are not.
+        let text: String = warning.chars().flat_map(printable).collect();
+        let text: String = text.chars().take(WARNING_CHARS_MAX).collect();
+        if let Ok(value) = HeaderValue::from_str(&text) {
+            reply.headers.append(WARNINGS, value);
+        }
+    }
+    reply
+}
+
+fn printable(letter: char) -> Vec<char> {
+    match letter {
+        ' '..='~' => vec![letter],
+        other => other.escape_default().collect(),
+    }
+}
+
+/// Malformed entries get 400, entries that break a rule get 500, as in Consul.
+fn refused(error: ConfigEntryError) -> ApiError {
+    match &error {
+        ConfigEntryError::Invalid(text) => ApiError::internal(error.reason(), text.clone()),
+        other => decode_failure(other.reason(), &other.to_string()),
+    }
+}
+
+fn decode_failure(reason: &'static str, text: &str) -> ApiError {
+    ApiError::bad_request(
+        reason,
+        format!("Bad request: Request decoding failed: {text}"),
+    )
+}
+
+fn cas(call: &ApiCall) -> Result<Option<u64>, ApiError> {
+    let Some(text) = call.query.get("cas").filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    text.parse().map(Some).map_err(|_| {
+        let text = format!("strconv.ParseUint: parsing {text:?}: invalid syntax");
+        ApiError::internal("config.cas", text)
+    })
+}
+
+async fn run(
+    call: &ApiCall,
+    verb: ConfigEntryVerb,
+    entry: v1::ConfigEntry,
+) -> Result<bool, ApiError> {
+    let command = v1::ConfigEntryCommand {
+        verb: verb.into(),
+        entry: Some(entry),
+    };
+    let command = Command::ConfigEntry(command);
+    check_cluster_version(call, &command)?;
+    let outcome = call.write(command).await?;
+    Ok(matches!(
+        outcome.result,
+        Some(v1::outcome::Result::Applied(true))
+    ))
+}
+
+/// Refuses an entry that some servers could not store.
+fn check_cluster_version(call: &ApiCall, command: &Command) -> Result<(), ApiError> {
+    let state = call.api.deps.backend.state();
+    if required_cluster_version(command) <= state.cluster_version().max(1) {
+        return Ok(());
+    }
+    let text = "the servers cannot store this kind of config entry yet: all of them must run this version of weft first; after an upgrade, retry in a few seconds";
+    Err(ApiError::internal("config.not_ready", text))
+}
+
+pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let tail = call.path_name()?;
+    let (kind, name) = match tail.split_once('/') {
+        Some((kind, name)) => (kind, Some(name)),
+        None => (tail.as_str(), None),
+    };
+    // Consul returns 500 for an unknown kind.
+    let parsed = |kind: &str| {
+        Kind::parse(kind).map_err(|error| {
+            ApiError::internal(
+                ConfigEntryError::from(error.clone()).reason(),
+                error.to_string(),
+            )
+        })
+    };
+    match name {
+        Some(name) if kind == BOUND_API_GATEWAY => bound_api_gateway(&call, name).await,
+        Some(name) => one(&call, parsed(kind)?, name).await,
+        None if kind.is_empty() => list(&call, Kind::ALL).await,
+        None if kind == BOUND_API_GATEWAY => bound_api_gateways(&call).await,
+        None => list(&call, &[parsed(kind)?]).await,
+    }
+}
+
+async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiError> {
+    if let Some(resource) = kind.read_resource() {
+        call.guard
+            .require(resource, name.as_bytes(), AclAccess::Read)?;
+    }
+    read(call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.config_entry(kind, name);
+        let index = answer.index.get();
+        let Some(entry) = answer.rows else {
+            // The index is that of the whole kind, so it also changes with other entries.
+            return ReadResult::coarse(index, not_found(kind.as_str(), name));
+        };
+        if gateway::has_status(kind) {
+            let status = pass.reader.gateway_status(entry, intention_policy(call));
+            let reply = ApiReply::json_from(|json| {
+                gateway::write_entry(json, entry, status.rows.as_deref());
+            });
+            let reply = with_warnings(reply, without_effect(entry));
+            // The status of a gateway depends on all routes, also on those of other gateways.
+            return ReadResult::coarse(index.max(status.index.get()), reply);
+        }
+        if !pass.wants(index) {
+            return ReadResult::unchanged(index);
+        }
+        let reply = ApiReply::json_from(|json| entry.write(json));
+        ReadResult::exact(index, with_warnings(reply, without_effect(entry)))
+    })
+    .await
+}
+
+fn not_found(kind: &str, name: &str) -> ApiReply {
+    let text = format!("Config entry not found for {kind:?} / {name:?}");
+    ApiReply::text(text).status(StatusCode::NOT_FOUND)
+}
+
+/// The default decision of intentions, for the `Status` of gateways; `None` if the caller may not read intentions.
+fn intention_policy(call: &ApiCall) -> Option<DefaultPolicy> {
+    let resource = AclResource::Intention;
+    let may_read = call.guard.allows(resource, b"*", AclAccess::Read);
+    may_read.then_some(call.api.config.default_intention_policy)
+}
+
+/// Shows the routes and certificates of an API gateway's listeners.
+async fn bound_api_gateway(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
+    call.guard
+        .require(AclResource::Service, name.as_bytes(), AclAccess::Read)?;
+    read(call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.bound_api_gateway(name);
+        let reply = match &answer.rows {
+            Some(bound) => ApiReply::json_from(|json| bound.write(json)),
+            None => not_found(BOUND_API_GATEWAY, name),
+        };
+        ReadResult::coarse(answer.index.get(), reply)
+    })
+    .await
+}
+
+/// Lists them for all API gateways.
+async fn bound_api_gateways(call: &ApiCall) -> Result<ApiReply, ApiError> {
+    read(call, ReadFeatures::PLAIN, |pass| {
+        let gateways = pass.reader.config_entries(Kind::ApiGateway);
+        let mut index = gateways.index.get();
+        let shown = gateways.rows.into_iter().filter(|entry| {
+            let name = entry.name.as_bytes();
+            call.guard.may_read(AclResource::Service, name)
+        });
+        let reply = ApiReply::json_from(|json| {
+            json.list(shown, |json, entry| {
+                let answer = pass.reader.bound_api_gateway(&entry.name);
+                index = index.max(answer.index.get());
+                if let Some(bound) = &answer.rows {
+                    bound.write(json);
+                }
+            });
+        });
+        ReadResult::coarse(index, reply)
+    })
+    .await
+}
+
+async fn list(call: &ApiCall, kinds: &[Kind]) -> Result<ApiReply, ApiError> {
+    let selection = RowSelection::parse::<ParsedConfigEntry>(call)?;
+    read(call, ReadFeatures::PLAIN, |pass| {
+        let answers: Vec<_> = kinds
+            .iter()
+            .map(|kind| pass.reader.config_entries(*kind))
+            .collect();
+        let index = answers.iter().map(|answer| answer.index.get()).max();
+        let mut index = index.unwrap_or_default();
+        let rows = answers.iter().flat_map(|answer| &answer.rows);
+        let has_status = rows.clone().any(|entry| gateway::has_status(entry.kind));
+        if !has_status && !pass.wants(index) {
+            return ReadResult::unchanged(index);
+        }
+        let shown: Vec<_> = rows
+            .filter(|entry| selection.matches_filter(&****entry) && may_see(call, entry))
+            .collect();
+        let warnings = shown.iter().flat_map(|entry| without_effect(entry));
+        let warnings = warnings.collect();
+        let mut json = JsonWriter::with_capacity(shown.len() * ROW_BYTES + 2);
+        let policy = intention_policy(call);
+        json.list(shown, |json, entry| {
+            let status = pass.reader.gateway_status(entry, policy);
+            index = index.max(status.index.get());
+            gateway::write_entry(json, entry, status.rows.as_deref());
+        });
+        let reply = with_warnings(ApiReply::json(json.into_bytes()), warnings);
+        match has_status {
+            // It also changes with entries that are not shown.
+            true => ReadResult::coarse(index, reply),
+            false => ReadResult::exact(index, reply),
+        }
+    })
+    .await
+}
+
+fn may_see(call: &ApiCall, entry: &ParsedConfigEntry) -> bool {
+    let resource = entry.kind.read_resource();
+    resource.is_none_or(|resource| call.guard.may_read(resource, entry.name.as_bytes()))
+}
+
+pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let is_dry_run = config_plan::is_requested(&call)?;
+    let tail = call.path_name()?;
+    let missing = || {
+        let text = "Must provide both a kind and name to delete";
+        ApiError::not_found("config.name.missing", text)
+    };
+    let (kind, name) = tail.split_once('/').ok_or_else(missing)?;
+    if name.is_empty() {
+        return Err(missing());
+    }
+    let kind = Kind::parse(kind).map_err(|error: ConfigEntryKindError| {
+        let error = ConfigEntryError::from(error);
+        ApiError::bad_request(error.reason(), error.to_string())
+    })?;
+    call.guard
+        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
+    let expected = cas(&call)?;
+    if is_dry_run {
+        let change = PlannedChange {
+            kind,
+            name: name.to_owned(),
+            entry: None,
+            expected,
+            warnings: Vec::new(),
+        };
+        return config_plan::show(&call, change).await;
+    }
+    let wait = ProxyWait::prepare(&call)?;
+    let verb = if expected.is_some() {
+        ConfigEntryVerb::DeleteCas
+    } else {
+        ConfigEntryVerb::Delete
+    };
+    let row = v1::ConfigEntry {
+        kind: kind.as_str().to_owned(),
+        name: name.to_owned(),
+        modify_index: expected.unwrap_or_default(),
+        ..v1::ConfigEntry::default()
+    };
+    let deleted = run(&call, verb, row).await?;
+    if deleted {
+        tracing::info!(config.kind = %kind, config.name = name, "config entry deleted");
+    }
+    let reply = match expected {
+        Some(_) => ApiReply::json_bool(deleted),
+        None => ApiReply::json(&b"{}"[..]),
+    };
+    let concerned = match deleted {
+        true => ConcernedProxies::of_entry(kind, name),
+        false => ConcernedProxies::Nothing,
+    };
+    wait.finish(&call, reply, concerned).await
+}

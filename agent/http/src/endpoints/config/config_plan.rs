@@ -1,0 +1,362 @@
+//! `?dry-run` of config entries: what a change would do.
+//!
+//! Owns: the comparison of the state with its preview: routes of services, and decisions about calls.
+//! Never: writes. Chains and decisions come from the same code as those of the proxies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_catalog::config_entry::Kind;
+use weft_catalog::intention::{CallingService, DefaultPolicy, is_in_audit_mode};
+use weft_catalog::{CatalogState, ReadTrace, StateReader};
+use weft_cluster::ReadConsistency;
+use weft_mesh::{CHAIN_TOO_LARGE, ChainRoute, summarize_chain};
+use weft_proto::json::JsonWriter;
+use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
+use weft_proxy::config::DestinationIntentions;
+
+use super::chain_routes::write_routes;
+use crate::endpoints::ui::observation::traffic::requests_per_minute;
+use crate::endpoints::ui::observation::{
+    may_read_service, may_see_call, service_name, write_decimal,
+};
+use crate::endpoints::ui::service_links::{all_services, registered_proxies, services_leading_to};
+use crate::request::call::{ApiCall, parse_bool};
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Maximum number of services whose chains are compared.
+const SERVICES_MAX: usize = 2_000;
+/// Maximum number of changed decisions in a plan: those about the most frequent calls.
+const DECISIONS_MAX: usize = 1_000;
+
+/// `cas` of clients that only want a plan. No entry has this index, so that servers of an older version, which ignore
+/// `dry-run`, write nothing.
+const PLAN_ONLY_INDEX: u64 = u64::MAX;
+
+/// Requests per minute by source and destination.
+type CallRates = BTreeMap<(String, String), f64>;
+
+/// A change of a config entry that is not written.
+#[derive(Clone, Debug)]
+pub(crate) struct PlannedChange {
+    pub(crate) kind: Kind,
+    /// `None`: the entry is deleted.
+    pub(crate) entry: Option<v1::ConfigEntry>,
+    pub(crate) name: String,
+    /// `cas`: the modify index that the entry must have.
+    pub(crate) expected: Option<u64>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Services with other routes, and calls with other decisions.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct ConfigPlan {
+    routes: Vec<RouteChange>,
+    decisions: Vec<DecisionChange>,
+    /// Some calls would be denied only after the change, but pass because of audit mode.
+    is_audited: bool,
+    /// Number of services that were not compared.
+    omitted: usize,
+    /// Services whose chain is too large for their callers or for the plan, each with the warning.
+    too_large: Vec<(String, String)>,
+}
+
+/// Where the requests for a service go before and after the change.
+#[derive(Clone, Debug, PartialEq)]
+struct RouteChange {
+    service: String,
+    callers: Vec<String>,
+    before: Vec<ChainRoute>,
+    after: Vec<ChainRoute>,
+}
+
+/// The decisions about a call before and after the change.
+#[derive(Clone, Debug, PartialEq)]
+struct DecisionChange {
+    source: String,
+    destination: String,
+    before: &'static str,
+    after: &'static str,
+    requests_per_minute: f64,
+}
+
+/// What happens to a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct CallOutcome {
+    /// `allow`, `deny`, or `permissions`: each request is decided by itself.
+    word: &'static str,
+    /// An intention denies it, but audit mode lets it pass.
+    is_audited: bool,
+}
+
+/// Settings of this agent on which chains and decisions depend.
+#[derive(Clone, Debug)]
+struct PlanContext {
+    datacenter: String,
+    default_policy: DefaultPolicy,
+}
+
+/// Whether the request sets `dry-run`.
+pub(crate) fn is_requested(call: &ApiCall) -> Result<bool, ApiError> {
+    match call.query.get("dry-run") {
+        None => Ok(false),
+        Some("") => Ok(true),
+        Some(text) => parse_bool(text).ok_or_else(|| {
+            let text = format!("dry-run {text:?} is not true or false. Nothing was written");
+            ApiError::bad_request("config.dry_run", text)
+        }),
+    }
+}
+
+/// The response to a dry run.
+///
+/// Errors: the refusal that the change would get.
+pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiReply, ApiError> {
+    let backend = &call.api.deps.backend;
+    call.barrier(ReadConsistency::Default).await?;
+    let before = backend.state();
+    let after = before.preview(Command::ConfigEntry(change.command()))?;
+    let expected = change.expected.filter(|index| *index != PLAN_ONLY_INDEX);
+    let is_valid = expected.is_none_or(|expected| {
+        let trace = ReadTrace::off();
+        let current = before.read(&trace).config_entry(change.kind, &change.name);
+        expected == current.rows.map_or(0, |entry| entry.modify_index)
+    });
+    let rates = match changes_calls(change.kind) {
+        true => requests_per_minute(call).await,
+        false => CallRates::default(),
+    };
+    let context = PlanContext {
+        datacenter: call.api.deps.info.datacenter.clone(),
+        default_policy: call.api.config.default_intention_policy,
+    };
+    let (kind, name) = (change.kind, change.name.clone());
+    // Many chains may have to be resolved.
+    let compare = move || compare((&before, &after), (kind, &name), &rates, &context);
+    let plan = tokio::task::spawn_blocking(compare).await;
+    let plan = plan.map_err(|error| ApiError::internal("config.plan", error.to_string()))?;
+    let mut warnings = change.warnings;
+    if !is_valid {
+        warnings.push("the entry has changed since: with cas, the write would do nothing".into());
+    }
+    if plan.is_audited {
+        let text = "calls that this would deny pass, because audit mode is on: `weft intention audit` lists them";
+        warnings.push(text.into());
+    }
+    for (service, text) in &plan.too_large {
+        if !may_read_service(call, service) {
+            call.guard.count_hidden();
+        } else if !warnings.iter().any(|known| known.contains(text)) {
+            warnings.push(text.clone());
+        }
+    }
+    if plan.omitted > 0 {
+        let text = format!("{} more services were not compared", plan.omitted);
+        warnings.push(text);
+    }
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Valid").boolean(is_valid);
+            json.key("Warnings").strings(&warnings);
+            plan.write(json, call);
+        });
+    });
+    Ok(call.mark_filtered(reply))
+}
+
+impl PlannedChange {
+    fn command(&self) -> v1::ConfigEntryCommand {
+        let (verb, entry) = match &self.entry {
+            Some(entry) => (ConfigEntryVerb::Set, entry.clone()),
+            None => {
+                let entry = v1::ConfigEntry {
+                    kind: self.kind.as_str().to_owned(),
+                    name: self.name.clone(),
+                    ..v1::ConfigEntry::default()
+                };
+                (ConfigEntryVerb::Delete, entry)
+            }
+        };
+        v1::ConfigEntryCommand {
+            verb: verb.into(),
+            entry: Some(entry),
+        }
+    }
+}
+
+/// Whether entries of a kind decide where calls go, or whether they are allowed.
+fn changes_calls(kind: Kind) -> bool {
+    changes_decisions(kind) || changes_routes(kind)
+}
+
+/// The `mesh` entry turns audit mode on and off.
+fn changes_decisions(kind: Kind) -> bool {
+    matches!(kind, Kind::ServiceIntentions | Kind::Mesh)
+}
+
+fn changes_routes(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Kind::ServiceDefaults
+            | Kind::ProxyDefaults
+            | Kind::ServiceRouter
+            | Kind::ServiceSplitter
+            | Kind::ServiceResolver
+    )
+}
+
+/// Compares two states that differ in one entry. `rates`: the observed calls.
+fn compare(
+    (before, after): (&CatalogState, &CatalogState),
+    (kind, name): (Kind, &str),
+    rates: &CallRates,
+    context: &PlanContext,
+) -> ConfigPlan {
+    let traces = (ReadTrace::off(), ReadTrace::off());
+    let (before, after) = (before.read(&traces.0), after.read(&traces.1));
+    let calls = known_calls(before, rates);
+    let mut plan = ConfigPlan::default();
+    if changes_routes(kind) {
+        let services = match kind {
+            Kind::ProxyDefaults => all_services(before),
+            _ => services_leading_to(before, name),
+        };
+        let mut services: Vec<String> = services.into_iter().collect();
+        // The service of the entry is compared in any case.
+        services.sort_by_key(|service| !service.eq_ignore_ascii_case(name));
+        plan.omitted = services.len().saturating_sub(SERVICES_MAX);
+        services.truncate(SERVICES_MAX);
+        let mut written_bytes = 0;
+        for service in services {
+            let [old, new] = [before, after]
+                .map(|reader| summarize_chain(reader, &service, &context.datacenter));
+            let refusals = new.problems.iter().filter(|problem| {
+                problem.reason == CHAIN_TOO_LARGE && !old.problems.contains(problem)
+            });
+            let refusals = refusals.map(|problem| (service.clone(), problem.detail.clone()));
+            plan.too_large.extend(refusals);
+            if !new.fits_beside(old.written_bytes.saturating_add(written_bytes)) {
+                let text = format!(
+                    "the routes of {service} were not compared: with the instances of each share, they are too large for a plan"
+                );
+                plan.too_large.push((service, text));
+            } else if old.routes != new.routes {
+                written_bytes += old.written_bytes + new.written_bytes;
+                let callers = calls.keys().filter(|(_, called)| *called == service);
+                plan.routes.push(RouteChange {
+                    callers: callers.map(|(source, _)| source.clone()).collect(),
+                    before: old.routes,
+                    after: new.routes,
+                    service,
+                });
+            }
+        }
+    }
+    if changes_decisions(kind) {
+        for (call, requests_per_minute) in &calls {
+            let outcome = |reader| call_outcome(reader, call, context.default_policy);
+            let (old, new) = (outcome(before), outcome(after));
+            if old.word != new.word {
+                plan.decisions.push(DecisionChange {
+                    source: call.0.clone(),
+                    destination: call.1.clone(),
+                    before: old.word,
+                    after: new.word,
+                    requests_per_minute: *requests_per_minute,
+                });
+            } else if new.is_audited && !old.is_audited {
+                plan.is_audited = true;
+            }
+        }
+        let rate = |change: &DecisionChange| change.requests_per_minute;
+        plan.decisions.sort_by(|a, b| rate(b).total_cmp(&rate(a)));
+        plan.decisions.truncate(DECISIONS_MAX);
+    }
+    plan
+}
+
+/// Calls that were observed or that a proxy has an upstream for, with their requests per minute. In lower case.
+fn known_calls(reader: StateReader<'_>, rates: &CallRates) -> CallRates {
+    let lower = |name: &String| name.to_ascii_lowercase();
+    let mut calls = CallRates::new();
+    for ((source, destination), rate) in rates {
+        if !source.is_empty() && !destination.is_empty() {
+            *calls
+                .entry((lower(source), lower(destination)))
+                .or_default() += rate;
+        }
+    }
+    for proxy in registered_proxies(reader) {
+        for upstream in &proxy.upstreams {
+            calls
+                .entry((lower(&proxy.service), lower(upstream)))
+                .or_default();
+        }
+    }
+    calls
+}
+
+/// What happens to the call of one service to another.
+fn call_outcome(
+    reader: StateReader<'_>,
+    (source, destination): &(String, String),
+    default: DefaultPolicy,
+) -> CallOutcome {
+    let caller = CallingService::local(source);
+    let decision = reader.intention_decision(caller, destination, default).rows;
+    let found = reader.intentions_of(destination);
+    let [exact, any] = found.rows.map(|entry| entry.cloned());
+    let mesh = reader.config_entry(Kind::Mesh, "mesh").rows;
+    let intentions = DestinationIntentions {
+        exact,
+        any,
+        default,
+        index: Some(found.index.get()),
+        audits_all: mesh.is_some_and(|entry| is_in_audit_mode(entry)),
+    };
+    let is_audited = intentions.is_audited(&decision);
+    let word = match decision.reason {
+        _ if decision.allowed || is_audited => "allow",
+        "intention.l7" | "intention.jwt" => "permissions",
+        _ => "deny",
+    };
+    CallOutcome { word, is_audited }
+}
+
+impl ConfigPlan {
+    /// Writes the members `Routes` and `Decisions`, as far as the caller may see them.
+    fn write(&self, json: &mut JsonWriter, call: &ApiCall) {
+        let routes = self.routes.iter().filter(|route| {
+            let is_visible = may_read_service(call, &route.service);
+            if !is_visible {
+                call.guard.count_hidden();
+            }
+            is_visible
+        });
+        json.key("Routes").list(routes, |json, route| {
+            let callers = route.callers.iter();
+            let callers: BTreeSet<&str> = callers.map(|name| service_name(call, name)).collect();
+            json.object(|json| {
+                json.key("Service").string(&route.service);
+                json.key("Callers").strings(callers);
+                write_routes(json.key("Before"), call, &route.before);
+                write_routes(json.key("After"), call, &route.after);
+            });
+        });
+        let decisions = self.decisions.iter();
+        let decisions = decisions.filter(|one| may_see_call(call, &one.source, &one.destination));
+        json.key("Decisions").list(decisions, |json, one| {
+            json.object(|json| {
+                json.key("Source").string(service_name(call, &one.source));
+                json.key("Destination")
+                    .string(service_name(call, &one.destination));
+                json.key("Before").string(one.before);
+                json.key("After").string(one.after);
+                write_decimal(json.key("RequestsPerMinute"), one.requests_per_minute);
+            });
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,9 @@
+//! Config entries, and what follows from them: dry runs, canaries and discovery chains.
+
+pub(crate) mod canary;
+pub(crate) mod chain_routes;
+pub(crate) mod config_entry;
+pub(crate) mod config_plan;
+pub(crate) mod discovery_chain;
+pub(crate) mod merge_central_config;
+pub(crate) mod proxy_wait;

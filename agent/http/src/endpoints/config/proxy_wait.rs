@@ -1,0 +1,408 @@
+//! `?wait-for-proxies`: a write responds once the proxies that it concerns use it.
+//!
+//! Owns: the parameter, which proxies are concerned, and the response that names those that are behind.
+//! Never: undoes a write because proxies are behind.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use weft_base::Backoff;
+use weft_catalog::config_entry::Kind;
+use weft_catalog::intention::ANY_SERVICE;
+use weft_catalog::{ReadTrace, StateReader};
+use weft_proto::json::JsonWriter;
+use weft_proto::{duration, v1};
+
+use crate::endpoints::agent::explain::STUCK;
+use crate::endpoints::ui::observation::{HIDDEN, node_name, observer, service_name};
+use crate::endpoints::ui::service_links::{LinkedProxy, registered_proxies, services_leading_to};
+use crate::overload::waiting::BlockingQueryPermit;
+use crate::request::blocking::millis;
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::query::QueryString;
+use crate::request::reply::{ApiReply, BodyKind, ReplyContent};
+
+const PARAMETER: &str = "wait-for-proxies";
+/// Default and maximum of the parameter.
+const WAIT: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_mins(5);
+/// Pauses between two queries of the proxies' progress.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
+
+/// The proxies that a write concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConcernedProxies<'a> {
+    /// None of them, because nothing was written.
+    Nothing,
+    /// Those of this service, and those that call it.
+    OfService(&'a str),
+    All,
+}
+
+impl<'a> ConcernedProxies<'a> {
+    /// The proxies that an entry with this name concerns.
+    pub(crate) fn of_entry(kind: Kind, name: &'a str) -> Self {
+        match kind {
+            Kind::Mesh | Kind::ProxyDefaults | Kind::JwtProvider => Self::All,
+            _ if name == ANY_SERVICE => Self::All,
+            _ => Self::OfService(name),
+        }
+    }
+}
+
+/// Parses the parameter; `None`: the client does not wait.
+pub(crate) fn requested_wait(query: &QueryString) -> Result<Option<Duration>, ApiError> {
+    let refuse = |text: String| {
+        let text = format!("{PARAMETER} {text}. Nothing was written");
+        Err(ApiError::bad_request("http.wait_for_proxies", text))
+    };
+    match query.get(PARAMETER) {
+        None => Ok(None),
+        Some("") => Ok(Some(WAIT)),
+        Some(text) => match duration::parse(text) {
+            Ok(wait) if wait <= WAIT_MAX => Ok(Some(wait)),
+            Ok(_) => refuse(format!("{text:?} is longer than 5 minutes")),
+            Err(why) => refuse(format!("{text:?}: {why}")),
+        },
+    }
+}
+
+/// A wait that the client has requested, if it has.
+pub(crate) struct ProxyWait {
+    requested: Option<(Duration, BlockingQueryPermit)>,
+}
+
+impl ProxyWait {
+    /// Reads the parameter. Call this before the write, which must not happen if the wait is refused.
+    pub(crate) fn prepare(call: &ApiCall) -> Result<Self, ApiError> {
+        let Some(wait) = requested_wait(&call.query)? else {
+            return Ok(Self { requested: None });
+        };
+        observer(call)?;
+        let api = &call.api;
+        let permit = api
+            .blocking_queries
+            .enter(&api.limits(), call.forwarding_node())?;
+        Ok(Self {
+            requested: Some((wait, permit)),
+        })
+    }
+
+    /// Waits for the proxies, and adds their progress to the response of the write.
+    pub(crate) async fn finish(
+        self,
+        call: &ApiCall,
+        reply: ApiReply,
+        concerned: ConcernedProxies<'_>,
+    ) -> Result<ApiReply, ApiError> {
+        let Some((wait, _permit)) = self.requested else {
+            return Ok(reply);
+        };
+        let (api, observer) = (&call.api, observer(call)?);
+        let state = api.deps.backend.state();
+        let index = match call.written_index() {
+            // The state was as requested already.
+            0 => state.index().get(),
+            index => index,
+        };
+        let selection = {
+            let trace = ReadTrace::off();
+            ProxySelection::new(state.read(&trace), concerned)
+        };
+        drop(state);
+        let began = api.deps.clock.monotonic();
+        let request = v1::ObserveRequest {
+            proxies: true,
+            settle_index: index,
+            ..v1::ObserveRequest::default()
+        };
+        let mut backoff = BACKOFF;
+        loop {
+            let reports = match selection.registered.is_empty() {
+                true => Vec::new(),
+                false => observer.observe(request.clone()).await.reply.reports,
+            };
+            let progress = selection.progress(&reports, index);
+            let waited = api.deps.clock.monotonic().saturating_sub(began);
+            let is_over = waited >= wait || api.stopping.is_cancelled();
+            if is_over || !progress.may_improve() {
+                return Ok(progress.add_to(reply, call, index, waited));
+            }
+            tokio::select! {
+                () = tokio::time::sleep(backoff.fail().min(wait - waited)) => {}
+                () = api.stopping.cancelled() => {}
+            }
+        }
+    }
+}
+
+/// The proxies in the catalog, and which of them a write concerns.
+struct ProxySelection {
+    registered: Vec<LinkedProxy>,
+    /// In lower case; `None`: all proxies are concerned.
+    service: Option<String>,
+    /// The services whose requests may reach it, in lower case.
+    leading: BTreeSet<String>,
+}
+
+impl ProxySelection {
+    fn new(reader: StateReader<'_>, concerned: ConcernedProxies<'_>) -> Self {
+        let (registered, service) = match concerned {
+            ConcernedProxies::Nothing => (Vec::new(), None),
+            ConcernedProxies::All => (registered_proxies(reader), None),
+            ConcernedProxies::OfService(name) => (registered_proxies(reader), Some(name)),
+        };
+        Self {
+            registered,
+            leading: service.map_or_else(BTreeSet::new, |name| services_leading_to(reader, name)),
+            service: service.map(str::to_ascii_lowercase),
+        }
+    }
+
+    /// `observed`: what its agent reports of the proxy. Transparent proxies have upstreams that are not registered.
+    fn concerns(&self, proxy: &LinkedProxy, observed: Option<&v1::ObservedProxy>) -> bool {
+        let Some(service) = &self.service else {
+            return true;
+        };
+        let observed = observed.into_iter().flat_map(|proxy| &proxy.upstreams);
+        let observed = observed.map(|upstream| &upstream.name);
+        let mut called = proxy.upstreams.iter().chain(observed);
+        proxy.service.eq_ignore_ascii_case(service)
+            || called.any(|name| self.leading.contains(&name.to_ascii_lowercase()))
+    }
+
+    /// Which concerned proxies have applied everything up to `index`.
+    fn progress(&self, reports: &[v1::NodeReport], index: u64) -> ProxyProgress {
+        let reports: HashMap<String, &v1::NodeReport> = reports
+            .iter()
+            .map(|report| (report.node_name.to_ascii_lowercase(), report))
+            .collect();
+        let mut progress = ProxyProgress::default();
+        for proxy in &self.registered {
+            let report = reports.get(&proxy.node.to_ascii_lowercase()).copied();
+            let observed = report.and_then(|report| {
+                let mut proxies = report.proxies.iter();
+                proxies.find(|observed| observed.id.eq_ignore_ascii_case(&proxy.id))
+            });
+            if !self.concerns(proxy, observed) {
+                continue;
+            }
+            progress.concerned += 1;
+            if let Some((why, may_improve)) = why_behind(report, observed, index) {
+                progress.behind.push(LaggingProxy {
+                    proxy: proxy.clone(),
+                    why,
+                    may_improve,
+                });
+            }
+        }
+        progress
+    }
+}
+
+/// Why a proxy has not applied everything up to `index`, and whether that can change soon; `None`: it has.
+fn why_behind(
+    report: Option<&v1::NodeReport>,
+    observed: Option<&v1::ObservedProxy>,
+    index: u64,
+) -> Option<(String, bool)> {
+    let Some(report) = report else {
+        let text = "its agent has not reported: it cannot be reached, or has an older version";
+        return Some((text.to_owned(), true));
+    };
+    if let Some(proxy) = observed.filter(|proxy| !proxy.run_by.is_empty()) {
+        let text = format!("it is run by {}, which does not report", proxy.run_by);
+        return Some((text, false));
+    }
+    // Agents of older versions report only the index that all their proxies have reached.
+    let settled = observed.and_then(|proxy| proxy.settled_index);
+    let settled = settled.unwrap_or(report.settled_index);
+    if settled >= index {
+        return None;
+    }
+    let problems = observed.map_or(&[][..], |proxy| &proxy.problems);
+    let mut blocking = problems.iter();
+    let blocking = blocking.find(|problem| STUCK.contains(&problem.reason.as_str()));
+    let text = match blocking.or(problems.first()) {
+        Some(problem) => format!("{}: {}", problem.reason, problem.detail),
+        None => format!("it uses index {settled}"),
+    };
+    Some((text, true))
+}
+
+/// How far the concerned proxies are.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ProxyProgress {
+    concerned: usize,
+    behind: Vec<LaggingProxy>,
+}
+
+/// A proxy that does not use the write yet.
+#[derive(Debug, PartialEq, Eq)]
+struct LaggingProxy {
+    proxy: LinkedProxy,
+    why: String,
+    may_improve: bool,
+}
+
+impl ProxyProgress {
+    fn may_improve(&self) -> bool {
+        self.behind.iter().any(|proxy| proxy.may_improve)
+    }
+
+    /// The response of the write with the progress around its body.
+    fn add_to(&self, reply: ApiReply, call: &ApiCall, index: u64, waited: Duration) -> ApiReply {
+        let result = match &reply.content {
+            ReplyContent::Whole(BodyKind::Json, body) => String::from_utf8_lossy(body).into_owned(),
+            _ => "null".to_owned(),
+        };
+        let mut json = JsonWriter::with_capacity(256);
+        json.object(|json| {
+            json.key("Result").raw(&result);
+            json.key("Index").number(index);
+            json.key("AfterMillis").number(millis(waited));
+            json.key("Proxies").object(|json| {
+                let current = self.concerned - self.behind.len();
+                json.key("Concerned").number(self.concerned as u64);
+                json.key("Current").number(current as u64);
+                json.key("Behind")
+                    .list(&self.behind, |json, lagging| lagging.write(json, call));
+            });
+        });
+        ApiReply {
+            content: ReplyContent::Whole(BodyKind::Json, json.into_bytes().into()),
+            ..reply
+        }
+    }
+}
+
+impl LaggingProxy {
+    /// Writes the proxy. If the caller may not read its service, it shows neither id nor reason.
+    fn write(&self, json: &mut JsonWriter, call: &ApiCall) {
+        let service = service_name(call, &self.proxy.service);
+        let shown = |text| if service == HIDDEN { "" } else { text };
+        json.object(|json| {
+            json.key("Node").string(node_name(call, &self.proxy.node));
+            json.key("ID").string(shown(&self.proxy.id));
+            json.key("Service").string(service);
+            json.key("Why").string(shown(&self.why));
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy(node: &str, service: &str, upstreams: &[&str]) -> LinkedProxy {
+        LinkedProxy {
+            node: node.to_owned(),
+            id: format!("{service}-proxy"),
+            service: service.to_owned(),
+            upstreams: upstreams.iter().map(|name| (*name).to_owned()).collect(),
+        }
+    }
+
+    /// Reports of `n1`, `n2` and so on, whose proxies have applied everything up to these indexes.
+    fn reports(settled: &[u64]) -> Vec<v1::NodeReport> {
+        let report = |(at, settled_index): (usize, &u64)| v1::NodeReport {
+            node_name: format!("N{}", at + 1),
+            settled_index: *settled_index,
+            ..v1::NodeReport::default()
+        };
+        settled.iter().enumerate().map(report).collect()
+    }
+
+    fn behind(progress: &ProxyProgress) -> Vec<&str> {
+        let proxies = progress.behind.iter();
+        proxies.map(|lagging| lagging.proxy.node.as_str()).collect()
+    }
+
+    #[test]
+    fn a_write_concerns_its_service_and_the_callers() {
+        let selection = ProxySelection {
+            registered: vec![
+                proxy("n1", "DB", &[]),
+                proxy("n2", "web", &["api"]),
+                proxy("n3", "cron", &[]),
+                proxy("n4", "mail", &["other"]),
+            ],
+            service: Some("db".to_owned()),
+            // `api` redirects to `db`.
+            leading: ["db", "api"].map(str::to_owned).into(),
+        };
+        let mut reports = reports(&[8, 9, 8, 8]);
+        let progress = selection.progress(&reports, 9);
+        assert_eq!((progress.concerned, behind(&progress)), (2, vec!["n1"]));
+        assert!(progress.may_improve());
+        assert_eq!(progress.behind[0].why, "it uses index 8");
+        // The transparent proxy of `cron` has called `db`.
+        reports[2].proxies = vec![v1::ObservedProxy {
+            id: "cron-proxy".to_owned(),
+            upstreams: vec![v1::ObservedUpstream {
+                name: "db".to_owned(),
+                ..v1::ObservedUpstream::default()
+            }],
+            ..v1::ObservedProxy::default()
+        }];
+        let progress = selection.progress(&reports, 9);
+        assert_eq!(behind(&progress), ["n1", "n3"]);
+        let silent = selection.progress(&reports[1..], 9);
+        assert!(silent.behind[0].why.contains("has not reported"));
+    }
+
+    #[test]
+    fn only_the_proxy_with_a_fault_is_behind() {
+        let selection = ProxySelection {
+            registered: vec![proxy("n1", "db", &[]), proxy("n1", "web", &[])],
+            service: None,
+            leading: BTreeSet::new(),
+        };
+        let problem = |reason: &str| v1::ObservedProblem {
+            reason: reason.to_owned(),
+            detail: "detail".to_owned(),
+            ..v1::ObservedProblem::default()
+        };
+        let observed = |id: &str, settled_index, problems| v1::ObservedProxy {
+            id: id.to_owned(),
+            settled_index,
+            problems,
+            ..v1::ObservedProxy::default()
+        };
+        let problems = vec![problem("proxy.expose"), problem("proxy.listen")];
+        let mut reports = reports(&[3]);
+        reports[0].proxies = vec![
+            observed("db-proxy", Some(9), vec![problem("proxy.expose")]),
+            observed("web-proxy", Some(0), problems),
+        ];
+        let progress = selection.progress(&reports, 9);
+        assert_eq!(progress.behind.len(), 1, "{progress:?}");
+        let behind = &progress.behind[0];
+        let found = (behind.proxy.id.as_str(), behind.why.as_str());
+        assert_eq!(found, ("web-proxy", "proxy.listen: detail"));
+        // An agent of an older version.
+        for proxy in &mut reports[0].proxies {
+            proxy.settled_index = None;
+        }
+        assert_eq!(selection.progress(&reports, 9).behind.len(), 2);
+        assert_eq!(selection.progress(&reports, 3).behind.len(), 0);
+    }
+
+    #[test]
+    fn nothing_is_awaited_of_other_programs() {
+        let selection = ProxySelection {
+            registered: vec![proxy("n1", "db", &[])],
+            service: None,
+            leading: BTreeSet::new(),
+        };
+        let mut reports = reports(&[8]);
+        reports[0].proxies = vec![v1::ObservedProxy {
+            id: "db-proxy".to_owned(),
+            run_by: "weft connect proxy".to_owned(),
+            ..v1::ObservedProxy::default()
+        }];
+        let progress = selection.progress(&reports, 9);
+        assert_eq!((progress.behind.len(), progress.may_improve()), (1, false));
+    }
+}

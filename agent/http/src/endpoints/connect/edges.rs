@@ -1,0 +1,104 @@
+//! `/v1/agent/connect/edges`: recent calls between services through this node's proxies, with rates, failures and
+//! latencies.
+//!
+//! Owns: the parameters and the JSON. Never: counts; the proxies do.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_proto::duration;
+use weft_proxy::observe::telemetry::{PairMetrics, ServicePair, TrafficDirection};
+
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Default of the parameter `window`.
+const WINDOW: Duration = Duration::from_mins(1);
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let refused = |why: String| ApiError::bad_request("connect.edges", why);
+    let window = match call.query.get("window") {
+        None | Some("") => WINDOW,
+        Some(text) => {
+            duration::parse(text).map_err(|why| refused(format!("window {text:?}: {why}")))?
+        }
+    };
+    let by_service = match call.query.get("by") {
+        None | Some("" | "edge") => false,
+        Some("service") => true,
+        Some(other) => return Err(refused(format!("by {other:?}: there is edge and service"))),
+    };
+    let deps = &call.api.deps;
+    let (covered, edges) = deps.mesh.edges(window, &*deps.clock).await;
+    let seconds = covered.as_secs_f64();
+    let mut rows: BTreeMap<ServicePair, (PairMetrics, u64)> = BTreeMap::new();
+    for (pair, counts, open) in edges {
+        // A service can have several instances on this node, whose proxies count separately.
+        let pair = ServicePair {
+            instance: "".into(),
+            ..pair
+        };
+        let row = rows.entry(if by_service {
+            without_remote_service(pair)
+        } else {
+            pair
+        });
+        let (sum, sum_open) = row.or_default();
+        sum.add(&counts);
+        *sum_open += open;
+    }
+    let rows = rows
+        .iter()
+        .map(|(pair, (counts, open))| row(pair, counts, *open, seconds));
+    let answer = json!({"WindowSeconds": rounded(seconds), "Edges": rows.collect::<Vec<_>>()});
+    Ok(ApiReply::json(answer.to_string()))
+}
+
+/// Removes the remote service, so that all calls from or to the local one are added up.
+fn without_remote_service(pair: ServicePair) -> ServicePair {
+    match pair.direction {
+        TrafficDirection::Inbound => ServicePair {
+            source: "".into(),
+            ..pair
+        },
+        TrafficDirection::Outbound => ServicePair {
+            destination: "".into(),
+            ..pair
+        },
+    }
+}
+
+fn row(pair: &ServicePair, counts: &PairMetrics, open: u64, seconds: f64) -> Value {
+    let per_second = |count: u64| match seconds > 0.0 {
+        true => rounded(count as f64 / seconds),
+        false => 0.0,
+    };
+    let requests = &counts.requests;
+    let within = |share| {
+        let time = requests.within(share);
+        time.map(|time| rounded(time.as_secs_f64() * 1_000.0))
+    };
+    json!({
+        "Direction": pair.direction.name(),
+        "Source": &*pair.source,
+        "Destination": &*pair.destination,
+        "Requests": requests.count(),
+        "RequestsPerSecond": per_second(requests.count()),
+        "Failures": requests.failures(),
+        "P50Millis": within(0.5),
+        "P95Millis": within(0.95),
+        "P99Millis": within(0.99),
+        "Retries": counts.retries.0,
+        "ConnectionsOpen": open,
+        "ConnectionsOpened": counts.opened,
+        "RequestBytesPerSecond": per_second(counts.request_bytes),
+        "ResponseBytesPerSecond": per_second(counts.response_bytes),
+        "Reasons": counts.reasons,
+    })
+}
+
+fn rounded(number: f64) -> f64 {
+    (number * 1_000.0).round() / 1_000.0
+}

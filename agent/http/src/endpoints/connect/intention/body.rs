@@ -1,0 +1,103 @@
+//! Converts the bodies of intentions to sources of `service-intentions` entries.
+
+use serde_json::{Map, Value, json};
+use weft_catalog::intention::ANY_SERVICE;
+
+use crate::request::error::ApiError;
+
+/// The member `name` of a body, in any case and with underscores.
+pub(super) fn field<'v>(body: &'v Value, name: &str) -> Option<&'v Value> {
+    let same = |key: &str| key.replace('_', "").eq_ignore_ascii_case(name);
+    body.as_object()?
+        .iter()
+        .find(|(key, _)| same(key))
+        .map(|(_, value)| value)
+}
+
+/// Converts the body of an intention to a source of a `service-intentions` entry. Only writing the entry checks its
+/// rules.
+pub(super) fn read_source(body: &Value) -> Result<Map<String, Value>, ApiError> {
+    if !body.is_object() {
+        return Err(ApiError::bad_request(
+            "json.decode",
+            "Bad request: Request decode failed: expected an object",
+        ));
+    }
+    let mut source = Map::new();
+    for (theirs, ours) in [
+        ("SourceType", "Type"),
+        ("Action", "Action"),
+        ("Permissions", "Permissions"),
+        ("Description", "Description"),
+        ("SourcePeer", "Peer"),
+    ] {
+        if let Some(value) = field(body, theirs).filter(|value| !value.is_null()) {
+            source.insert(ours.to_owned(), value.clone());
+        }
+    }
+    let scope = [
+        "SourceNS",
+        "DestinationNS",
+        "SourcePartition",
+        "DestinationPartition",
+    ];
+    let unsupported = scope.iter().find(|name| {
+        field(body, name)
+            .and_then(Value::as_str)
+            .is_some_and(|text| !matches!(text, "" | "default"))
+    });
+    match unsupported {
+        Some(name) => Err(ApiError::bad_request(
+            "scope.unsupported",
+            format!("{name}: only the default namespace and partition exist"),
+        )),
+        None => Ok(source),
+    }
+}
+
+/// Converts the body of an intention in the legacy API, which contains the names. Returns the source and the name of
+/// the destination. The error texts are Consul's.
+pub(super) fn parse_legacy_intention(
+    body: &Value,
+) -> Result<(Map<String, Value>, String), ApiError> {
+    let mut source = read_source(body)?;
+    let text = |name: &str| {
+        field(body, name)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let (name, destination) = (text("SourceName"), text("DestinationName"));
+    let mut errors = Vec::new();
+    for (field, value) in [("SourceName", &name), ("DestinationName", &destination)] {
+        if value.is_empty() {
+            errors.push(format!("{field} must be set"));
+        } else if value != ANY_SERVICE && value.contains('*') {
+            errors.push(format!(
+                "{field}: wildcard character '*' cannot be used with partial values"
+            ));
+        }
+    }
+    if source.contains_key("Permissions") {
+        errors.push(
+            "Permissions need a service-intentions entry or PUT /v1/connect/intentions/exact"
+                .to_owned(),
+        );
+    } else if !matches!(text("Action").as_str(), "allow" | "deny") {
+        errors.push("Action must be set to 'allow' or 'deny'".to_owned());
+    }
+    if !errors.is_empty() {
+        let noun = if errors.len() == 1 { "error" } else { "errors" };
+        let lines: String = errors
+            .iter()
+            .map(|error| format!("\t* {error}\n"))
+            .collect();
+        let text = format!("{} {noun} occurred:\n{lines}\n", errors.len());
+        return Err(ApiError::internal("intention.invalid", text));
+    }
+    source.insert("Name".to_owned(), json!(name));
+    if let Some(meta) = field(body, "Meta").filter(|meta| !meta.is_null()) {
+        source.insert("LegacyMeta".to_owned(), meta.clone());
+    }
+    Ok((source, destination))
+}

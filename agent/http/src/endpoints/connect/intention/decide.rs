@@ -1,0 +1,156 @@
+//! Shows what the intentions decide about a connection.
+
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::Kind;
+use weft_catalog::intention::{CallingService, DefaultPolicy, IntentionDecision};
+use weft_catalog::view::ViewTopic;
+use weft_catalog::{ReadTrace, StateReader};
+use weft_cluster::ReadConsistency;
+use weft_identity::ca::SpiffeId;
+
+use super::service_name::service_name;
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::{ApiError, WEFT_INDEX, WEFT_REASON};
+use crate::request::reply::ApiReply;
+
+/// Policy that applies where no intention matches.
+fn default_policy(call: &ApiCall) -> DefaultPolicy {
+    call.api.config.default_intention_policy
+}
+
+pub(crate) async fn check(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let (source, destination) = (
+        service_name(&call, "source")?,
+        service_name(&call, "destination")?,
+    );
+    let kind = call.query.get("source-type").unwrap_or_default();
+    if !matches!(kind, "" | "consul") {
+        return Err(ApiError::bad_request(
+            "intention.source_type",
+            format!("source-type {kind:?} is not \"consul\""),
+        ));
+    }
+    // As in Consul, the permission to discover the destination suffices: the response shows no intention.
+    call.guard.require(
+        AclResource::Service,
+        destination.as_bytes(),
+        AclAccess::Read,
+    )?;
+    let default = default_policy(&call);
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer =
+            pass.reader
+                .intention_decision(CallingService::local(&source), &destination, default);
+        let decision = answer.rows;
+        let reply = ApiReply::json_from(|json| {
+            json.object(|json| json.key("Allowed").boolean(decision.allowed));
+        });
+        let index = answer.index.get();
+        let reply = reply.with(WEFT_REASON, reason_header(&decision));
+        ReadResult::coarse(
+            index,
+            reply.with(WEFT_INDEX, http::HeaderValue::from(index)),
+        )
+    })
+    .await
+}
+
+fn reason_header(decision: &IntentionDecision) -> http::HeaderValue {
+    http::HeaderValue::from_static(decision.reason)
+}
+
+pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let body = call.json().await?;
+    let text = |name: &str| -> String {
+        let members = body.as_object();
+        let value = members.and_then(|members| {
+            members
+                .iter()
+                .find(|(key, _)| key.eq_ignore_ascii_case(name))
+        });
+        value
+            .and_then(|(_, value)| value.as_str())
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let bad = |text: &'static str| ApiError::bad_request("intention.authorize", text);
+    let target = text("Target");
+    if target.is_empty() {
+        return Err(bad("Bad request: Target service must be specified"));
+    }
+    let id = SpiffeId::parse(&text("ClientCertURI"));
+    let id = id.map_err(|_| bad("Bad request: ClientCertURI not a valid Connect identifier"))?;
+    let caller = id.service_name();
+    let caller =
+        caller.ok_or_else(|| bad("Bad request: ClientCertURI not a valid Service identifier"))?;
+    call.guard
+        .require(AclResource::Service, target.as_bytes(), AclAccess::Write)?;
+    let known = read_local_state(&mut call, ViewTopic::MeshCa, |reader| {
+        reader.mesh_ca().rows.map(|row| row.trust_domain.clone())
+    });
+    let trust_domain = known.await?.unwrap_or_default();
+    if id.trust_domain().as_str() != trust_domain {
+        let why = "Identity from an external trust domain";
+        return Ok(authorized(false, why, "identity.trust_domain.foreign"));
+    }
+    let default = default_policy(&call);
+    let topic = ViewTopic::config_kind(Kind::ServiceIntentions);
+    let answer = read_local_state(&mut call, topic, |reader| {
+        let answer = reader.intention_decision(CallingService::local(caller), &target, default);
+        (answer.index.get(), answer.rows)
+    });
+    let (index, decision) = answer.await?;
+    tracing::debug!(source = %id, service.name = %target, allowed = decision.allowed, reason = decision.reason, catalog.index = index, "decided whether a service may connect");
+    let why = match &decision.matched {
+        Some(matched) => {
+            let word = match decision.reason {
+                "intention.allow" => "ALLOW",
+                "intention.l7" | "intention.jwt" => "PERMISSIONS",
+                _ => "DENY",
+            };
+            format!(
+                "Matched intention: {word} default/{} => default/{} (Precedence: {})",
+                matched.source, matched.destination, matched.precedence
+            )
+        }
+        None => match default {
+            _ if call.guard.is_enforced() => "Default behavior configured by ACLs".to_owned(),
+            DefaultPolicy::Allow => "ACLs disabled, access is allowed by default".to_owned(),
+            DefaultPolicy::Deny => "Default intention policy".to_owned(),
+        },
+    };
+    let reply = authorized(decision.allowed, &why, decision.reason);
+    Ok(reply.with(WEFT_INDEX, http::HeaderValue::from(index)))
+}
+
+fn authorized(allowed: bool, why: &str, reason: &'static str) -> ApiReply {
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Authorized").boolean(allowed);
+            json.key("Reason").string(why);
+        });
+    });
+    reply.with(WEFT_REASON, http::HeaderValue::from_static(reason))
+}
+
+/// Reads this agent's own state: on a client agent a cached view, on a server the full state.
+async fn read_local_state<T>(
+    call: &mut ApiCall,
+    topic: ViewTopic,
+    look: impl FnOnce(StateReader<'_>) -> T,
+) -> Result<T, ApiError> {
+    let trace = ReadTrace::off();
+    let state = match call.api.local_view(topic).await? {
+        Some(view) => view.state(),
+        None => {
+            call.api
+                .deps
+                .backend
+                .barrier(ReadConsistency::Stale)
+                .await?;
+            call.api.deps.backend.state()
+        }
+    };
+    Ok(look(state.read(&trace)))
+}

@@ -1,0 +1,177 @@
+//! Shows and lists intentions.
+
+use std::collections::BTreeSet;
+
+use http::StatusCode;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::Kind;
+use weft_catalog::intention::ANY_SERVICE;
+
+use super::row::{
+    IntentionRow, UUID_CHARS, may_list_intention, may_see_intention, rows, write_rows,
+};
+use super::service_name::{parse_service_name, service_name};
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+use crate::request::rows::RowSelection;
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let selection = RowSelection::parse::<IntentionRow<'_>>(&call)?;
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.config_entries(Kind::ServiceIntentions);
+        let index = answer.index.get();
+        if !pass.wants(index) {
+            return ReadResult::unchanged(index);
+        }
+        let rows = rows(answer.rows);
+        let shown = rows
+            .iter()
+            .filter(|row| selection.matches_filter(*row) && may_list_intention(&call, row));
+        ReadResult::exact(index, ApiReply::json_from(|json| write_rows(json, shown)))
+    })
+    .await
+}
+
+pub(crate) async fn get_exact(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let (source, destination) = (
+        service_name(&call, "source")?,
+        service_name(&call, "destination")?,
+    );
+    let same = |row: &IntentionRow<'_>| {
+        row.source().name.eq_ignore_ascii_case(&source) && row.source().peer.is_empty()
+    };
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass
+            .reader
+            .config_entry(Kind::ServiceIntentions, &destination);
+        let found = rows(answer.rows).into_iter().find(&same);
+        let reply = match found {
+            Some(row) if !may_see_intention(&call, &row) => hidden_intention(),
+            found => intention_reply(found),
+        };
+        ReadResult::coarse(answer.index.get(), reply)
+    })
+    .await
+}
+
+pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.path_name()?;
+    if id.len() != UUID_CHARS {
+        let text = "Bad request: failed intention lookup: index error: UUID must be 36 characters";
+        return Err(ApiError::bad_request("intention.id", text));
+    }
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.config_entries(Kind::ServiceIntentions);
+        let found = rows(answer.rows)
+            .into_iter()
+            .find(|row| row.source().legacy_id == id);
+        let reply = match found {
+            Some(row) if !may_see_intention(&call, &row) => hidden_intention(),
+            // Consul's client agents do not recognize the server's error and report a failure.
+            None if call.forwarding_node().is_some() => {
+                intention_reply(None).status(StatusCode::INTERNAL_SERVER_ERROR)
+            }
+            found => intention_reply(found),
+        };
+        ReadResult::coarse(answer.index.get(), reply)
+    })
+    .await
+}
+
+/// 403 as in Consul. Which services the intention is about stays unknown.
+fn hidden_intention() -> ApiReply {
+    let text = "Permission denied: the token lacks permission 'intention:read' on both services of this intention";
+    ApiError::new(StatusCode::FORBIDDEN, "acl.denied", text).into_reply()
+}
+
+fn intention_reply(found: Option<IntentionRow<'_>>) -> ApiReply {
+    match found {
+        Some(row) => ApiReply::json_from(|json| json.value(&row.value())),
+        None => ApiReply::text("Intention not found").status(StatusCode::NOT_FOUND),
+    }
+}
+
+pub(crate) async fn matching(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let by = call.query.get("by").unwrap_or_default().to_owned();
+    if by.is_empty() {
+        return Err(ApiError::internal(
+            "intention.parameter",
+            "required query parameter 'by' not set",
+        ));
+    }
+    if !matches!(by.as_str(), "source" | "destination") {
+        let text = "'by' parameter must be one of 'source' or 'destination'";
+        return Err(ApiError::internal("intention.parameter", text));
+    }
+    let names: Vec<String> = call.query.all("name").map(str::to_owned).collect();
+    if names.is_empty() {
+        return Err(ApiError::internal(
+            "intention.parameter",
+            "required query parameter 'name' not set",
+        ));
+    }
+    let services: Vec<String> = names
+        .iter()
+        .map(|name| parse_service_name("name", name))
+        .collect::<Result<_, _>>()?;
+    for service in &services {
+        let name = service.as_bytes();
+        call.guard
+            .require(AclResource::Intention, name, AclAccess::Read)?;
+    }
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.config_entries(Kind::ServiceIntentions);
+        let index = answer.index.get();
+        if !pass.wants(index) {
+            return ReadResult::unchanged(index);
+        }
+        let rows = rows(answer.rows);
+        let reply = ApiReply::json_from(|json| {
+            json.object(|json| {
+                for (name, service) in names.iter().zip(&services) {
+                    let matches = |row: &&IntentionRow<'_>| {
+                        let side = if by == "source" {
+                            &row.source().name
+                        } else {
+                            &row.entry.name
+                        };
+                        side == ANY_SERVICE || side.eq_ignore_ascii_case(service)
+                    };
+                    write_rows(json.dynamic_key(name), rows.iter().filter(matches));
+                }
+            });
+        });
+        ReadResult::exact(index, reply)
+    })
+    .await
+}
+
+/// Lists the intentions with a destination that is linked to a gateway.
+pub(crate) async fn of_gateway(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let gateway = call.required_name("Missing gateway name")?;
+    call.guard
+        .require(AclResource::Service, gateway.as_bytes(), AclAccess::Read)?;
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let links = pass.reader.gateway_services(&gateway);
+        let mut index = links.index.get();
+        let services = links.rows.iter().map(|link| link.service.to_lowercase());
+        let mut destinations: BTreeSet<String> = services.collect();
+        if !destinations.is_empty() {
+            destinations.insert(ANY_SERVICE.to_owned());
+        }
+        let entries = destinations.iter().filter_map(|destination| {
+            let answer = pass
+                .reader
+                .config_entry(Kind::ServiceIntentions, destination);
+            index = index.max(answer.index.get());
+            answer.rows
+        });
+        let rows = rows(entries);
+        let shown = rows.iter().filter(|row| may_list_intention(&call, row));
+        let reply = ApiReply::json_from(|json| write_rows(json, shown));
+        ReadResult::coarse(index, reply)
+    })
+    .await
+}

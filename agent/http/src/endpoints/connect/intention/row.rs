@@ -1,0 +1,169 @@
+//! An intention as a row: its JSON, and the fields by which lists are filtered.
+//!
+//! Never: reads the state; callers pass the entries.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::ParsedConfigEntry;
+use weft_catalog::filter::{self, Selectable};
+use weft_catalog::intention::intentions;
+use weft_proto::json::JsonWriter;
+
+use crate::request::call::ApiCall;
+
+/// Length of an intention's id.
+pub(super) const UUID_CHARS: usize = 36;
+
+/// An intention: one of the sources in a `service-intentions` entry.
+pub(super) struct IntentionRow<'a> {
+    pub(super) entry: &'a ParsedConfigEntry,
+    at: usize,
+}
+
+impl IntentionRow<'_> {
+    pub(super) fn source(&self) -> &weft_catalog::config_entry::intentions::IntentionSource {
+        let sources = intentions(self.entry).map(|body| body.sources.as_slice());
+        &sources.unwrap_or_default()[self.at]
+    }
+
+    fn key(&self) -> (std::cmp::Reverse<u32>, String, String) {
+        let source = self.source();
+        (
+            std::cmp::Reverse(source.precedence),
+            self.entry.name.clone(),
+            source.name.clone(),
+        )
+    }
+
+    /// The JSON of the intention, as in Consul.
+    pub(super) fn value(&self) -> Value {
+        let source = self.source();
+        let mut shown = Map::new();
+        let mut put = |name: &str, value: Value| drop(shown.insert(name.to_owned(), value));
+        if !source.legacy_id.is_empty() {
+            put("ID", json!(source.legacy_id));
+        }
+        put("Description", json!(source.description));
+        put("SourceNS", json!("default"));
+        put("SourceName", json!(source.name));
+        if !source.peer.is_empty() {
+            put("SourcePeer", json!(source.peer));
+        }
+        put("DestinationNS", json!("default"));
+        put("DestinationName", json!(self.entry.name));
+        put("SourceType", json!(source.kind));
+        if source.permissions.is_empty() {
+            put("Action", json!(source.action));
+        } else {
+            let whole: Value = serde_json::from_str(self.entry.json()).unwrap_or_default();
+            put(
+                "Permissions",
+                whole["Sources"][self.at]["Permissions"].clone(),
+            );
+        }
+        // Not in Consul: a client that decides by this list must know that a JWT is required as well.
+        if intentions(self.entry).is_some_and(|body| body.jwt.is_some()) {
+            let whole: Value = serde_json::from_str(self.entry.json()).unwrap_or_default();
+            put("JWT", whole["JWT"].clone());
+        }
+        put("Meta", json!(source.legacy_meta));
+        put("Precedence", json!(source.precedence));
+        for (name, text) in [
+            ("CreatedAt", &source.legacy_create_time),
+            ("UpdatedAt", &source.legacy_update_time),
+        ] {
+            if !text.is_empty() {
+                put(name, json!(text));
+            }
+        }
+        put("CreateIndex", json!(self.entry.create_index));
+        put("ModifyIndex", json!(self.entry.modify_index));
+        Value::Object(shown)
+    }
+}
+
+impl Selectable for IntentionRow<'_> {
+    fn kind(selector: &[&str]) -> Option<filter::SelectorType> {
+        match selector {
+            [
+                "ID" | "Description" | "SourceNS" | "SourceName" | "SourcePeer" | "DestinationNS"
+                | "DestinationName" | "SourceType" | "Action",
+            ]
+            | ["Meta", _] => Some(filter::SelectorType::Text),
+            ["Meta"] => Some(filter::SelectorType::Map),
+            ["Precedence" | "CreateIndex" | "ModifyIndex"] => Some(filter::SelectorType::Number),
+            _ => None,
+        }
+    }
+
+    fn any(
+        &self,
+        selector: &[&str],
+        test: &mut dyn FnMut(filter::SelectedValue<'_>) -> bool,
+    ) -> bool {
+        use filter::SelectedValue as Is;
+        let source = self.source();
+        let number = |index: u64| Is::Number(i64::try_from(index).unwrap_or(i64::MAX));
+        match selector {
+            ["ID"] => test(Is::Text(&source.legacy_id)),
+            ["Description"] => test(Is::Text(&source.description)),
+            ["SourceNS" | "DestinationNS"] => test(Is::Text("default")),
+            ["SourceName"] => test(Is::Text(&source.name)),
+            ["SourcePeer"] => test(Is::Text(&source.peer)),
+            ["DestinationName"] => test(Is::Text(&self.entry.name)),
+            ["SourceType"] => test(Is::Text(&source.kind)),
+            ["Action"] => test(Is::Text(&source.action)),
+            ["Precedence"] => test(number(u64::from(source.precedence))),
+            ["CreateIndex"] => test(number(self.entry.create_index)),
+            ["ModifyIndex"] => test(number(self.entry.modify_index)),
+            ["Meta"] => test(Is::Map(&source.legacy_meta)),
+            ["Meta", key] => {
+                let value = source.legacy_meta.get(*key);
+                test(value.map_or(Is::Missing, |text| Is::Text(text)))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// All intentions in these entries, the highest precedence first.
+pub(super) fn rows<'a>(
+    entries: impl IntoIterator<Item = &'a Arc<ParsedConfigEntry>>,
+) -> Vec<IntentionRow<'a>> {
+    let mut rows: Vec<IntentionRow<'a>> = entries
+        .into_iter()
+        .flat_map(|entry| {
+            let sources = intentions(entry).map_or(0, |body| body.sources.len());
+            (0..sources).map(move |at| IntentionRow { entry, at })
+        })
+        .collect();
+    rows.sort_by_cached_key(IntentionRow::key);
+    rows
+}
+
+pub(super) fn write_rows<'r>(
+    json: &mut JsonWriter,
+    rows: impl IntoIterator<Item = &'r IntentionRow<'r>>,
+) {
+    json.list(rows, |json, row| json.value(&row.value()));
+}
+
+/// An intention is visible to callers that may read the intentions of one of its two services.
+pub(super) fn may_see_intention(call: &ApiCall, row: &IntentionRow<'_>) -> bool {
+    let names = [&row.entry.name, &row.source().name];
+    names.iter().any(|name| {
+        call.guard
+            .allows(AclResource::Intention, name.as_bytes(), AclAccess::Read)
+    })
+}
+
+/// Like [`may_see_intention`], for lists: counts the row as hidden if not.
+pub(super) fn may_list_intention(call: &ApiCall, row: &IntentionRow<'_>) -> bool {
+    let is_visible = may_see_intention(call, row);
+    if !is_visible {
+        call.guard.count_hidden();
+    }
+    is_visible
+}

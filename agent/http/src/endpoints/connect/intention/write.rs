@@ -1,0 +1,206 @@
+//! Creates, replaces and deletes intentions, by the names of their services or by id.
+
+use serde_json::{Value, json};
+use weft_catalog::ReadTrace;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::Kind;
+use weft_cluster::ReadConsistency;
+use weft_proto::clock::rfc3339;
+use weft_proto::ids;
+
+use super::body::{field, parse_legacy_intention, read_source};
+use super::change::{IntentionChange, write};
+use super::row::{IntentionRow, UUID_CHARS, rows};
+use super::service_name::service_name;
+use crate::endpoints::config::proxy_wait::{ConcernedProxies, ProxyWait};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+pub(crate) async fn put_exact(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let wait = ProxyWait::prepare(&call)?;
+    let (source, destination) = (
+        service_name(&call, "source")?,
+        service_name(&call, "destination")?,
+    );
+    let body = call.json().await?;
+    let mut wanted = read_source(&body)?;
+    for (given, name) in [("SourceName", &source), ("DestinationName", &destination)] {
+        let written = field(&body, given)
+            .and_then(Value::as_str)
+            .unwrap_or_default();
+        if !written.is_empty() && !written.eq_ignore_ascii_case(name) {
+            let text = format!("{given} must be the same as in the URL, or left out");
+            return Err(ApiError::bad_request("intention.exact", text));
+        }
+    }
+    wanted.insert("Name".to_owned(), json!(source));
+    write(&call, &destination, IntentionChange::Put(wanted)).await?;
+    let reply = ApiReply::json_bool(true);
+    wait.finish(&call, reply, concerned(&destination)).await
+}
+
+pub(crate) async fn delete_exact(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let wait = ProxyWait::prepare(&call)?;
+    let (source, destination) = (
+        service_name(&call, "source")?,
+        service_name(&call, "destination")?,
+    );
+    write(&call, &destination, IntentionChange::Remove { source }).await?;
+    let reply = ApiReply::json_bool(true);
+    wait.finish(&call, reply, concerned(&destination)).await
+}
+
+pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let wait = ProxyWait::prepare(&call)?;
+    let body = call.json().await.map_err(ApiError::into_internal)?;
+    let (mut wanted, destination) = parse_legacy_intention(&body)?;
+    let name = wanted["Name"].as_str().unwrap_or_default().to_owned();
+    // Before the search, whose error would show an intention that the caller may not read.
+    call.guard.require(
+        AclResource::Intention,
+        destination.as_bytes(),
+        AclAccess::Write,
+    )?;
+    if let Some(known) = find(&call, |row| same_pair(row, &name, &destination)).await? {
+        let text = format!(
+            "duplicate intention found: {} default/{} => default/{} (ID: {}, Precedence: {})",
+            known.action.to_uppercase(),
+            known.source,
+            known.destination,
+            known.id,
+            known.precedence
+        );
+        return Err(ApiError::internal("intention.duplicate", text));
+    }
+    let (id, now) = (ids::new_uuid(), rfc3339(call.api.deps.clock.wall()));
+    wanted.insert("LegacyID".to_owned(), json!(id));
+    wanted.insert("LegacyCreateTime".to_owned(), json!(now));
+    wanted.insert("LegacyUpdateTime".to_owned(), json!(now));
+    write(&call, &destination, IntentionChange::Put(wanted)).await?;
+    let reply = ApiReply::json_from(|json| json.object(|json| json.key("ID").string(&id)));
+    wait.finish(&call, reply, concerned(&destination)).await
+}
+
+pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let wait = ProxyWait::prepare(&call)?;
+    let id = call.path_name()?;
+    let body = call.json().await?;
+    let known = by_id(&call, &id).await?.ok_or_else(|| {
+        ApiError::internal(
+            "intention.unknown",
+            format!("Cannot modify non-existent intention: '{id}'"),
+        )
+    })?;
+    let mut body = body;
+    if let Some(members) = body.as_object_mut() {
+        for (name, value) in [
+            ("SourceName", &known.source),
+            ("DestinationName", &known.destination),
+        ] {
+            if !members.keys().any(|key| key.eq_ignore_ascii_case(name)) {
+                members.insert(name.to_owned(), json!(value));
+            }
+        }
+    }
+    let (mut wanted, destination) = parse_legacy_intention(&body)?;
+    if !destination.eq_ignore_ascii_case(&known.destination) {
+        let text = "Cannot modify DestinationName for an intention once it exists.";
+        return Err(ApiError::bad_request("intention.moved", text));
+    }
+    if !wanted["Name"]
+        .as_str()
+        .unwrap_or_default()
+        .eq_ignore_ascii_case(&known.source)
+    {
+        write(
+            &call,
+            &destination,
+            IntentionChange::Remove {
+                source: known.source.clone(),
+            },
+        )
+        .await?;
+    }
+    wanted.insert("LegacyID".to_owned(), json!(id));
+    wanted.insert("LegacyCreateTime".to_owned(), json!(known.created));
+    wanted.insert(
+        "LegacyUpdateTime".to_owned(),
+        json!(rfc3339(call.api.deps.clock.wall())),
+    );
+    write(&call, &destination, IntentionChange::Put(wanted)).await?;
+    let reply = ApiReply::json_from(|json| json.object(|json| json.key("ID").string(&id)));
+    wait.finish(&call, reply, concerned(&destination)).await
+}
+
+pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let wait = ProxyWait::prepare(&call)?;
+    let id = call.path_name()?;
+    let known = by_id(&call, &id).await?.ok_or_else(|| {
+        ApiError::internal(
+            "intention.unknown",
+            format!("Cannot delete non-existent intention: '{id}'"),
+        )
+    })?;
+    write(
+        &call,
+        &known.destination,
+        IntentionChange::Remove {
+            source: known.source,
+        },
+    )
+    .await?;
+    let reply = ApiReply::json_bool(true);
+    wait.finish(&call, reply, concerned(&known.destination))
+        .await
+}
+
+/// The proxies that an intention concerns.
+fn concerned(destination: &str) -> ConcernedProxies<'_> {
+    ConcernedProxies::of_entry(Kind::ServiceIntentions, destination)
+}
+
+/// An existing intention.
+struct ExistingIntention {
+    id: String,
+    source: String,
+    destination: String,
+    action: String,
+    precedence: u32,
+    created: String,
+}
+
+fn same_pair(row: &IntentionRow<'_>, source: &str, destination: &str) -> bool {
+    row.source().name.eq_ignore_ascii_case(source)
+        && row.source().peer.is_empty()
+        && row.entry.name.eq_ignore_ascii_case(destination)
+}
+
+async fn by_id(call: &ApiCall, id: &str) -> Result<Option<ExistingIntention>, ApiError> {
+    if id.len() != UUID_CHARS {
+        let text = "Intention lookup failed: failed intention lookup: index error: UUID must be 36 characters";
+        return Err(ApiError::internal("intention.id", text));
+    }
+    find(call, |row| row.source().legacy_id == id).await
+}
+
+async fn find(
+    call: &ApiCall,
+    is: impl Fn(&IntentionRow<'_>) -> bool,
+) -> Result<Option<ExistingIntention>, ApiError> {
+    call.barrier(ReadConsistency::Default).await?;
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let entries = state
+        .read(&trace)
+        .config_entries(Kind::ServiceIntentions)
+        .rows;
+    let found = rows(entries).into_iter().find(is);
+    Ok(found.map(|row| ExistingIntention {
+        id: row.source().legacy_id.clone(),
+        source: row.source().name.clone(),
+        destination: row.entry.name.clone(),
+        action: row.source().action.clone(),
+        precedence: row.source().precedence,
+        created: row.source().legacy_create_time.clone(),
+    }))
+}

@@ -1,0 +1,174 @@
+//! `/v1/agent/connect/proxies`: status of this node's proxies, and claims of other programs that run one of them.
+//!
+//! Owns: the parameters and the JSON. Never: starts or changes a proxy.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use serde_json::Value;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::mesh::CONNECT_PROXY;
+use weft_mesh::{ProxyProcess, ProxyStatus, UpstreamStatus};
+use weft_proto::clock::rfc3339;
+use weft_proto::ids::UnixMillis;
+use weft_proto::json::{JsonWriter, records};
+use weft_proto::locality::of_node;
+
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let deps = &call.api.deps;
+    deps.mesh.refresh_telemetry().await;
+    let status = deps.mesh.status();
+    let process = deps.mesh.process();
+    let now = i64::try_from(deps.clock.monotonic().as_millis()).unwrap_or(i64::MAX);
+    Ok(ApiReply::json_from(|json| {
+        json.list(&*status, |json, row| {
+            let turned_away = deps.mesh.refused_handshakes(&row.service);
+            let process = process.as_deref().filter(|_| row.run_by.is_empty());
+            proxy(json, row, (process, now), &turned_away);
+        });
+    }))
+}
+
+/// `GET /v1/agent/connect/proxies/config/:id`: the current and the previous configuration of a proxy.
+pub(crate) async fn config(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.required_name("Missing proxy ID")?;
+    let Some((now, before)) = call.api.deps.mesh.plan(&id) else {
+        let text = format!("this agent runs no proxy {id:?}");
+        return Err(ApiError::not_found("proxy.unknown", text));
+    };
+    let answer = serde_json::json!({"Config": now, "Before": before});
+    Ok(ApiReply::json(answer.to_string()))
+}
+
+/// Default duration of a claim.
+const HOLD_TTL: Duration = Duration::from_secs(15);
+
+/// `PUT /v1/agent/connect/proxies/hold/:id`: claims a proxy for another program, which must renew the claim in time.
+pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = claimable_proxy_id(&call)?;
+    let body = call.optional_json().await?;
+    let holder = match body["Holder"].as_str() {
+        None | Some("") => "another program",
+        Some(name) => name,
+    };
+    let ttl = match body["TTL"].as_str() {
+        None => HOLD_TTL,
+        Some(text) => weft_proto::duration::parse(text).map_err(|why| {
+            ApiError::bad_request("proxy.hold.ttl", format!("TTL {text:?}: {why}"))
+        })?,
+    };
+    let renews = body["Renew"] == Value::Bool(true);
+    let held = call
+        .api
+        .deps
+        .mesh
+        .claim_proxy(&id, holder, ttl, renews)
+        .await;
+    let ttl = held.map_err(|other| {
+        let text = format!("proxy {id:?} is claimed by {other}");
+        ApiError::new(StatusCode::CONFLICT, "proxy.held", text)
+    })?;
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("TTL").string(&weft_proto::duration::format(ttl));
+            let bind = call.api.deps.mesh.bind();
+            json.key("BindAddress")
+                .string(&bind.map(|ip| ip.to_string()).unwrap_or_default());
+            let node = call.api.deps.local.node();
+            records::locality(json, "Locality", of_node(&node).as_ref());
+        });
+    }))
+}
+
+/// `DELETE /v1/agent/connect/proxies/hold/:id`: releases a claim. This agent runs the proxy again.
+pub(crate) async fn release(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = claimable_proxy_id(&call)?;
+    let holder = call.query.get("holder");
+    let was_held = call.api.deps.mesh.release_proxy(&id, holder);
+    Ok(ApiReply::json_from(|json| json.boolean(was_held)))
+}
+
+/// Id of the proxy in the path. Requires write access to its service, as obtaining the service's private key does.
+fn claimable_proxy_id(call: &ApiCall) -> Result<String, ApiError> {
+    let id = call.required_name("Missing proxy ID")?;
+    let found = call.api.deps.local.service(&id);
+    let found = found.filter(|(local, _)| local.service.kind == CONNECT_PROXY);
+    let Some((proxy, _)) = found else {
+        let text = format!("no proxy {id:?} is registered with this agent");
+        return Err(ApiError::not_found("proxy.unknown", text));
+    };
+    let name = weft_catalog::mesh::destination(&proxy.service).unwrap_or_default();
+    call.guard
+        .require(AclResource::Service, name.as_bytes(), AclAccess::Write)?;
+    Ok(id)
+}
+
+fn proxy(
+    json: &mut JsonWriter,
+    row: &ProxyStatus,
+    (process, now): (Option<&ProxyProcess>, i64),
+    turned_away: &[(&'static str, u64)],
+) {
+    json.object(|json| {
+        json.key("ID").string(&row.id);
+        json.key("Service").string(&row.service);
+        json.key("CarriedBy").string(&row.run_by);
+        json.key("Listen").string(&row.listen);
+        if !row.gateway_addresses.is_empty() {
+            json.key("GatewayAddresses")
+                .list(&row.gateway_addresses, |json, at| json.string(at));
+        }
+        json.key("Index").number(row.index);
+        json.key("AppliedIndex")
+            .number(process.map_or(row.index, |process| process.index));
+        if let Some(process) = process {
+            let up = now.saturating_sub(process.began_millis).max(0) / 1_000;
+            json.key("Process").object(|json| {
+                json.key("PID").number(u64::from(process.pid));
+                json.key("Version").string(&process.version);
+                json.key("UptimeSeconds").number(up.unsigned_abs());
+            });
+        }
+        json.key("IntentionsKnown")
+            .boolean(row.intentions_index.is_some());
+        json.key("IntentionsIndex")
+            .number(row.intentions_index.unwrap_or_default());
+        json.key("LeafSerial").string(&row.leaf_serial);
+        let expires = u64::try_from(row.leaf_not_after).unwrap_or_default();
+        let expires = match expires {
+            0 => String::new(),
+            seconds => rfc3339(UnixMillis(seconds.saturating_mul(1_000))),
+        };
+        if !row.is_passthrough {
+            json.key("LeafExpires").string(&expires);
+        }
+        json.key("Upstreams").list(&row.upstreams, upstream);
+        json.key("TurnedAway")
+            .list(turned_away, |json, (reason, count)| {
+                json.object(|json| {
+                    json.key("Reason").string(reason);
+                    json.key("Count").number(*count);
+                });
+            });
+        json.key("Problems").list(&row.problems, |json, problem| {
+            json.object(|json| {
+                json.key("Reason").string(problem.reason);
+                json.key("Detail").string(&problem.detail);
+                json.key("Severity").string(problem.severity.as_str());
+            });
+        });
+    });
+}
+
+fn upstream(json: &mut JsonWriter, row: &UpstreamStatus) {
+    json.object(|json| {
+        json.key("Name").string(&row.name);
+        json.key("Bind").string(&row.bind);
+        json.key("Endpoints")
+            .list(&row.endpoints, |json, endpoint| json.string(endpoint));
+    });
+}

@@ -1,0 +1,115 @@
+//! `/v1/operator/join-token*`: tokens with which new nodes obtain their certificate. Not in Consul.
+//!
+//! Owns: their JSON. The text of a token is returned only once.
+//! Never: stores a secret; the state contains its hash.
+
+use std::time::Duration;
+
+use weft_catalog::JOIN_TOKEN_TTL_MILLIS_MAX;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_proto::clock::rfc3339;
+use weft_proto::duration;
+use weft_proto::ids::{self, UnixMillis};
+use weft_proto::json::{JsonObject, JsonWriter};
+use weft_proto::v1::join_token_command::Op;
+use weft_proto::v1::{self, stamped::Command};
+
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Default of `TTL`.
+const TTL_DEFAULT: Duration = Duration::from_hours(1);
+
+pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    call.guard
+        .require(AclResource::Operator, b"", AclAccess::Write)?;
+    let body = call.optional_json().await?;
+    let body = JsonObject::root(&body)?;
+    let node = body.text("Node")?;
+    if node.is_empty() {
+        return Err(ApiError::bad_request(
+            "join_token.node",
+            "Missing Node: a join token is valid for one node; set its name",
+        ));
+    }
+    // The new agent gets an ACL token with write access to its node.
+    call.guard
+        .require(AclResource::Node, node.as_bytes(), AclAccess::Write)?;
+    let ttl = body.duration("TTL")?.unwrap_or(TTL_DEFAULT);
+    let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    if !(1_000..=JOIN_TOKEN_TTL_MILLIS_MAX).contains(&ttl_millis) {
+        return Err(ApiError::bad_request(
+            "join_token.ttl",
+            format!("TTL {} is not between 1s and 168h", duration::format(ttl)),
+        ));
+    }
+    let deps = &call.api.deps;
+    let expires = deps.clock.wall().get().saturating_add(ttl_millis);
+    let ticket = deps.operator.join_ticket(&node, expires)?;
+    let id = ids::new_uuid();
+    let create = v1::JoinTokenCreate {
+        id: id.clone(),
+        secret_hash: ticket.secret_hash,
+        node: node.clone(),
+        ttl_millis,
+    };
+    call.write(Command::JoinToken(v1::JoinTokenCommand {
+        op: Some(Op::Create(create)),
+    }))
+    .await?;
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("ID").string(&id);
+            json.key("Node").string(&node);
+            json.key("Token").string(&ticket.text);
+            json.key("ExpiresAt").string(&rfc3339(UnixMillis(expires)));
+        });
+    }))
+}
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let now = call.api.deps.clock.wall().get();
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.join_tokens();
+        let rows = answer.rows;
+        let reply = ApiReply::json_from(|json| {
+            json.list(&rows, |json, token| row(json, token, now));
+        });
+        ReadResult::coarse(answer.index.get(), reply)
+    })
+    .await
+}
+
+fn row(json: &mut JsonWriter, token: &v1::JoinToken, now: u64) {
+    let status = match (token.used_millis, token.expires_millis) {
+        (0, expires) if expires <= now => "expired",
+        (0, _) => "open",
+        _ => "used",
+    };
+    json.object(|json| {
+        json.key("ID").string(&token.id);
+        json.key("Node").string(&token.node);
+        json.key("Status").string(status);
+        json.key("CreatedAt")
+            .string(&rfc3339(UnixMillis(token.created_millis)));
+        json.key("ExpiresAt")
+            .string(&rfc3339(UnixMillis(token.expires_millis)));
+        if token.used_millis != 0 {
+            json.key("UsedAt")
+                .string(&rfc3339(UnixMillis(token.used_millis)));
+        }
+        json.key("CreateIndex").number(token.create_index);
+        json.key("ModifyIndex").number(token.modify_index);
+    });
+}
+
+pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = call.required_name("Missing join token ID")?;
+    call.write(Command::JoinToken(v1::JoinTokenCommand {
+        op: Some(Op::Revoke(id)),
+    }))
+    .await?;
+    Ok(ApiReply::json_bool(true))
+}

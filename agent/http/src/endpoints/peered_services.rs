@@ -1,0 +1,99 @@
+//! `/v1/exported-services` and `/v1/imported-services`: what peered clusters share.
+//!
+//! Owns: the lists over all peers.
+//! Never: decides what is exported; `weft_catalog::peering` does.
+//! Source: Consul HTTP API, "Exported Services".
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::peering::exported_services;
+use weft_catalog::{CatalogState, ReadTrace};
+
+use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Name of the only entry of the kind `exported-services`.
+const ENTRY: &str = "default";
+
+/// `GET /v1/exported-services`: the services with the peers that may use them. `*` stands for all, so the index also
+/// changes with services that are not exported.
+pub(crate) async fn exported(call: ApiCall) -> Result<ApiReply, ApiError> {
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let (entry_index, peers) = peers_of_exports(pass);
+        let index = entry_index.max(pass.reader.services().index.get());
+        let mut consumers: BTreeMap<Arc<str>, Vec<&str>> = BTreeMap::new();
+        for peer in &peers {
+            for service in exported_services(pass.state, peer) {
+                consumers.entry(service).or_default().push(peer);
+            }
+        }
+        let reply = ApiReply::json_from(|json| {
+            json.list(&consumers, |json, (service, peers)| {
+                json.object(|json| {
+                    json.key("Service").string(service);
+                    json.key("Consumers")
+                        .object(|json| json.key("Peers").strings(peers));
+                });
+            });
+        });
+        ReadResult::coarse(index, reply)
+    })
+    .await
+}
+
+/// The index of the config entry, and the peers that it names.
+fn peers_of_exports(pass: &ReadPass<'_>) -> (u64, BTreeSet<String>) {
+    let answer = pass.reader.config_entry(Kind::ExportedServices, ENTRY);
+    let exports = match answer.rows.map(|entry| &entry.body) {
+        Some(ConfigEntryBody::ExportedServices(exports)) => exports.services.as_slice(),
+        _ => &[],
+    };
+    let consumers = exports.iter().flat_map(|service| &service.consumers);
+    let peers = consumers.map(|consumer| consumer.peer.to_ascii_lowercase());
+    (answer.index.get(), peers.collect())
+}
+
+/// The services that are imported from a peer, and their index. Each has a `service-defaults` entry, even if it has no
+/// instance.
+pub(crate) fn imported_services(
+    state: &CatalogState,
+    peer: &str,
+    trace: &ReadTrace,
+) -> (u64, Vec<String>) {
+    let imports = state.imported(peer);
+    let entries = imports.read(trace).config_entries(Kind::ServiceDefaults);
+    let names = entries.rows.iter().map(|entry| entry.name.clone());
+    (entries.index.get(), names.collect())
+}
+
+/// `GET /v1/imported-services`: the services of all peers.
+pub(crate) async fn imported(call: ApiCall) -> Result<ApiReply, ApiError> {
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let peerings = pass.reader.peerings();
+        let mut index = peerings.index.get();
+        let mut rows = BTreeSet::new();
+        for peering in &peerings.rows {
+            let (changed, services) = imported_services(pass.state, &peering.name, pass.trace);
+            index = index.max(changed);
+            let services = services.into_iter();
+            rows.extend(services.map(|service| (service, peering.name.as_str())));
+        }
+        if !pass.wants(index) {
+            return ReadResult::unchanged(index);
+        }
+        let reply = ApiReply::json_from(|json| {
+            json.list(&rows, |json, (service, peer)| {
+                json.object(|json| {
+                    json.key("Service").string(service);
+                    json.key("SourcePeer").string(peer);
+                });
+            });
+        });
+        ReadResult::exact(index, reply)
+    })
+    .await
+}

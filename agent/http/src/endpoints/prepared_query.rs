@@ -1,0 +1,590 @@
+//! `/v1/query`.
+//!
+//! Owns: prepared queries over HTTP: their JSON, their execution, and the permissions they need. A query with a token is
+//! executed with its permissions.
+//! Never: validates a query or selects instances; the catalog does.
+//! Source: Consul HTTP API, "Prepared queries".
+
+mod failover;
+
+use std::sync::Arc;
+
+use http::HeaderValue;
+use rand::seq::SliceRandom;
+use weft_catalog::acl::{AclAccess, AclResource, Authorizer};
+use weft_catalog::prepared_query::{self, QUERY_RENAMED_REASON, REDACTED, render, select};
+use weft_catalog::{CatalogState, InstanceHealth, ReadTrace, StateReader};
+use weft_cluster::ReadConsistency;
+use weft_cluster::distance::nearest_first;
+use weft_proto::json::{JsonObject, JsonWriter, records};
+use weft_proto::v1::{self, PreparedQuery, PreparedQueryVerb as Verb, stamped::Command};
+use weft_proto::{duration, ids};
+
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::{ApiCall, parse_bool};
+use crate::request::error::{ApiError, WEFT_REASON};
+use crate::request::reply::ApiReply;
+
+/// Length of a UUID as text.
+const ID_BYTES: usize = 36;
+/// Maximum number of retries of a change during which the query was renamed.
+const RENAMES_MAX: usize = 4;
+/// Maximum number of times that the token of a query may change while it is executed.
+const TOKEN_CHANGES_MAX: usize = 3;
+
+pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let body = call.json().await?;
+    let mut query = parse(&JsonObject::root(&body)?)?;
+    if !query.id.is_empty() {
+        let text = "ID must be empty when creating a new prepared query";
+        return Err(ApiError::internal("query.id.given", text));
+    }
+    query.id = ids::new_uuid();
+    let id = query.id.clone();
+    may_write(&call, &query)?;
+    valid(&query)?;
+    write(&call, Verb::Create, query, None).await?;
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| json.key("ID").string(&id))
+    }))
+}
+
+pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = id(&call)?;
+    let body = call.json().await?;
+    let query = PreparedQuery {
+        id,
+        ..parse(&JsonObject::root(&body)?)?
+    };
+    may_write(&call, &query)?;
+    valid(&query)?;
+    change(&call, Verb::Update, query).await
+}
+
+pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let query = PreparedQuery {
+        id: id(&call)?,
+        ..PreparedQuery::default()
+    };
+    change(&call, Verb::Delete, query).await
+}
+
+/// Whether permissions on queries apply. Queries without a name belong to a session and are found only by their id, which
+/// is enough to use them, as in Consul.
+fn has_permissions(query: &PreparedQuery) -> bool {
+    !query.name.is_empty() || prepared_query::is_template(query)
+}
+
+fn may_write(call: &ApiCall, query: &PreparedQuery) -> Result<(), ApiError> {
+    if !has_permissions(query) {
+        return Ok(());
+    }
+    call.guard
+        .require(AclResource::Query, query.name.as_bytes(), AclAccess::Write)
+}
+
+/// Changes an existing query if the caller may write it. The permission depends on the query's name, so the name that
+/// was checked is sent along: if the query was renamed meanwhile, the write fails and the check is repeated.
+async fn change(call: &ApiCall, verb: Verb, query: PreparedQuery) -> Result<ApiReply, ApiError> {
+    let mut tries = RENAMES_MAX;
+    loop {
+        call.barrier(ReadConsistency::Default).await?;
+        let judged = current(call, &query.id);
+        if let Some(judged) = &judged {
+            may_write(call, judged)?;
+        }
+        let judged = judged.map(|judged| judged.name.clone()).unwrap_or_default();
+        let written = write(call, verb, query.clone(), Some(judged)).await;
+        match written {
+            Err(failure) if failure.reason == QUERY_RENAMED_REASON && tries > 0 => tries -= 1,
+            written => return written.map(|()| ApiReply::empty()),
+        }
+    }
+}
+
+/// The query as it is stored. The change of one that does not exist needs no permission, because it fails.
+fn current(call: &ApiCall, id: &str) -> Option<Arc<PreparedQuery>> {
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
+    state.read(&trace).prepared_query(id).rows.cloned()
+}
+
+fn valid(query: &PreparedQuery) -> Result<(), ApiError> {
+    prepared_query::check(query).map_err(|error| ApiError::internal(error.reason, error.text))?;
+    if !query.session.is_empty() && query.session.len() != ID_BYTES {
+        let text = "invalid session: index error: UUID must be 36 characters";
+        return Err(ApiError::internal("query.session", text));
+    }
+    Ok(())
+}
+
+async fn write(
+    call: &ApiCall,
+    verb: Verb,
+    query: PreparedQuery,
+    judged_name: Option<String>,
+) -> Result<(), ApiError> {
+    let command = Command::PreparedQuery(v1::PreparedQueryCommand {
+        verb: verb.into(),
+        query: Some(query),
+        judged_name,
+    });
+    call.write(command).await.map(drop)
+}
+
+fn id(call: &ApiCall) -> Result<String, ApiError> {
+    let id = call.path_name()?;
+    if id.len() == ID_BYTES {
+        return Ok(id);
+    }
+    let text = "failed prepared query lookup: index error: UUID must be 36 characters";
+    Err(ApiError::internal("query.id", text))
+}
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let secrets = may_see_tokens(&call);
+        let answer = pass.reader.prepared_queries();
+        let shown = answer.rows.into_iter();
+        let shown = shown.filter(|query| secrets || may_list(&call, query));
+        let mut json = JsonWriter::default();
+        json.list(shown, |json, query| write_query(json, query, secrets));
+        ReadResult::exact(answer.index.get(), ApiReply::json(json.into_bytes()))
+    })
+    .await
+}
+
+/// `GET /v1/query/<id>`, `/v1/query/<id or name>/execute` and `/v1/query/<id or name>/explain`.
+pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let tail = call.path_name()?;
+    match tail.rsplit_once('/') {
+        Some((name, "execute")) => execute(&call, name).await,
+        Some((name, "explain")) => explain(&call, name).await,
+        _ => one(&call).await,
+    }
+}
+
+async fn one(call: &ApiCall) -> Result<ApiReply, ApiError> {
+    let id = id(call)?;
+    read_query(call, |reader, _| {
+        let query = reader.prepared_query(&id).rows?;
+        if let Err(denied) = may_show(call, query) {
+            return Some(Err(denied));
+        }
+        let mut json = JsonWriter::default();
+        json.array(|json| write_query(json, query, may_see_tokens(call)));
+        Some(Ok(ApiReply::json(json.into_bytes())))
+    })
+    .await
+}
+
+async fn explain(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
+    read_query(call, |reader, _| {
+        let query = reader.find_prepared_query(name)?;
+        if let Err(denied) = may_show(call, query) {
+            return Some(Err(denied));
+        }
+        Some(rendered(call, query, name).map(|query| {
+            ApiReply::json_from(|json| {
+                let secrets = may_see_tokens(call);
+                json.object(|json| write_query(json.key("Query"), &query, secrets))
+            })
+        }))
+    })
+    .await
+}
+
+async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
+    let limit = limit(call)?;
+    let mesh = mesh_only(call)?;
+    let mut own = QueryToken::default();
+    for _ in 0..=TOKEN_CHANGES_MAX {
+        let missing = parking_lot::Mutex::new(None);
+        let without_instances = parking_lot::Mutex::new(None);
+        let reply = read_query(call, |reader, state| {
+            let query = reader.find_prepared_query(name)?;
+            if call.guard.is_enforced() && query.token != own.secret {
+                *missing.lock() = Some(query.token.clone());
+                return Some(Ok(ApiReply::empty()));
+            }
+            Some(rendered(call, query, name).map(|mut query| {
+                query.connect |= mesh;
+                let mut rows = select(reader, &query);
+                rows.retain(|row| own.may_see(call, row));
+                order(call, &query, state, &mut rows);
+                rows.truncate(limit);
+                let here = (call.api.deps.info.datacenter.as_str(), 0);
+                let reply = executed(&query, &rows, here);
+                if rows.is_empty() && query.failover.is_some() {
+                    *without_instances.lock() = Some(query);
+                }
+                reply
+            }))
+        });
+        let reply = reply.await?;
+        match missing.into_inner() {
+            None => {
+                return Ok(match without_instances.into_inner() {
+                    None => reply,
+                    Some(query) => failover::fail_over(call, &query, &own, limit, reply).await,
+                });
+            }
+            Some(secret) => own = QueryToken::resolve(call, secret).await?,
+        }
+    }
+    let text = "the token of this query keeps changing: try again";
+    Err(ApiError::internal("query.token.changed", text))
+}
+
+/// The token of a query, with whose permissions it is executed instead of the caller's.
+#[derive(Default)]
+struct QueryToken {
+    /// Empty: the query has none.
+    secret: String,
+    authorizer: Option<Arc<dyn Authorizer>>,
+}
+
+impl QueryToken {
+    async fn resolve(call: &ApiCall, secret: String) -> Result<Self, ApiError> {
+        let authorizer = match secret.as_str() {
+            "" => None,
+            secret => Some(call.api.resolve_token(secret, false).await?),
+        };
+        Ok(Self { secret, authorizer })
+    }
+
+    fn may_see(&self, call: &ApiCall, row: &InstanceHealth<'_>) -> bool {
+        let (service, node) = (row.service.name.as_bytes(), row.node.name.as_bytes());
+        let Some(authorizer) = &self.authorizer else {
+            return call.guard.may_read(AclResource::Service, service)
+                && call.guard.may_read(AclResource::Node, node);
+        };
+        let reads = |resource, name| authorizer.allows(resource, name, AclAccess::Read).allowed;
+        let is_visible = reads(AclResource::Service, service) && reads(AclResource::Node, node);
+        if !is_visible {
+            call.guard.count_hidden();
+        }
+        is_visible
+    }
+}
+
+/// Evaluates `look`, which returns a reply, a failure, or `None` if there is no such query.
+async fn read_query(
+    call: &ApiCall,
+    look: impl for<'a> Fn(&StateReader<'a>, &CatalogState) -> Option<Result<ApiReply, ApiError>>
+    + Send
+    + Sync,
+) -> Result<ApiReply, ApiError> {
+    // The closure of `read` cannot fail, so a failure is returned through this variable.
+    let failure = parking_lot::Mutex::new(None);
+    let reply = read(call, ReadFeatures::PLAIN, |pass| {
+        let unknown = || Err(ApiError::not_found("query.unknown", "Query not found"));
+        let reply = look(&pass.reader, pass.state).unwrap_or_else(unknown);
+        let reply = reply.unwrap_or_else(|error| {
+            *failure.lock() = Some(error);
+            ApiReply::empty()
+        });
+        ReadResult::exact(pass.state.index().get(), reply)
+    })
+    .await?;
+    failure.into_inner().map_or(Ok(reply), Err)
+}
+
+fn rendered(call: &ApiCall, query: &PreparedQuery, name: &str) -> Result<PreparedQuery, ApiError> {
+    render(query, name, &call.api.expressions)
+        .map_err(|error| ApiError::internal(error.reason, error.text))
+}
+
+/// Parses `connect`, which restricts the result to instances of the mesh. It may stand without a value.
+fn mesh_only(call: &ApiCall) -> Result<bool, ApiError> {
+    match call.query.get("connect") {
+        None => Ok(false),
+        Some("") => Ok(true),
+        Some(text) => parse_bool(text).ok_or_else(|| {
+            let text = format!(
+                "Error parsing 'connect' value: strconv.ParseBool: parsing {text:?}: invalid syntax"
+            );
+            ApiError::internal("query.connect", text)
+        }),
+    }
+}
+
+fn limit(call: &ApiCall) -> Result<usize, ApiError> {
+    let Some(text) = call.query.get("limit").filter(|text| !text.is_empty()) else {
+        return Ok(usize::MAX);
+    };
+    match text.parse::<i64>() {
+        // Zero and negative numbers mean no limit, as in Consul.
+        Ok(limit) => Ok(usize::try_from(limit)
+            .ok()
+            .filter(|limit| *limit > 0)
+            .unwrap_or(usize::MAX)),
+        Err(_) => {
+            let text = format!("Bad limit: strconv.Atoi: parsing {text:?}: invalid syntax");
+            Err(ApiError::internal("query.limit", text))
+        }
+    }
+}
+
+/// Sorts the instances by distance if that is requested, and shuffles them otherwise.
+fn order(
+    call: &ApiCall,
+    query: &PreparedQuery,
+    state: &CatalogState,
+    rows: &mut [InstanceHealth<'_>],
+) {
+    let requested = call.query.get("near").filter(|near| !near.is_empty());
+    let near = requested.unwrap_or(&query.near);
+    let here = call.agent_node();
+    let rng = &mut *call.api.rng.lock();
+    if !nearest_first(rows, near, here, call.source(), state, rng) {
+        rows.shuffle(rng);
+    }
+}
+
+/// `datacenter` and `failovers`: where the instances are, and how many other datacenters were tried.
+fn executed(
+    query: &PreparedQuery,
+    rows: &[InstanceHealth<'_>],
+    (datacenter, failovers): (&str, u64),
+) -> ApiReply {
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Service").string(&query.service);
+            json.key("Nodes").list(rows, |json, row| {
+                json.object(|json| {
+                    records::node(json.key("Node"), row.node);
+                    records::service(json.key("Service"), row.service);
+                    json.key("Checks")
+                        .list(&row.checks, |json, check| records::check(json, check));
+                });
+            });
+            json.key("DNS")
+                .object(|json| json.key("TTL").string(&query.dns_ttl));
+            json.key("Datacenter").string(datacenter);
+            json.key("Failovers").number(failovers);
+            json.key("PeerName").string("");
+        });
+    });
+    match empty_result_reason(query).filter(|_| rows.is_empty()) {
+        Some(reason) => reply.with(WEFT_REASON, HeaderValue::from_static(reason)),
+        None => reply,
+    }
+}
+
+/// Reason id if also the datacenters or peers to which the query fails over have no instance.
+fn empty_result_reason(query: &PreparedQuery) -> Option<&'static str> {
+    let failover = query.failover.as_ref()?;
+    let elsewhere =
+        failover.nearest_n > 0 || !failover.datacenters.is_empty() || !failover.targets.is_empty();
+    elsewhere.then_some("query.one_datacenter")
+}
+
+/// Whether a list shows the query. Those without a name are shown only to callers that may write ACLs.
+fn may_list(call: &ApiCall, query: &PreparedQuery) -> bool {
+    has_permissions(query)
+        && call
+            .guard
+            .may_read(AclResource::Query, query.name.as_bytes())
+}
+
+/// Requires the permission to read a query.
+fn may_show(call: &ApiCall, query: &PreparedQuery) -> Result<(), ApiError> {
+    if !has_permissions(query) || may_see_tokens(call) {
+        return Ok(());
+    }
+    call.guard
+        .require(AclResource::Query, query.name.as_bytes(), AclAccess::Read)
+}
+
+/// Whether the caller may see the tokens of queries, and queries without a name.
+fn may_see_tokens(call: &ApiCall) -> bool {
+    call.guard.allows(AclResource::Acl, b"", AclAccess::Write)
+}
+
+fn write_query(json: &mut JsonWriter, query: &PreparedQuery, secrets: bool) {
+    let template = query.template.clone().unwrap_or_default();
+    json.object(|json| {
+        json.key("ID").string(&query.id);
+        json.key("Name").string(&query.name);
+        json.key("Session").string(&query.session);
+        let hidden = !secrets && !query.token.is_empty();
+        json.key("Token")
+            .string(if hidden { REDACTED } else { &query.token });
+        json.key("Template").object(|json| {
+            json.key("Type").string(&template.r#type);
+            json.key("Regexp").string(&template.regexp);
+            json.key("RemoveEmptyTags")
+                .boolean(template.remove_empty_tags);
+        });
+        json.key("Service")
+            .object(|json| write_service(json, query));
+        json.key("DNS")
+            .object(|json| json.key("TTL").string(&query.dns_ttl));
+        json.key("CreateIndex").number(query.create_index);
+        json.key("ModifyIndex").number(query.modify_index);
+    });
+}
+
+fn write_service(json: &mut JsonWriter, query: &PreparedQuery) {
+    let failover = query.failover.clone().unwrap_or_default();
+    json.key("Service").string(&query.service);
+    json.key("Failover").object(|json| {
+        json.key("NearestN").number(failover.nearest_n);
+        texts(json.key("Datacenters"), &failover.datacenters);
+        if !failover.targets.is_empty() {
+            json.key("Targets").list(&failover.targets, |json, target| {
+                json.object(|json| {
+                    json.key("Peer").string(&target.peer);
+                    json.key("Datacenter").string(&target.datacenter);
+                });
+            });
+        }
+    });
+    json.key("OnlyPassing").boolean(query.only_passing);
+    texts(json.key("IgnoreCheckIDs"), &query.ignore_check_ids);
+    json.key("Near").string(&query.near);
+    texts(json.key("Tags"), &query.tags);
+    for (key, map) in [
+        ("NodeMeta", &query.node_meta),
+        ("ServiceMeta", &query.service_meta),
+    ] {
+        match map.is_empty() {
+            true => json.key(key).null(),
+            false => json.key(key).string_map(map),
+        }
+    }
+    json.key("Connect").boolean(query.connect);
+}
+
+/// Writes an empty list as `null`, like Go does with a nil slice.
+fn texts(json: &mut JsonWriter, texts: &[String]) {
+    match texts.is_empty() {
+        true => json.null(),
+        false => json.strings(texts),
+    }
+}
+
+fn parse(body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
+    refuse_unknown_fields(
+        body,
+        &[
+            "ID",
+            "Name",
+            "Session",
+            "Token",
+            "Template",
+            "Service",
+            "DNS",
+            "CreateIndex",
+            "ModifyIndex",
+        ],
+    )?;
+    let nothing = serde_json::Value::Null;
+    let inside = |name: &str| match body.object(name)? {
+        Some(object) => Ok(object),
+        None => JsonObject::at(&nothing, name.to_owned()),
+    };
+    let (service, template, dns) = (inside("Service")?, inside("Template")?, inside("DNS")?);
+    refuse_unknown_fields(&template, &["Type", "Regexp", "RemoveEmptyTags"])?;
+    refuse_unknown_fields(&dns, &["TTL"])?;
+    refuse_unknown_fields(
+        &service,
+        &[
+            "Service",
+            "SamenessGroup",
+            "Failover",
+            "OnlyPassing",
+            "IgnoreCheckIDs",
+            "Near",
+            "Tags",
+            "NodeMeta",
+            "ServiceMeta",
+            "Connect",
+            "Peer",
+            "Namespace",
+            "Partition",
+        ],
+    )?;
+    let template = v1::QueryTemplate {
+        r#type: template.text("Type")?,
+        regexp: template.text("Regexp")?,
+        remove_empty_tags: template.flag("RemoveEmptyTags")?,
+    };
+    Ok(PreparedQuery {
+        id: body.text("ID")?,
+        name: body.text("Name")?,
+        session: body.text("Session")?,
+        token: body.text("Token")?,
+        template: (template != v1::QueryTemplate::default()).then_some(template),
+        service: service.text("Service")?,
+        failover: service
+            .object("Failover")?
+            .map(|at| failover(&at))
+            .transpose()?,
+        only_passing: service.flag("OnlyPassing")?,
+        ignore_check_ids: service.texts("IgnoreCheckIDs")?,
+        near: service.text("Near")?,
+        tags: service.texts("Tags")?,
+        node_meta: service.text_map("NodeMeta")?,
+        service_meta: service.text_map("ServiceMeta")?,
+        connect: service.flag("Connect")?,
+        dns_ttl: ttl(&dns.text("TTL")?)?,
+        create_index: 0,
+        modify_index: 0,
+    })
+}
+
+fn failover(object: &JsonObject<'_>) -> Result<v1::QueryFailover, ApiError> {
+    refuse_unknown_fields(object, &["NearestN", "Datacenters", "Targets"])?;
+    let nearest = object.signed("NearestN")?;
+    let nearest_n = u64::try_from(nearest).map_err(|_| {
+        let text = format!("Invalid prepared query: Bad NearestN '{nearest}', must be >= 0");
+        ApiError::internal("query.failover", text)
+    })?;
+    let target = |target: &JsonObject<'_>| {
+        Ok::<_, ApiError>(v1::QueryTarget {
+            peer: target.text("Peer")?,
+            datacenter: target.text("Datacenter")?,
+        })
+    };
+    Ok(v1::QueryFailover {
+        nearest_n,
+        datacenters: object.texts("Datacenters")?,
+        targets: object
+            .objects("Targets")?
+            .iter()
+            .map(target)
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+fn ttl(text: &str) -> Result<String, ApiError> {
+    let refuse = |why: String| {
+        let text = format!("Invalid prepared query: {why}");
+        Err(ApiError::internal("query.dns_ttl", text))
+    };
+    match duration::parse_nanos(text) {
+        _ if text.is_empty() => Ok(String::new()),
+        Ok(0..) => Ok(text.to_owned()),
+        Ok(negative) => refuse(format!("DNS TTL '{negative}', must be >=0")),
+        Err(_) => refuse(format!(
+            "Bad DNS TTL '{text}': time: invalid duration {text:?}"
+        )),
+    }
+}
+
+/// Refuses unknown fields: a misspelled one must not be ignored silently.
+fn refuse_unknown_fields(object: &JsonObject<'_>, names: &[&str]) -> Result<(), ApiError> {
+    let unknown = object
+        .map()
+        .keys()
+        .find(|key| !names.iter().any(|name| name.eq_ignore_ascii_case(key)));
+    match unknown {
+        None => Ok(()),
+        Some(key) => {
+            let text = format!("Request decode failed: json: unknown field {key:?}");
+            Err(ApiError::bad_request("http.body.decode", text))
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Executes a prepared query in other datacenters if it finds no instance here.
+//!
+//! Owns: trying one datacenter after the other.
+//! Never: chooses their order; [`failover_datacenters`] does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::seq::SliceRandom as _;
+use weft_catalog::prepared_query::select;
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_client::datacenters::RemoteDatacenters;
+use weft_cluster::query_failover::{failover_datacenters, instances_topic};
+use weft_proto::v1::PreparedQuery;
+
+use super::{QueryToken, executed};
+use crate::request::call::ApiCall;
+use crate::request::error::WEFT_REASON;
+use crate::request::reply::ApiReply;
+
+/// Time for another datacenter to confirm that its instances are current.
+const CONFIRMATION: Duration = Duration::from_secs(3);
+
+/// Executes a rendered query in the datacenters to which it fails over, until one has an instance. `local`: the reply
+/// without instances of this datacenter, which remains if there is no other one.
+pub(super) async fn fail_over(
+    call: &ApiCall,
+    query: &PreparedQuery,
+    token: &QueryToken,
+    limit: usize,
+    local: ApiReply,
+) -> ApiReply {
+    let Some(datacenters) = &call.api.deps.datacenters else {
+        return local;
+    };
+    let mut last = None;
+    let order = failover_datacenters(query, &datacenters.names());
+    for (name, tried) in order.iter().zip(1..) {
+        let state = instances_in(datacenters, name, query).await;
+        let state = state.unwrap_or_default();
+        let origin = (name.as_str(), tried);
+        let (reply, is_empty) = execute_there(call, query, token, limit, &state, origin);
+        last = Some(reply);
+        if !is_empty {
+            break;
+        }
+    }
+    let Some(mut reply) = last else { return local };
+    // Index and freshness are those of this datacenter, as in Consul.
+    let mut headers = local.headers;
+    headers.remove(WEFT_REASON);
+    headers.extend(std::mem::take(&mut reply.headers));
+    ApiReply { headers, ..reply }
+}
+
+/// The instances of a datacenter; `None` if it cannot be reached.
+async fn instances_in(
+    datacenters: &RemoteDatacenters,
+    name: &str,
+    query: &PreparedQuery,
+) -> Option<Arc<CatalogState>> {
+    let (views, topic) = (datacenters.views(name)?, instances_topic(query));
+    let known = views.wait(&topic, views.first_wait()).await;
+    let current = match known {
+        Ok(_) => views.sync(CONFIRMATION).await,
+        Err(unknown) => Err(unknown.to_string()),
+    };
+    if let Err(error) = current {
+        tracing::warn!(reason = "dc.unreachable", http.dc = name, %error, "a prepared query cannot be executed in another datacenter");
+        return None;
+    }
+    views.look(&topic).map(|seen| seen.state)
+}
+
+/// Returns the reply, and whether it has no instances.
+fn execute_there(
+    call: &ApiCall,
+    query: &PreparedQuery,
+    token: &QueryToken,
+    limit: usize,
+    state: &CatalogState,
+    origin: (&str, u64),
+) -> (ApiReply, bool) {
+    let trace = ReadTrace::off();
+    let mut rows = select(&state.read(&trace), query);
+    rows.retain(|row| token.may_see(call, row));
+    rows.shuffle(&mut *call.api.rng.lock());
+    rows.truncate(limit);
+    (executed(query, &rows, origin), rows.is_empty())
+}

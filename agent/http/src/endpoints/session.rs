@@ -1,0 +1,187 @@
+//! `/v1/session/*`.
+//!
+//! Owns: the session endpoints, and the checks that depend on the configuration (range of the TTL).
+//! Never: keeps a timer; the leader does.
+//! Source: Consul HTTP API, "Sessions".
+
+use std::time::Duration;
+
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_proto::json::{DecodeError, JsonObject, JsonWriter, input, records};
+use weft_proto::v1::{self, stamped::Command};
+use weft_proto::{duration, ids};
+
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Maximum TTL, as in Consul.
+const TTL_MAX: Duration = Duration::from_secs(86_400);
+
+pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let body = call.optional_json().await?;
+    let session = input::session(
+        &JsonObject::root(&body)?,
+        ids::new_uuid(),
+        call.agent_node(),
+    );
+    let session = session.map_err(decode_failed)?;
+    call.guard.require(
+        AclResource::Session,
+        session.node.as_bytes(),
+        AclAccess::Write,
+    )?;
+    check_ttl(&session, call.api.config.session_ttl_min)?;
+    if !matches!(session.behavior.as_str(), "release" | "delete") {
+        let text = format!("Invalid Behavior setting '{}'", session.behavior);
+        return Err(ApiError::internal("session.behavior", text));
+    }
+    let id = session.id.clone();
+    let outcome = call
+        .write(Command::SessionCreate(v1::SessionCreate {
+            session: Some(session),
+        }))
+        .await?;
+    let id = match outcome.result {
+        Some(v1::outcome::Result::Session(made)) => made.id,
+        _ => id,
+    };
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| json.key("ID").string(&id))
+    }))
+}
+
+/// Consul parses the TTL after the rest of the body, and returns 500 if it is no duration.
+fn decode_failed(error: DecodeError) -> ApiError {
+    let is_ttl = matches!(&error, DecodeError::Value { field, .. } if field == "TTL");
+    let failure = ApiError::from(error);
+    if is_ttl {
+        failure.into_internal()
+    } else {
+        failure
+    }
+}
+
+/// Checks the range of the TTL. Consul returns 500 here, and its clients match the text.
+fn check_ttl(session: &v1::Session, min: Duration) -> Result<(), ApiError> {
+    // Parse the text again instead of using the milliseconds: a TTL of nanoseconds must not be rounded down to none.
+    let ttl = duration::parse(&session.ttl).unwrap_or_default();
+    if ttl.is_zero() || (min..=TTL_MAX).contains(&ttl) {
+        return Ok(());
+    }
+    let text = format!(
+        "Invalid Session TTL '{}', must be between [{}={}]",
+        ttl.as_nanos(),
+        duration::format(min),
+        duration::format(TTL_MAX)
+    );
+    Err(ApiError::internal("session.ttl", text))
+}
+
+fn id(call: &ApiCall) -> Result<String, ApiError> {
+    call.required_name("Missing session")
+}
+
+/// Requires write access to the node of the session, and returns whether the session exists. An unknown one needs no
+/// permission: clients must learn that it has ended.
+async fn require_on_node(call: &ApiCall, id: &str) -> Result<bool, ApiError> {
+    let node_in = |state: &CatalogState| {
+        let trace = ReadTrace::off();
+        let session = state.read(&trace).session(id).rows;
+        session.map(|session| session.node.clone())
+    };
+    let mut node = node_in(&call.api.deps.backend.state());
+    if node.is_none() {
+        // This server may not have applied the creation of the session yet.
+        let state = call.state_for_permissions().await?;
+        node = node_in(&state);
+    }
+    let Some(node) = node else {
+        return Ok(false);
+    };
+    call.guard
+        .require(AclResource::Session, node.as_bytes(), AclAccess::Write)?;
+    Ok(true)
+}
+
+pub(crate) async fn destroy(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = id(&call)?;
+    let exists = require_on_node(&call, &id).await?;
+    if !exists && call.guard.is_enforced() {
+        // Consul returns this only while ACLs are enabled.
+        let text = format!("Unknown session {id:?}");
+        return Err(ApiError::internal("session.unknown", text));
+    }
+    call.write(Command::SessionDestroy(v1::SessionDestroy { id }))
+        .await?;
+    Ok(ApiReply::json_bool(true))
+}
+
+pub(crate) async fn renew(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = id(&call)?;
+    require_on_node(&call, &id).await?;
+    let outcome = call
+        .write(Command::SessionRenew(v1::SessionRenew { id: id.clone() }))
+        .await?;
+    match outcome.result {
+        Some(v1::outcome::Result::Session(session)) => Ok(ApiReply::json_from(|json| {
+            json.array(|json| records::session(json, &session))
+        })),
+        _ => Err(ApiError::not_found(
+            "session.unknown",
+            format!("Session id {id:?} not found"),
+        )),
+    }
+}
+
+pub(crate) async fn info(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let id = id(&call)?;
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.session(&id);
+        let index = answer.index.get();
+        let present = answer.rows.is_some();
+        let reply = sessions(&call, answer.rows);
+        if present {
+            ReadResult::exact(index, reply)
+        } else {
+            ReadResult::coarse(index, reply)
+        }
+    })
+    .await
+}
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.sessions();
+        let index = answer.index.get();
+        if !pass.wants(index) {
+            return ReadResult::unchanged(index);
+        }
+        ReadResult::exact(index, sessions(&call, answer.rows))
+    })
+    .await
+}
+
+pub(crate) async fn of_node(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let node = call.required_name("Missing node name")?;
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.sessions_of_node(&node);
+        ReadResult::coarse(answer.index.get(), sessions(&call, answer.rows))
+    })
+    .await
+}
+
+fn sessions<'a>(
+    call: &ApiCall,
+    rows: impl IntoIterator<Item = &'a std::sync::Arc<v1::Session>>,
+) -> ApiReply {
+    let shown = rows.into_iter().filter(|session| {
+        call.guard
+            .may_read(AclResource::Session, session.node.as_bytes())
+    });
+    let mut json = JsonWriter::default();
+    json.list(shown, |json, session| records::session(json, session));
+    ApiReply::json(json.into_bytes())
+}

@@ -1,0 +1,335 @@
+//! `/v1/txn`.
+//!
+//! Owns: the transaction endpoint: limits, the permissions of each operation, and transactions that only read, which
+//! need no log entry.
+//! Never: executes an operation; the catalog does.
+//! Source: Consul HTTP API, "Transactions".
+
+use http::StatusCode;
+use http::header::HeaderValue;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::{ReadTrace, StateReader, TXN_OPS_MAX, mesh};
+use weft_config::definition::ServiceDefinition;
+use weft_config::definition::service_parse::check_meta;
+use weft_proto::json::{DecodeError, JsonWriter, decode, txn};
+use weft_proto::v1::{self, KvVerb, stamped::Command, txn_op::Op, txn_result};
+
+use crate::request::blocking::{KNOWN_LEADER, LAST_CONTACT, millis};
+use crate::request::call::ApiCall;
+use crate::request::error::{ApiError, WEFT_REASON};
+use crate::request::reply::ApiReply;
+
+/// Maximum number of `get-tree` operations whose prefixes contain the same key. They need no permission, because the result
+/// is filtered; without a limit, anybody could make a server copy all keys 128 times.
+const OVERLAPPING_TREES_MAX: usize = 4;
+
+pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let limits = call.api.limits();
+    // As in Consul: a value that `/v1/kv/` accepts is accepted here too.
+    let max = limits.txn_max_bytes.max(limits.kv_max_value_bytes);
+    let body = call.body(max, "limits.txn_max_req_len").await?;
+    let mut ops = match txn::ops(&decode::parse(&body)?) {
+        Err(DecodeError::Value { field, why }) if field.ends_with(".Verb") => {
+            return Ok(unknown_verb(&call, &field, why));
+        }
+        ops => ops?,
+    };
+    if ops.len() > TXN_OPS_MAX {
+        let text = format!(
+            "Transaction contains too many operations ({} > {TXN_OPS_MAX})",
+            ops.len()
+        );
+        return Err(ApiError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "txn.too_many",
+            text,
+        ));
+    }
+    check_trees(&ops)?;
+    complete(&call, &mut ops)?;
+    if let Some(refusal) = authorize(&call, &ops).await? {
+        return Ok(refusal);
+    }
+    if ops.iter().all(weft_catalog::is_read) {
+        return read_only(&call, &ops).await;
+    }
+    let is_key = |op: &v1::TxnOp| matches!(op.op, Some(v1::txn_op::Op::Kv(_)));
+    let queue = match ops.iter().any(is_key) {
+        true => &call.api.writes.keys,
+        false => &call.api.writes.catalog,
+    };
+    let _turn = queue.turn(body.len()).await?;
+    let outcome = call.write(Command::Txn(v1::Txn { ops })).await?;
+    match outcome.result {
+        Some(v1::outcome::Result::Txn(outcome)) => Ok(reply(&call, outcome, None)),
+        _ => Err(ApiError::internal(
+            "txn.outcome",
+            "The transaction returned no result",
+        )),
+    }
+}
+
+/// Response to an operation with an unknown verb: 409 as in Consul, which detects it only while it executes the
+/// transaction. `field` is the path of the verb in the body, for example `[2].KV.Verb`.
+fn unknown_verb(call: &ApiCall, field: &str, why: String) -> ApiReply {
+    let index = field.trim_start_matches('[').split(']').next();
+    let error = v1::TxnError {
+        op_index: index.and_then(|index| index.parse().ok()).unwrap_or(0),
+        what: why,
+    };
+    refused(call, vec![error], "http.body.decode")
+}
+
+/// 409 with the errors of single operations. Nothing was executed.
+fn refused(call: &ApiCall, errors: Vec<v1::TxnError>, reason: &str) -> ApiReply {
+    let outcome = v1::TxnOutcome {
+        results: Vec::new(),
+        errors,
+    };
+    let reason = HeaderValue::from_str(reason).unwrap_or(HeaderValue::from_static("http.failed"));
+    reply(call, outcome, None).with(WEFT_REASON, reason)
+}
+
+fn check_trees(ops: &[v1::TxnOp]) -> Result<(), ApiError> {
+    let prefixes = ops.iter().filter_map(|op| match &op.op {
+        Some(Op::Kv(op)) if op.verb() == KvVerb::GetTree => Some(&op.entry.as_ref()?.key),
+        _ => None,
+    });
+    for prefix in prefixes.clone() {
+        let reads = prefixes.clone().filter(|above| prefix.starts_with(above));
+        let count = reads.count();
+        if count > OVERLAPPING_TREES_MAX {
+            let prefix = String::from_utf8_lossy(prefix);
+            let text = format!(
+                "Transaction reads the keys under {prefix:?} with {count} get-tree operations; at most {OVERLAPPING_TREES_MAX} are allowed: read them once"
+            );
+            let status = StatusCode::PAYLOAD_TOO_LARGE;
+            return Err(ApiError::new(status, "txn.too_many", text));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the form of the operations, and adds this datacenter to nodes.
+fn complete(call: &ApiCall, ops: &mut [v1::TxnOp]) -> Result<(), ApiError> {
+    let value_max = call.api.limits().kv_max_value_bytes;
+    for op in ops {
+        match &mut op.op {
+            Some(Op::Node(v1::NodeOp {
+                node: Some(node), ..
+            })) => node.datacenter.clone_from(&call.api.deps.info.datacenter),
+            Some(Op::Service(v1::ServiceOp {
+                service: Some(service),
+                ..
+            })) => {
+                ServiceDefinition::validate_ports(service)?;
+                check_meta(&service.meta)?;
+            }
+            Some(Op::Kv(v1::KvCommand {
+                entry: Some(entry), ..
+            })) => check_value(entry, value_max)?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn check_value(entry: &v1::KvEntry, max: u64) -> Result<(), ApiError> {
+    let size = entry.value.len() as u64;
+    if size <= max {
+        return Ok(());
+    }
+    let key = String::from_utf8_lossy(&entry.key);
+    let text = format!("Value for key {key:?} is too large ({size} > {max} bytes)");
+    Err(ApiError::new(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        "kv.value.too_large",
+        text,
+    ))
+}
+
+/// Checks the permissions of all operations before any is executed. If some are missing, returns the response, which
+/// has an error for each operation that lacks one.
+async fn authorize(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<Option<ApiReply>, ApiError> {
+    if !call.guard.has_effect() {
+        return Ok(None);
+    }
+    let only_keys = ops.iter().all(|op| matches!(op.op, Some(Op::Kv(_))));
+    let state = match only_keys {
+        // Permissions on keys do not depend on the state.
+        true => call.api.deps.backend.state(),
+        false => call.state_for_permissions().await?,
+    };
+    let trace = ReadTrace::off();
+    let reader = state.read(&trace);
+    let (mut errors, mut reason) = (Vec::new(), None);
+    for (op_index, op) in (0_u32..).zip(ops) {
+        let checked = match &op.op {
+            Some(Op::Kv(op)) => require_key(call, op),
+            _ => rights(&reader, op).iter().try_for_each(|(resource, name)| {
+                let name = name.as_bytes();
+                call.guard.require(*resource, name, AclAccess::Write)
+            }),
+        };
+        if let Err(failure) = checked {
+            let what = failure.text.into_owned();
+            errors.push(v1::TxnError { op_index, what });
+            reason.get_or_insert(failure.reason);
+        }
+    }
+    Ok(reason.map(|reason| refused(call, errors, &reason)))
+}
+
+async fn read_only(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<ApiReply, ApiError> {
+    let options = call.options()?;
+    let backend = &call.api.deps.backend;
+    let meta = call.barrier(options.consistency).await?;
+    let outcome = backend.state().read(&ReadTrace::off()).txn_read(ops);
+    let nanos = u64::try_from(meta.last_contact.as_nanos()).unwrap_or(u64::MAX);
+    let known = if meta.known_leader { "true" } else { "false" };
+    let mut reply = reply(call, outcome, Some((nanos, meta.known_leader)));
+    if !call.api.response_memory.try_reserve(&mut reply) {
+        return Err(crate::overload::response_memory::no_room());
+    }
+    Ok(reply
+        .with(KNOWN_LEADER, HeaderValue::from_static(known))
+        .with(LAST_CONTACT, HeaderValue::from(millis(meta.last_contact))))
+}
+
+/// Converts an outcome to a response, without the rows that the caller may not read.
+fn reply(call: &ApiCall, mut outcome: v1::TxnOutcome, read: Option<(u64, bool)>) -> ApiReply {
+    outcome.results.retain(|row| may_read(call, row));
+    let mut json = JsonWriter::with_capacity(256);
+    txn::outcome(&mut json, &outcome, read);
+    let status = if outcome.errors.is_empty() {
+        StatusCode::OK
+    } else {
+        StatusCode::CONFLICT
+    };
+    let reply = ApiReply::json(json.into_bytes()).status(status);
+    call.mark_filtered(reply)
+}
+
+fn may_read(call: &ApiCall, row: &v1::TxnResult) -> bool {
+    let (resource, name) = match &row.result {
+        Some(txn_result::Result::Kv(entry)) => (AclResource::Key, &*entry.key),
+        Some(txn_result::Result::Node(node)) => (AclResource::Node, node.name.as_bytes()),
+        Some(txn_result::Result::Service(row)) => {
+            let name = row.service.as_ref().map_or("", |service| &service.name);
+            (AclResource::Service, name.as_bytes())
+        }
+        Some(txn_result::Result::Check(check)) if check.service_name.is_empty() => {
+            (AclResource::Node, check.node.as_bytes())
+        }
+        Some(txn_result::Result::Check(check)) => {
+            (AclResource::Service, check.service_name.as_bytes())
+        }
+        // The caller ended this session.
+        Some(txn_result::Result::Session(_)) | None => return true,
+    };
+    call.guard.may_read(resource, name)
+}
+
+/// Requires the permission for an operation on a key.
+fn require_key(call: &ApiCall, op: &v1::KvCommand) -> Result<(), ApiError> {
+    let key: &[u8] = op.entry.as_ref().map_or(&[][..], |entry| &entry.key);
+    match key_right(op.verb()) {
+        None => Ok(()),
+        Some((resource, access)) => call.guard.require(resource, key, access),
+    }
+}
+
+/// The rows to which an operation on the catalog requires write access: each row that it changes or deletes, by its
+/// stored name, and each row that it creates or renames, by the new name. A name given besides an id counts only if the
+/// verb writes it or no such row exists. Reads require nothing, because their results are filtered.
+///
+/// If another write changes a row before this transaction is applied, the permissions were checked for the earlier row.
+fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)> {
+    let write = |resource, names: Vec<String>| {
+        let names = names.into_iter();
+        names.map(|name| (resource, name)).collect()
+    };
+    match &op.op {
+        Some(Op::Node(op)) => {
+            let wanted = op.node.clone().unwrap_or_default();
+            let there = reader.txn_node(&wanted).map(|row| row.name.clone());
+            write(AclResource::Node, changed(op.verb, there, wanted.name))
+        }
+        Some(Op::Service(op)) => {
+            let wanted = op.service.clone().unwrap_or_default();
+            let there = reader.txn_service(&op.node, &wanted);
+            let needs_mesh =
+                makes(op.verb) && mesh::needs_mesh_write(&wanted, there.map(|row| &**row));
+            let there = there.map(|row| row.name.clone());
+            let mut names = changed(op.verb, there, wanted.name.clone());
+            // Callers of the destination are sent to its proxies.
+            names.extend(mesh::destination(&wanted).filter(|_| makes(op.verb)));
+            let mut rights: Vec<_> = write(AclResource::Service, names);
+            rights.extend(needs_mesh.then(|| (AclResource::Mesh, String::new())));
+            rights
+        }
+        Some(Op::Check(op)) => {
+            let wanted = op.check.clone().unwrap_or_default();
+            let there = reader.txn_check(&wanted).map(|row| check_owner(row));
+            changed(op.verb, there, new_check_owner(reader, &wanted))
+        }
+        Some(Op::Session(op)) => {
+            let id = op.session.as_ref().map_or("", |session| &session.id);
+            // The operation fails if there is no such session.
+            let session = reader.session(id).rows;
+            let node = session.map(|session| session.node.clone());
+            write(AclResource::Session, node.into_iter().collect())
+        }
+        // An empty operation fails. Those on keys are checked by [`require_key`].
+        Some(Op::Kv(_)) | None => Vec::new(),
+    }
+}
+
+/// The stored name and the given one, as far as the verb changes rows with them.
+fn changed<N: PartialEq>(verb: i32, there: Option<N>, claimed: N) -> Vec<N> {
+    if verb == i32::from(v1::CatalogVerb::Get) {
+        return Vec::new();
+    }
+    let claims = there.is_none() || (makes(verb) && there.as_ref() != Some(&claimed));
+    there.into_iter().chain(claims.then_some(claimed)).collect()
+}
+
+/// Whether a verb creates or replaces a row.
+fn makes(verb: i32) -> bool {
+    [v1::CatalogVerb::Set, v1::CatalogVerb::Cas]
+        .iter()
+        .any(|makes| verb == i32::from(*makes))
+}
+
+/// Resource and name that control access to a check: those of its service, or of its node.
+fn check_owner(check: &v1::Check) -> (AclResource, String) {
+    if check.service_id.is_empty() {
+        (AclResource::Node, check.node.clone())
+    } else {
+        (AclResource::Service, check.service_name.clone())
+    }
+}
+
+/// Like [`check_owner`], for a check that is to be created. The service's stored name counts, not the one given.
+fn new_check_owner(reader: &StateReader<'_>, wanted: &v1::Check) -> (AclResource, String) {
+    let by_id = v1::Service {
+        id: wanted.service_id.clone(),
+        ..v1::Service::default()
+    };
+    let (resource, claimed) = check_owner(wanted);
+    let service = reader
+        .txn_service(&wanted.node, &by_id)
+        .filter(|_| resource == AclResource::Service);
+    (resource, service.map_or(claimed, |row| row.name.clone()))
+}
+
+/// Permission for an operation on a key; `None` if the response is filtered instead.
+fn key_right(verb: KvVerb) -> Option<(AclResource, AclAccess)> {
+    match verb {
+        KvVerb::Get | KvVerb::GetOrEmpty | KvVerb::GetTree => None,
+        KvVerb::CheckIndex | KvVerb::CheckSession => Some((AclResource::Key, AclAccess::Read)),
+        KvVerb::DeleteTree => Some((AclResource::KeyPrefix, AclAccess::Write)),
+        // `check-not-exists` too, as in Consul.
+        _ => Some((AclResource::Key, AclAccess::Write)),
+    }
+}

@@ -1,0 +1,64 @@
+//! `/v1/internal/ui/chain/:service`: where the requests for a service go.
+//!
+//! Owns: the JSON. Never: resolves a chain; [`weft_mesh::summarize_chain`] does, as for the proxies.
+
+use weft_catalog::StateReader;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_explain::similar_services;
+use weft_mesh::summarize_chain;
+
+use super::may_read_service;
+use crate::endpoints::config::chain_routes::write_routes;
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let name = call.required_name("Missing service name")?;
+    call.guard
+        .require(AclResource::Service, name.as_bytes(), AclAccess::Read)?;
+    let datacenter = &call.api.deps.info.datacenter;
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        // A chain depends on many rows, and has no index of its own.
+        let index = pass.state.index().get();
+        if !is_known(pass.reader, &name) {
+            let unknown = unknown_service(&call, pass.reader, &name);
+            return ReadResult::coarse(index, unknown.into_reply());
+        }
+        let mut chain = summarize_chain(pass.reader, &name, datacenter);
+        chain.omit_routes_if_too_large();
+        let reply = ApiReply::json_from(|json| {
+            json.object(|json| {
+                json.key("Service").string(&chain.service);
+                json.key("Protocol").string(&chain.protocol);
+                write_routes(json.key("Routes"), &call, &chain.routes);
+                json.key("Problems").list(&chain.problems, |json, problem| {
+                    json.object(|json| {
+                        json.key("Reason").string(problem.reason);
+                        json.key("Detail").string(&problem.detail);
+                    });
+                });
+            });
+        });
+        ReadResult::coarse(index, reply)
+    })
+    .await
+}
+
+/// Whether a service has instances or a proxy, or a config entry or an intention names it.
+fn is_known(reader: StateReader<'_>, service: &str) -> bool {
+    reader.health_rows(service).next().is_some()
+        || !reader.connect_instances(service).rows.is_empty()
+        || reader.is_configured(service)
+}
+
+fn unknown_service(call: &ApiCall, reader: StateReader<'_>, name: &str) -> ApiError {
+    let similar = similar_services(reader, name, &|name: &str| may_read_service(call, name));
+    let mut text =
+        format!("No service is registered as {name:?}, and no config entry or intention names it");
+    if !similar.is_empty() {
+        text += &format!(". Similar names: {}", similar.join(", "));
+    }
+    ApiError::not_found("observation.service_unknown", text)
+}

@@ -1,0 +1,134 @@
+//! `/v1/internal/ui/changes`: recent changes of the catalog, with their authors.
+//!
+//! Owns: the parameters, and which changes a caller may see.
+//! Never: compares records; the servers do while they apply the log.
+
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::Kind;
+use weft_catalog::{ReadTrace, StateReader};
+use weft_cluster::{CatalogChange, ChangeQuery, ChangedKind};
+use weft_proto::json::JsonWriter;
+
+use super::{invalid, number, observer};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Default and maximum of the parameter `limit`.
+const CHANGES: u64 = 100;
+const CHANGES_MAX: u64 = 500;
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let limit = number(&call, "limit")?.unwrap_or(CHANGES);
+    if !(1..=CHANGES_MAX).contains(&limit) {
+        return Err(invalid(format!(
+            "limit must be between 1 and {CHANGES_MAX}"
+        )));
+    }
+    let query = ChangeQuery {
+        since: number(&call, "since")?.unwrap_or_default(),
+        kind: kind(&call)?,
+        name: call.query.get("name").unwrap_or_default().to_owned(),
+        // Those that the caller may not see do not count.
+        limit: usize::MAX,
+    };
+    let page = observer(&call)?.changes(&query);
+    let changes = page.changes.iter().filter(|change| {
+        let is_visible = may_see(&call, change);
+        if !is_visible {
+            call.guard.count_hidden();
+        }
+        is_visible
+    });
+    let changes = changes.take(usize::try_from(limit).unwrap_or_default());
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let reader = state.read(&trace);
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Index").number(page.index);
+            json.key("KnownAfter").number(page.known_after);
+            json.key("Changes").list(changes, |json, change| {
+                write_change(json, &call, reader, change);
+            });
+        });
+    });
+    Ok(call.mark_filtered(reply))
+}
+
+fn kind(call: &ApiCall) -> Result<Option<ChangedKind>, ApiError> {
+    let Some(text) = call.query.get("kind").filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    let mut kinds = ChangedKind::ALL.into_iter();
+    match kinds.find(|kind| kind.as_str() == text) {
+        Some(kind) => Ok(Some(kind)),
+        None => {
+            let known = ChangedKind::ALL.map(ChangedKind::as_str).join(", ");
+            Err(invalid(format!("kind {text:?} is none of: {known}")))
+        }
+    }
+}
+
+/// Whether the caller may read the changed record.
+fn may_see(call: &ApiCall, change: &CatalogChange) -> bool {
+    let may_read = |resource, name: &str| {
+        let guard = &call.guard;
+        guard.allows(resource, name.as_bytes(), AclAccess::Read)
+    };
+    let (name, node) = (change.name.as_str(), change.node.as_str());
+    match change.kind {
+        ChangedKind::ConfigEntry => {
+            let (kind, name) = name.split_once('/').unwrap_or((name, ""));
+            let kind = Kind::parse(kind).ok();
+            let resource = kind.map(Kind::read_resource);
+            resource.is_some_and(|resource| resource.is_none_or(|one| may_read(one, name)))
+        }
+        ChangedKind::Service => {
+            may_read(AclResource::Service, name) && may_read(AclResource::Node, node)
+        }
+        // A check without a service has the name of its node.
+        ChangedKind::Check => {
+            may_read(AclResource::Node, node)
+                && (name == node || may_read(AclResource::Service, name))
+        }
+        ChangedKind::Node => may_read(AclResource::Node, name),
+        // As for `/v1/status/leader`, no permission is needed.
+        ChangedKind::Leader => true,
+        ChangedKind::Acl => may_read(AclResource::Acl, ""),
+        ChangedKind::Ca => may_read(AclResource::Operator, ""),
+    }
+}
+
+fn write_change(
+    json: &mut JsonWriter,
+    call: &ApiCall,
+    reader: StateReader<'_>,
+    change: &CatalogChange,
+) {
+    json.object(|json| {
+        json.key("Index").number(change.index);
+        json.key("AtMillis").number(change.at_millis);
+        json.key("Kind").string(change.kind.as_str());
+        json.key("Name").string(&change.name);
+        json.key("Node").string(&change.node);
+        json.key("AccessorID").string(&change.accessor);
+        json.key("Who").string(author(call, reader, change));
+        json.key("Summary").string(&change.summary);
+        for (name, record) in [("Before", &change.before), ("After", &change.after)] {
+            match record.is_empty() {
+                true => json.key(name).null(),
+                false => json.key(name).raw(record),
+            }
+        }
+    });
+}
+
+/// Description of the token with which a record was changed, if the caller may read tokens.
+fn author<'s>(call: &ApiCall, reader: StateReader<'s>, change: &CatalogChange) -> &'s str {
+    let may_read = call.guard.allows(AclResource::Acl, b"", AclAccess::Read);
+    let token = match may_read && !change.accessor.is_empty() {
+        true => reader.acl_token(&change.accessor).rows,
+        false => None,
+    };
+    token.map_or("", |token| token.description.as_str())
+}

@@ -1,0 +1,253 @@
+//! `/v1/internal/ui/events`: a stream that reports which data have changed.
+//!
+//! A page then repeats its usual requests. One stream takes the place of a blocking query for each list, of which a
+//! browser could have only six at once.
+//!
+//! Owns: the topics and the form of the stream.
+//! Never: contains the data, so that it needs no permission to read them.
+//! Source: HTML standard, "Server-sent events".
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, HeaderName, HeaderValue};
+use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::{TableTopic, TopicSet, TopicWatch, WatchTopic};
+use weft_cluster::Backend;
+use weft_proto::json::JsonWriter;
+use weft_proto::v1;
+
+use super::{invalid, observer};
+use crate::overload::waiting::BlockingQueryPermit;
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Minimum time between two events of a topic.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Observations are new after this number of pauses, because agents report every 5 seconds.
+const REPORTS: u64 = 5;
+/// After this number of pauses the stream has a comment, by which both sides notice a broken connection.
+const COMMENT: u64 = 15;
+
+/// The data that a topic is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EventSubject {
+    Table(TableTopic),
+    /// Another server leads.
+    Leader,
+    /// Reports of the agents.
+    Observations,
+}
+
+static TOPICS: [(&str, EventSubject); 12] = [
+    ("nodes", EventSubject::Table(TableTopic::Nodes)),
+    ("services", EventSubject::Table(TableTopic::Services)),
+    ("checks", EventSubject::Table(TableTopic::Checks)),
+    ("kv", EventSubject::Table(TableTopic::Kv)),
+    ("sessions", EventSubject::Table(TableTopic::Sessions)),
+    ("config", EventSubject::Table(TableTopic::ConfigEntries)),
+    ("acl", EventSubject::Table(TableTopic::Acl)),
+    ("leader", EventSubject::Leader),
+    ("traffic", EventSubject::Observations),
+    ("proxies", EventSubject::Observations),
+    ("refusals", EventSubject::Observations),
+    ("diagnostics", EventSubject::Observations),
+];
+
+pub(crate) async fn stream(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let topics = parse(&call)?;
+    let api = &call.api;
+    let permit = api
+        .blocking_queries
+        .enter(&api.limits(), call.forwarding_node())?;
+    let backend = &*api.deps.backend;
+    let mut feeds = EventFeeds {
+        tables: Vec::new(),
+        leader_term: None,
+        observed: Vec::new(),
+    };
+    for (topic, subject) in topics {
+        match subject {
+            EventSubject::Table(table) => feeds.tables.push(TableFeed::new(topic, table, backend)),
+            EventSubject::Leader => feeds.leader_term = Some(leader_term(backend)),
+            EventSubject::Observations => feeds.observed.push(topic),
+        }
+    }
+    if !feeds.observed.is_empty() {
+        observer(&call)?;
+    }
+    let (sender, receiver) = mpsc::channel(1);
+    let reply = call.stream("text/event-stream", receiver);
+    tokio::spawn(run(call, feeds, sender, permit));
+    let reply = reply.with(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // Reverse proxies would wait for more data.
+    let unbuffered = HeaderName::from_static("x-accel-buffering");
+    Ok(reply.with(unbuffered, HeaderValue::from_static("no")))
+}
+
+/// The requested topics, each once. Changes of tokens and policies are shown to those who may read them.
+fn parse(call: &ApiCall) -> Result<Vec<(&'static str, EventSubject)>, ApiError> {
+    let mut topics = Vec::new();
+    for text in call.query.all("topic") {
+        let Some(topic) = TOPICS.iter().find(|(name, _)| *name == text) else {
+            let known = TOPICS.map(|(name, _)| name).join(", ");
+            return Err(invalid(format!("topic {text:?} is none of: {known}")));
+        };
+        if !topics.contains(topic) {
+            topics.push(*topic);
+        }
+    }
+    if topics.is_empty() {
+        return Err(invalid("topic is missing"));
+    }
+    if topics.iter().any(|(name, _)| *name == "acl") {
+        call.guard.require(AclResource::Acl, b"", AclAccess::Read)?;
+    }
+    Ok(topics)
+}
+
+/// The data whose changes a stream reports.
+struct EventFeeds {
+    tables: Vec<TableFeed>,
+    /// `None`: not requested.
+    leader_term: Option<u64>,
+    /// Topics of observations.
+    observed: Vec<&'static str>,
+}
+
+/// Notices changes of a table.
+struct TableFeed {
+    topic: &'static str,
+    watched: TopicSet,
+    watch: TopicWatch,
+}
+
+impl TableFeed {
+    fn new(topic: &'static str, table: TableTopic, backend: &dyn Backend) -> Self {
+        let mut watched = TopicSet::default();
+        watched.add(WatchTopic::Table(table));
+        Self {
+            topic,
+            watch: backend.hub().watch(&watched),
+            watched,
+        }
+    }
+
+    /// A catalog index that contains the latest change, if there was one since the last call.
+    fn next_index(&mut self, backend: &dyn Backend) -> Option<u64> {
+        if !self.watch.is_woken() {
+            return None;
+        }
+        // First the watch, then the index: a change in between is reported again.
+        self.watch = backend.hub().watch(&self.watched);
+        Some(backend.state().index().get())
+    }
+}
+
+fn leader_term(backend: &dyn Backend) -> u64 {
+    backend.state().leader_term().get()
+}
+
+impl EventFeeds {
+    /// The topics with changes since the last call, and an index of each. `beat`: number of pauses so far.
+    async fn changes(&mut self, call: &ApiCall, beat: u64) -> Vec<(&'static str, u64)> {
+        let api = &call.api;
+        let backend = &*api.deps.backend;
+        let tables = self.tables.iter_mut();
+        let mut changes: Vec<_> = tables
+            .filter_map(|feed| Some((feed.topic, feed.next_index(backend)?)))
+            .collect();
+        if let Some(known) = &mut self.leader_term {
+            let term = leader_term(backend);
+            if *known != term {
+                *known = term;
+                changes.push(("leader", backend.state().index().get()));
+            }
+        }
+        if !self.observed.is_empty()
+            && beat.is_multiple_of(REPORTS)
+            && let Ok(observer) = observer(call)
+        {
+            // An empty request is enough for the agents to go on reporting.
+            api.observed.note_request(api.deps.clock.monotonic());
+            let found = observer.observe(v1::ObserveRequest::default()).await;
+            let now = match found.reply.now_millis {
+                0 => api.deps.clock.wall().get(),
+                now => now,
+            };
+            changes.extend(self.observed.iter().map(|topic| (*topic, now)));
+        }
+        changes
+    }
+}
+
+/// Sends events until the client disconnects, its token loses a permission, or this agent stops.
+async fn run(
+    call: ApiCall,
+    mut feeds: EventFeeds,
+    sender: mpsc::Sender<Result<Bytes, std::io::Error>>,
+    permit: BlockingQueryPermit,
+) {
+    let stopping = call.api.stopping.clone();
+    let mut pauses = tokio::time::interval(PAUSE);
+    pauses.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut text = hello(&call);
+    let mut beat = 0;
+    loop {
+        let sending = async {
+            match text.is_empty() {
+                true => Ok(()),
+                false => sender.send(Ok(std::mem::take(&mut text).into())).await,
+            }
+        };
+        // A client that does not read must not delay the shutdown.
+        let sent = tokio::select! {
+            biased;
+            () = stopping.cancelled() => break,
+            sent = sending => sent,
+        };
+        if sent.is_err() {
+            break;
+        }
+        tokio::select! {
+            biased;
+            () = stopping.cancelled() => break,
+            () = sender.closed() => break,
+            _ = pauses.tick() => {}
+        }
+        for (topic, index) in feeds.changes(&call, beat).await {
+            text.push_str(&event("change", |json| {
+                json.key("Topic").string(topic);
+                json.key("Index").number(index);
+            }));
+        }
+        beat += 1;
+        if beat.is_multiple_of(COMMENT) {
+            text.push_str(":\n\n");
+        }
+        if !text.is_empty() && call.renew_permissions().await.is_err() {
+            break;
+        }
+    }
+    drop(permit);
+}
+
+fn hello(call: &ApiCall) -> String {
+    let info = &call.api.deps.info;
+    event("hello", |json| {
+        json.key("Version").string(env!("CARGO_PKG_VERSION"));
+        json.key("Node").string(&info.node_name);
+        json.key("Datacenter").string(&info.datacenter);
+    })
+}
+
+/// An event with a JSON object, which has no line breaks.
+fn event(name: &str, members: impl FnOnce(&mut JsonWriter)) -> String {
+    let mut json = JsonWriter::with_capacity(64);
+    json.object(members);
+    let data = String::from_utf8(json.into_bytes()).unwrap_or_default();
+    format!("event: {name}\ndata: {data}\n\n")
+}

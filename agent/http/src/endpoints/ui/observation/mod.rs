@@ -1,0 +1,66 @@
+//! `/v1/internal/ui/*` about the whole cluster: traffic, proxies, failed requests, diagnostics, recorded requests,
+//! changes of the catalog, and discovery chains.
+//!
+//! Agents report what they observe only while requests for it arrive ([`weft_cluster::ClusterObserver`]).
+//!
+//! Owns: the parameters and the JSON, and what a caller may see of it: rows need `service:read` or `node:read`, and a
+//! name that the caller may not read is shown as `hidden`.
+//! Never: collects observations, which the servers do, or keeps them.
+//! See ADR 33.
+
+pub(crate) mod calls;
+pub(crate) mod chain;
+pub(crate) mod changes;
+pub(crate) mod diagnostics;
+pub(crate) mod events;
+mod outside_calls;
+pub(crate) mod proxies;
+pub(crate) mod refusals;
+mod reports;
+pub(crate) mod tap;
+pub(crate) mod traffic;
+mod traffic_counts;
+mod visibility;
+
+use std::borrow::Cow;
+
+use weft_proto::json::JsonWriter;
+
+use crate::request::call::{ApiCall, parse_bool};
+use crate::request::error::ApiError;
+
+pub(crate) use reports::{ExpectedNodes, observe, observer};
+pub(crate) use visibility::{HIDDEN, may_read_service, may_see_call, node_name, service_name};
+
+/// Refuses a parameter.
+fn invalid(text: impl Into<Cow<'static, str>>) -> ApiError {
+    ApiError::bad_request("observation.parameter", text)
+}
+
+/// A parameter with a whole number; `None` if it is missing or empty.
+fn number(call: &ApiCall, name: &'static str) -> Result<Option<u64>, ApiError> {
+    let Some(text) = call.query.get(name).filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    match text.parse() {
+        Ok(number) => Ok(Some(number)),
+        Err(_) => Err(invalid(format!("{name} {text:?} is not a whole number"))),
+    }
+}
+
+/// A parameter that is true if it has no value.
+fn flag(call: &ApiCall, name: &'static str) -> Result<bool, ApiError> {
+    match call.query.get(name) {
+        None => Ok(false),
+        Some("") => Ok(true),
+        Some(text) => {
+            parse_bool(text).ok_or_else(|| invalid(format!("{name} {text:?} is not true or false")))
+        }
+    }
+}
+
+/// Writes a number with at most three decimals.
+pub(crate) fn write_decimal(json: &mut JsonWriter, number: f64) {
+    let rounded = (number * 1_000.0).round() / 1_000.0;
+    json.raw(&rounded.to_string());
+}

@@ -1,0 +1,116 @@
+//! `/v1/internal/ui/refusals`: the latest failed requests and connections of all proxies.
+//!
+//! Owns: the JSON of an observed request, which [`super::tap`] uses, too.
+//! Never: decides why a request failed; the proxies do.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+
+use weft_proto::json::JsonWriter;
+use weft_proto::v1;
+
+use super::{ExpectedNodes, HIDDEN, may_see_call, node_name, observe, service_name};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Maximum number of requests in a response.
+const REQUESTS_MAX: usize = 500;
+
+/// A request, and the node whose proxy has seen it.
+pub(super) type RequestOfNode<'r> = (&'r str, &'r v1::ObservedRequest);
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let parameter = |name| call.query.get(name).filter(|text| !text.is_empty());
+    let (service, reason) = (parameter("service"), parameter("reason"));
+    let request = v1::ObserveRequest {
+        refusals: true,
+        ..v1::ObserveRequest::default()
+    };
+    let found = observe(&call, request, ExpectedNodes::WithProxies).await?;
+    let refusals = found.reply.reports.iter().flat_map(|report| {
+        let node = report.node_name.as_str();
+        report.refusals.iter().map(move |request| (node, request))
+    });
+    let refusals = refusals.filter(|(_, request)| {
+        let ends = [&request.source, &request.destination];
+        reason.is_none_or(|reason| request.reason == reason)
+            && service.is_none_or(|service| {
+                let mut ends = ends.into_iter();
+                ends.any(|name| name.eq_ignore_ascii_case(service))
+            })
+    });
+    let rows = visible_requests(&call, refusals.collect(), false);
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Refusals")
+                .list(&rows, |json, row| write_request(json, &call, *row));
+            found.write_coverage(json, &call);
+        });
+    });
+    Ok(call.mark_filtered(reply))
+}
+
+/// The requests that the caller may see, newest first. If both proxies have seen a request, only the called side's view
+/// of it is left, because it knows the reason; with `shows_both_sides`, each has a row.
+pub(super) fn visible_requests<'r>(
+    call: &ApiCall,
+    mut rows: Vec<RequestOfNode<'r>>,
+    shows_both_sides: bool,
+) -> Vec<RequestOfNode<'r>> {
+    let requests = rows.iter().map(|(_, request)| *request);
+    let called: HashSet<&'r str> = requests
+        .filter(|request| !request.outbound && !request.request_id.is_empty())
+        .map(|request| request.request_id.as_str())
+        .collect();
+    rows.retain(|(_, request)| {
+        let is_repeated =
+            !shows_both_sides && request.outbound && called.contains(request.request_id.as_str());
+        !is_repeated && may_see_call(call, &request.source, &request.destination)
+    });
+    rows.sort_by_key(|(_, request)| Reverse((request.began_millis, request.number)));
+    rows.truncate(REQUESTS_MAX);
+    rows
+}
+
+/// Writes a request. If the caller may not read both services, it omits the texts that could name them.
+pub(super) fn write_request(
+    json: &mut JsonWriter,
+    call: &ApiCall,
+    (node, request): RequestOfNode<'_>,
+) {
+    let source = service_name(call, &request.source);
+    let destination = service_name(call, &request.destination);
+    let may_read_all = source != HIDDEN && destination != HIDDEN;
+    json.object(|json| {
+        json.key("Node").string(node_name(call, node));
+        json.key("AtMillis").number(request.began_millis);
+        json.key("Outbound").boolean(request.outbound);
+        json.key("Source").string(source);
+        json.key("Destination").string(destination);
+        json.key("Instance")
+            .string(shown(&request.instance, may_read_all));
+        json.key("Method").string(&request.method);
+        json.key("Path").string(&request.path);
+        json.key("Status").number(u64::from(request.status));
+        json.key("Reason").string(&request.reason);
+        json.key("Detail")
+            .string(shown(&request.detail, may_read_all));
+        json.key("TookMicros").number(request.took_micros);
+        json.key("RequestID").string(&request.request_id);
+        json.key("TraceID").string(&request.trace_id);
+        json.key("Rule").string(shown(&request.rule, may_read_all));
+        json.key("RuleIndex").number(request.rule_index);
+        json.key("Audited").boolean(request.audited);
+        json.key("Upstream")
+            .string(shown(&request.upstream, may_read_all));
+        json.key("Trail")
+            .strings(request.trail.iter().filter(|_| may_read_all));
+        json.key("Skipped").number(request.skipped);
+    });
+}
+
+/// The text, or none if it could contain a name that the caller may not read.
+fn shown(text: &str, may_read: bool) -> &str {
+    if may_read { text } else { "" }
+}

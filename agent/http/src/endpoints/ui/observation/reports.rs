@@ -1,0 +1,134 @@
+//! Requests the reports of all agents, and notes which are missing.
+//!
+//! Owns: the wait for the first reports, and the parts `Nodes` and `Unreachable` of each response.
+//! Never: interprets a report.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::StatusCode;
+use weft_catalog::ReadTrace;
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::mesh::CONNECT_PROXY;
+use weft_cluster::{ClusterObserver, SerfMemberStatus};
+use weft_proto::json::JsonWriter;
+use weft_proto::v1;
+
+use super::{HIDDEN, node_name};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+
+/// Pause before the servers are queried again.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The nodes whose reports make a response complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExpectedNodes {
+    /// Those with a registered sidecar.
+    WithProxies,
+    /// Those with an agent that is alive.
+    WithAgents,
+}
+
+/// Observations for one response.
+#[derive(Debug)]
+pub(crate) struct ApiObservations {
+    pub(crate) reply: v1::ObserveReply,
+    /// Names of the expected nodes, and whether they have reported. Without those that the caller may not read.
+    nodes: Vec<(String, bool)>,
+    unreachable: Vec<(String, String)>,
+}
+
+/// Access to the observations of all agents.
+///
+/// Errors: this agent is not a server.
+pub(crate) fn observer(call: &ApiCall) -> Result<&dyn ClusterObserver, ApiError> {
+    call.api.deps.observer.as_deref().ok_or_else(|| {
+        let text = "this agent is not a server, and cannot observe the others";
+        let status = StatusCode::SERVICE_UNAVAILABLE;
+        ApiError::new(status, "observation.unavailable", text)
+    })
+}
+
+/// Collects observations. While agents begin to report, it waits for them for a short time.
+///
+/// Errors: this agent is not a server.
+pub(crate) async fn observe(
+    call: &ApiCall,
+    request: v1::ObserveRequest,
+    expected: ExpectedNodes,
+) -> Result<ApiObservations, ApiError> {
+    let (api, observer) = (&call.api, observer(call)?);
+    let expected = expected_nodes(call, expected);
+    let give_up_at = api.observed.note_request(api.deps.clock.monotonic());
+    loop {
+        let found = observer.observe(request.clone()).await;
+        let has_reported = |node: &str| {
+            let mut reports = found.reply.reports.iter();
+            reports.any(|report| report.node_name.eq_ignore_ascii_case(node))
+        };
+        let is_complete = expected.values().all(|node| has_reported(node));
+        if is_complete || api.deps.clock.monotonic() >= give_up_at {
+            let visible = expected.into_values().filter(|node| {
+                let guard = &call.guard;
+                guard.allows(AclResource::Node, node.as_bytes(), AclAccess::Read)
+            });
+            let nodes = visible.map(|node| {
+                let reported = has_reported(&node);
+                (node, reported)
+            });
+            return Ok(ApiObservations {
+                nodes: nodes.collect(),
+                reply: found.reply,
+                unreachable: found.unreachable,
+            });
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Names of the expected nodes, by their names in lower case.
+fn expected_nodes(call: &ApiCall, expected: ExpectedNodes) -> BTreeMap<String, String> {
+    let deps = &call.api.deps;
+    let by_name = |name: &str| (name.to_ascii_lowercase(), name.to_owned());
+    match expected {
+        ExpectedNodes::WithProxies => {
+            let (state, trace) = (deps.backend.state(), ReadTrace::off());
+            let instances = state.read(&trace).all_instances().rows;
+            let proxies = instances
+                .iter()
+                .filter(|row| row.service.kind == CONNECT_PROXY);
+            proxies.map(|row| by_name(&row.node.name)).collect()
+        }
+        ExpectedNodes::WithAgents => {
+            let members = deps.membership.members();
+            let alive = members
+                .iter()
+                .filter(|member| member.status == SerfMemberStatus::Alive);
+            alive.map(|member| by_name(&member.name)).collect()
+        }
+    }
+}
+
+impl ApiObservations {
+    /// Writes the members `Nodes` and `Unreachable`: how complete the response is.
+    pub(crate) fn write_coverage(&self, json: &mut JsonWriter, call: &ApiCall) {
+        let reported = self.nodes.iter().filter(|(_, reported)| *reported).count();
+        let missing = self.nodes.iter().filter(|(_, reported)| !reported);
+        json.key("Nodes").object(|json| {
+            json.key("Expected").number(self.nodes.len() as u64);
+            json.key("Reported").number(reported as u64);
+            json.key("Missing").strings(missing.map(|(node, _)| node));
+        });
+        json.key("Unreachable")
+            .list(&self.unreachable, |json, (server, error)| {
+                let name = node_name(call, server);
+                json.object(|json| {
+                    json.key("Server").string(name);
+                    // The text may contain its name and address.
+                    let error = if name == HIDDEN { "" } else { error };
+                    json.key("Error").string(error);
+                });
+            });
+    }
+}

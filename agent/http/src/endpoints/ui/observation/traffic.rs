@@ -1,0 +1,169 @@
+//! `/v1/internal/ui/traffic`: calls between services, by time.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use weft_proto::duration;
+use weft_proto::json::JsonWriter;
+use weft_proto::v1;
+
+use super::traffic_counts::{
+    CallFigures, CallTraffic, STEP_SECONDS, STEPS_MAX, TrafficWindow, calls,
+};
+use super::{ExpectedNodes, invalid, may_see_call, number, observe, service_name, write_decimal};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Maximum number of calls in a response. One more row has the sum of the others.
+const CALLS_MAX: usize = 5_000;
+/// Steps in a window of one minute, the default.
+const STEPS: u64 = 4;
+
+/// Source, destination and figures.
+type CallRow = ((String, String), CallTraffic);
+
+pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let window = window(&call)?;
+    let service = call.query.get("service").unwrap_or_default();
+    let request = v1::ObserveRequest {
+        traffic: Some(window.query(service)),
+        ..v1::ObserveRequest::default()
+    };
+    let found = observe(&call, request, ExpectedNodes::WithProxies).await?;
+    let seconds = window.covered_seconds(&found.reply.reports);
+    let rows = rows(&call, calls(&window, &found.reply.calls));
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("FromMillis").number(window.begin_millis(0));
+            json.key("UntilMillis").number(window.until_millis);
+            json.key("StepSeconds").number(STEP_SECONDS);
+            json.key("Steps").number(window.steps);
+            json.key("Calls")
+                .list(&rows, |json, row| write_call(json, row, &window, seconds));
+            found.write_coverage(json, &call);
+        });
+    });
+    Ok(call.mark_filtered(reply))
+}
+
+/// Requests per minute by source and destination, in up to 15 minutes. Empty if this agent cannot observe the others.
+pub(crate) async fn requests_per_minute(call: &ApiCall) -> BTreeMap<(String, String), f64> {
+    let now = call.api.deps.clock.wall().get();
+    let window = TrafficWindow::before(now, STEPS_MAX);
+    let request = v1::ObserveRequest {
+        traffic: Some(window.query("")),
+        ..v1::ObserveRequest::default()
+    };
+    let Ok(found) = observe(call, request, ExpectedNodes::WithProxies).await else {
+        return BTreeMap::new();
+    };
+    let minutes = window.covered_seconds(&found.reply.reports) / 60.0;
+    let calls = calls(&window, &found.reply.calls).into_iter();
+    calls
+        .map(|(names, traffic)| {
+            let [requests, ..] = traffic.total.sum();
+            (names, requests as f64 / minutes)
+        })
+        .collect()
+}
+
+/// Parses `window` and `until`.
+fn window(call: &ApiCall) -> Result<TrafficWindow, ApiError> {
+    let text = call.query.get("window").filter(|text| !text.is_empty());
+    let steps = match text {
+        None => STEPS,
+        Some(text) => {
+            let window = duration::parse(text);
+            let window = window.map_err(|why| invalid(format!("window {text:?}: {why}")))?;
+            let begun = u64::from(window.subsec_nanos() > 0);
+            (window.as_secs() + begun).div_ceil(STEP_SECONDS).max(1)
+        }
+    };
+    if steps > STEPS_MAX {
+        return Err(invalid("window: traffic is kept for 15 minutes"));
+    }
+    let now = call.api.deps.clock.wall().get();
+    let until = number(call, "until")?.filter(|until| *until > 0);
+    // The client's clock may be ahead.
+    let until = until.map_or(now, |until| until.min(now));
+    Ok(TrafficWindow::before(until, steps))
+}
+
+/// The calls that the caller may see, with the names that it may read: first those with failures, then by requests.
+fn rows(call: &ApiCall, calls: BTreeMap<(String, String), CallTraffic>) -> Vec<CallRow> {
+    let mut visible: BTreeMap<(String, String), CallTraffic> = BTreeMap::new();
+    for ((source, destination), traffic) in calls {
+        if may_see_call(call, &source, &destination) {
+            let names = [source, destination].map(|name| service_name(call, &name).to_owned());
+            let row = visible.entry(names.into()).or_default();
+            row.add(&traffic);
+        }
+    }
+    let mut rows: Vec<CallRow> = visible.into_iter().collect();
+    rows.sort_by_cached_key(|(names, traffic)| {
+        let [requests, failures, refusals] = traffic.total.sum();
+        // The calls without names are a sum.
+        let is_sum = names.0.is_empty() && names.1.is_empty();
+        (is_sum, failures + refusals == 0, Reverse(requests))
+    });
+    if rows.len() > CALLS_MAX {
+        let mut rest = CallTraffic::default();
+        for (_, traffic) in rows.drain(CALLS_MAX..) {
+            rest.total.add(&traffic.total);
+        }
+        rows.push(((String::new(), String::new()), rest));
+    }
+    rows
+}
+
+fn write_call(
+    json: &mut JsonWriter,
+    ((source, destination), traffic): &CallRow,
+    window: &TrafficWindow,
+    seconds: f64,
+) {
+    let total = &traffic.total;
+    let [requests, failures, refusals] = total.sum();
+    json.object(|json| {
+        json.key("Source").string(source);
+        json.key("Destination").string(destination);
+        json.key("Subset").string("");
+        json.key("Requests").number(requests);
+        json.key("Failures").number(failures);
+        json.key("Refusals").number(refusals);
+        write_decimal(json.key("PerSecond"), requests as f64 / seconds);
+        write_decimal(json.key("P50Millis"), total.millis_within(0.5));
+        write_decimal(json.key("P95Millis"), total.millis_within(0.95));
+        write_decimal(json.key("P99Millis"), total.millis_within(0.99));
+        json.key("Retries").number(total.retries);
+        write_decimal(json.key("BytesPerSecond"), total.bytes as f64 / seconds);
+        json.key("Reasons").object(|json| {
+            for (reason, count) in &total.reasons {
+                json.dynamic_key(reason).number(*count);
+            }
+        });
+        json.key("SinceMillis").number(total.fails_since(window));
+        write_series(json, total);
+        // One subset has the same figures as the call.
+        let subsets = traffic.subsets.iter().filter(|_| traffic.subsets.len() > 1);
+        json.key("Subsets")
+            .list(subsets, |json, (subset, figures)| {
+                let [requests, failures, _] = figures.sum();
+                json.object(|json| {
+                    json.key("Subset").string(subset);
+                    json.key("Requests").number(requests);
+                    json.key("Failures").number(failures);
+                    write_decimal(json.key("P50Millis"), figures.millis_within(0.5));
+                    write_decimal(json.key("P95Millis"), figures.millis_within(0.95));
+                    write_series(json, figures);
+                });
+            });
+    });
+}
+
+fn write_series(json: &mut JsonWriter, figures: &CallFigures) {
+    json.key("Series").list(&figures.series, |json, step| {
+        json.list(step, |json, count| json.number(*count));
+    });
+}

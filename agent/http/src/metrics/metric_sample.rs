@@ -1,0 +1,58 @@
+//! Lines of a registry's text, from which metrics in other formats are made.
+//!
+//! Owns: [`MetricSample`], one such line.
+//! Source: OpenMetrics specification, "Text Format".
+
+/// A sample line: name, labels, value.
+#[derive(Debug, PartialEq)]
+pub(crate) struct MetricSample<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) labels: Vec<(&'a str, String)>,
+    pub(crate) value: &'a str,
+}
+
+impl<'a> MetricSample<'a> {
+    pub(crate) fn parse(line: &'a str) -> Option<Self> {
+        if line.starts_with('#') {
+            return None;
+        }
+        let (head, value) = line.rsplit_once(' ')?;
+        // Values that JSON cannot represent (NaN, +Inf) are left out.
+        value
+            .parse::<f64>()
+            .ok()
+            .filter(|value| value.is_finite())?;
+        let (name, labels) = match head.split_once('{') {
+            None => (head, Vec::new()),
+            Some((name, rest)) => (name, labels(rest.strip_suffix('}')?)),
+        };
+        Some(Self {
+            name,
+            labels,
+            value,
+        })
+    }
+}
+
+fn labels(mut text: &str) -> Vec<(&str, String)> {
+    let mut out = Vec::new();
+    while let Some((name, rest)) = text.split_once("=\"") {
+        let (mut value, mut escaped, mut end) = (String::new(), false, rest.len());
+        for (at, c) in rest.char_indices() {
+            match c {
+                '\\' if !escaped => escaped = true,
+                '"' if !escaped => {
+                    end = at;
+                    break;
+                }
+                c => {
+                    value.push(if escaped && c == 'n' { '\n' } else { c });
+                    escaped = false;
+                }
+            }
+        }
+        out.push((name.trim_start_matches(','), value));
+        text = rest.get(end + 1..).unwrap_or_default();
+    }
+    out
+}

@@ -1,0 +1,9 @@
+//! Metrics of the API and the process, and all metrics under Consul's names.
+
+pub(crate) mod consul_metrics;
+pub(crate) mod http;
+pub(crate) mod metric_mapping;
+pub(crate) mod metric_sample;
+pub(crate) mod process_metrics;
+pub(crate) mod push;
+pub(crate) mod quantiles;

@@ -1,0 +1,236 @@
+//! Leaves new connections of a flood of writes or reads unread until the servers have time for them.
+//!
+//! A client that gives up on a request connects again. Setting up HTTP for the new connection and parsing a request that
+//! will be abandoned as well costs as much as executing a write, and thousands of clients do that every second.
+//!
+//! Owns: which connections are deferred. [`super::write_queue`] and [`super::read_backlog`] decide when they go on.
+//! Never: consumes data, refuses a connection, or delays one that begins with anything but a request of the flood's kind.
+
+use std::io;
+use std::net::TcpStream;
+use std::os::fd::AsFd as _;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+use tokio::io::Interest;
+use tokio::time::timeout;
+
+use super::disconnect_watch::{DisconnectWatch, register_readable};
+use super::read_backlog::{ReadBacklog, ReadBacklogs};
+use super::write_queue::{WriteQueue, WriteQueues};
+
+/// Number of connections of an address that are read in any case. So a flood does not delay small clients, and one large
+/// client cannot take all turns from another.
+pub(crate) const UNDEFERRED_PER_CLIENT: usize = 64;
+/// Beginning of a request that writes a key.
+const KEY_WRITE: &[u8] = b"PUT /v1/kv/";
+/// Beginning of a request that registers or deregisters in the catalog.
+const CATALOG_WRITE: &[u8] = b"PUT /v1/catalog/";
+/// Number of bytes that are peeked at. A read with a longer path and query is not deferred.
+const PEEKED_BYTES: usize = 256;
+/// Maximum time to wait for the first bytes. After it, the connection is served like any other.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Where the requests of one kind wait.
+#[derive(Clone, Copy)]
+pub(crate) enum RequestQueue<'a> {
+    Writes(&'a WriteQueue),
+    Reads(&'a ReadBacklog),
+}
+
+impl<'a> RequestQueue<'a> {
+    /// The queue of the request that begins with these bytes. `None`: it is never deferred.
+    fn of(start: &[u8], writes: &'a WriteQueues, reads: &'a ReadBacklogs) -> Option<Self> {
+        if start.starts_with(KEY_WRITE) {
+            return Some(Self::Writes(&writes.keys));
+        }
+        if start.starts_with(CATALOG_WRITE) {
+            return Some(Self::Writes(&writes.catalog));
+        }
+        let rest = start.strip_prefix(b"GET ")?;
+        let target = &rest[..rest.iter().position(|byte| *byte == b' ')?];
+        reads.of(str::from_utf8(target).ok()?).map(Self::Reads)
+    }
+
+    pub(crate) fn is_flooded(self) -> bool {
+        match self {
+            Self::Writes(queue) => queue.is_flooded(),
+            Self::Reads(backlog) => backlog.is_flooded(),
+        }
+    }
+}
+
+/// Returns the connection when it is to be served. `None`: its client has left. `must_wait` is called with the queue of
+/// its first request, if that has one.
+pub(crate) async fn admit(
+    stream: TcpStream,
+    disconnects: &DisconnectWatch,
+    (writes, reads): (&WriteQueues, &ReadBacklogs),
+    must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
+) -> Option<TcpStream> {
+    let queue = RequestQueue::of(&first_bytes(&stream).await, writes, reads);
+    // If this were noticed only when their turn comes, such connections would use up `limits.http_max_conns`.
+    let left = || disconnects.client_left(&stream);
+    let is_there = match queue.filter(|queue| must_wait(*queue)) {
+        None => true,
+        Some(RequestQueue::Writes(queue)) => queue.defer(left()).await,
+        Some(RequestQueue::Reads(backlog)) => backlog.defer(left()).await,
+    };
+    is_there.then_some(stream)
+}
+
+/// What the client has sent so far, followed by zeros.
+async fn first_bytes(stream: &TcpStream) -> [u8; PEEKED_BYTES] {
+    let mut start = [0; PEEKED_BYTES];
+    // Usually the request is there already, and needs neither a timer nor an event. After an error, `start` is as it was.
+    if recv(stream, &mut start, RecvFlags::PEEK) == Err(Errno::WOULDBLOCK) {
+        let _ = timeout(FIRST_BYTES_TIMEOUT, peek(stream, &mut start)).await;
+    }
+    start
+}
+
+async fn peek(stream: &TcpStream, to: &mut [u8]) -> io::Result<usize> {
+    let socket = register_readable(stream.as_fd())?;
+    socket
+        .async_io(Interest::READABLE, |_| stream.peek(to))
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::overload::write_queue::WriteQueueMetrics;
+
+    const READ: &str = "GET /v1/kv/a HTTP/1.1\r\n";
+    const WRITE: &str = "PUT /v1/kv/a HTTP/1.1\r\n";
+
+    /// The client's and the server's end of a connection on which the client has sent `text`.
+    async fn connection(text: &str) -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(text.as_bytes()).await.unwrap();
+        (client, listener.accept().await.unwrap().0)
+    }
+
+    /// As [`super::admit`], with a watch of its own.
+    async fn admit(
+        stream: TcpStream,
+        queues: (&WriteQueues, &ReadBacklogs),
+        must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
+    ) -> Option<TcpStream> {
+        let (stream, watch) = (stream.into_std().unwrap(), DisconnectWatch::new().unwrap());
+        tokio::select! {
+            stream = super::admit(stream, &watch, queues, must_wait) => Some(TcpStream::from_std(stream?).unwrap()),
+            ended = watch.run() => panic!("{ended:?}"),
+        }
+    }
+
+    /// Ends a turn while `admitting` waits.
+    async fn after_a_turn<F: Future>(admitting: F, queue: &WriteQueue) -> F::Output {
+        tokio::join!(biased; admitting, async { drop(queue.turn(0).await) }).0
+    }
+
+    #[tokio::test]
+    async fn only_writes_of_the_flooded_queue_wait_and_no_byte_is_lost() {
+        let metrics = WriteQueueMetrics::default();
+        let queues = WriteQueues::new(&metrics);
+        let reads = ReadBacklogs::new(&metrics.deferred);
+        let (keys, catalog) = (&queues.keys, &queues.catalog);
+        for (flooded, text, waits) in [
+            (keys, WRITE, true),
+            (keys, "PUT /v1/catalog/register HTTP/1.1\r\n", false),
+            (keys, "PUT /v1/agent/check/pass/web HTTP/1.1\r\n", false),
+            (keys, "PUT /v1/session/renew/1 HTTP/1.1\r\n", false),
+            (keys, "GET /v1/kv/a HTTP/1.1\r\n", false),
+            (keys, "PUT /v1/", false),
+            (keys, "", false),
+            (catalog, "PUT /v1/catalog/register HTTP/1.1\r\n", true),
+            (catalog, "GET /v1/catalog/nodes HTTP/1.1\r\n", false),
+            (catalog, "PUT /v1/agent/check/pass/web HTTP/1.1\r\n", false),
+            (catalog, WRITE, false),
+        ] {
+            let (client, server) = connection(text).await;
+            let admitting = admit(
+                server,
+                (&queues, &reads),
+                |queue| matches!(queue, RequestQueue::Writes(queue) if std::ptr::eq(queue, flooded)),
+            );
+            let counting = async { metrics.deferred.get() };
+            let both = async { tokio::join!(biased; admitting, counting) };
+            let (admitted, deferred) = after_a_turn(both, flooded).await;
+            assert_eq!(deferred, i64::from(waits), "{text:?}");
+            drop(client);
+            let (mut server, mut received) = (admitted.unwrap(), String::new());
+            server.read_to_string(&mut received).await.unwrap();
+            assert_eq!(received, text);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_dropped_as_soon_as_its_client_closes_or_resets_it() {
+        let metrics = WriteQueueMetrics::default();
+        let queues = WriteQueues::new(&metrics);
+        let reads = ReadBacklogs::new(&metrics.deferred);
+        let _flood = reads.of("/v1/kv/a").unwrap().flood().await;
+        for (text, resets) in [(WRITE, false), (WRITE, true), (READ, false), (READ, true)] {
+            let (mut client, server) = connection(text).await;
+            if resets {
+                client.set_zero_linger().unwrap();
+            }
+            let leaving = async {
+                client.write_all(b"\r\n").await.unwrap();
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                assert_eq!(metrics.deferred.get(), 1, "data does not end the wait");
+                drop(client);
+            };
+            // No turn comes, and at the end of its time the connection would be returned.
+            let admitting = admit(server, (&queues, &reads), |_| true);
+            assert!(tokio::join!(biased; admitting, leaving).0.is_none());
+        }
+        assert_eq!((metrics.abandoned.get(), metrics.deferred.get()), (2, 0));
+    }
+
+    #[tokio::test]
+    async fn only_reads_of_the_flooded_kind_wait() {
+        let metrics = WriteQueueMetrics::default();
+        let queues = WriteQueues::new(&metrics);
+        let reads = ReadBacklogs::new(&metrics.deferred);
+        for (flooded, text, waits) in [
+            ("/v1/kv/a", "GET /v1/kv/b HTTP/1.1", true),
+            ("/v1/kv/a", "GET /v1/kv/stale?raw&consistent ", true),
+            ("/v1/kv/a", "GET /v1/kv/a?raw&stale= ", false),
+            ("/v1/kv/a", "GET /v1/kv/a?index=7 ", false),
+            ("/v1/kv/a", "GET /v1/kv/a?dc=far ", false),
+            ("/v1/kv/a", "GET /v1/kv/a?ind", false),
+            ("/v1/kv/a", "GET /v1/health/service/web ", false),
+            ("/v1/kv/a", WRITE, false),
+            ("/v1/kv/a?stale", "GET /v1/kv/b?stale ", true),
+            ("/v1/catalog/nodes", "GET /v1/health/service/web ", true),
+            (
+                "/v1/catalog/nodes",
+                "GET /v1/health/service/web?cached ",
+                false,
+            ),
+            (
+                "/v1/catalog/nodes",
+                "GET /v1/agent/health/service/name/web ",
+                false,
+            ),
+            ("/v1/catalog/nodes", "GET /v1/status/leader ", false),
+        ] {
+            let (_client, server) = connection(text).await;
+            let flood = reads.of(flooded).unwrap().flood().await;
+            let admitting = admit(server, (&queues, &reads), |queue| queue.is_flooded());
+            let ending = async {
+                assert_eq!(metrics.deferred.get(), i64::from(waits), "{text:?}");
+                drop(flood);
+            };
+            assert!(tokio::join!(biased; admitting, ending).0.is_some());
+        }
+    }
+}

@@ -1,0 +1,476 @@
+//! Rate limits: of all requests to a server (`limits.request_limits`), of each client address (`limits.source_limits`,
+//! on every agent), and of the requests that a client agent forwards to servers (`limits.rpc_rate`).
+//!
+//! Owns: the buckets, which clients share one, and the error texts.
+//! Never: reads a clock or responds. Exempts what an operator needs to handle an overload.
+//! Source: Consul docs, "limits", `request_limits`; the generic cell rate algorithm (ITU-T I.371).
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use weft_config::runtime::LimitMode;
+
+use crate::request::error::ApiError;
+
+/// Size of a burst, in seconds of the rate, as on Consul's servers.
+const BURST_SECONDS: f64 = 10.0;
+/// Maximum number of client addresses that are tracked. Beyond it, new ones share one bucket.
+const SOURCES_MAX: usize = 16_384;
+/// Minimum time between two searches for idle sources. Each search blocks all requests.
+const SWEEP_SECONDS: f64 = 1.0;
+/// IPv6 addresses in the same network of this size count as one source: a subscriber usually has a whole one.
+const V6_NETWORK_BITS: u32 = 64;
+
+/// Mode and rates of a limit.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct RateLimit {
+    /// Whether requests beyond the rate are ignored, counted or refused.
+    pub mode: LimitMode,
+    /// Reads per second; `None`: unlimited.
+    pub read: Option<f64>,
+    /// Writes per second; `None`: unlimited.
+    pub write: Option<f64>,
+}
+
+impl Default for RateLimit {
+    fn default() -> Self {
+        Self {
+            mode: LimitMode::Disabled,
+            read: None,
+            write: None,
+        }
+    }
+}
+
+/// All rate limits; a reload replaces them.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct HttpRateLimits {
+    /// `limits.request_limits`: requests to this server, from its own clients and through agents.
+    pub server: RateLimit,
+    /// `limits.source_limits`: requests to this agent from one client address.
+    pub source: RateLimit,
+    /// `limits.rpc_rate` per second, in bursts of `limits.rpc_max_burst`: requests that this agent forwards to servers.
+    pub rpc: Option<(f64, u32)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RequestKind {
+    Read,
+    Write,
+}
+
+/// A rate limit that a request exceeds.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ExceededLimit {
+    /// Setting of the limit.
+    pub(crate) knob: &'static str,
+    /// Configured requests per second.
+    pub(crate) rate: f64,
+    pub(crate) enforced: bool,
+    reason: &'static str,
+    kind: RequestKind,
+}
+
+/// A bucket of the generic cell rate algorithm: the time when it will be empty, in seconds of the monotonic clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct RateBucket {
+    empty_at: f64,
+}
+
+impl RateBucket {
+    fn admit(&mut self, now: f64, rate: f64, burst: f64) -> bool {
+        if rate <= 0.0 {
+            return false;
+        }
+        let each = 1.0 / rate;
+        let empty_at = self.empty_at.max(now) + each;
+        // A rounding error must not refuse the last request of a burst.
+        let admitted = empty_at - now <= burst.max(1.0) * each + each * 1e-6;
+        if admitted {
+            self.empty_at = empty_at;
+        }
+        admitted
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct RateBuckets {
+    read: RateBucket,
+    write: RateBucket,
+}
+
+impl RateBuckets {
+    fn bucket(&mut self, kind: RequestKind) -> &mut RateBucket {
+        match kind {
+            RequestKind::Read => &mut self.read,
+            RequestKind::Write => &mut self.write,
+        }
+    }
+
+    fn is_empty(&self, now: f64) -> bool {
+        self.read.empty_at <= now && self.write.empty_at <= now
+    }
+}
+
+impl RateLimit {
+    fn of(&self, kind: RequestKind) -> Option<f64> {
+        match kind {
+            _ if self.mode == LimitMode::Disabled => None,
+            RequestKind::Read => self.read,
+            RequestKind::Write => self.write,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct RateLimiterState {
+    limits: HttpRateLimits,
+    server: RateBuckets,
+    rpc: RateBucket,
+    sources: HashMap<IpAddr, RateBuckets>,
+    /// Shared by new sources while too many are tracked.
+    others: RateBuckets,
+    /// Time of the last search for idle sources, in seconds of the monotonic clock.
+    swept_at: f64,
+}
+
+/// The configured limits, and how far they are used.
+#[derive(Debug, Default)]
+pub(crate) struct RateLimiter {
+    state: Mutex<RateLimiterState>,
+    /// Whether any limit is enabled; if not, the lock is not taken.
+    is_enabled: std::sync::atomic::AtomicBool,
+}
+
+impl RateLimiter {
+    /// Replaces the limits and keeps their usage.
+    pub(crate) fn set(&self, limits: HttpRateLimits) {
+        let on = |limit: RateLimit| limit.mode != LimitMode::Disabled;
+        let any = on(limits.server) || on(limits.source) || limits.rpc.is_some();
+        let mut state = self.state.lock();
+        if !on(limits.source) {
+            state.sources = HashMap::new();
+        }
+        state.limits = limits;
+        self.is_enabled
+            .store(any, std::sync::atomic::Ordering::Release);
+    }
+
+    /// Whether any limit is enabled.
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_enabled.load(std::sync::atomic::Ordering::Acquire)
+    }
+
+    /// Counts a request from a client of this agent. Returns the limit if it is exceeded.
+    pub(crate) fn count_from_client(
+        &self,
+        client: Option<IpAddr>,
+        (method, path): (&Method, &str),
+        now: Duration,
+    ) -> Option<ExceededLimit> {
+        // Clients of unix sockets are not limited: access to them is controlled by the file mode.
+        let client = client.filter(|_| self.is_on() && !is_exempt(path))?;
+        let kind = kind(method, path);
+        let mut state = self.state.lock();
+        let limit = state.limits.source;
+        let rate = limit.of(kind)?;
+        let now = now.as_secs_f64();
+        let admitted =
+            state
+                .source(network(client), now)
+                .bucket(kind)
+                .admit(now, rate, rate * BURST_SECONDS);
+        let knob = match kind {
+            RequestKind::Read => "limits.source_limits.read_rate",
+            RequestKind::Write => "limits.source_limits.write_rate",
+        };
+        (!admitted).then_some(ExceededLimit {
+            knob,
+            rate,
+            enforced: limit.mode == LimitMode::Enforcing,
+            reason: "http.rate.source",
+            kind,
+        })
+    }
+
+    /// Counts a request to this server, from a client or through an agent. Returns the limit if it is exceeded.
+    pub(crate) fn count_at_server(
+        &self,
+        (method, path): (&Method, &str),
+        now: Duration,
+    ) -> Option<ExceededLimit> {
+        if !self.is_on() || is_exempt(path) {
+            return None;
+        }
+        let kind = kind(method, path);
+        let mut state = self.state.lock();
+        let limit = state.limits.server;
+        let rate = limit.of(kind)?;
+        let now = now.as_secs_f64();
+        let bucket = state.server.bucket(kind);
+        let admitted = bucket.admit(now, rate, rate * BURST_SECONDS);
+        let knob = match kind {
+            RequestKind::Read => "limits.request_limits.read_rate",
+            RequestKind::Write => "limits.request_limits.write_rate",
+        };
+        (!admitted).then_some(ExceededLimit {
+            knob,
+            rate,
+            enforced: limit.mode == LimitMode::Enforcing,
+            reason: "http.rate.server",
+            kind,
+        })
+    }
+
+    /// Counts a request that is forwarded to a server. Returns the limit if it is exceeded.
+    pub(crate) fn count_forwarded(&self, now: Duration) -> Option<ExceededLimit> {
+        if !self.is_on() {
+            return None;
+        }
+        let mut state = self.state.lock();
+        let (rate, burst) = state.limits.rpc?;
+        let admitted = state.rpc.admit(now.as_secs_f64(), rate, f64::from(burst));
+        (!admitted).then_some(ExceededLimit {
+            knob: "limits.rpc_rate",
+            rate,
+            enforced: true,
+            reason: "http.rate.rpc",
+            kind: RequestKind::Read,
+        })
+    }
+}
+
+impl RateLimiterState {
+    fn source(&mut self, client: IpAddr, now: f64) -> &mut RateBuckets {
+        if self.sources.len() >= SOURCES_MAX && !self.sources.contains_key(&client) {
+            if now >= self.swept_at + SWEEP_SECONDS {
+                self.swept_at = now;
+                self.sources.retain(|_, pair| !pair.is_empty(now));
+            }
+            if self.sources.len() >= SOURCES_MAX {
+                return &mut self.others;
+            }
+        }
+        self.sources.entry(client).or_default()
+    }
+}
+
+impl ExceededLimit {
+    /// The error response, with Consul's texts as far as there are any. `leads`: this server is the leader, so another
+    /// server could not execute a write either.
+    pub(crate) fn failure(&self, leads: bool) -> ApiError {
+        let (knob, rate) = (self.knob, self.rate);
+        if self.reason == "http.rate.server" && leads && self.kind == RequestKind::Write {
+            let text = format!(
+                "rate limit exceeded for operation that can only be performed by the leader, try again later ({knob} = {rate})"
+            );
+            let mut failure = ApiError::too_many(self.reason, text);
+            failure.status = StatusCode::SERVICE_UNAVAILABLE;
+            return failure;
+        }
+        let text = match self.reason {
+            "http.rate.server" => {
+                "rate limit exceeded, try again later or against a different server"
+            }
+            "http.rate.rpc" => "RPC rate limit exceeded",
+            _ => "Your IP is issuing too many requests, please rate limit your calls",
+        };
+        ApiError::too_many(self.reason, format!("{text} ({knob} = {rate})"))
+    }
+}
+
+/// Reads and writes have separate rates. POST requests to `/v1/discovery-chain/` change nothing, so they are reads.
+fn kind(method: &Method, path: &str) -> RequestKind {
+    let reads = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
+    if reads || path.starts_with("/v1/discovery-chain/") {
+        RequestKind::Read
+    } else {
+        RequestKind::Write
+    }
+}
+
+/// Requests that an operator needs to detect and end an overload. Consul exempts its status and operator endpoints too.
+fn is_exempt(path: &str) -> bool {
+    path.starts_with("/v1/status/")
+        || path.starts_with("/v1/operator/")
+        || matches!(
+            path,
+            "/v1/agent/reload" | "/v1/agent/leave" | "/v1/agent/metrics" | "/v1/agent/self"
+        )
+}
+
+fn network(client: IpAddr) -> IpAddr {
+    match client.to_canonical() {
+        IpAddr::V6(address) => {
+            let mask = u128::MAX << (128 - V6_NETWORK_BITS);
+            Ipv6Addr::from_bits(address.to_bits() & mask).into()
+        }
+        v4 => v4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GET: (&Method, &str) = (&Method::GET, "/v1/kv/a");
+    const PUT: (&Method, &str) = (&Method::PUT, "/v1/kv/a");
+
+    fn enforcing(read: f64, write: f64) -> RateLimit {
+        RateLimit {
+            mode: LimitMode::Enforcing,
+            read: Some(read),
+            write: Some(write),
+        }
+    }
+
+    fn rates(limits: HttpRateLimits) -> RateLimiter {
+        let rates = RateLimiter::default();
+        rates.set(limits);
+        rates
+    }
+
+    fn address(text: &str) -> Option<IpAddr> {
+        Some(text.parse().unwrap())
+    }
+
+    fn taken(count: u32, mut admit: impl FnMut() -> Option<ExceededLimit>) -> u32 {
+        (0..count).map(|_| u32::from(admit().is_none())).sum()
+    }
+
+    #[test]
+    fn a_burst_passes_and_then_the_rate() {
+        let rates = rates(HttpRateLimits {
+            server: enforcing(5.0, 1.0),
+            ..HttpRateLimits::default()
+        });
+        let at = Duration::from_secs;
+        assert_eq!(taken(200, || rates.count_at_server(GET, at(100))), 50);
+        assert_eq!(taken(200, || rates.count_at_server(PUT, at(100))), 10);
+        assert_eq!(taken(200, || rates.count_at_server(GET, at(103))), 15);
+        assert_eq!(taken(200, || rates.count_at_server(PUT, at(103))), 3);
+        assert_eq!(taken(200, || rates.count_at_server(GET, at(1_000))), 50);
+        let operator = (&Method::PUT, "/v1/operator/raft/transfer-leader");
+        assert_eq!(
+            taken(200, || rates.count_at_server(operator, at(1_000))),
+            200
+        );
+    }
+
+    #[test]
+    fn a_rate_of_zero_takes_nothing_and_none_everything() {
+        let closed = rates(HttpRateLimits {
+            server: enforcing(0.0, 0.0),
+            ..HttpRateLimits::default()
+        });
+        assert_eq!(taken(9, || closed.count_at_server(GET, Duration::ZERO)), 0);
+        let open = rates(HttpRateLimits::default());
+        assert_eq!(taken(9, || open.count_at_server(GET, Duration::ZERO)), 9);
+        assert_eq!(taken(9, || open.count_forwarded(Duration::ZERO)), 9);
+    }
+
+    #[test]
+    fn one_source_does_not_use_up_anothers_share() {
+        let rates = rates(HttpRateLimits {
+            source: enforcing(2.0, 2.0),
+            ..HttpRateLimits::default()
+        });
+        let now = Duration::from_secs(9);
+        for (client, expected) in [
+            ("192.0.2.1", 20),
+            ("::ffff:192.0.2.1", 0),
+            ("192.0.2.2", 20),
+            ("2001:db8::1", 20),
+            ("2001:db8::2", 0),
+            ("2001:db8:0:1::1", 20),
+        ] {
+            let admit = || rates.count_from_client(address(client), GET, now);
+            assert_eq!(taken(99, admit), expected, "{client}");
+        }
+        assert_eq!(taken(99, || rates.count_from_client(None, GET, now)), 99);
+    }
+
+    #[test]
+    fn sources_beyond_the_bound_share_a_bucket_until_others_are_idle() {
+        let rates = rates(HttpRateLimits {
+            source: enforcing(0.1, 0.1),
+            ..HttpRateLimits::default()
+        });
+        let client = |n: usize| Some(IpAddr::from(u32::try_from(n).unwrap().to_be_bytes()));
+        let now = Duration::from_secs(1);
+        for n in 0..SOURCES_MAX {
+            assert_eq!(rates.count_from_client(client(n), GET, now), None);
+        }
+        let newcomers: u32 = (SOURCES_MAX..SOURCES_MAX + 9)
+            .map(|n| u32::from(rates.count_from_client(client(n), GET, now).is_none()))
+            .sum();
+        assert_eq!(newcomers, 1);
+        assert_eq!(rates.state.lock().sources.len(), SOURCES_MAX);
+        let later = Duration::from_secs(60);
+        assert_eq!(
+            rates.count_from_client(client(SOURCES_MAX), GET, later),
+            None
+        );
+        assert_eq!(rates.state.lock().sources.len(), 1);
+    }
+
+    #[test]
+    fn idle_sources_are_looked_for_at_most_once_a_second() {
+        let rates = rates(HttpRateLimits {
+            source: enforcing(100.0, 100.0),
+            ..HttpRateLimits::default()
+        });
+        let client = |n: usize| Some(IpAddr::from(u32::try_from(n).unwrap().to_be_bytes()));
+        let at = |millis| Duration::from_millis(millis);
+        for n in 0..=SOURCES_MAX {
+            assert_eq!(rates.count_from_client(client(n), GET, at(1_000)), None);
+        }
+        // All are idle again, but the last search was less than a second ago.
+        rates.count_from_client(client(SOURCES_MAX + 1), GET, at(1_500));
+        assert_eq!(rates.state.lock().sources.len(), SOURCES_MAX);
+        rates.count_from_client(client(SOURCES_MAX + 1), GET, at(2_000));
+        assert_eq!(rates.state.lock().sources.len(), 1);
+    }
+
+    #[test]
+    fn refusals_have_consuls_text_and_name_the_setting() {
+        let beyond = |reason, knob, kind| ExceededLimit {
+            knob,
+            rate: 2.5,
+            enforced: true,
+            reason,
+            kind,
+        };
+        let write = beyond(
+            "http.rate.server",
+            "limits.request_limits.write_rate",
+            RequestKind::Write,
+        );
+        for (beyond, leads, status, text) in [
+            (
+                &write,
+                false,
+                429,
+                "rate limit exceeded, try again later or against a different server (limits.request_limits.write_rate = 2.5)",
+            ),
+            (
+                &write,
+                true,
+                503,
+                "rate limit exceeded for operation that can only be performed by the leader, try again later (limits.request_limits.write_rate = 2.5)",
+            ),
+            (
+                &beyond("http.rate.rpc", "limits.rpc_rate", RequestKind::Read),
+                false,
+                429,
+                "RPC rate limit exceeded (limits.rpc_rate = 2.5)",
+            ),
+        ] {
+            let failure = beyond.failure(leads);
+            assert_eq!((failure.status.as_u16(), &*failure.text), (status, text));
+        }
+    }
+}

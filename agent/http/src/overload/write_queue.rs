@@ -1,0 +1,543 @@
+//! Lets writes wait for their turn while the servers are busy with earlier ones.
+//!
+//! Hundreds of concurrent writes fill Raft's batches. Thousands only delay everything else on the runtime, and many of
+//! their clients give up before the response, so that the work was in vain. A write that waits here has cost little, and
+//! is dropped if its client disconnects.
+//!
+//! Writes start in the order of their arrival. While many clients give up, the newest start first (adaptive LIFO): the
+//! oldest would be answered too late. For that reason they are also the ones to be refused when the queue is full. New
+//! connections may then wait even before they are read: see [`super::deferred_connection`].
+//!
+//! Owns: the number of writes that the API executes at once, and the order and the limits of those that wait.
+//! Never: reorders the writes of an HTTP/1 connection, which has one at a time, or delays those of agents and sessions:
+//! they do not pass here.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::metrics::http::GaugeGuard;
+use crate::request::error::ApiError;
+use crate::transport::head_timeout::end_if_client_is_gone;
+
+/// Maximum number of writes of a queue that are executed at once.
+const RUNNING_MAX: usize = 512;
+/// Number of waiting writes that start together. One by one, they would keep Raft busy with small batches, and a batch
+/// costs the servers as much as dozens of writes.
+const GROUP: usize = RUNNING_MAX / 2;
+/// Maximum number of writes that wait in a queue. Each counts once more for each [`BYTES_PER_PERMIT`] of its body.
+const WAITING_MAX: usize = 8_192;
+const BYTES_PER_PERMIT: usize = 16 * 1024;
+/// Maximum time that a write waits.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Time after which a waiting write is overdue.
+const OVERDUE_AFTER: Duration = Duration::from_secs(3);
+/// Number of overdue writes in a group of the newest, so that clients with long timeouts are served as well.
+const OVERDUE_PER_GROUP: usize = GROUP / 8;
+/// What a write whose client gave up adds to [`QueuedWrites::abandonment`]. One whose client waited takes 1 off.
+const ABANDONED_WEIGHT: usize = 8;
+/// Value of [`QueuedWrites::abandonment`] at which the newest writes begin to start first, until it is 0 again.
+const ABANDONMENT_MAX: usize = 64 * ABANDONED_WEIGHT;
+/// Number of waiting writes below which deferred connections go on.
+const ADMIT_BELOW: usize = GROUP / 2;
+const QUEUE_FULL: &str = "the queue is full";
+
+/// Metrics of all queues.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WriteQueueMetrics {
+    pub(crate) waiting: Gauge,
+    pub(crate) refused: Counter,
+    pub(crate) abandoned: Counter,
+    pub(crate) deferred: Gauge,
+}
+
+/// The queues of an agent. A flood of writes to keys does not delay changes of the catalog, which may concern health.
+pub(crate) struct WriteQueues {
+    pub(crate) keys: WriteQueue,
+    pub(crate) catalog: WriteQueue,
+}
+
+impl WriteQueues {
+    pub(crate) fn new(metrics: &WriteQueueMetrics) -> Self {
+        Self {
+            keys: WriteQueue::new(metrics.clone()),
+            catalog: WriteQueue::new(metrics.clone()),
+        }
+    }
+}
+
+/// Writes of one kind.
+#[derive(Debug)]
+pub(crate) struct WriteQueue {
+    writes: Mutex<QueuedWrites>,
+    metrics: WriteQueueMetrics,
+}
+
+#[derive(Debug, Default)]
+struct QueuedWrites {
+    /// Number of turns. More than [`RUNNING_MAX`] less [`GROUP`] while any write waits, so the end of one starts a group.
+    running: usize,
+    /// By ticket.
+    waiting: BTreeMap<u64, QueueEntry>,
+    /// Sum of the permits of the waiting writes.
+    permits: usize,
+    next_ticket: u64,
+    next_group: u64,
+    /// Writes with lower tickets are overdue.
+    overdue_below: u64,
+    /// Rises while more than one in nine clients of waiting writes give up.
+    abandonment: usize,
+    is_newest_first: bool,
+    /// Connections that are not read yet, by ticket. Dropping the sender lets one go on.
+    deferred: BTreeMap<u64, oneshot::Sender<()>>,
+}
+
+/// What a queue keeps of a waiting write.
+#[derive(Debug)]
+struct QueueEntry {
+    permits: usize,
+    /// Receives the number of the group in which the write starts. Dropping it refuses the write.
+    start: oneshot::Sender<u64>,
+}
+
+impl QueuedWrites {
+    fn remove(&mut self, ticket: u64) -> Option<QueueEntry> {
+        let entry = self.waiting.remove(&ticket)?;
+        self.permits -= entry.permits;
+        Some(entry)
+    }
+
+    /// Returns whether a write fits. While the newest start first, the oldest are refused to make room for it.
+    fn make_room(&mut self, permits: usize) -> bool {
+        // A large write displaces only one, or it could empty the queue.
+        if self.is_newest_first
+            && self.permits + permits > WAITING_MAX
+            && let Some((&oldest, entry)) = self.waiting.first_key_value()
+            && self.permits - entry.permits + permits <= WAITING_MAX
+        {
+            self.remove(oldest);
+        }
+        self.permits + permits <= WAITING_MAX
+    }
+
+    /// Ends a turn, and starts the next group if there is room for it.
+    fn end_turn(&mut self) {
+        self.running -= 1;
+        // Only one for each turn, because it takes a moment until its write arrives here.
+        if self.waiting.len() < ADMIT_BELOW {
+            self.deferred.pop_last();
+        }
+        if self.running + GROUP > RUNNING_MAX {
+            return;
+        }
+        let mut overdue_left = OVERDUE_PER_GROUP;
+        while self.running < RUNNING_MAX {
+            let Some((&oldest, _)) = self.waiting.first_key_value() else {
+                if self.deferred.is_empty() {
+                    // The overload is over.
+                    (self.abandonment, self.is_newest_first) = (0, false);
+                }
+                break;
+            };
+            let next = if !self.is_newest_first {
+                self.count_patient();
+                self.waiting.pop_first()
+            } else if oldest < self.overdue_below && overdue_left > 0 {
+                overdue_left -= 1;
+                self.waiting.pop_first()
+            } else {
+                self.waiting.pop_last()
+            };
+            if let Some((_, entry)) = next {
+                self.running += 1;
+                self.permits -= entry.permits;
+                // A write that is dropped meanwhile finds this, and ends its turn.
+                let _ = entry.start.send(self.next_group);
+            }
+        }
+        self.next_group += 1;
+    }
+
+    fn count_patient(&mut self) {
+        self.abandonment = self.abandonment.saturating_sub(1);
+        self.is_newest_first &= self.abandonment > 0;
+    }
+
+    /// Returns whether this has changed the order.
+    fn count_abandoned(&mut self) -> bool {
+        self.abandonment = (self.abandonment + ABANDONED_WEIGHT).min(ABANDONMENT_MAX);
+        let changes = !self.is_newest_first && self.abandonment == ABANDONMENT_MAX;
+        self.is_newest_first |= changes;
+        changes
+    }
+}
+
+/// The right to execute a write, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct WriteTurn<'a>(&'a WriteQueue);
+
+impl Drop for WriteTurn<'_> {
+    fn drop(&mut self) {
+        self.0.writes.lock().end_turn();
+    }
+}
+
+/// A write that waits. It leaves the queue when this is dropped.
+struct WaitingWrite<'a> {
+    queue: &'a WriteQueue,
+    ticket: u64,
+    /// The next group at its arrival.
+    first_group: u64,
+    start: oneshot::Receiver<u64>,
+    /// The number of its group was taken from `start`.
+    has_turn: bool,
+    end: WaitEnd,
+}
+
+/// How the wait of a write ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitEnd {
+    Abandoned,
+    Refused,
+    Started,
+}
+
+impl<'a> WaitingWrite<'a> {
+    /// Errors: why the write is refused.
+    async fn turn(mut self) -> Result<WriteTurn<'a>, String> {
+        let mut started = timeout(OVERDUE_AFTER, &mut self.start).await;
+        if started.is_err() {
+            end_if_client_is_gone().await;
+            self.become_overdue();
+            started = timeout(WAIT_MAX.saturating_sub(OVERDUE_AFTER), &mut self.start).await;
+        }
+        let Ok(Ok(group)) = started else {
+            end_if_client_is_gone().await;
+            self.end = WaitEnd::Refused;
+            return Err(match started {
+                Ok(_) => QUEUE_FULL.to_owned(),
+                Err(_) => format!("this one has waited for {WAIT_MAX:?}"),
+            });
+        };
+        self.has_turn = true;
+        // This costs a system call, and clients do not give up within the time of one group.
+        if group > self.first_group {
+            end_if_client_is_gone().await;
+        }
+        self.end = WaitEnd::Started;
+        Ok(WriteTurn(self.queue))
+    }
+
+    fn become_overdue(&self) {
+        let mut writes = self.queue.writes.lock();
+        writes.overdue_below = writes.overdue_below.max(self.ticket + 1);
+        writes.count_patient();
+    }
+}
+
+impl Drop for WaitingWrite<'_> {
+    fn drop(&mut self) {
+        let (mut writes, metrics) = (self.queue.writes.lock(), &self.queue.metrics);
+        metrics.waiting.dec();
+        if self.end == WaitEnd::Started {
+            return;
+        }
+        let mut has_changed_order = false;
+        if self.end == WaitEnd::Abandoned {
+            metrics.abandoned.inc();
+            has_changed_order = writes.count_abandoned();
+        }
+        writes.remove(self.ticket);
+        if self.has_turn || self.start.try_recv().is_ok() {
+            writes.end_turn();
+        }
+        let waiting = writes.waiting.len();
+        drop(writes);
+        if has_changed_order && waiting > 0 {
+            tracing::warn!(
+                waiting,
+                "clients give up on waiting writes, so the newest start first"
+            );
+        }
+    }
+}
+
+impl WriteQueue {
+    fn new(metrics: WriteQueueMetrics) -> Self {
+        Self {
+            writes: Mutex::default(),
+            metrics,
+        }
+    }
+
+    /// Waits until a write with a body of this size may be executed.
+    ///
+    /// Errors: too many writes wait, or this one has waited too long. Nothing was written.
+    pub(crate) async fn turn(&self, body_bytes: usize) -> Result<WriteTurn<'_>, ApiError> {
+        let Some(waiting) = self.enter(body_bytes)? else {
+            return Ok(WriteTurn(self));
+        };
+        // Boxed, because it is large, and most writes do not wait.
+        let turn = Box::pin(waiting.turn()).await;
+        turn.map_err(|why| self.refusal(&why))
+    }
+
+    /// Whether clients give up on their writes, and enough others wait to keep the servers busy.
+    pub(crate) fn is_flooded(&self) -> bool {
+        let writes = self.writes.lock();
+        writes.is_newest_first && !writes.waiting.is_empty()
+    }
+
+    /// Lets a new connection wait until few writes do, or for [`OVERDUE_AFTER`]. Returns false if `client_left` ends first.
+    pub(crate) async fn defer(&self, client_left: impl Future<Output = ()>) -> bool {
+        let (sender, admitted) = oneshot::channel();
+        let ticket = {
+            let mut writes = self.writes.lock();
+            let ticket = writes.next_ticket;
+            writes.next_ticket += 1;
+            writes.deferred.insert(ticket, sender);
+            ticket
+        };
+        let _deferred = GaugeGuard::increment(&self.metrics.deferred);
+        let (has_left, is_overdue) = tokio::select! {
+            biased;
+            () = client_left => (true, false),
+            admitted = timeout(OVERDUE_AFTER, admitted) => (false, admitted.is_err()),
+        };
+        let mut writes = self.writes.lock();
+        writes.deferred.remove(&ticket);
+        if has_left {
+            self.metrics.abandoned.inc();
+            writes.count_abandoned();
+        } else if is_overdue {
+            writes.count_patient();
+        }
+        !has_left
+    }
+
+    /// Adds a write to those that wait. `None`: it has a turn at once.
+    fn enter(&self, body_bytes: usize) -> Result<Option<WaitingWrite<'_>>, ApiError> {
+        let mut writes = self.writes.lock();
+        if writes.waiting.is_empty() && writes.running < RUNNING_MAX {
+            writes.running += 1;
+            return Ok(None);
+        }
+        let permits = (1 + body_bytes / BYTES_PER_PERMIT).min(WAITING_MAX);
+        if !writes.make_room(permits) {
+            drop(writes);
+            return Err(self.refusal(QUEUE_FULL));
+        }
+        let (ticket, (sender, start)) = (writes.next_ticket, oneshot::channel());
+        writes.next_ticket += 1;
+        writes.permits += permits;
+        let entry = QueueEntry {
+            permits,
+            start: sender,
+        };
+        writes.waiting.insert(ticket, entry);
+        self.metrics.waiting.inc();
+        Ok(Some(WaitingWrite {
+            queue: self,
+            ticket,
+            first_group: writes.next_group,
+            start,
+            has_turn: false,
+            end: WaitEnd::Abandoned,
+        }))
+    }
+
+    fn refusal(&self, why: &str) -> ApiError {
+        self.metrics.refused.inc();
+        let text =
+            format!("too many writes at once: {why}; nothing was written, retry more slowly");
+        ApiError::too_many("raft.overloaded", text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+
+    use futures::future::poll_immediate;
+
+    use super::*;
+
+    /// Takes all turns of a queue, so that further writes have to wait.
+    async fn busy(queue: &WriteQueue) -> Vec<WriteTurn<'_>> {
+        let mut turns = Vec::new();
+        while queue.writes.lock().running < RUNNING_MAX {
+            turns.push(poll_immediate(queue.turn(0)).await.unwrap().unwrap());
+        }
+        turns
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_writes_start_in_groups_and_in_order_unless_they_were_dropped() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let mut running = busy(&queue).await;
+        assert_eq!(running.len(), RUNNING_MAX);
+        let write = |_| Box::pin(tokio::task::unconstrained(queue.turn(10)));
+        let mut waiting: Vec<_> = (0..GROUP + 2).map(write).collect();
+        for write in &mut waiting {
+            assert!(poll_immediate(write).await.is_none());
+        }
+        drop(waiting.remove(0));
+        assert_eq!(queue.metrics.waiting.get(), GROUP as i64 + 1);
+
+        running.truncate(RUNNING_MAX - GROUP + 1);
+        assert!(poll_immediate(&mut waiting[0]).await.is_none());
+        running.pop();
+        let mut last = waiting.pop().unwrap();
+        assert!(poll_immediate(&mut last).await.is_none());
+        for write in waiting {
+            running.push(poll_immediate(write).await.unwrap().unwrap());
+        }
+        drop(running);
+        drop(last.await.unwrap());
+        assert_eq!(queue.metrics.refused.get(), 0);
+        assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_writes_are_limited_by_size_and_time() {
+        let queues = WriteQueues::new(&WriteQueueMetrics::default());
+        let _running = busy(&queues.keys).await;
+        let mut huge = Box::pin(queues.keys.turn(usize::MAX));
+        assert!(poll_immediate(&mut huge).await.is_none());
+        let refused = queues.keys.turn(0).await.unwrap_err();
+        assert!(refused.text.contains("the queue is full"), "{refused:?}");
+        assert!(queues.catalog.turn(0).await.is_ok());
+
+        let refused = huge.await.unwrap_err();
+        assert_eq!(refused.status, 429);
+        assert!(refused.text.contains("waited for 5s"), "{refused:?}");
+        assert_eq!(queues.keys.metrics.refused.get(), 2);
+        assert_eq!(queues.keys.writes.lock().permits, 0);
+        assert_eq!(queues.keys.metrics.abandoned.get(), 0);
+    }
+
+    type PendingWrite<'a> = Pin<Box<dyn Future<Output = Result<WriteTurn<'a>, ApiError>> + 'a>>;
+
+    /// Adds writes to a busy queue.
+    async fn add_waiting(queue: &WriteQueue, count: usize) -> Vec<PendingWrite<'_>> {
+        let mut writes = Vec::new();
+        for _ in 0..count {
+            let mut write: PendingWrite<'_> = Box::pin(tokio::task::unconstrained(queue.turn(0)));
+            assert!(poll_immediate(&mut write).await.is_none());
+            writes.push(write);
+        }
+        writes
+    }
+
+    /// Polls the writes, moves those with a turn to `running`, and returns their positions.
+    async fn started<'a>(
+        waiting: &mut Vec<PendingWrite<'a>>,
+        running: &mut Vec<WriteTurn<'a>>,
+    ) -> Vec<usize> {
+        let mut positions = Vec::new();
+        for (position, mut write) in std::mem::take(waiting).into_iter().enumerate() {
+            match poll_immediate(&mut write).await {
+                Some(turn) => {
+                    running.push(turn.unwrap());
+                    positions.push(position);
+                }
+                None => waiting.push(write),
+            }
+        }
+        positions
+    }
+
+    /// Number of clients that have to give up to change the order.
+    const GIVING_UP: usize = ABANDONMENT_MAX / ABANDONED_WEIGHT;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_and_some_overdue_writes_start_first_while_clients_give_up() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let mut running = busy(&queue).await;
+        let mut waiting = add_waiting(&queue, 100 + GROUP).await;
+        drop(add_waiting(&queue, GIVING_UP).await);
+        assert_eq!(queue.metrics.abandoned.get(), GIVING_UP as u64);
+        running.truncate(RUNNING_MAX - GROUP);
+        let newest: Vec<_> = (100..100 + GROUP).collect();
+        assert_eq!(started(&mut waiting, &mut running).await, newest);
+
+        tokio::time::advance(OVERDUE_AFTER).await;
+        assert!(started(&mut waiting, &mut running).await.is_empty());
+        waiting.extend(add_waiting(&queue, GROUP).await);
+        running.truncate(RUNNING_MAX - GROUP);
+        let expected = (0..OVERDUE_PER_GROUP).chain(100 + OVERDUE_PER_GROUP..100 + GROUP);
+        let expected: Vec<_> = expected.collect();
+        assert_eq!(started(&mut waiting, &mut running).await, expected);
+
+        drop((running, waiting));
+        assert!(!queue.writes.lock().is_newest_first, "the queue is empty");
+        assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_refuses_its_oldest_write_while_clients_give_up() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let running = busy(&queue).await;
+        drop(add_waiting(&queue, GIVING_UP).await);
+        let mut waiting = add_waiting(&queue, WAITING_MAX + 2).await;
+        let refused = waiting.remove(0).await.unwrap_err();
+        assert!(refused.text.contains(QUEUE_FULL), "{refused:?}");
+        // The client of the second displaced write has given up.
+        drop(waiting.remove(0));
+        assert_eq!(queue.writes.lock().running, RUNNING_MAX);
+
+        let large = queue.turn(BYTES_PER_PERMIT).await.unwrap_err();
+        assert!(large.text.contains(QUEUE_FULL), "{large:?}");
+        assert!(poll_immediate(&mut waiting[0]).await.is_none());
+
+        drop((running, waiting));
+        assert_eq!(queue.writes.lock().permits, 0);
+        assert_eq!(busy(&queue).await.len(), RUNNING_MAX, "no turn is lost");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deferred_connections_go_on_when_few_writes_wait_or_when_they_are_overdue() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let mut running = busy(&queue).await;
+        let mut waiting = add_waiting(&queue, ADMIT_BELOW).await;
+        assert!(!queue.is_flooded(), "all clients wait");
+        drop(add_waiting(&queue, GIVING_UP).await);
+        assert!(queue.is_flooded());
+        let [mut older, mut newer] =
+            [(); 2].map(|()| Box::pin(queue.defer(std::future::pending())));
+        assert_eq!(poll_immediate(&mut older).await, None);
+        assert_eq!(poll_immediate(&mut newer).await, None);
+        assert_eq!(queue.metrics.deferred.get(), 2);
+
+        running.pop();
+        assert_eq!(poll_immediate(&mut newer).await, None);
+        waiting.pop();
+        running.pop();
+        assert_eq!(poll_immediate(&mut newer).await, Some(true));
+        assert_eq!(poll_immediate(&mut older).await, None);
+        tokio::time::advance(OVERDUE_AFTER).await;
+        assert_eq!(poll_immediate(&mut older).await, Some(true));
+
+        drop((running, waiting));
+        let writes = queue.writes.lock();
+        assert!(writes.deferred.is_empty() && !writes.is_newest_first);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_writes_start_first_again_when_clients_wait() {
+        let queue = WriteQueue::new(WriteQueueMetrics::default());
+        let mut running = busy(&queue).await;
+        let mut waiting = add_waiting(&queue, ABANDONMENT_MAX).await;
+        drop(add_waiting(&queue, GIVING_UP).await);
+        tokio::time::advance(OVERDUE_AFTER).await;
+        assert!(started(&mut waiting, &mut running).await.is_empty());
+        running.truncate(RUNNING_MAX - GROUP);
+        let oldest: Vec<_> = (0..GROUP).collect();
+        assert_eq!(started(&mut waiting, &mut running).await, oldest);
+    }
+}

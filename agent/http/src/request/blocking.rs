@@ -1,0 +1,568 @@
+//! Reads with consistency modes and blocking queries.
+//!
+//! Owns: the loop of a blocking query: read, compare the index, register a watch, read again, sleep, check the permissions
+//! again. It ends when the index is higher, the wait is over, a permission is lost, the server stops or the client
+//! disconnects (which drops the future and its watch).
+//! Never: knows what is read.
+//! Source: Consul HTTP API, "Blocking queries", "Consistency modes".
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AGE, HeaderName, HeaderValue};
+use rand::RngExt as _;
+use tokio::time::Sleep;
+use weft_catalog::{CatalogState, ReadTrace, StateReader, TopicSet, TopicWatch, WatchHub};
+use weft_cluster::{ReadConsistency, StateFreshness};
+
+use super::cached_reads::PinnedView;
+use super::call::ApiCall;
+use super::error::ApiError;
+use super::options::ReadOptions;
+use super::reply::{ApiReply, INDEX, ReplyContent, SharedBody, X_CACHE};
+use crate::api::HttpApi;
+
+pub(crate) const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
+pub(crate) const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
+pub(crate) const CONSISTENCY: HeaderName =
+    HeaderName::from_static("x-consul-effective-consistency");
+const QUERY_BACKEND: HeaderName = HeaderName::from_static("x-consul-query-backend");
+
+/// Optional features that the reads of an endpoint support.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReadFeatures {
+    /// Supports `?cached`.
+    pub(crate) cached: bool,
+    /// A catalog or health read: reports its query backend and obeys `discovery_max_stale`.
+    pub(crate) discovery: bool,
+}
+
+impl ReadFeatures {
+    /// KV, sessions and other reads without these features.
+    pub(crate) const PLAIN: Self = Self {
+        cached: false,
+        discovery: false,
+    };
+    /// Catalog and health reads.
+    pub(crate) const DISCOVERY: Self = Self {
+        cached: false,
+        discovery: true,
+    };
+    /// Catalog and health reads that support `?cached`.
+    pub(crate) const CACHED: Self = Self {
+        cached: true,
+        discovery: true,
+    };
+}
+
+/// One evaluation of a read, on one version of the state.
+pub(crate) struct ReadPass<'a> {
+    pub(crate) reader: StateReader<'a>,
+    /// The state behind `reader`: with `?peer=`, what is imported from that cluster.
+    pub(crate) state: &'a CatalogState,
+    pub(crate) trace: &'a ReadTrace,
+    /// Changes with each restore, after which indexes cannot be compared with earlier ones.
+    pub(crate) restore_epoch: u64,
+    since: Option<u64>,
+}
+
+impl ReadPass<'_> {
+    /// Whether a response at `index` will be sent. If not, its body need not be built.
+    pub(crate) fn wants(&self, index: u64) -> bool {
+        self.since.is_none_or(|since| index > since)
+    }
+}
+
+/// Result of one evaluation of a read.
+#[derive(Debug)]
+pub(crate) struct ReadResult {
+    index: u64,
+    reply: Option<ApiReply>,
+    /// The index also changes with rows outside this response: while the body stays the same, keep waiting.
+    coarse: bool,
+}
+
+impl ReadResult {
+    /// Nothing newer than the client's index.
+    pub(crate) fn unchanged(index: u64) -> Self {
+        Self {
+            index,
+            reply: None,
+            coarse: false,
+        }
+    }
+
+    /// A response whose index changes only with its content.
+    pub(crate) fn exact(index: u64, reply: ApiReply) -> Self {
+        Self {
+            index,
+            reply: Some(reply),
+            coarse: false,
+        }
+    }
+
+    /// A response whose index also changes with rows outside it. Its body must be built in every evaluation, even if
+    /// [`ReadPass::wants`] returns false, so that it can be compared.
+    pub(crate) fn coarse(index: u64, reply: ApiReply) -> Self {
+        Self {
+            index,
+            reply: Some(reply),
+            coarse: true,
+        }
+    }
+
+    fn bytes(&self) -> Option<Bytes> {
+        match &self.reply.as_ref()?.content {
+            ReplyContent::Whole(_, bytes) => Some(bytes.clone()),
+            ReplyContent::Shared(shared) => Some(SharedBody::plain(shared).clone()),
+            ReplyContent::Empty => Some(Bytes::new()),
+            ReplyContent::Packed(_) | ReplyContent::Stream(_) | ReplyContent::Relayed(_) => None,
+        }
+    }
+}
+
+/// Runs a read. `look` is called with a state as fresh as the request demands, and while the query blocks, again after
+/// each change.
+pub(crate) async fn read(
+    call: &ApiCall,
+    form: ReadFeatures,
+    look: impl Fn(&ReadPass<'_>) -> ReadResult + Send + Sync,
+) -> Result<ApiReply, ApiError> {
+    let options = call.options()?;
+    let api = &call.api;
+    let look = |pass: &ReadPass<'_>| {
+        call.guard.restart_count();
+        if !call.names_only_hidden_rows() {
+            return look(pass);
+        }
+        let state = &CatalogState::default();
+        look(&ReadPass {
+            reader: state.read(pass.trace),
+            state,
+            ..*pass
+        })
+    };
+    if let Some(found) = read_by_lease(call, &options, form, &look) {
+        let mut reply = ReadFreshness::BY_LEASE.to_reply(found, form);
+        if api.response_memory.try_reserve(&mut reply) {
+            return Ok(call.mark_filtered(reply));
+        }
+    }
+    let freshness = match &call.view {
+        Some(view) => ReadFreshness::of_view(view),
+        None => ReadFreshness::establish(api, &options, form).await?,
+    };
+    call.renew_if_outdated().await?;
+    let eyes = call
+        .view
+        .as_deref()
+        .map_or(StateSource::Backend(api), StateSource::View);
+    let (found, waited) = if options.index == 0 {
+        let (state, trace) = (eyes.state(), ReadTrace::off());
+        let found = evaluate_read((&state, eyes.peer(call)), None, &trace, &look);
+        (found, false)
+    } else {
+        let _slot = api
+            .blocking_queries
+            .enter(&api.limits(), call.forwarding_node())?;
+        let is_current = call.view.is_none() && freshness.mode != ReadConsistency::Stale;
+        let wait = BlockingWait::new(call, eyes, &options, is_current);
+        (wait.run(&look).await?, true)
+    };
+    let freshness = match (waited, &call.view) {
+        (false, _) => freshness,
+        (true, Some(view)) => ReadFreshness::of_view(view),
+        (true, None) => freshness.refresh(api).await,
+    };
+    let mut reply = freshness.to_reply(found, form);
+    if !api.response_memory.try_reserve(&mut reply) {
+        // The body is built again once there is room for it. Boxed, because that is rare.
+        let reserved = Box::pin(api.response_memory.wait_for_room(reply)).await?;
+        call.renew_permissions().await?;
+        let found = evaluate_read(
+            (&eyes.state(), eyes.peer(call)),
+            None,
+            &ReadTrace::off(),
+            &look,
+        );
+        reply = freshness.to_reply(found, form);
+        reply.memory = Some(reserved);
+    }
+    Ok(call.mark_filtered(reply))
+}
+
+/// A default read that relies on the leader's lease, if `performance.lease_reads` is set. `None`: other servers must
+/// confirm the leader first.
+fn read_by_lease(
+    call: &ApiCall,
+    options: &ReadOptions,
+    form: ReadFeatures,
+    look: &impl Fn(&ReadPass<'_>) -> ReadResult,
+) -> Option<ReadResult> {
+    let (backend, config) = (&call.api.deps.backend, &call.api.config);
+    let may_be_old = form.discovery && !config.discovery_max_stale.is_zero();
+    if options.consistency != ReadConsistency::Default
+        || options.index != 0
+        || options.cached.is_some()
+        || call.view.is_some()
+        || may_be_old
+    {
+        return None;
+    }
+    let term = backend.begin_lease_read()?;
+    let found = evaluate_read(
+        (&backend.state(), call.peer()),
+        None,
+        &ReadTrace::off(),
+        look,
+    );
+    // Not earlier: there may have been another leader while the state was read.
+    backend.end_lease_read(term).then_some(found)
+}
+
+/// `peer`: the cluster whose imported services are read in place of the state's own.
+fn evaluate_read(
+    (state, peer): (&CatalogState, Option<&str>),
+    since: Option<u64>,
+    trace: &ReadTrace,
+    look: &impl Fn(&ReadPass<'_>) -> ReadResult,
+) -> ReadResult {
+    let imported = peer.map(|peer| state.imported(peer));
+    let source = imported.as_deref().unwrap_or(state);
+    look(&ReadPass {
+        reader: source.read(trace),
+        state: source,
+        trace,
+        restore_epoch: state.restore_epoch(),
+        since,
+    })
+}
+
+/// The state a read is answered from: the backend's, or a cached view's.
+#[derive(Clone, Copy)]
+enum StateSource<'a> {
+    Backend(&'a HttpApi),
+    View(&'a PinnedView),
+}
+
+impl StateSource<'_> {
+    fn state(&self) -> Arc<CatalogState> {
+        match self {
+            Self::Backend(api) => api.deps.backend.state(),
+            Self::View(view) => view.state(),
+        }
+    }
+
+    /// The peer to select from the state. A view for a peer has nothing else.
+    fn peer(self, call: &ApiCall) -> Option<&str> {
+        match self {
+            Self::Backend(_) => call.peer(),
+            Self::View(_) => None,
+        }
+    }
+
+    fn hub(&self) -> &WatchHub {
+        match self {
+            Self::Backend(api) => api.deps.backend.hub(),
+            Self::View(view) => view.hub(),
+        }
+    }
+
+    /// Waits until the state contains everything committed so far. Returns false if that cannot be confirmed.
+    async fn catch_up(&self) -> bool {
+        match self {
+            Self::Backend(api) => {
+                let fresh = api.deps.backend.barrier(ReadConsistency::Default).await;
+                fresh.is_ok()
+            }
+            Self::View(view) => view.catch_up().await,
+        }
+    }
+}
+
+/// Consistency mode and age of the state that was read, for the response headers.
+struct ReadFreshness {
+    mode: ReadConsistency,
+    meta: StateFreshness,
+    from_cache: Option<bool>,
+}
+
+impl ReadFreshness {
+    /// Freshness of a leader's own state.
+    const BY_LEASE: Self = Self {
+        mode: ReadConsistency::Default,
+        meta: StateFreshness {
+            known_leader: true,
+            last_contact: Duration::ZERO,
+        },
+        from_cache: None,
+    };
+
+    fn of_view(view: &PinnedView) -> Self {
+        Self {
+            mode: ReadConsistency::Stale,
+            meta: view.meta(),
+            from_cache: Some(view.was_known),
+        }
+    }
+
+    async fn establish(
+        api: &HttpApi,
+        options: &ReadOptions,
+        form: ReadFeatures,
+    ) -> Result<Self, ApiError> {
+        let backend = &api.deps.backend;
+        if let Some(control) = options
+            .cached
+            .filter(|_| form.cached && api.config.use_cache)
+        {
+            let meta = backend.barrier(ReadConsistency::Stale).await?;
+            let too_old = control.must_revalidate
+                || control.max_age.is_some_and(|age| meta.last_contact > age);
+            if !too_old {
+                return Ok(Self {
+                    mode: ReadConsistency::Stale,
+                    meta,
+                    from_cache: Some(true),
+                });
+            }
+            let meta = backend.barrier(ReadConsistency::Default).await?;
+            return Ok(Self {
+                mode: ReadConsistency::Default,
+                meta,
+                from_cache: Some(false),
+            });
+        }
+        let discovery =
+            Some(api.config.discovery_max_stale).filter(|bound| form.discovery && !bound.is_zero());
+        let (mode, bound) = match options.consistency {
+            ReadConsistency::Stale => (ReadConsistency::Stale, options.max_stale),
+            ReadConsistency::Default if discovery.is_some() => (ReadConsistency::Stale, discovery),
+            mode => (mode, None),
+        };
+        let meta = backend.barrier(mode).await?;
+        if bound.is_some_and(|bound| meta.last_contact > bound) {
+            let meta = backend.barrier(ReadConsistency::Default).await?;
+            return Ok(Self {
+                mode: ReadConsistency::Default,
+                meta,
+                from_cache: None,
+            });
+        }
+        Ok(Self {
+            mode,
+            meta,
+            from_cache: None,
+        })
+    }
+
+    /// Refreshes the leader information after a wait.
+    async fn refresh(self, api: &HttpApi) -> Self {
+        match api.deps.backend.barrier(ReadConsistency::Stale).await {
+            Ok(meta) => Self { meta, ..self },
+            Err(_) => self,
+        }
+    }
+
+    fn to_reply(&self, found: ReadResult, form: ReadFeatures) -> ApiReply {
+        let mut reply = found.reply.unwrap_or_else(ApiReply::empty);
+        let headers = &mut reply.headers;
+        headers.reserve(8);
+        // Never 0: clients treat 0 as "no index" and would poll without waiting.
+        headers.insert(INDEX, HeaderValue::from(found.index.max(1)));
+        let known = if self.meta.known_leader {
+            "true"
+        } else {
+            "false"
+        };
+        headers.insert(KNOWN_LEADER, HeaderValue::from_static(known));
+        let last_contact = match millis(self.meta.last_contact) {
+            // Always at a leader; saves an allocation.
+            0 => HeaderValue::from_static("0"),
+            millis => HeaderValue::from(millis),
+        };
+        headers.insert(LAST_CONTACT, last_contact);
+        let mode = match self.mode {
+            ReadConsistency::Default => "leader",
+            ReadConsistency::Consistent => "consistent",
+            ReadConsistency::Stale => "stale",
+        };
+        headers.insert(CONSISTENCY, HeaderValue::from_static(mode));
+        if form.discovery {
+            headers.insert(QUERY_BACKEND, HeaderValue::from_static("blocking-query"));
+        }
+        if let Some(hit) = self.from_cache {
+            headers.insert(
+                X_CACHE,
+                HeaderValue::from_static(if hit { "HIT" } else { "MISS" }),
+            );
+            headers.insert(AGE, HeaderValue::from(self.meta.last_contact.as_secs()));
+        }
+        reply
+    }
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// State of a blocking query while it waits.
+struct BlockingWait<'a> {
+    call: &'a ApiCall,
+    source: StateSource<'a>,
+    index: u64,
+    deadline: Pin<Box<Sleep>>,
+    epoch: Option<u64>,
+    /// Body of a coarse response when the wait began.
+    first_body: Option<Bytes>,
+    /// The state contains everything that was committed when the wait began.
+    is_current: bool,
+    /// The client's index is higher than that of the response.
+    is_ahead: bool,
+}
+
+/// How a sleep or an update of the state ended.
+enum WaitOutcome {
+    Changed,
+    Ended,
+}
+
+impl<'a> BlockingWait<'a> {
+    fn new(
+        call: &'a ApiCall,
+        source: StateSource<'a>,
+        options: &ReadOptions,
+        is_current: bool,
+    ) -> Self {
+        let deadline = Box::pin(tokio::time::sleep(call.api.wait_time(options.wait)));
+        Self {
+            call,
+            source,
+            index: options.index,
+            deadline,
+            epoch: None,
+            first_body: None,
+            is_current,
+            is_ahead: false,
+        }
+    }
+
+    async fn run(
+        mut self,
+        look: &(impl Fn(&ReadPass<'_>) -> ReadResult + Send + Sync),
+    ) -> Result<ReadResult, ApiError> {
+        let mut registered: Option<(TopicSet, TopicWatch)> = None;
+        loop {
+            let (topics, found) = self.evaluate(look);
+            if let Some(found) = found {
+                return Ok(found);
+            }
+            if self.is_ahead {
+                // An index is lower than the client's only if the state was replaced, by a restore or because the agent
+                // joined another cluster. Respond with the current state: waiting for the client's index would miss
+                // every change up to it.
+                if self.is_current {
+                    return Ok(self.evaluate_at_end(look));
+                }
+                // Otherwise this state may be behind and the client's index valid: catch up and read again.
+                if let WaitOutcome::Changed = self.catch_up().await {
+                    continue;
+                }
+            }
+            match registered.take() {
+                // The watch was registered before this read and covers what it read: no change can be missed.
+                Some((known, watch)) if known == topics => {
+                    let outcome = self.sleep(watch).await;
+                    self.call.renew_permissions().await?;
+                    if let WaitOutcome::Ended = outcome {
+                        return Ok(self.evaluate_at_end(look));
+                    }
+                }
+                _ => {
+                    let watch = self.source.hub().watch(&topics);
+                    registered = Some((topics, watch));
+                }
+            }
+        }
+    }
+
+    /// Evaluates the read once. Returns its topics, and the response if it can be sent now.
+    fn evaluate(
+        &mut self,
+        look: &impl Fn(&ReadPass<'_>) -> ReadResult,
+    ) -> (TopicSet, Option<ReadResult>) {
+        let state = self.source.state();
+        // After a restore, indexes cannot be compared with the client's: respond with the current state.
+        if *self.epoch.get_or_insert(state.restore_epoch()) != state.restore_epoch() {
+            return (TopicSet::default(), Some(self.evaluate_at_end(look)));
+        }
+        let trace = ReadTrace::on();
+        let peer = self.source.peer(self.call);
+        let found = evaluate_read((&state, peer), Some(self.index), &trace, look);
+        self.is_ahead = found.index.max(1) < self.index;
+        (trace.into_topics(), self.is_newer(&found).then_some(found))
+    }
+
+    fn is_newer(&mut self, found: &ReadResult) -> bool {
+        if !found.coarse {
+            return found.index > self.index;
+        }
+        match &self.first_body {
+            Some(before) => found.index > self.index && found.bytes().as_ref() != Some(before),
+            None if found.index > self.index => true,
+            None => {
+                self.first_body = found.bytes();
+                false
+            }
+        }
+    }
+
+    /// Brings the state up to date. Returns [`WaitOutcome::Ended`] if that fails or takes longer than the wait.
+    async fn catch_up(&mut self) -> WaitOutcome {
+        let eyes = self.source;
+        self.is_current = tokio::select! {
+            biased;
+            current = eyes.catch_up() => current,
+            () = &mut self.deadline => false,
+            () = self.call.api.stopping.cancelled() => false,
+        };
+        match self.is_current {
+            true => WaitOutcome::Changed,
+            false => WaitOutcome::Ended,
+        }
+    }
+
+    async fn sleep(&mut self, watch: TopicWatch) -> WaitOutcome {
+        let stopping = self.call.api.stopping.cancelled();
+        tokio::select! {
+            biased;
+            () = watch => WaitOutcome::Changed,
+            () = &mut self.deadline => WaitOutcome::Ended,
+            () = stopping => WaitOutcome::Ended,
+        }
+    }
+
+    /// The response at the end of the wait: the whole body, changed or not.
+    fn evaluate_at_end(&self, look: &impl Fn(&ReadPass<'_>) -> ReadResult) -> ReadResult {
+        let (state, peer) = (self.source.state(), self.source.peer(self.call));
+        evaluate_read((&state, peer), None, &ReadTrace::off(), look)
+    }
+}
+
+impl HttpApi {
+    /// Duration of a blocking query: `asked`, or the default if that is zero, plus up to 1/16 of jitter so that queries
+    /// that began together do not end together; at most the maximum.
+    pub(crate) fn wait_time(&self, requested: Duration) -> Duration {
+        let (default, max) = (self.config.default_query_time, self.config.max_query_time);
+        let wait = if requested.is_zero() {
+            default
+        } else {
+            requested
+        }
+        .min(max);
+        let jitter = self.rng.lock().random_range(0..=millis(wait) / 16);
+        (wait + Duration::from_millis(jitter)).min(max)
+    }
+}

@@ -1,0 +1,199 @@
+//! Cache of rendered JSON bodies, shared by identical blocking queries.
+//!
+//! Owns: [`BodyCache`]: limited in bytes, with second-chance eviction.
+//! Never: returns a body from before a restore, or one that was filtered for the permissions of another token: both are
+//! part of the key.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::reply::SharedBody;
+use crate::auth::permission_check::RowFiltering;
+
+/// Estimated memory of an entry besides its body and key.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// Version of the state from which a body was rendered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BodyVersion {
+    pub(crate) index: u64,
+    /// Changes with each restore: indexes of different epochs cannot be compared.
+    pub(crate) restore_epoch: u64,
+    /// Index of the network coordinates by which the rows are sorted; 0 if they are not.
+    pub(crate) coordinates: u64,
+}
+
+#[derive(Debug)]
+struct CachedBody {
+    version: BodyVersion,
+    body: Arc<SharedBody>,
+    used: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct CachedBodies {
+    entries: HashMap<Arc<str>, CachedBody>,
+    queue: VecDeque<Arc<str>>,
+    bytes: usize,
+}
+
+/// The newest body of each query, within a limit of bytes.
+#[derive(Debug)]
+pub(crate) struct BodyCache {
+    bodies: Mutex<CachedBodies>,
+    max_bytes: usize,
+}
+
+impl BodyCache {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self {
+            bodies: Mutex::default(),
+            max_bytes,
+        }
+    }
+
+    /// Returns the body of `query` at `version`. Calls `render` if it is not cached.
+    /// Concurrent callers may both render; the results are equal.
+    pub(crate) fn get(
+        &self,
+        query: &str,
+        version: BodyVersion,
+        render: impl FnOnce() -> (Vec<u8>, RowFiltering),
+    ) -> Arc<SharedBody> {
+        if let Some(body) = self.find(query, version) {
+            return body;
+        }
+        let (plain, filtering) = render();
+        let body = SharedBody::new(plain, filtering);
+        self.keep(query, version, &body);
+        body
+    }
+
+    fn find(&self, query: &str, version: BodyVersion) -> Option<Arc<SharedBody>> {
+        let shelf = self.bodies.lock();
+        let entry = shelf
+            .entries
+            .get(query)
+            .filter(|entry| entry.version == version)?;
+        entry.used.store(true, Ordering::Relaxed);
+        Some(Arc::clone(&entry.body))
+    }
+
+    fn keep(&self, query: &str, version: BodyVersion, body: &Arc<SharedBody>) {
+        let cost = cost(query, body);
+        // One huge body must not evict all others.
+        if cost > self.max_bytes / 4 {
+            return;
+        }
+        let mut shelf = self.bodies.lock();
+        let key: Arc<str> = Arc::from(query);
+        let entry = CachedBody {
+            version,
+            body: Arc::clone(body),
+            used: AtomicBool::new(false),
+        };
+        match shelf.entries.insert(Arc::clone(&key), entry) {
+            Some(old) => shelf.bytes -= self::cost(query, &old.body),
+            None => shelf.queue.push_back(key),
+        }
+        shelf.bytes += cost;
+        shelf.evict(self.max_bytes);
+    }
+
+    #[cfg(test)]
+    fn bytes(&self) -> usize {
+        self.bodies.lock().bytes
+    }
+}
+
+impl CachedBodies {
+    fn evict(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes {
+            let Some(key) = self.queue.pop_front() else {
+                return;
+            };
+            let Some(entry) = self.entries.get(&key) else {
+                continue;
+            };
+            if entry.used.swap(false, Ordering::Relaxed) {
+                self.queue.push_back(key);
+                continue;
+            }
+            self.bytes -= cost(&key, &entry.body);
+            self.entries.remove(&key);
+        }
+    }
+}
+
+/// Estimated memory of an entry. The body counts twice: its compressed form may be added later, and is at most about as
+/// large.
+fn cost(query: &str, body: &SharedBody) -> usize {
+    query.len() * 2 + body.plain().len() * 2 + ENTRY_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unfiltered(plain: Vec<u8>) -> (Vec<u8>, RowFiltering) {
+        (plain, RowFiltering::default())
+    }
+
+    fn at(index: u64) -> BodyVersion {
+        BodyVersion {
+            index,
+            restore_epoch: 1,
+            coordinates: 0,
+        }
+    }
+
+    #[test]
+    fn a_body_is_made_once_per_version() {
+        let cache = BodyCache::new(1 << 20);
+        let mut made = 0;
+        for (version, expected) in [
+            (at(1), 1),
+            (at(1), 1),
+            (at(2), 2),
+            (
+                BodyVersion {
+                    index: 2,
+                    restore_epoch: 2,
+                    coordinates: 0,
+                },
+                3,
+            ),
+        ] {
+            cache.get("q", version, || {
+                made += 1;
+                unfiltered(vec![b'x'; 10])
+            });
+            assert_eq!(made, expected);
+        }
+        cache.get("other", at(2), || {
+            made += 1;
+            unfiltered(Vec::new())
+        });
+        assert_eq!(made, 4);
+    }
+
+    #[test]
+    fn bytes_are_bounded_and_what_is_used_stays() {
+        let cache = BodyCache::new(20_000);
+        for round in 0..200 {
+            cache.get(&format!("q{round}"), at(1), || unfiltered(vec![0; 500]));
+            let mut missed = false;
+            cache.get("hot", at(1), || {
+                missed = true;
+                unfiltered(vec![0; 500])
+            });
+            assert_eq!(missed, round == 0, "round {round}");
+            assert!(cache.bytes() <= 20_000);
+        }
+        cache.get("huge", at(1), || unfiltered(vec![0; 20_000]));
+        assert!(cache.find("huge", at(1)).is_none());
+    }
+}

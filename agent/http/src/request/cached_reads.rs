@@ -1,0 +1,223 @@
+//! `?cached` on client agents: answers reads from cached views of the catalog.
+//!
+//! Owns: which reads a view can answer, and whether an existing view is fresh enough.
+//! Never: reads the state; the handlers do, as on a server.
+//! Source: Consul HTTP API, "Agent caching".
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use http::StatusCode;
+use http::request::Parts;
+use weft_catalog::view::ViewTopic;
+use weft_catalog::{CatalogState, WatchHub};
+use weft_client::views::{CatalogViews, ViewUnavailable};
+use weft_cluster::StateFreshness;
+
+use super::error::ApiError;
+use super::options::{CacheControl, ReadOptions};
+use super::query::{QueryString, percent_decode};
+use crate::api::HttpApi;
+
+/// Timeout for the servers to confirm that a view is current. After that, an older view is used if the request allows
+/// it, and the request is forwarded otherwise.
+const REVALIDATION: Duration = Duration::from_secs(7);
+
+/// Where a request is answered.
+pub(crate) enum AnswerSource {
+    /// Forwarded to a server.
+    Servers,
+    /// By this agent, from a cached view.
+    View(Box<PinnedView>),
+    /// By this agent, from its own configuration.
+    Agent,
+}
+
+/// A cached view from which a request is answered.
+pub(crate) struct PinnedView {
+    views: CatalogViews,
+    topic: ViewTopic,
+    /// Adds the network coordinates of nodes, to sort by distance.
+    with_coordinates: bool,
+    /// The view existed before the request: a cache hit.
+    pub(crate) was_known: bool,
+    /// The last state read: a view may end while a blocking query waits for it.
+    last: ArcSwap<CatalogState>,
+}
+
+impl PinnedView {
+    /// The current state of the view.
+    pub(crate) fn state(&self) -> Arc<CatalogState> {
+        let Some(seen) = self.views.look(&self.topic) else {
+            return self.last.load_full();
+        };
+        let places = self
+            .with_coordinates
+            .then(|| self.views.look(&ViewTopic::Coordinates));
+        let state = match places.flatten() {
+            Some(places) => Arc::new(seen.state.with_coordinates_of(&places.state)),
+            None => seen.state,
+        };
+        self.last.store(state.clone());
+        state
+    }
+
+    pub(crate) fn hub(&self) -> &WatchHub {
+        self.views.hub()
+    }
+
+    /// Waits until the view contains everything that the servers have committed. Returns false if they do not confirm
+    /// it.
+    pub(crate) async fn catch_up(&self) -> bool {
+        self.views.sync(REVALIDATION).await.is_ok()
+    }
+
+    pub(crate) fn meta(&self) -> StateFreshness {
+        let seen = self.views.look(&self.topic);
+        StateFreshness {
+            known_leader: seen.as_ref().is_some_and(|seen| seen.connected),
+            last_contact: seen.map_or(Duration::MAX, |seen| seen.age),
+        }
+    }
+}
+
+impl HttpApi {
+    /// Decides where a client agent answers the request.
+    pub(crate) async fn answer_source(
+        &self,
+        route: &str,
+        tail: &str,
+        head: &Parts,
+        query: &QueryString,
+    ) -> Result<AnswerSource, ApiError> {
+        let (Some(views), true) = (&self.deps.views, self.config.use_cache) else {
+            return Ok(AnswerSource::Servers);
+        };
+        // The server refuses invalid parameters.
+        let Ok(options) = ReadOptions::parse(query, &head.headers) else {
+            return Ok(AnswerSource::Servers);
+        };
+        let Some(control) = options.cached else {
+            return Ok(AnswerSource::Servers);
+        };
+        if route == "/v1/catalog/datacenters" {
+            return Ok(AnswerSource::Agent);
+        }
+        match topic_of(route, tail, query) {
+            // Boxed, because it is large, and most requests need no view.
+            Some(topic) => Box::pin(self.pin_view(views, topic, control, query)).await,
+            None => Ok(AnswerSource::Servers),
+        }
+    }
+
+    /// The cached view of `topic`, for routes that every agent answers itself; `None` on a server, which has the full
+    /// state.
+    pub(crate) async fn local_view(
+        &self,
+        topic: ViewTopic,
+    ) -> Result<Option<Box<PinnedView>>, ApiError> {
+        let Some(views) = &self.deps.views else {
+            return Ok(None);
+        };
+        match self
+            .pin_view(
+                views,
+                topic,
+                CacheControl::default(),
+                &QueryString::default(),
+            )
+            .await?
+        {
+            AnswerSource::View(view) => Ok(Some(view)),
+            AnswerSource::Servers | AnswerSource::Agent => {
+                let text = "the servers refuse this agent the view from which it would answer";
+                let status = StatusCode::SERVICE_UNAVAILABLE;
+                Err(ApiError::new(status, "views.refused", text))
+            }
+        }
+    }
+
+    async fn pin_view(
+        &self,
+        views: &CatalogViews,
+        topic: ViewTopic,
+        control: CacheControl,
+        query: &QueryString,
+    ) -> Result<AnswerSource, ApiError> {
+        let known = views.look(&topic);
+        let mut was_known = known.is_some();
+        let mut seen = match known {
+            Some(seen) => seen,
+            None => match views.wait(&topic, views.first_wait()).await {
+                Ok(seen) => seen,
+                Err(ViewUnavailable::Refused { .. }) => return Ok(AnswerSource::Servers),
+                Err(unknown @ ViewUnavailable::NotYet) => {
+                    let text = format!("this agent has no view to answer from yet: {unknown}");
+                    let status = StatusCode::SERVICE_UNAVAILABLE;
+                    return Err(ApiError::new(status, "views.unknown", text));
+                }
+            },
+        };
+        let fresh_enough = |age: Duration| control.max_age.is_none_or(|max| age <= max);
+        if was_known && (control.must_revalidate || !fresh_enough(seen.age)) {
+            match views.sync(REVALIDATION).await {
+                Ok(()) => {
+                    was_known = false;
+                    seen = views.look(&topic).unwrap_or(seen);
+                }
+                Err(why) => {
+                    tracing::debug!(%why, "cannot confirm that a view is current");
+                    let good_enough = control.stale_if_error.is_some_and(|max| seen.age <= max);
+                    if !good_enough {
+                        return Ok(AnswerSource::Servers);
+                    }
+                }
+            }
+        }
+        let is_set = |name: &str| query.get(name).is_some_and(|text| !text.is_empty());
+        // Nodes of a peer have no coordinates here, though ours may have the same names.
+        let places = is_set("near") && !is_set("peer");
+        if places {
+            // Without coordinates, the rows keep the order of the catalog.
+            let _ = views
+                .wait(&ViewTopic::Coordinates, views.first_wait())
+                .await;
+        }
+        Ok(AnswerSource::View(Box::new(PinnedView {
+            views: views.clone(),
+            topic,
+            with_coordinates: places,
+            was_known,
+            last: ArcSwap::new(seen.state),
+        })))
+    }
+}
+
+/// The topic of the view that can answer a read.
+fn topic_of(route: &str, tail: &str, query: &QueryString) -> Option<ViewTopic> {
+    if query.has("merge-central-config") {
+        // The response depends on config entries with many names.
+        return None;
+    }
+    let name = percent_decode(tail.as_bytes())?;
+    let name = std::str::from_utf8(&name).ok()?;
+    if name.is_empty() != (route == "/v1/catalog/services") {
+        return None;
+    }
+    let peer = query.get("peer").filter(|peer| !peer.is_empty());
+    let topic = match route {
+        "/v1/health/service/" | "/v1/health/checks/" | "/v1/catalog/service/" => {
+            ViewTopic::service(name)
+        }
+        "/v1/health/connect/" | "/v1/catalog/connect/" => ViewTopic::connect(name),
+        // Gateways are not imported.
+        "/v1/health/ingress/" if peer.is_none() => ViewTopic::ingress(name),
+        "/v1/catalog/services" => ViewTopic::Services,
+        _ => return None,
+    };
+    Some(match peer {
+        Some(peer) => ViewTopic::of_peer(peer, topic),
+        None => topic,
+    })
+}

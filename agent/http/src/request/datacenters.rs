@@ -1,0 +1,126 @@
+//! Requests for other datacenters (`dc`).
+//!
+//! Owns: which requests are for another datacenter, and the errors when it cannot be reached.
+//! Never: finds a datacenter or chooses a server there; [`RemoteDatacenters`](weft_client::datacenters) does.
+//! Source: Consul HTTP API, parameter `dc`; Consul docs, "WAN federation".
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use http::request::Parts;
+use hyper::body::Incoming;
+use serde_json::Value;
+use weft_client::ServerClient;
+use weft_cluster::{RelayBody, RelayCall, RelayTimeout, RequestRelay as _};
+use weft_proto::json::JsonObject;
+
+use super::call::ApiCall;
+use super::error::ApiError;
+use super::query::QueryString;
+use super::reply::ApiReply;
+use crate::api::HttpApi;
+
+impl HttpApi {
+    /// The datacenter for which a request is, if it is another one. Endpoints under `/v1/agent/` are about this agent
+    /// and ignore `dc`, as in Consul.
+    pub(crate) fn other_datacenter<'q>(
+        &self,
+        path: &str,
+        query: &'q QueryString,
+    ) -> Option<&'q str> {
+        let datacenter = query
+            .get("dc")
+            .filter(|_| !path.starts_with("/v1/agent/"))?;
+        self.is_other(datacenter).then_some(datacenter)
+    }
+
+    fn is_other(&self, datacenter: &str) -> bool {
+        !datacenter.is_empty() && !datacenter.eq_ignore_ascii_case(&self.deps.info.datacenter)
+    }
+
+    /// Forwards the request to a server of another datacenter: directly on a server, and through one on a client agent.
+    pub(crate) async fn forward_to_datacenter(
+        self: &Arc<Self>,
+        datacenter: &str,
+        request: (Parts, Option<Incoming>),
+        query: &QueryString,
+        origin: (Option<IpAddr>, Option<&str>),
+    ) -> Result<ApiReply, ApiError> {
+        if let Some(relay) = self.deps.relay.as_deref() {
+            return self.forward_to_server(relay, request, query, origin).await;
+        }
+        let relay = self.datacenter_relay(datacenter)?;
+        let answer = self.forward_to_server(&relay, request, query, origin).await;
+        self.count_remote_call(datacenter, answer)
+    }
+
+    fn datacenter_relay(&self, datacenter: &str) -> Result<ServerClient, ApiError> {
+        let all = self.deps.datacenters.as_ref();
+        let relay = all.and_then(|all| all.client(datacenter));
+        relay.ok_or_else(|| {
+            tracing::debug!(http.dc = datacenter, "no path to datacenter");
+            no_path("dc.unknown")
+        })
+    }
+
+    fn count_remote_call(
+        &self,
+        datacenter: &str,
+        answer: Result<ApiReply, ApiError>,
+    ) -> Result<ApiReply, ApiError> {
+        if let Some(all) = &self.deps.datacenters {
+            all.count_call(answer.is_ok());
+        }
+        answer.map_err(|error| match &*error.reason {
+            "rpc.no_servers" | "rpc.unreachable" | "rpc.unanswered" => {
+                tracing::warn!(reason = "dc.unreachable", http.dc = datacenter, error = %error.text, "no server of another datacenter accepts a request");
+                no_path("dc.unreachable")
+            }
+            _ => error,
+        })
+    }
+}
+
+impl ApiCall {
+    /// Forwards a write whose body names another datacenter. `None`: it is for this one, or `dc` has decided already.
+    pub(crate) async fn forward_by_body(&self, body: &Value) -> Option<Result<ApiReply, ApiError>> {
+        let datacenter = self.datacenter_of_body(body)?;
+        Some(self.write_to(&datacenter, body).await)
+    }
+
+    /// The other datacenter that the body of a write names. `None`: as for [`Self::forward_by_body`].
+    pub(crate) fn datacenter_of_body(&self, body: &Value) -> Option<String> {
+        if self.query.has("dc") {
+            return None;
+        }
+        let datacenter = JsonObject::root(body).and_then(|object| object.text("Datacenter"));
+        // The handler reports a body that is not an object.
+        datacenter.ok().filter(|name| self.api.is_other(name))
+    }
+
+    /// Forwards a write with this body to another datacenter.
+    pub(crate) async fn write_to(
+        &self,
+        datacenter: &str,
+        body: &Value,
+    ) -> Result<ApiReply, ApiError> {
+        let relay = self.api.datacenter_relay(datacenter)?;
+        let origin = (self.client_address(), self.forwarding_node());
+        let mut head = self
+            .api
+            .forwarded_head(self.head.clone(), &self.query, origin);
+        head.headers.remove(http::header::CONTENT_LENGTH);
+        let call = RelayCall {
+            head,
+            body: RelayBody::Whole(body.to_string().into()),
+            limit: RelayTimeout::Ordinary,
+        };
+        let answer = relay.relay(call).await;
+        let answer = answer.map(ApiReply::relayed).map_err(ApiError::from);
+        self.api.count_remote_call(datacenter, answer)
+    }
+}
+
+fn no_path(reason: &'static str) -> ApiError {
+    ApiError::internal(reason, "No path to datacenter")
+}

@@ -1,0 +1,17 @@
+//! What all endpoints share: parameters, consistency modes, blocking queries, forwarding, responses and errors.
+
+pub(crate) mod blocking;
+pub(crate) mod cache;
+pub(crate) mod cached_reads;
+pub(crate) mod call;
+pub(crate) mod clean_path;
+pub(crate) mod datacenters;
+pub(crate) mod error;
+pub(crate) mod options;
+pub(crate) mod parameters;
+pub(crate) mod primary_datacenter;
+pub(crate) mod query;
+pub(crate) mod relay;
+pub(crate) mod reply;
+pub(crate) mod request_checks;
+pub(crate) mod rows;

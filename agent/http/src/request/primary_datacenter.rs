@@ -1,0 +1,319 @@
+//! Changes of what all datacenters share: a server of a secondary datacenter sends them to the primary one.
+//!
+//! Owns: which changes these are.
+//! Never: checks a permission, as the primary datacenter does, with the request's token; changes a response.
+//! Source: Consul docs, `primary_datacenter`; Consul HTTP API, "ACLs" and "Config".
+
+use std::net::IpAddr;
+
+use bytes::{Bytes, BytesMut};
+use http::header::{HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{HeaderMap, Uri};
+use hyper::body::Incoming;
+use serde_json::Value;
+use weft_catalog::acl::secret_hash;
+use weft_catalog::config_entry::Kind;
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_cluster::{RelayBody, RelayCall, RelayTimeout, RequestRelay};
+use weft_proto::json::{JsonObject, decode};
+
+use super::call::{ApiCall, CallBody};
+use super::error::ApiError;
+use super::query::{QueryString, percent_decode};
+use super::relay::{add_default_token, forwarded_head};
+use super::reply::ApiReply;
+use crate::api::HttpApi;
+use crate::auth::request_token::sent_token;
+use crate::endpoints::config::proxy_wait::requested_wait;
+use crate::route::ApiRoute;
+use crate::transport::body_timeout::PacedBody;
+
+/// Datacenter whose server has forwarded a change to the primary one.
+const ORIGIN_DATACENTER: HeaderName = HeaderName::from_static("x-weft-origin-datacenter");
+
+/// Paths whose changes all belong to the primary datacenter.
+const SHARED: [&str; 17] = [
+    "/v1/acl/bootstrap",
+    "/v1/acl/policy",
+    "/v1/acl/policy/",
+    "/v1/acl/role",
+    "/v1/acl/role/",
+    "/v1/canary/abort/",
+    "/v1/canary/pause/",
+    "/v1/canary/promote/",
+    "/v1/canary/resume/",
+    "/v1/canary/start/",
+    "/v1/connect/ca/configuration",
+    "/v1/connect/intentions",
+    "/v1/connect/intentions/",
+    "/v1/connect/intentions/exact",
+    "/v1/operator/ca/cut-off/",
+    "/v1/operator/ca/retire/",
+    "/v1/operator/ca/rotate",
+];
+/// Paths of which only some changes do: it depends on the body, or on a row of this datacenter.
+const PARTLY_SHARED: [&str; 12] = [
+    "/v1/acl/auth-method",
+    "/v1/acl/auth-method/",
+    "/v1/acl/binding-rule",
+    "/v1/acl/binding-rule/",
+    "/v1/acl/login",
+    "/v1/acl/logout",
+    "/v1/acl/oidc/auth-url",
+    "/v1/acl/oidc/callback",
+    "/v1/acl/token",
+    "/v1/acl/token/",
+    "/v1/config",
+    "/v1/config/",
+];
+
+/// What became of a request.
+pub(crate) enum PrimaryChange {
+    /// The primary datacenter has answered.
+    Made(ApiReply),
+    /// This datacenter answers.
+    BelongsHere(CallBody),
+}
+
+impl HttpApi {
+    /// Sends a request, which is no GET, to the primary datacenter if it changes what all datacenters share.
+    pub(crate) async fn forward_to_primary(
+        &self,
+        primary: &dyn RequestRelay,
+        route: &ApiRoute,
+        (head, body): (&Parts, Incoming),
+        query: &QueryString,
+        (client, is_forwarded): (Option<IpAddr>, bool),
+    ) -> Result<PrimaryChange, ApiError> {
+        let is_partly_shared = PARTLY_SHARED.contains(&route.path);
+        if !is_partly_shared && !SHARED.contains(&route.path) {
+            return Ok(PrimaryChange::BelongsHere(CallBody::Incoming(body)));
+        }
+        let body = self.read_whole(body).await?;
+        if is_partly_shared {
+            let name = percent_decode(route.raw_name(head.uri.path()).as_bytes());
+            let name = name.unwrap_or_default();
+            let name = String::from_utf8_lossy(&name);
+            // The handler refuses an invalid body.
+            let content = decode::parse(&body).unwrap_or_default();
+            let change = RequestedChange {
+                path: route.path,
+                name: &name,
+                body: &content,
+                token: sent_token(query, &head.headers),
+            };
+            if !change.is_shared(&self.deps.backend.state()) {
+                return Ok(PrimaryChange::BelongsHere(CallBody::Whole(body)));
+            }
+        }
+        let info = &self.deps.info;
+        if origin_datacenter(&head.headers).is_some() {
+            return Err(self.not_primary());
+        }
+        let limit = match requested_wait(query)? {
+            Some(wait) => RelayTimeout::Blocking(wait),
+            None => RelayTimeout::Ordinary,
+        };
+        let mut head = forwarded_head(head.clone(), client, &info.node_name);
+        head.uri = without_datacenter(&head.uri);
+        if let Ok(datacenter) = HeaderValue::from_str(&info.datacenter) {
+            head.headers.insert(ORIGIN_DATACENTER, datacenter);
+        }
+        // Another agent has added its own.
+        let has_token = is_forwarded || !sent_token(query, &head.headers).is_empty();
+        if let Some(token) = self.default_token().filter(|_| !has_token) {
+            add_default_token(&mut head.headers, &token);
+        }
+        let body = RelayBody::Whole(body);
+        let answer = primary.relay(RelayCall { head, body, limit }).await;
+        let answer = answer.map_err(|why| {
+            let mut failure = ApiError::from(why);
+            let text = format!(
+                "this change has to be made in the primary datacenter {:?}, which does not answer: {}; if there is none, set primary_datacenter = {:?}",
+                info.primary_datacenter, failure.text, info.datacenter
+            );
+            failure.text = text.into();
+            failure
+        })?;
+        Ok(PrimaryChange::Made(ApiReply::relayed(answer)))
+    }
+
+    /// The refusal of a request from a datacenter that takes this secondary one for the primary one.
+    pub(crate) fn not_primary(&self) -> ApiError {
+        let text = format!(
+            "{:?} is not the primary datacenter: set the same primary_datacenter everywhere",
+            self.deps.info.datacenter
+        );
+        ApiError::internal("dc.primary", text)
+    }
+
+    async fn read_whole(&self, body: Incoming) -> Result<Bytes, ApiError> {
+        let limits = self.limits();
+        let mut body = PacedBody::new(body, self.deps.clock.clone(), limits.stall_timeout);
+        let mut whole = BytesMut::new();
+        while let Some(piece) = body.next().await {
+            whole.extend_from_slice(&piece?);
+            let (size, max) = (whole.len() as u64, limits.max_body_bytes);
+            if size > max {
+                body.discard().await;
+                let knob = "limits.http_max_request_body_size";
+                return Err(ApiError::too_large(size, max, knob));
+            }
+        }
+        Ok(whole.freeze())
+    }
+}
+
+impl ApiCall {
+    /// The secondary datacenter from which the request comes, if it belongs to one.
+    pub(crate) fn origin_datacenter(&self) -> Option<&str> {
+        origin_datacenter(&self.head.headers)
+    }
+}
+
+/// The address without the parameter `dc`, which would lead the request back here.
+fn without_datacenter(uri: &Uri) -> Uri {
+    let is_other = |pair: &&str| pair.split('=').next() != Some("dc");
+    let pairs: Vec<_> = uri
+        .query()
+        .into_iter()
+        .flat_map(|query| query.split('&'))
+        .collect();
+    let others: Vec<_> = pairs.iter().copied().filter(is_other).collect();
+    if others.len() == pairs.len() {
+        return uri.clone();
+    }
+    let path = format!("{}?{}", uri.path(), others.join("&"));
+    // Parts of a valid address are valid.
+    path.parse().unwrap_or_else(|_| uri.clone())
+}
+
+fn origin_datacenter(headers: &HeaderMap) -> Option<&str> {
+    headers.get(ORIGIN_DATACENTER)?.to_str().ok()
+}
+
+/// A change at one of the paths in [`PARTLY_SHARED`].
+struct RequestedChange<'a> {
+    path: &'static str,
+    /// The name in the path.
+    name: &'a str,
+    body: &'a Value,
+    /// Secret of the request's token.
+    token: &'a str,
+}
+
+impl RequestedChange<'_> {
+    /// Whether all datacenters share what is changed. Rows that are not known here belong to the primary one.
+    fn is_shared(&self, state: &CatalogState) -> bool {
+        let trace = ReadTrace::off();
+        let reader = state.read(&trace);
+        let body = JsonObject::root(self.body).ok();
+        let text = |field: &str| {
+            let text = body.as_ref().and_then(|body| body.text(field).ok());
+            text.unwrap_or_default()
+        };
+        let is_shared_kind = |kind: &str| Kind::parse(kind).map_or(true, Kind::is_shared);
+        let is_local_method = |name: &str| {
+            let method = reader.acl_auth_method(name).rows;
+            method.is_some_and(|method| method.token_locality != "global")
+        };
+        match self.path {
+            "/v1/config" => is_shared_kind(&text("Kind")),
+            "/v1/config/" => is_shared_kind(self.name.split('/').next().unwrap_or_default()),
+            "/v1/acl/token/" if !self.name.is_empty() => {
+                let accessor = self.name.split('/').next().unwrap_or_default();
+                let token = reader.acl_token(accessor).rows;
+                token.is_none_or(|token| !token.local)
+            }
+            "/v1/acl/token" | "/v1/acl/token/" => {
+                let is_local = body.as_ref().and_then(|body| body.flag("Local").ok());
+                !is_local.unwrap_or_default()
+            }
+            "/v1/acl/logout" => {
+                let token = reader.acl_token_by_hash(&secret_hash(self.token)).rows;
+                token.is_none_or(|token| !token.local)
+            }
+            "/v1/acl/auth-method" | "/v1/acl/auth-method/" => {
+                let name = match self.name {
+                    "" => text("Name"),
+                    name => name.to_owned(),
+                };
+                // A new auth method makes local tokens unless `TokenLocality` is `global`.
+                let is_known = reader.acl_auth_method(&name).rows.is_some();
+                text("TokenLocality") == "global" || (is_known && !is_local_method(&name))
+            }
+            "/v1/acl/binding-rule/" if !self.name.is_empty() => {
+                let rule = reader.acl_binding_rule(self.name).rows;
+                rule.is_none_or(|rule| !is_local_method(&rule.auth_method))
+            }
+            // Binding rules and logins.
+            _ => !is_local_method(&text("AuthMethod")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Method;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_path_is_a_route_that_changes_something() {
+        for path in SHARED.iter().chain(&PARTLY_SHARED) {
+            let mut routes = crate::routes();
+            let found = routes.any(|route| route.path == *path && route.method != Method::GET);
+            assert!(found, "{path}");
+        }
+    }
+
+    #[test]
+    fn the_primary_datacenter_does_not_send_a_change_back() {
+        for (uri, expected) in [
+            ("/v1/config?dc=dc2&cas=3", "/v1/config?cas=3"),
+            ("/v1/config?dc=dc2", "/v1/config?"),
+            ("/v1/config?cas=3", "/v1/config?cas=3"),
+            ("/v1/config", "/v1/config"),
+        ] {
+            let shown = without_datacenter(&uri.parse().unwrap()).to_string();
+            assert_eq!(shown, expected);
+        }
+    }
+
+    #[test]
+    fn local_things_are_changed_here() {
+        let state = CatalogState::default();
+        for (path, name, body, is_shared) in [
+            ("/v1/config", "", json!({"Kind": "service-defaults"}), true),
+            (
+                "/v1/config",
+                "",
+                json!({"kind": "exported-services"}),
+                false,
+            ),
+            ("/v1/config/", "inline-certificate/shop", json!({}), false),
+            ("/v1/config/", "mesh/mesh", json!({}), true),
+            ("/v1/acl/token", "", json!({"Local": true}), false),
+            ("/v1/acl/token", "", json!({}), true),
+            ("/v1/acl/token/", "unknown", json!({"Local": true}), true),
+            ("/v1/acl/auth-method", "", json!({"Name": "ci"}), false),
+            (
+                "/v1/acl/auth-method",
+                "",
+                json!({"Name": "ci", "TokenLocality": "global"}),
+                true,
+            ),
+            ("/v1/acl/login", "", json!({"AuthMethod": "ci"}), true),
+        ] {
+            let change = RequestedChange {
+                path,
+                name,
+                body: &body,
+                token: "",
+            };
+            assert_eq!(change.is_shared(&state), is_shared, "{path} {name} {body}");
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Checks that apply to the requests of all routes.
+//!
+//! Owns: the limits on the size of a head and on the rate of requests, the networks that may write, blocked endpoints,
+//! and the parameters that all routes accept.
+//! Never: checks permissions; [`super::call::RouteAuthorization`] does.
+
+use std::net::IpAddr;
+
+use http::header::ORIGIN;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use weft_config::address_template::contains;
+
+use super::error::ApiError;
+use super::options::{check_scope, check_scope_headers};
+use super::query::{PARAMETERS_MAX, QueryString, QueryStringError, percent_decode};
+use crate::api::HttpApi;
+use crate::overload::rates::ExceededLimit;
+use crate::route::is_local;
+
+/// Kinds of optional headers in a request, found in one pass: looking up each of them costs more than the pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HeadSummary {
+    /// `X-Consul-Namespace`, `X-Consul-Partition` or another one of Consul's.
+    pub(crate) has_consul_headers: bool,
+    /// `Origin` or `Sec-Fetch-…`, which only browsers send.
+    pub(crate) has_browser_headers: bool,
+}
+
+impl HttpApi {
+    /// Enforces `http_config.max_header_bytes`. hyper's own limit is twice as large, so that this refusal can have a
+    /// reason id.
+    pub(crate) fn check_head_size(&self, head: &Parts) -> Result<HeadSummary, ApiError> {
+        let max = self.limits().max_header_bytes;
+        let target = head
+            .uri
+            .path_and_query()
+            .map_or(0, |target| target.as_str().len());
+        let (mut size, mut summary) = (target, HeadSummary::default());
+        for (name, value) in &head.headers {
+            let text = name.as_str();
+            size += text.len() + value.len() + 4;
+            summary.has_consul_headers |= text.starts_with("x-consul-");
+            summary.has_browser_headers |= text.starts_with("sec-fetch-") || *name == ORIGIN;
+        }
+        if size <= max {
+            return Ok(summary);
+        }
+        let text = format!(
+            "Request head ({size} bytes) too large, max size: {max} bytes. See http_config.max_header_bytes in the agent's configuration."
+        );
+        Err(ApiError::new(
+            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            "http.head.too_large",
+            text,
+        ))
+    }
+
+    /// Enforces `http_config.allow_write_http_from`. Clients of unix sockets may always write: access to them is
+    /// controlled by the file mode.
+    pub(crate) fn may_write(&self, head: &Parts, client: Option<IpAddr>) -> Result<(), ApiError> {
+        let networks = &self.config.allow_write_from;
+        let writes = matches!(head.method, Method::PUT | Method::POST | Method::DELETE);
+        let Some(client) = client.filter(|_| writes && !networks.is_empty()) else {
+            return Ok(());
+        };
+        // An IPv4 client of an IPv6 listener has an address of the form `::ffff:a.b.c.d`.
+        let client = client.to_canonical();
+        if networks.iter().any(|network| contains(*network, client)) {
+            return Ok(());
+        }
+        let text = "Access is restricted";
+        Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "http.write_restricted",
+            text,
+        ))
+    }
+
+    /// Enforces `http_config.block_endpoints`.
+    pub(crate) fn check_not_blocked(&self, path: &str) -> Result<(), ApiError> {
+        if self.config.block_endpoints.is_empty() {
+            return Ok(());
+        }
+        // Compare the decoded path, as the handler uses it: `%73` is an `s`. The handler refuses paths that cannot be
+        // decoded.
+        let decoded = percent_decode(path.as_bytes()).unwrap_or_default();
+        if self
+            .config
+            .block_endpoints
+            .iter()
+            .any(|blocked| decoded.starts_with(blocked.as_bytes()))
+        {
+            let text = "Endpoint is blocked by agent configuration";
+            return Err(ApiError::new(StatusCode::FORBIDDEN, "http.blocked", text));
+        }
+        Ok(())
+    }
+
+    /// Parses the query string and checks namespace and partition, for all routes alike.
+    pub(crate) fn parse_query(
+        &self,
+        head: &Parts,
+        summary: HeadSummary,
+    ) -> Result<QueryString, ApiError> {
+        if summary.has_consul_headers {
+            check_scope_headers(&head.headers)?;
+        }
+        let Some(text) = head.uri.query() else {
+            return Ok(QueryString::default());
+        };
+        let query = QueryString::parse(text).map_err(|refused| match refused {
+            QueryStringError::TooMany => {
+                let text = format!("too many query parameters, max {PARAMETERS_MAX}");
+                ApiError::bad_request("http.query.too_many", text)
+            }
+            QueryStringError::Broken(pair) => {
+                let text = format!(
+                    "Invalid query string: {:?} cannot be read",
+                    parameter_name(&pair)
+                );
+                ApiError::bad_request("http.query.broken", text)
+            }
+        })?;
+        check_scope(&query)?;
+        Ok(query)
+    }
+
+    /// Counts and logs a request that exceeds a rate limit. Fails if the limit is enforced.
+    fn enforce_rate_limit(
+        &self,
+        beyond: Option<ExceededLimit>,
+        client: Option<IpAddr>,
+    ) -> Result<(), ApiError> {
+        let Some(beyond) = beyond else {
+            return Ok(());
+        };
+        self.metrics
+            .count_rate_limited(beyond.knob, beyond.enforced);
+        self.log_limit_reached(beyond.knob, client, beyond.enforced);
+        if !beyond.enforced {
+            return Ok(());
+        }
+        let consul = self.deps.operator.stats().remove("consul");
+        let leads =
+            consul.is_some_and(|consul| consul.get("leader").is_some_and(|is| is == "true"));
+        Err(beyond.failure(leads))
+    }
+
+    /// Applies `limits.source_limits` to this agent's own clients, and `limits.request_limits` to all requests that a
+    /// server answers. `is_forwarded`: another agent forwarded the request.
+    pub(crate) fn enforce_rate_limits(
+        &self,
+        head: &Parts,
+        client: Option<IpAddr>,
+        is_forwarded: bool,
+    ) -> Result<(), ApiError> {
+        if !self.rates.is_on() {
+            return Ok(());
+        }
+        let request = (&head.method, head.uri.path());
+        let now = self.deps.clock.monotonic();
+        if !is_forwarded {
+            let beyond = self.rates.count_from_client(client, request, now);
+            self.enforce_rate_limit(beyond, client)?;
+        }
+        if self.deps.info.server && !is_local(request.1) {
+            self.enforce_rate_limit(self.rates.count_at_server(request, now), client)?;
+        }
+        Ok(())
+    }
+
+    /// Applies `limits.rpc_rate` to a request that is forwarded to a server.
+    pub(crate) fn may_relay(&self, client: Option<IpAddr>) -> Result<(), ApiError> {
+        let now = self.deps.clock.monotonic();
+        self.enforce_rate_limit(self.rates.count_forwarded(now), client)
+    }
+}
+
+/// Name of a query parameter that cannot be parsed, for the error text. The value is left out: it may be a token, and
+/// error texts are logged.
+fn parameter_name(pair: &str) -> &str {
+    pair.split(['=', ';']).next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_a_parameter_that_cannot_be_read_only_the_name_is_shown() {
+        for (pair, shown) in [
+            ("token=0a1b;x", "token"),
+            ("passing;token=0a1b", "passing"),
+            ("tag=%zz", "tag"),
+            ("%zz=1", "%zz"),
+            ("%", "%"),
+        ] {
+            assert_eq!(parameter_name(pair), shown);
+        }
+    }
+}

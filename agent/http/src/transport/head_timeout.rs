@@ -1,0 +1,416 @@
+//! Timeouts of clients that stop while sending a request head or reading a response.
+//!
+//! Owns: [`TimeoutStream`], a stream that fails a read when a new connection stays silent or a request head stays
+//! incomplete for too long, and a write when the client does not read the response.
+//! Never: closes an idle connection: clients keep those in pools, and the number of connections is limited anyway.
+//! (hyper's own header timeout includes idle time and creates a timer for each request; here one exists only while data
+//! is overdue.) Bodies are handled in [`super::body_timeout`].
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+
+/// Length of the preface that an HTTP/2 client sends first (RFC 9113 §3.4). Pings detect later silence.
+const PREFACE_BYTES: usize = 24;
+/// The parts of a response up to this size are copied together: the system call for one part is cheaper by more than that.
+const JOINED_BYTES_MAX: usize = 1_024;
+/// Number of pipelined requests after which other connections have their turn. hyper's own 16 let thousands of pipelining
+/// clients delay all others for seconds, and reports to TTL checks among them.
+const REQUESTS_PER_TURN: u64 = 4;
+
+tokio::task_local! {
+    /// The progress of the HTTP/1 connection that the current task serves.
+    static PROGRESS: RequestProgress;
+}
+
+/// Drops the current request if its client has reset the connection. hyper notices that by itself, unless the client has
+/// sent further requests ahead: then it does not read.
+pub(crate) async fn end_if_client_is_gone() {
+    let request =
+        |progress: &RequestProgress| progress.0.wants_probe.store(true, Ordering::Relaxed);
+    if PROGRESS.try_with(request).is_ok() {
+        // hyper flushes the stream whenever a request waits.
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Number of requests begun, and whether one is being answered. Data that arrives meanwhile is not a request head.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestProgress(Arc<RequestCounters>);
+
+#[derive(Debug, Default)]
+struct RequestCounters {
+    busy: AtomicBool,
+    begun: AtomicU64,
+    /// Value of `begun` when data was last received.
+    begun_at_read: AtomicU64,
+    /// The next flush has to find out whether the connection was reset.
+    wants_probe: AtomicBool,
+}
+
+impl RequestProgress {
+    /// Serves the connection, so that its requests can call [`end_if_client_is_gone`].
+    pub(crate) fn scope<F: Future>(
+        &self,
+        connection: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        PROGRESS.scope(self.clone(), connection)
+    }
+
+    /// Notes that a request head is complete. The request counts as being answered until the guard is dropped.
+    pub(crate) fn begin(&self) -> RequestProgressGuard {
+        self.0.busy.store(true, Ordering::Relaxed);
+        self.0.begun.fetch_add(1, Ordering::Relaxed);
+        RequestProgressGuard(self.clone())
+    }
+}
+
+/// Marks a request as being answered; see [`RequestProgress::begin`].
+#[derive(Debug)]
+pub(crate) struct RequestProgressGuard(RequestProgress);
+
+impl RequestProgressGuard {
+    /// Whether the connection has used up its turn with requests that were received together.
+    pub(crate) fn has_to_yield(&self) -> bool {
+        let counters = &self.0.0;
+        let together =
+            counters.begun.load(Ordering::Relaxed) - counters.begun_at_read.load(Ordering::Relaxed);
+        together > 0 && together.is_multiple_of(REQUESTS_PER_TURN)
+    }
+}
+
+impl Drop for RequestProgressGuard {
+    fn drop(&mut self) {
+        self.0.0.busy.store(false, Ordering::Relaxed);
+    }
+}
+
+/// Timeouts of a client connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientTimeouts {
+    /// From the first byte of a request head to its end.
+    pub(crate) head: Duration,
+    /// For the first byte of a connection, and between two pieces of a response.
+    pub(crate) stall: Duration,
+}
+
+/// Data that must arrive in time.
+#[derive(Debug)]
+enum ExpectedData {
+    /// The head of each HTTP/1 request.
+    Heads(RequestProgress),
+    /// The rest of the HTTP/2 preface, in bytes.
+    Preface(usize),
+}
+
+/// The stream of a client connection, with timeouts.
+#[derive(Debug)]
+pub(crate) struct TimeoutStream<S> {
+    stream: S,
+    wait: ExpectedData,
+    timeouts: ClientTimeouts,
+    /// No data has arrived yet.
+    silent: bool,
+    /// Part of a request head has arrived.
+    in_head: bool,
+    /// Number of requests begun when `begun` was last reset.
+    requests: u64,
+    read_deadline: Option<Pin<Box<Sleep>>>,
+    write_deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S> TimeoutStream<S> {
+    /// For an HTTP/1 connection.
+    pub(crate) fn new(stream: S, answering: RequestProgress, timeouts: ClientTimeouts) -> Self {
+        Self::waiting(stream, ExpectedData::Heads(answering), timeouts)
+    }
+
+    /// For an HTTP/2 connection.
+    pub(crate) fn preface(stream: S, timeouts: ClientTimeouts) -> Self {
+        Self::waiting(stream, ExpectedData::Preface(PREFACE_BYTES), timeouts)
+    }
+
+    fn waiting(stream: S, wait: ExpectedData, timeouts: ClientTimeouts) -> Self {
+        Self {
+            stream,
+            wait,
+            timeouts,
+            silent: true,
+            in_head: false,
+            requests: 0,
+            read_deadline: None,
+            write_deadline: None,
+        }
+    }
+
+    /// Stops the timeout of a request head that is complete, or while a request is being answered.
+    fn forget_finished_heads(&mut self) {
+        let ExpectedData::Heads(answering) = &self.wait else {
+            return;
+        };
+        let requests = answering.0.begun.load(Ordering::Relaxed);
+        if requests != self.requests || answering.0.busy.load(Ordering::Relaxed) {
+            self.requests = requests;
+            (self.in_head, self.read_deadline) = (false, None);
+        }
+    }
+
+    /// Notes that `bytes` have arrived; 0 is the end of the stream.
+    fn note_received(&mut self, bytes: usize) {
+        if self.silent {
+            (self.silent, self.read_deadline) = (false, None);
+        }
+        self.in_head = match &mut self.wait {
+            ExpectedData::Heads(RequestProgress(counters)) => {
+                (counters.begun_at_read).store(self.requests, Ordering::Relaxed);
+                !counters.busy.load(Ordering::Relaxed)
+            }
+            ExpectedData::Preface(left) => {
+                *left = left.saturating_sub(bytes);
+                *left > 0
+            }
+        };
+        if !self.in_head {
+            self.read_deadline = None;
+        }
+    }
+
+    fn check_read(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Error> {
+        let (timeout, text) = if self.silent {
+            let text = "the new connection was silent for too long (http_config.stall_timeout)";
+            (self.timeouts.stall, text)
+        } else if self.in_head {
+            let text =
+                "the request head was not complete in time (http_config.read_header_timeout)";
+            (self.timeouts.head, text)
+        } else {
+            return Poll::Pending;
+        };
+        expired(&mut self.read_deadline, timeout, text, cx)
+    }
+
+    /// Fails a write during which the client has read nothing for too long.
+    fn watch_write<T>(
+        &mut self,
+        result: Poll<std::io::Result<T>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<std::io::Result<T>> {
+        if result.is_ready() {
+            self.write_deadline = None;
+            return result;
+        }
+        let text = "the client did not read the response in time (http_config.stall_timeout)";
+        expired(&mut self.write_deadline, self.timeouts.stall, text, cx).map(Err)
+    }
+}
+
+/// Ready when `timeout` has passed since the first call, which creates the timer.
+fn expired(
+    deadline: &mut Option<Pin<Box<Sleep>>>,
+    timeout: Duration,
+    text: &'static str,
+    cx: &mut Context<'_>,
+) -> Poll<std::io::Error> {
+    let deadline = deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+    deadline
+        .as_mut()
+        .poll(cx)
+        .map(|()| std::io::Error::new(std::io::ErrorKind::TimedOut, text))
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        let this = self.get_mut();
+        this.forget_finished_heads();
+        let before = buffer.filled().len();
+        match Pin::new(&mut this.stream).poll_read(cx, buffer) {
+            Poll::Pending => this.check_read(cx).map(Err),
+            ready => {
+                this.note_received(buffer.filled().len() - before);
+                ready
+            }
+        }
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
+        let this = self.get_mut();
+        let result = Pin::new(&mut this.stream).poll_write(cx, bytes);
+        this.watch_write(result, cx)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        let this = self.get_mut();
+        if let ExpectedData::Heads(answering) = &this.wait
+            && answering.0.wants_probe.load(Ordering::Relaxed)
+        {
+            answering.0.wants_probe.store(false, Ordering::Relaxed);
+            // Sends nothing, but fails after a reset. If it has to wait, the connection is open.
+            let _ = Pin::new(&mut this.stream).poll_write(cx, &[])?;
+        }
+        let result = Pin::new(&mut this.stream).poll_flush(cx);
+        this.watch_write(result, cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        let this = self.get_mut();
+        let result = Pin::new(&mut this.stream).poll_shutdown(cx);
+        this.watch_write(result, cx)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[std::io::IoSlice<'_>],
+    ) -> Poll<std::io::Result<usize>> {
+        let this = self.get_mut();
+        let stream = Pin::new(&mut this.stream);
+        let length: usize = slices.iter().map(|slice| slice.len()).sum();
+        let result = if length <= JOINED_BYTES_MAX {
+            let (mut joined, mut end) = ([0; JOINED_BYTES_MAX], 0);
+            for slice in slices {
+                joined[end..end + slice.len()].copy_from_slice(slice);
+                end += slice.len();
+            }
+            stream.poll_write(cx, &joined[..end])
+        } else {
+            stream.poll_write_vectored(cx, slices)
+        };
+        this.watch_write(result, cx)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use hyper_util::rt::TokioIo;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    const TIMEOUTS: ClientTimeouts = ClientTimeouts {
+        head: Duration::from_secs(10),
+        stall: Duration::from_secs(30),
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_response_times_out_and_a_slow_reader_gets_all() {
+        let (ours, _theirs) = tokio::io::duplex(16);
+        let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
+        let error = watched.write_all(&[0; 64]).await.unwrap_err();
+        assert!(
+            error.to_string().contains("http_config.stall_timeout"),
+            "{error}"
+        );
+
+        let (ours, mut theirs) = tokio::io::duplex(16);
+        let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
+        let taker = tokio::spawn(async move {
+            for _ in 0..4 {
+                tokio::time::sleep(TIMEOUTS.stall * 2 / 3).await;
+                theirs.read_exact(&mut [0; 16]).await.unwrap();
+            }
+        });
+        watched.write_all(&[0; 64]).await.unwrap();
+        taker.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_head_answered_without_a_read_in_between_is_finished() {
+        let (ours, mut theirs) = tokio::io::duplex(64);
+        let answering = RequestProgress::default();
+        let mut watched = TimeoutStream::new(ours, answering.clone(), TIMEOUTS);
+        theirs.write_all(b"head").await.unwrap();
+        watched.read_exact(&mut [0; 4]).await.unwrap();
+        drop(answering.begin());
+        let idle = tokio::time::timeout(TIMEOUTS.head * 3, watched.read_u8()).await;
+        assert!(idle.is_err(), "an idle connection was ended: {idle:?}");
+    }
+
+    #[tokio::test]
+    async fn parts_arrive_in_order_whatever_their_size() {
+        for size in [0, 1, JOINED_BYTES_MAX - 4, JOINED_BYTES_MAX - 3] {
+            let (ours, mut theirs) = tokio::io::duplex(4 * JOINED_BYTES_MAX);
+            let mut watched = TimeoutStream::new(ours, RequestProgress::default(), TIMEOUTS);
+            let body = vec![b'x'; size];
+            let parts = [b"head".as_slice(), &body].map(std::io::IoSlice::new);
+            assert_eq!(watched.write_vectored(&parts).await.unwrap(), size + 4);
+            drop(watched);
+            let mut received = Vec::new();
+            theirs.read_to_end(&mut received).await.unwrap();
+            assert_eq!(received, [b"head".as_slice(), &body].concat());
+        }
+    }
+
+    /// Whether the first of two pipelined requests goes on after a wait, during which its client may reset the
+    /// connection.
+    async fn goes_on_after_waiting(is_reset: bool) -> bool {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
+        let mut client = client.await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let requests = "PUT / HTTP/1.1\r\nconnection: close\r\n\r\n".repeat(2);
+        client.write_all(requests.as_bytes()).await.unwrap();
+        client.set_zero_linger().unwrap();
+
+        let (client, went_on) = (RefCell::new(Some(client)), Cell::new(false));
+        let service = hyper::service::service_fn(|_| async {
+            tokio::task::yield_now().await;
+            client.borrow_mut().take_if(|_| is_reset);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            end_if_client_is_gone().await;
+            went_on.set(true);
+            Ok::<_, std::io::Error>(http::Response::new(String::new()))
+        });
+        let progress = RequestProgress::default();
+        let stream = TokioIo::new(TimeoutStream::new(stream, progress.clone(), TIMEOUTS));
+        let connection =
+            hyper::server::conn::http1::Builder::new().serve_connection(stream, service);
+        assert_eq!(progress.scope(connection).await.is_err(), is_reset);
+        went_on.get()
+    }
+
+    #[tokio::test]
+    async fn a_request_ends_if_its_client_has_reset_the_connection() {
+        assert!(goes_on_after_waiting(false).await);
+        assert!(!goes_on_after_waiting(true).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn half_a_preface_is_not_waited_for() {
+        let (ours, mut theirs) = tokio::io::duplex(64);
+        let mut watched = TimeoutStream::preface(ours, TIMEOUTS);
+        theirs.write_all(&[0; 20]).await.unwrap();
+        let error = watched
+            .read_exact(&mut [0; PREFACE_BYTES])
+            .await
+            .unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
+
+        let (ours, mut theirs) = tokio::io::duplex(64);
+        let mut watched = TimeoutStream::preface(ours, TIMEOUTS);
+        theirs.write_all(&[0; PREFACE_BYTES]).await.unwrap();
+        watched.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
+        let later = tokio::time::timeout(TIMEOUTS.stall * 3, watched.read_u8()).await;
+        assert!(later.is_err(), "pings judge from here on: {later:?}");
+    }
+}

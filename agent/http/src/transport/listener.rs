@@ -1,0 +1,160 @@
+//! The listening sockets of the API.
+//!
+//! Owns: binding or inheriting them, and the options of their connections.
+//! Never: limits or serves a connection; [`super::serve`] does.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::net::{SocketFlags, acceptfrom_with};
+use socket2::SockRef;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::net::{TcpListener, TcpSocket, UnixListener};
+
+use crate::config::{ListenAddress, TlsSource};
+use crate::overload::disconnect_watch::{DisconnectWatch, register_readable};
+
+/// Idle time before the first TCP keep-alive probe. With the number and interval below, the connection of a host that
+/// has lost power is closed within a minute.
+const PROBE_AFTER: Duration = Duration::from_secs(30);
+const PROBES: u32 = 3;
+const PROBE_EVERY: Duration = Duration::from_secs(10);
+/// Length of the queue of connections to be accepted. A client that finds it full tries again only after a second, so
+/// bursts have to fit. A longer queue would admit more clients during an overload than can be answered before they give up.
+const BACKLOG: u32 = 1_024;
+
+pub(crate) enum HttpListener {
+    Tcp(TcpEndpoint, Option<TlsSource>),
+    Unix(UnixListener),
+}
+
+impl HttpListener {
+    pub(crate) async fn bind(listen: &ListenAddress) -> std::io::Result<Self> {
+        Ok(match listen {
+            ListenAddress::Tcp(address) => {
+                Self::Tcp(TcpEndpoint::new(bind_tcp(*address)?.into_std()?)?, None)
+            }
+            ListenAddress::Tls(address, tls) => Self::Tcp(
+                TcpEndpoint::new(bind_tcp(*address)?.into_std()?)?,
+                Some(Arc::clone(tls)),
+            ),
+            ListenAddress::InheritedTcp { socket, tls } => {
+                let socket = socket.try_clone()?;
+                socket.set_nonblocking(true)?;
+                tune(&SockRef::from(&socket))?;
+                Self::Tcp(TcpEndpoint::new(socket)?, tls.clone())
+            }
+            ListenAddress::InheritedUnix(socket) => {
+                let socket = socket.try_clone()?;
+                socket.set_nonblocking(true)?;
+                Self::Unix(UnixListener::from_std(socket)?)
+            }
+            ListenAddress::Unix { path, mode } => Self::Unix(bind_unix(path, *mode).await?),
+        })
+    }
+
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(listener, _) => listener.socket.get_ref().local_addr().ok(),
+            Self::Unix(_) => None,
+        }
+    }
+}
+
+/// A TCP listener whose connections are not known to the runtime yet, which most deferred ones never need to be.
+pub(crate) struct TcpEndpoint {
+    socket: AsyncFd<std::net::TcpListener>,
+    pub(crate) disconnects: Arc<DisconnectWatch>,
+}
+
+impl TcpEndpoint {
+    fn new(socket: std::net::TcpListener) -> std::io::Result<Self> {
+        Ok(Self {
+            socket: register_readable(socket)?,
+            disconnects: Arc::new(DisconnectWatch::new()?),
+        })
+    }
+
+    /// Waits for a connection, and meanwhile watches the deferred ones.
+    pub(crate) async fn accept(&self) -> std::io::Result<(std::net::TcpStream, SocketAddr)> {
+        let accepting = self.socket.async_io(Interest::READABLE, |socket| {
+            let (stream, peer) =
+                acceptfrom_with(socket, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
+            let peer = peer.ok_or(std::io::ErrorKind::NotConnected)?;
+            Ok((stream.into(), peer.try_into()?))
+        });
+        tokio::select! {
+            biased;
+            Err(error) = self.disconnects.run() => Err(error),
+            accepted = accepting => accepted,
+        }
+    }
+}
+
+fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    tune(&SockRef::from(&socket))?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Binds a unix socket. An existing socket file is replaced only if it refuses connections.
+async fn bind_unix(path: &Path, mode: Option<u32>) -> std::io::Result<UnixListener> {
+    let listener = match UnixListener::bind(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            let answered = tokio::net::UnixStream::connect(path).await;
+            let is_socket = std::fs::symlink_metadata(path)?.file_type().is_socket();
+            if !is_socket
+                || !answered
+                    .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+            {
+                return Err(error);
+            }
+            std::fs::remove_file(path)?;
+            UnixListener::bind(path)?
+        }
+        other => other?,
+    };
+    if let Some(mode) = mode {
+        use std::os::unix::fs::PermissionsExt as _;
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+    }
+    Ok(listener)
+}
+
+/// Sets the options of TCP connections on their listener, from which they inherit them.
+fn tune(listener: &SockRef<'_>) -> std::io::Result<()> {
+    listener.set_tcp_nodelay(true)?;
+    let probes = socket2::TcpKeepalive::new()
+        .with_time(PROBE_AFTER)
+        .with_interval(PROBE_EVERY)
+        .with_retries(PROBES);
+    listener.set_tcp_keepalive(&probes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn accepted_sockets_have_tcp_keepalive() {
+        let listener = bind_tcp(([127, 0, 0, 1], 0).into()).unwrap();
+        let _client = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let socket = SockRef::from(&stream);
+        assert!(socket.keepalive().unwrap() && socket.tcp_nodelay().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), PROBE_AFTER);
+        assert_eq!(socket.tcp_keepalive_interval().unwrap(), PROBE_EVERY);
+        assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);
+    }
+}

@@ -1,0 +1,6 @@
+//! Listeners and connections of the API, with their timeouts.
+
+pub(crate) mod body_timeout;
+pub(crate) mod head_timeout;
+pub(crate) mod listener;
+pub(crate) mod serve;

@@ -1,0 +1,214 @@
+//! Limits the size of a discovery chain. Each route has a copy of the shares that it leads to, and each share of the header
+//! changes above it, so that two small config entries can describe gigabytes.
+//!
+//! Owns: the estimate of what a chain copies while it is resolved.
+//! Never: resolves a chain.
+
+use weft_proxy::filter::headers::HeaderChanges;
+use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
+use weft_proxy::plan::SplitPlan;
+
+use crate::problem::ProxyProblem;
+
+/// Reason id of a chain whose requests are refused because of its size.
+pub const CHAIN_TOO_LARGE: &str = "proxy.chain_too_large";
+/// Maximum size of the chain of a service, or of one rule of a gateway.
+const CHAIN_BYTES_MAX: usize = 32 << 20;
+
+/// The bytes that a chain has copied so far.
+#[derive(Debug, Default)]
+pub(crate) struct ChainBudget {
+    spent_bytes: usize,
+}
+
+impl ChainBudget {
+    /// Adds `bytes`. Returns whether they are within the limit.
+    pub(crate) fn spend(&mut self, bytes: usize) -> bool {
+        self.spent_bytes = self.spent_bytes.saturating_add(bytes);
+        !self.is_exceeded()
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.spent_bytes > CHAIN_BYTES_MAX
+    }
+}
+
+/// The problem of a chain above the limit. `subject`: a service, or a rule of a gateway.
+pub(crate) fn too_large(subject: &str) -> ProxyProblem {
+    let why = format!(
+        "the discovery chain of {subject} is larger than {} MiB, so its requests are refused: use fewer routes, splits, header changes or hash policies",
+        CHAIN_BYTES_MAX >> 20
+    );
+    ProxyProblem::new(CHAIN_TOO_LARGE, why)
+}
+
+/// Size of header changes, for requests and for responses.
+pub(crate) fn changes_bytes(request: &HeaderChanges, response: &HeaderChanges) -> usize {
+    let texts = [request, response].into_iter().flat_map(|changes| {
+        let pairs = changes.set.iter().chain(&changes.add);
+        let pairs = pairs.flat_map(|(name, value)| [name, value]);
+        pairs.chain(&changes.remove)
+    });
+    texts.map(|text| size_of::<String>() + text.len()).sum()
+}
+
+pub(crate) fn splits_bytes(splits: &[SplitPlan]) -> usize {
+    let bytes = |split: &SplitPlan| {
+        size_of::<SplitPlan>() + split.label.len() + changes_bytes(&split.request, &split.response)
+    };
+    splits.iter().map(bytes).sum()
+}
+
+pub(crate) fn hash_bytes(policies: &[RequestHashPolicy]) -> usize {
+    let texts = policies.iter().map(|policy| match &policy.part {
+        HashedPart::Header(name) | HashedPart::Query(name) => name.len(),
+        HashedPart::Cookie { name, made } => {
+            name.len() + made.as_ref().map_or(0, |made| made.path.len())
+        }
+        HashedPart::Source => 0,
+    });
+    size_of_val(policies) + texts.sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, json};
+    use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
+    use weft_catalog::gateway::{BoundRule, BoundService};
+
+    use crate::chain::resolver::{DiscoveryChain, resolve, resolve_rules};
+
+    fn reader(
+        entries: &[Value],
+    ) -> impl FnMut(Kind, &str) -> Option<Option<Arc<ParsedConfigEntry>>> + use<> {
+        let parsed = entries
+            .iter()
+            .map(|entry| ParsedConfigEntry::parse(entry).unwrap());
+        let parsed: Vec<Arc<ParsedConfigEntry>> = parsed.map(Arc::new).collect();
+        move |kind, name| {
+            let mut entries = parsed.iter();
+            Some(
+                entries
+                    .find(|entry| entry.kind == kind && entry.name == name)
+                    .cloned(),
+            )
+        }
+    }
+
+    fn chain_of(entries: &[Value]) -> DiscoveryChain {
+        resolve("web", "http", "dc1", &mut reader(entries))
+    }
+
+    /// A router whose routes have the destinations that `to` returns for their numbers.
+    fn router(routes: usize, to: impl Fn(usize) -> Value) -> Value {
+        let routes = (0..routes).map(|number| json!({"Destination": to(number)}));
+        json!({"Kind": "service-router", "Name": "web", "Routes": routes.collect::<Vec<_>>()})
+    }
+
+    /// A splitter with equal splits to `PREFIX-0`, `PREFIX-1` and so on. The first has `headers`.
+    fn splitter(name: &str, (prefix, splits): (&str, u32), headers: Value) -> Value {
+        let split = |number| json!({"Weight": 100.0 / f64::from(splits), "Service": format!("{prefix}-{number}")});
+        let mut splits: Vec<Value> = (0..splits).map(split).collect();
+        splits[0]["RequestHeaders"] = headers;
+        json!({"Kind": "service-splitter", "Name": name, "Splits": splits})
+    }
+
+    fn headers(bytes: usize) -> Value {
+        json!({"Set": {"x-large": "v".repeat(bytes)}})
+    }
+
+    fn resolver(subsets: usize, hash_policies: usize) -> Value {
+        let subsets =
+            (0..subsets).map(|number| (format!("v{number}"), json!({"OnlyPassing": true})));
+        let policies = vec![json!({"SourceIP": true}); hash_policies];
+        json!({
+            "Kind": "service-resolver", "Name": "web", "Subsets": Value::Object(subsets.collect()),
+            "LoadBalancer": {"Policy": "maglev", "HashPolicies": policies},
+        })
+    }
+
+    #[test]
+    fn entries_that_multiply_each_other_make_the_service_unreachable() {
+        let large = headers(100_000);
+        let to_subset = |number| json!({"ServiceSubset": format!("v{number}")});
+        for (what, entries) in [
+            (
+                "routes and the headers of a split",
+                [
+                    router(400, |_| json!({})),
+                    splitter("web", ("db", 1), large.clone()),
+                ],
+            ),
+            (
+                "the headers of a route and splits",
+                [
+                    router(1, |_| json!({"RequestHeaders": large})),
+                    splitter("web", ("db", 400), Value::Null),
+                ],
+            ),
+            (
+                "the headers of a split and splits",
+                [
+                    splitter("web", ("db", 1), large.clone()),
+                    splitter("db-0", ("api", 400), Value::Null),
+                ],
+            ),
+            (
+                "routes and splits",
+                [
+                    router(400, |_| json!({})),
+                    splitter("web", ("db", 1_000), Value::Null),
+                ],
+            ),
+            (
+                "subsets and hash policies",
+                [router(400, to_subset), resolver(400, 2_000)],
+            ),
+        ] {
+            let chain = chain_of(&entries);
+            let reasons: Vec<_> = chain.problems.iter().map(|it| it.reason).collect();
+            assert_eq!(reasons, ["proxy.chain_too_large"], "{what}");
+            assert_eq!(chain.unreachable.as_ref(), chain.problems.first(), "{what}");
+            assert!(
+                chain.routes.is_empty() && chain.branches.is_empty(),
+                "{what}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_other_rules_of_a_gateway_keep_their_services() {
+        let entries = [
+            splitter("web", ("db", 1), headers(100_000)),
+            splitter("db-0", ("api", 400), Value::Null),
+        ];
+        let rules = ["shop", "web", "api-0"].map(|name| BoundRule {
+            source: format!("the rule for {name}"),
+            services: vec![BoundService {
+                name: name.into(),
+                weight: 1,
+                ..BoundService::default()
+            }],
+            ..BoundRule::default()
+        });
+        let chain = resolve_rules(&rules, "dc1", &mut reader(&entries));
+        let splits = chain.routes.iter().flat_map(|route| &route.splits);
+        let targets = splits.map(|split| chain.branches[split.branch].targets.first());
+        let services: Vec<_> = targets.map(|target| Some(&*target?.service)).collect();
+        assert_eq!(services, [Some("shop"), None, Some("api-0")]);
+        assert_eq!(chain.problems, [super::too_large("the rule for web")]);
+    }
+
+    #[test]
+    fn thousands_of_routes_fit() {
+        for below in [
+            splitter("web", ("db", 10), headers(200)),
+            resolver(1, 2_000),
+        ] {
+            let chain = chain_of(&[router(5_000, |_| json!({})), below]);
+            assert_eq!((chain.routes.len(), chain.problems), (5_001, Vec::new()));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Limits the endpoints of a discovery chain. Each target has its own copy of the instances that it selects, and each subset
+//! its own failover targets, so that a small resolver and a hundred instances can need gigabytes in every caller.
+//!
+//! Owns: which targets' endpoints are read, and what is refused above the limit.
+//! Never: reads the catalog or selects an instance.
+
+use std::collections::BTreeSet;
+
+use weft_catalog::gateway::BoundRule;
+use weft_proxy::plan::SplitPlan;
+
+use super::budget::CHAIN_TOO_LARGE;
+use super::entries::ALL_REQUESTS;
+use super::locality::KnownEndpoints;
+use super::resolver::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget};
+use crate::compile::proxy::TargetEndpoints;
+use crate::problem::ProxyProblem;
+
+/// Maximum number of targets and their endpoints in the chain of a service, or of one rule of a gateway.
+pub(crate) const CHAIN_ENDPOINTS_MAX: usize = 250_000;
+
+/// Returns the endpoints of a target; `None` if they are not known yet.
+pub(crate) type EndpointReader<'a> = dyn FnMut(&DiscoveryTarget) -> Option<KnownEndpoints> + 'a;
+
+/// Adds the endpoints of the chain of `service` to `known`. A chain with too many becomes unreachable, and adds none.
+pub(crate) fn read_service_endpoints(
+    chain: &mut DiscoveryChain,
+    service: &str,
+    known: &mut TargetEndpoints,
+    read: &mut EndpointReader<'_>,
+) {
+    if !read_within_limit(chain.targets(), known, read) {
+        *chain = DiscoveryChain::refused(too_many_endpoints(service));
+    }
+}
+
+/// Adds the endpoints of a chain with one route for each of `rules` to `known`. A rule with too many leads nowhere; other
+/// rules are not affected.
+pub(crate) fn read_rule_endpoints(
+    chain: &mut DiscoveryChain,
+    rules: &[BoundRule],
+    known: &mut TargetEndpoints,
+    read: &mut EndpointReader<'_>,
+) {
+    let nowhere = chain.branches.len();
+    let mut kept = BTreeSet::new();
+    let mut has_refused = false;
+    for (route, rule) in chain.routes.iter_mut().zip(rules) {
+        let splits = route.splits.iter().map(|split| split.branch);
+        let mirror = route.mirror.iter().map(|mirror| mirror.branch);
+        let own: BTreeSet<usize> = splits.chain(mirror).collect();
+        let branches = own.iter().filter_map(|index| chain.branches.get(*index));
+        if read_within_limit(branches.flat_map(|branch| &branch.targets), known, read) {
+            kept.extend(own);
+            continue;
+        }
+        has_refused = true;
+        chain.problems.push(too_many_endpoints(&rule.source));
+        (route.mirror, route.split_hash) = (None, Vec::new());
+        route.splits = vec![SplitPlan {
+            weight: ALL_REQUESTS,
+            branch: nowhere,
+            ..SplitPlan::default()
+        }];
+    }
+    for (index, branch) in chain.branches.iter_mut().enumerate() {
+        if !kept.contains(&index) {
+            branch.targets.clear();
+        }
+    }
+    if has_refused {
+        chain.branches.push(DiscoveryBranch::default());
+    }
+}
+
+/// Returns whether the endpoints of `targets` are within the limit, and adds them to `known` if so.
+fn read_within_limit<'a>(
+    targets: impl Iterator<Item = &'a DiscoveryTarget>,
+    known: &mut TargetEndpoints,
+    read: &mut EndpointReader<'_>,
+) -> bool {
+    let mut added = TargetEndpoints::new();
+    let mut count = 0;
+    for target in targets {
+        let found = match known.get(target) {
+            Some(found) => found,
+            None => added.entry(target.clone()).or_insert_with(|| read(target)),
+        };
+        count += 1 + found.as_ref().map_or(0, |found| found.endpoints.len());
+        if count > CHAIN_ENDPOINTS_MAX {
+            return false;
+        }
+    }
+    known.extend(added);
+    true
+}
+
+/// The problem of a chain above the limit. `subject`: a service, or a rule of a gateway.
+pub(crate) fn too_many_endpoints(subject: &str) -> ProxyProblem {
+    let why = format!(
+        "the discovery chain of {subject} has more than {CHAIN_ENDPOINTS_MAX} endpoints, so its requests are refused. An instance counts once for each subset and failover target that selects it: use fewer of these"
+    );
+    ProxyProblem::new(CHAIN_TOO_LARGE, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proxy::plan::{EndpointPlan, RoutePlan};
+
+    use super::*;
+    use crate::chain::locality::LocatedEndpoint;
+
+    /// A branch whose targets are these subsets of `db`.
+    fn branch(subsets: impl Iterator<Item = usize>) -> DiscoveryBranch {
+        let targets = subsets.map(|number| DiscoveryTarget {
+            service: "db".into(),
+            subset: format!("v{number}"),
+            ..DiscoveryTarget::default()
+        });
+        DiscoveryBranch {
+            targets: targets.collect(),
+            ..DiscoveryBranch::default()
+        }
+    }
+
+    /// With its target, a hundredth of the limit.
+    fn endpoints() -> KnownEndpoints {
+        let endpoint = LocatedEndpoint {
+            plan: EndpointPlan {
+                address: "192.0.2.1:21000".parse().unwrap(),
+                weight: 1,
+                local_proxy_id: None,
+                instance: None,
+            },
+            locality: None,
+        };
+        KnownEndpoints {
+            endpoints: vec![endpoint; CHAIN_ENDPOINTS_MAX / 100 - 1],
+            ..KnownEndpoints::default()
+        }
+    }
+
+    #[test]
+    fn a_target_counts_for_each_branch_and_reading_ends_at_the_limit() {
+        for (branches, is_refused, reads) in [
+            (vec![branch(0..10); 10], false, 10),
+            (vec![branch(0..10); 11], true, 10),
+            (vec![branch(0..5_000)], true, 101),
+        ] {
+            let mut chain = DiscoveryChain {
+                branches,
+                ..DiscoveryChain::default()
+            };
+            let (mut known, mut count) = (TargetEndpoints::new(), 0);
+            read_service_endpoints(&mut chain, "db", &mut known, &mut |_| {
+                count += 1;
+                Some(endpoints())
+            });
+            let problem = is_refused.then(|| too_many_endpoints("db"));
+            assert_eq!((chain.unreachable, count), (problem, reads));
+            assert_eq!(known.is_empty(), is_refused);
+            assert_eq!(chain.branches.is_empty(), is_refused);
+        }
+    }
+
+    #[test]
+    fn a_rule_keeps_the_branch_that_it_shares_with_a_refused_one() {
+        let route = |branches: &[usize]| {
+            let splits = branches.iter().map(|branch| SplitPlan {
+                branch: *branch,
+                ..SplitPlan::default()
+            });
+            RoutePlan {
+                splits: splits.collect(),
+                ..RoutePlan::default()
+            }
+        };
+        let mut chain = DiscoveryChain {
+            branches: vec![branch(0..60), branch(60..120), branch(120..180)],
+            routes: vec![route(&[0, 1]), route(&[0]), route(&[2, 2])],
+            ..DiscoveryChain::default()
+        };
+        let rules = ["first", "second", "third"].map(|source| BoundRule {
+            source: source.into(),
+            ..BoundRule::default()
+        });
+        let mut known = TargetEndpoints::new();
+        read_rule_endpoints(&mut chain, &rules, &mut known, &mut |_| Some(endpoints()));
+        let splits = chain.routes.iter().flat_map(|route| &route.splits);
+        let targets = splits.map(|split| chain.branches[split.branch].targets.len());
+        assert_eq!(targets.collect::<Vec<_>>(), [0, 60, 60, 60]);
+        assert_eq!(chain.problems, [too_many_endpoints("first")]);
+        assert_eq!((chain.targets().count(), known.len()), (120, 120));
+    }
+}

@@ -1,0 +1,121 @@
+//! Services of other clusters: those of peers, and those in other datacenters.
+//!
+//! Owns: how their instances are named in TLS handshakes, and through which mesh gateways they are called.
+//! Never: reads a catalog; [`crate::inputs::reader`] does.
+//! Source: Consul docs, "Mesh gateways", "Cluster peering".
+
+use std::net::SocketAddr;
+
+use weft_catalog::mesh::registration::RegisteredUpstream;
+use weft_identity::ca::{SpiffeError, SpiffeId};
+use weft_proxy::plan::EndpointPlan;
+
+use super::cluster_place::{ClusterGateways, ClusterPlace, GatewayMode};
+use super::locality::KnownEndpoints;
+use super::resolver::{DiscoveryChain, DiscoveryTarget};
+use crate::compile::proxy::{NodeContext, server_name};
+use crate::problem::ProxyProblem;
+
+/// Maximum number of mesh gateways through which one instance is called. Instances differ in theirs.
+const GATEWAYS_OF_AN_INSTANCE_MAX: usize = 3;
+
+/// The service of an upstream, as metrics, logs and plans name it: those of other clusters have a suffix. `datacenter`: the
+/// local one.
+#[must_use]
+pub fn upstream_label(upstream: &RegisteredUpstream, datacenter: &str) -> String {
+    ClusterPlace::of_upstream(upstream, datacenter).label(&upstream.name)
+}
+
+/// The chain of an upstream that cannot be called, whatever happens to its instances.
+pub(crate) fn unreachable_chain(problem: ProxyProblem) -> DiscoveryChain {
+    DiscoveryChain {
+        unreachable: Some(problem),
+        ..DiscoveryChain::default()
+    }
+}
+
+/// How a target is called.
+pub(crate) struct TargetIdentity {
+    /// SPIFFE id that its instances must prove.
+    pub(crate) expected: SpiffeId,
+    /// SNI of the TLS handshake.
+    pub(crate) server_name: String,
+}
+
+impl TargetIdentity {
+    /// `None`: the trust domain is not known yet.
+    pub(crate) fn of(
+        target: &DiscoveryTarget,
+        known: &KnownEndpoints,
+        node: &NodeContext,
+    ) -> Result<Option<Self>, SpiffeError> {
+        let service = target.service.as_str();
+        let datacenter = match &target.place {
+            ClusterPlace::Local => &node.datacenter,
+            ClusterPlace::Datacenter(datacenter) => datacenter,
+            ClusterPlace::Peer(_) => {
+                let Some(peer) = &known.peer else {
+                    return Ok(None);
+                };
+                // Peers have no names for subsets; the instances are chosen here.
+                let (name_there, domain) = (&peer.name_there, &peer.domain);
+                return Ok(Some(Self {
+                    expected: SpiffeId::service(domain, &peer.datacenter, service)?,
+                    server_name: format!(
+                        "{service}.default.default.{name_there}.external.{domain}"
+                    ),
+                }));
+            }
+        };
+        let Some(domain) = &node.domain else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            expected: SpiffeId::service(domain, datacenter, service)?,
+            server_name: server_name(target, datacenter, domain),
+        }))
+    }
+}
+
+/// The endpoints through which the instances of a target are called, in order of preference. There is at least one group.
+pub(crate) fn routed(
+    target: &DiscoveryTarget,
+    instances: Vec<EndpointPlan>,
+    (gateways, mode): (&ClusterGateways, GatewayMode),
+) -> Vec<Vec<EndpointPlan>> {
+    let mode = match (&target.place, mode) {
+        (ClusterPlace::Local, _) => return vec![instances],
+        (ClusterPlace::Peer(_), GatewayMode::Direct) => GatewayMode::Remote,
+        (_, mode) => mode,
+    };
+    let direct = |instance: &EndpointPlan| EndpointPlan {
+        instance: None,
+        ..instance.clone()
+    };
+    let groups = match mode {
+        GatewayMode::Direct => return vec![instances.iter().map(direct).collect()],
+        GatewayMode::Remote => vec![through(&gateways.remote, &instances)],
+        GatewayMode::Local => vec![
+            through(&gateways.own, &instances),
+            through(&gateways.remote, &instances),
+        ],
+    };
+    let is_used = |group: &Vec<EndpointPlan>| !group.is_empty();
+    let mut groups: Vec<_> = groups.into_iter().filter(is_used).collect();
+    if groups.is_empty() {
+        groups.push(Vec::new());
+    }
+    groups
+}
+
+fn through(gateways: &[SocketAddr], instances: &[EndpointPlan]) -> Vec<EndpointPlan> {
+    let count = gateways.len().min(GATEWAYS_OF_AN_INSTANCE_MAX);
+    let endpoints = instances.iter().enumerate().flat_map(|(at, instance)| {
+        let used = gateways.iter().cycle().skip(at % gateways.len().max(1));
+        used.take(count).map(|gateway| EndpointPlan {
+            address: *gateway,
+            ..instance.clone()
+        })
+    });
+    endpoints.collect()
+}

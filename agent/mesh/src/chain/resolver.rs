@@ -1,0 +1,779 @@
+//! Resolves a service's discovery chain: which instances get its requests, according to its `service-router`,
+//! `service-splitter` and `service-resolver` config entries. Pure functions.
+//!
+//! Owns: routes, traffic shares, redirects, subsets and the order of failover.
+//! Never: handles instances. Settings that cannot take effect are reported as problems.
+//! Source: Consul docs, "Discovery chain", "Service router", "Service splitter", "Service resolver".
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use weft_catalog::config_entry::resolver::{HashPolicy, LoadBalancer, ServiceResolver};
+use weft_catalog::config_entry::routing::{
+    HeaderModifiers, HttpMatch, RouteDestination, RouteMirror, ServiceRoute,
+};
+use weft_catalog::config_entry::service::PrioritizeByLocality;
+use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::gateway::BoundRule;
+use weft_proxy::balance::BalancingPolicy;
+use weft_proxy::filter::headers::HeaderChanges;
+use weft_proxy::filter::mirror::MirrorPlan;
+use weft_proxy::filter::retry::{RetryCondition, RouteRetryPolicy};
+use weft_proxy::filter::rewrite::is_rewrite;
+use weft_proxy::http::header_variables::unknown_variables;
+use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
+use weft_proxy::plan::{RoutePlan, SplitPlan};
+
+use super::budget::{ChainBudget, changes_bytes, hash_bytes, splits_bytes, too_large};
+use super::cluster_place::ClusterPlace;
+use super::entries::{
+    ALL_REQUESTS, ChainEntryReader, FAILOVER_TARGETS_MAX, FollowedTarget, LINKS_MAX,
+    PROXY_DEFAULTS_ENTRY, SHARES_MAX, TargetFault, TargetLocation, follow, is_http, nested_weight,
+    service_protocol,
+};
+use crate::compile::route_fault::{fault_plan, share, time};
+use crate::problem::ProxyProblem;
+
+/// The named ports of a service's instances, and whether each is the default port of one of them.
+pub(crate) type NamedPorts = BTreeMap<String, bool>;
+
+/// A discovery target: the instances of a service, or of one of its subsets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DiscoveryTarget {
+    pub(crate) service: String,
+    /// The subset's name; empty for all instances.
+    pub(crate) subset: String,
+    /// Filter expression that selects the instances; empty for all.
+    pub(crate) filter: String,
+    /// Leave out instances with a warning.
+    pub(crate) only_passing: bool,
+    /// The cluster of the instances.
+    pub(crate) place: ClusterPlace,
+}
+
+/// The discovery chain of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DiscoveryChain {
+    /// Possible destinations. Without routes, the first one is used.
+    pub(crate) branches: Vec<DiscoveryBranch>,
+    /// HTTP routes, in the order in which they are matched; empty if all requests are treated alike.
+    pub(crate) routes: Vec<RoutePlan>,
+    /// Settings of the config entries that have no effect.
+    pub(crate) problems: Vec<ProxyProblem>,
+    /// The upstream names the default port, so the port's name need not be sent to the proxy that is called.
+    pub(crate) is_of_default_port: bool,
+    /// Why the service can never be called; `None`: it can.
+    pub(crate) unreachable: Option<ProxyProblem>,
+}
+
+impl DiscoveryChain {
+    /// The chain of a service that cannot be called.
+    pub(crate) fn refused(problem: ProxyProblem) -> Self {
+        Self {
+            problems: vec![problem.clone()],
+            unreachable: Some(problem),
+            ..Self::default()
+        }
+    }
+
+    /// All targets that may be called.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &DiscoveryTarget> {
+        self.branches.iter().flat_map(|branch| &branch.targets)
+    }
+}
+
+/// One destination: a target with its failover targets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DiscoveryBranch {
+    /// Targets in order of preference; empty if not known yet, or if the resolver leads nowhere.
+    pub(crate) targets: Vec<DiscoveryTarget>,
+    /// Timeout for connecting to an instance; `None` if the resolver sets none.
+    pub(crate) connect_timeout: Option<Duration>,
+    /// Load balancing policy; `None` if the resolver sets none.
+    pub(crate) policy: Option<BalancingPolicy>,
+    /// Parts of a request that select the instance, for hash policies.
+    pub(crate) hash: Vec<RequestHashPolicy>,
+    /// Request timeout where no route sets one; zero for no limit.
+    pub(crate) request_timeout: Duration,
+    /// Time in which the share of a new instance grows; zero: it has its whole share at once.
+    pub(crate) slow_start: Duration,
+    /// Whether instances in the same zone or region are preferred.
+    pub(crate) prefers_near: bool,
+}
+
+/// Whether an entry of this kind is part of discovery chains, so that its problems are those of the chain.
+pub(crate) const fn is_part_of_chains(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Kind::ServiceRouter | Kind::ServiceSplitter | Kind::ServiceResolver
+    )
+}
+
+/// Resolves the discovery chain of `service`. `protocol`: that of the upstream; routers and splitters apply to HTTP
+/// only.
+pub(crate) fn resolve(
+    service: &str,
+    protocol: &str,
+    datacenter: &str,
+    fetch: &mut ChainEntryReader<'_>,
+) -> DiscoveryChain {
+    resolve_at(service, protocol, (datacenter, datacenter), fetch)
+}
+
+/// Like [`resolve`], for a service in the datacenter `at`. `own`: the local one, whose entries apply.
+pub(crate) fn resolve_at(
+    service: &str,
+    protocol: &str,
+    (at, own): (&str, &str),
+    fetch: &mut ChainEntryReader<'_>,
+) -> DiscoveryChain {
+    let mut walk = ChainResolver {
+        start: at,
+        ..ChainResolver::new(own, fetch)
+    };
+    if is_http(protocol) {
+        walk.route(service);
+    } else {
+        walk.branch(service, "");
+    }
+    if walk.is_unknown {
+        // Route nothing until all entries are known: without its router, requests would go to the wrong service.
+        return DiscoveryChain::default();
+    }
+    if walk.budget.is_exceeded() {
+        return DiscoveryChain::refused(too_large(service));
+    }
+    walk.chain
+}
+
+/// Resolves the rules of a gateway's host. The chain has one route for each rule, in the same order.
+///
+/// Splitters and resolvers of the rules' services apply, but not their routers, as for the destinations of a
+/// `service-router`. Requests to a service with an entry that is not known yet lead nowhere; other rules are not
+/// affected.
+pub(crate) fn resolve_rules(
+    rules: &[BoundRule],
+    datacenter: &str,
+    fetch: &mut ChainEntryReader<'_>,
+) -> DiscoveryChain {
+    let mut walk = ChainResolver::new(datacenter, fetch);
+    for rule in rules {
+        let (branches, problems) = (walk.chain.branches.len(), walk.chain.problems.len());
+        let mut route = walk.gateway_route(rule);
+        // Each rule has its own budget, so that the entries of one service cannot break the rules of others.
+        if std::mem::take(&mut walk.budget).is_exceeded() {
+            walk.known.clear();
+            walk.known_branches.clear();
+            walk.chain.branches.truncate(branches);
+            walk.chain.problems.truncate(problems);
+            walk.chain.problems.push(too_large(&rule.source));
+            (route.splits, route.split_hash) = (vec![walk.nowhere()], Vec::new());
+        }
+        walk.chain.routes.push(route);
+    }
+    walk.chain
+}
+
+/// A chain to all instances of `service`, without its router, splitter and resolver.
+pub(crate) fn direct_chain(service: &str) -> DiscoveryChain {
+    let target = DiscoveryTarget {
+        service: service.to_owned(),
+        ..DiscoveryTarget::default()
+    };
+    DiscoveryChain {
+        branches: vec![DiscoveryBranch {
+            targets: vec![target],
+            ..DiscoveryBranch::default()
+        }],
+        ..DiscoveryChain::default()
+    }
+}
+
+/// The discovery chain of a service's named port; `None` if it is the default port, which uses the service's own chain.
+/// As in Consul, routers, splitters and resolvers apply to the default port only.
+pub(crate) fn named_port_chain(
+    service: &str,
+    port: &str,
+    ports: &NamedPorts,
+) -> Option<DiscoveryChain> {
+    if ports.get(port) == Some(&true) {
+        return None;
+    }
+    let mut chain = direct_chain(service);
+    if !ports.is_empty() && !ports.contains_key(port) {
+        let names: Vec<&str> = ports.keys().map(String::as_str).collect();
+        let what = format!(
+            "no instance has a port named {port:?}, only {}",
+            names.join(", ")
+        );
+        let problem = ProxyProblem::new("proxy.upstream_port", what);
+        chain.problems.push(problem);
+    }
+    Some(chain)
+}
+
+/// How the requests to a service are divided.
+#[derive(Clone, Debug, Default)]
+struct TrafficShares {
+    /// Empty only if the chain has exceeded its budget.
+    splits: Vec<SplitPlan>,
+    /// Parts of a request that select its split; empty: it is selected at random.
+    hash: Vec<RequestHashPolicy>,
+}
+
+struct ChainResolver<'a, 'f> {
+    /// The local datacenter.
+    datacenter: &'a str,
+    /// Datacenter of the services that entries name without one.
+    start: &'a str,
+    fetch: &'a mut ChainEntryReader<'f>,
+    chain: DiscoveryChain,
+    /// Traffic shares by service and subset: several routes may lead to the same ones.
+    known: BTreeMap<(String, String), TrafficShares>,
+    /// Index of the branch, by service and subset.
+    known_branches: BTreeMap<(String, String), usize>,
+    /// Whether an entry that could change the chain is not known yet.
+    is_unknown: bool,
+    /// Once it is exceeded, the chain is incomplete and must be dropped.
+    budget: ChainBudget,
+}
+
+impl<'a, 'f> ChainResolver<'a, 'f> {
+    fn new(datacenter: &'a str, fetch: &'a mut ChainEntryReader<'f>) -> Self {
+        Self {
+            datacenter,
+            start: datacenter,
+            fetch,
+            chain: DiscoveryChain::default(),
+            known: BTreeMap::new(),
+            known_branches: BTreeMap::new(),
+            is_unknown: false,
+            budget: ChainBudget::default(),
+        }
+    }
+
+    /// Adds the routes of requests to `service`.
+    fn route(&mut self, service: &str) {
+        if let Some(ConfigEntryBody::Router(router)) = self.body(Kind::ServiceRouter, service) {
+            for (at, route) in router.routes.iter().enumerate() {
+                let plan = self.one_route(service, at, route);
+                self.chain.routes.push(plan);
+            }
+        }
+        let TrafficShares { splits, hash } = self.shares(service, "", &mut Vec::new());
+        // The resolver's timeout applies only without a router and a splitter.
+        let timeout = match &splits[..] {
+            [all] if self.chain.routes.is_empty() => {
+                let branch = self.chain.branches.get(all.branch);
+                branch.map(|branch| branch.request_timeout)
+            }
+            _ => None,
+        };
+        let rest = RoutePlan {
+            timeout: timeout.unwrap_or_default(),
+            splits,
+            split_hash: hash,
+            ..RoutePlan::default()
+        };
+        // Without routes, splits, a timeout or header changes, the default route is not needed.
+        let is_straight = self.chain.routes.is_empty()
+            && rest.timeout.is_zero()
+            && matches!(&rest.splits[..], [all] if all.request.is_empty() && all.response.is_empty());
+        if !is_straight {
+            self.chain.routes.push(rest);
+        }
+    }
+
+    fn one_route(&mut self, service: &str, at: usize, route: &ServiceRoute) -> RoutePlan {
+        let destination = route.destination.clone().unwrap_or_default();
+        let to = match destination.service.as_str() {
+            "" => service,
+            other => other,
+        };
+        let place = format!("Routes[{at}] of service-router {service}");
+        let (request, response) = self.changes(
+            &place,
+            (&destination.request_headers, &destination.response_headers),
+        );
+        let shares = self.shares(to, &destination.service_subset, &mut Vec::new());
+        let TrafficShares { mut splits, hash } = shares;
+        self.spend_on_changes(&mut splits, &request, &response);
+        for split in &mut splits {
+            split.request = split.request.then(&request);
+            split.response = split.response.then(&response);
+        }
+        let mirror = destination.mirror.as_ref();
+        let mirror = mirror.and_then(|mirror| self.mirror(&place, to, mirror));
+        let matching = route.matching.as_ref().and_then(|m| m.http.clone());
+        let shares = TrafficShares { splits, hash };
+        RoutePlan {
+            mirror,
+            ..self.route_plan(&place, matching.unwrap_or_default(), &destination, shares)
+        }
+    }
+
+    fn route_plan(
+        &mut self,
+        place: &str,
+        test: HttpMatch,
+        destination: &RouteDestination,
+        shares: TrafficShares,
+    ) -> RoutePlan {
+        let rewrite = &destination.prefix_rewrite;
+        if !rewrite.is_empty() && !is_rewrite(rewrite) {
+            let why = format!(
+                "{place}: PrefixRewrite {rewrite:?} is not a valid path: it must begin with / and contain no ?, # or space"
+            );
+            self.report("proxy.prefix_rewrite", why);
+        }
+        RoutePlan {
+            test,
+            retries: self.retries(place, destination),
+            prefix_rewrite: rewrite.clone(),
+            timeout: time(destination.request_timeout),
+            idle_timeout: time(destination.idle_timeout),
+            try_timeout: time(destination.per_try_timeout),
+            splits: shares.splits,
+            split_hash: shares.hash,
+            fault: destination.fault.as_ref().and_then(fault_plan),
+            mirror: None,
+            response: None,
+            tokens: Vec::new(),
+        }
+    }
+
+    /// Where a route's requests are copied to. `own`: its destination.
+    fn mirror(&mut self, place: &str, own: &str, mirror: &RouteMirror) -> Option<MirrorPlan> {
+        let to = match mirror.service.as_str() {
+            "" => own,
+            other => other,
+        };
+        if let Some(protocol) =
+            service_protocol(to, self.fetch).filter(|protocol| !is_http(protocol))
+        {
+            let why = format!(
+                "{place}: Mirror has no effect, because the protocol of {to} is {protocol} and not http, http2 or grpc"
+            );
+            self.report("proxy.mirror", why);
+            return None;
+        }
+        Some(MirrorPlan {
+            branch: self.branch(to, &mirror.service_subset),
+            share: mirror.percent.map_or(ALL_REQUESTS, share),
+        })
+    }
+
+    /// The route for a rule of a gateway.
+    fn gateway_route(&mut self, rule: &BoundRule) -> RoutePlan {
+        let place = rule.source.as_str();
+        let request = self.all_changes(place, &rule.request_headers);
+        let response = self.all_changes(place, &rule.response_headers);
+        let sum: u64 = rule
+            .services
+            .iter()
+            .map(|service| u64::from(service.weight))
+            .sum();
+        let mut splits = Vec::new();
+        let mut hash = Vec::new();
+        for service in rule.services.iter().filter(|service| service.weight > 0) {
+            // For the same header, the changes of a service override those of its rule.
+            let of_service = self.all_changes(place, &service.request_headers);
+            let request = request.then(&of_service);
+            let of_service = self.all_changes(place, &service.response_headers);
+            let response = response.then(&of_service);
+            self.is_unknown = false;
+            let mut shares = self.shares(&service.name, "", &mut Vec::new());
+            if self.is_unknown {
+                // Without its splitter, all requests would go to one of several services.
+                self.known.clear();
+                shares.splits = vec![self.nowhere()];
+            }
+            self.spend_on_changes(&mut shares.splits, &request, &response);
+            if hash.is_empty() {
+                hash = shares.hash;
+            }
+            for share in shares.splits {
+                let product = u64::from(service.weight) * u64::from(share.weight);
+                let part = u32::try_from(product / sum).unwrap_or(ALL_REQUESTS);
+                splits.push(SplitPlan {
+                    // Rounding down must not turn a small share into none.
+                    weight: part.max(u32::from(product > 0)),
+                    branch: share.branch,
+                    request: share.request.then(&request),
+                    response: share.response.then(&response),
+                    label: share.label,
+                });
+            }
+        }
+        let mut splits = merged(splits);
+        splits.truncate(SHARES_MAX);
+        if splits.is_empty() {
+            self.report(
+                "gateway.no_service",
+                format!("{place}: no service has a weight, so its requests are refused"),
+            );
+            splits.push(self.nowhere());
+        }
+        let retries = rule.retries.clone().unwrap_or_default();
+        let destination = RouteDestination {
+            prefix_rewrite: rule.prefix_rewrite.clone(),
+            request_timeout: rule.request_timeout,
+            idle_timeout: rule.idle_timeout,
+            num_retries: retries.num_retries,
+            retry_on: retries.retry_on,
+            retry_on_status_codes: retries.retry_on_status_codes,
+            retry_on_connect_failure: retries.retry_on_connect_failure,
+            ..RouteDestination::default()
+        };
+        let shares = TrafficShares { splits, hash };
+        RoutePlan {
+            tokens: rule.tokens.clone(),
+            ..self.route_plan(place, rule.matching.clone(), &destination, shares)
+        }
+    }
+
+    /// All requests, to a branch without targets.
+    fn nowhere(&mut self) -> SplitPlan {
+        SplitPlan {
+            weight: ALL_REQUESTS,
+            branch: self.add_branch(DiscoveryBranch::default()),
+            ..SplitPlan::default()
+        }
+    }
+
+    fn retries(&mut self, place: &str, destination: &RouteDestination) -> RouteRetryPolicy {
+        let mut on = Vec::new();
+        for word in &destination.retry_on {
+            match RetryCondition::parse(word) {
+                Some(condition) => on.push(condition),
+                None => {
+                    let why =
+                        format!("{place}: RetryOn {word:?} is not supported and has no effect");
+                    self.report("proxy.retry_on", why);
+                }
+            }
+        }
+        if destination.retry_on_connect_failure {
+            on.push(RetryCondition::ConnectFailure);
+        }
+        let statuses = destination.retry_on_status_codes.iter();
+        let statuses: Vec<u16> = statuses
+            .filter_map(|code| (*code).try_into().ok())
+            .collect();
+        let is_wanted = !on.is_empty() || !statuses.is_empty();
+        RouteRetryPolicy {
+            most: match is_wanted {
+                true => destination.num_retries.max(1),
+                false => 0,
+            },
+            on,
+            statuses,
+        }
+    }
+
+    fn changes(
+        &mut self,
+        place: &str,
+        (request, response): (&Option<HeaderModifiers>, &Option<HeaderModifiers>),
+    ) -> (HeaderChanges, HeaderChanges) {
+        let mut read = |headers: &Option<HeaderModifiers>| match headers {
+            Some(headers) => self.header_changes(place, headers),
+            None => HeaderChanges::default(),
+        };
+        (read(request), read(response))
+    }
+
+    fn header_changes(&mut self, place: &str, headers: &HeaderModifiers) -> HeaderChanges {
+        let written = headers.set.values().chain(headers.add.values());
+        let unknown: Vec<_> = written.flat_map(|value| unknown_variables(value)).collect();
+        if !unknown.is_empty() {
+            let names = unknown.join(", ");
+            let why = format!(
+                "{place}: these variables are not known, and are sent as they are written: {names}"
+            );
+            self.report("proxy.headers", why);
+        }
+        let (changes, refused) = HeaderChanges::new(headers);
+        if !refused.is_empty() {
+            let names = refused.join(", ");
+            let why =
+                format!("{place}: cannot change these headers, or not to these values: {names}");
+            self.report("proxy.headers", why);
+        }
+        changes
+    }
+
+    /// Several changes that apply together: first all removals, then the new values, then the additional ones.
+    fn all_changes(&mut self, place: &str, list: &[HeaderModifiers]) -> HeaderChanges {
+        let mut all = HeaderChanges::default();
+        for headers in list {
+            let changes = self.header_changes(place, headers);
+            let is_replaced = |name: &String| changes.set.iter().any(|(other, _)| other == name);
+            all.set.retain(|(name, _)| !is_replaced(name));
+            all.set.extend(changes.set);
+            all.add.extend(changes.add);
+            all.remove.extend(changes.remove);
+        }
+        all
+    }
+
+    /// How requests to a service are divided. `above`: the splitters that led here, to detect loops.
+    fn shares(&mut self, service: &str, subset: &str, above: &mut Vec<String>) -> TrafficShares {
+        if self.budget.is_exceeded() {
+            return TrafficShares::default();
+        }
+        let shares = self.resolve_shares(service, subset, above);
+        self.budget
+            .spend(splits_bytes(&shares.splits) + hash_bytes(&shares.hash));
+        shares
+    }
+
+    /// Counts a copy of the changes for each of `splits`. Removes the splits if that exceeds the budget.
+    fn spend_on_changes(
+        &mut self,
+        splits: &mut Vec<SplitPlan>,
+        request: &HeaderChanges,
+        response: &HeaderChanges,
+    ) {
+        if !self
+            .budget
+            .spend(splits.len() * changes_bytes(request, response))
+        {
+            splits.clear();
+        }
+    }
+
+    fn resolve_shares(
+        &mut self,
+        service: &str,
+        subset: &str,
+        above: &mut Vec<String>,
+    ) -> TrafficShares {
+        let name = service.to_ascii_lowercase();
+        let key = (name.clone(), subset.to_owned());
+        if let Some(known) = self.known.get(&key) {
+            return known.clone();
+        }
+        let may_split = subset.is_empty() && above.len() < LINKS_MAX && !above.contains(&name);
+        let entry = may_split.then(|| self.body(Kind::ServiceSplitter, service));
+        let Some(Some(ConfigEntryBody::Splitter(splitter))) = entry else {
+            let all = SplitPlan {
+                weight: ALL_REQUESTS,
+                branch: self.branch(service, subset),
+                label: format!("{name}/{subset}"),
+                ..SplitPlan::default()
+            };
+            return TrafficShares {
+                splits: vec![all],
+                hash: Vec::new(),
+            };
+        };
+        above.push(name);
+        let mut shares = Vec::new();
+        // One hash decides about all shares: without policies of its own, a splitter uses those of a splitter below it.
+        let mut hash: Vec<_> = splitter.hash_policies.iter().map(hashed).collect();
+        for split in &splitter.splits {
+            let to = match split.service.as_str() {
+                "" => service,
+                other => other,
+            };
+            let place = format!("a split of service-splitter {service}");
+            let (request, response) =
+                self.changes(&place, (&split.request_headers, &split.response_headers));
+            let weight = u64::try_from(split.weight.hundredths).unwrap_or_default();
+            let mut below = self.shares(to, &split.service_subset, above);
+            self.spend_on_changes(&mut below.splits, &request, &response);
+            if hash.is_empty() {
+                hash = below.hash;
+            }
+            for share in below.splits {
+                shares.push(SplitPlan {
+                    weight: nested_weight(weight, share.weight),
+                    branch: share.branch,
+                    request: request.then(&share.request),
+                    response: response.then(&share.response),
+                    label: share.label,
+                });
+            }
+        }
+        above.pop();
+        let mut shares = merged(shares);
+        if shares.len() > SHARES_MAX {
+            shares.truncate(SHARES_MAX);
+            let why = format!(
+                "service-splitter {service} and the splitters below it define more than {SHARES_MAX} shares: the excess ones get no requests"
+            );
+            self.report("proxy.splits", why);
+        }
+        let shares = TrafficShares {
+            splits: shares,
+            hash,
+        };
+        self.known.insert(key, shares.clone());
+        shares
+    }
+
+    /// The index of the branch for a service's instances, which is added if it is new. A branch that leads nowhere has
+    /// no targets.
+    fn branch(&mut self, service: &str, subset: &str) -> usize {
+        let key = (service.to_owned(), subset.to_owned());
+        if let Some(known) = self.known_branches.get(&key) {
+            return *known;
+        }
+        if self.budget.is_exceeded() {
+            return 0;
+        }
+        let start = TargetLocation::new(service, subset, self.start);
+        let mut branch = DiscoveryBranch::default();
+        if let Some((chain_target, followed)) = self.follow(start, service) {
+            let resolver = followed.resolver();
+            branch.connect_timeout =
+                Some(time(resolver.connect_timeout)).filter(|time| !time.is_zero());
+            branch.request_timeout = time(resolver.request_timeout);
+            branch.prefers_near = self.prefers_near(resolver);
+            if let Some(balancer) = &resolver.load_balancer {
+                branch.policy = policy(balancer);
+                branch.slow_start = time(balancer.slow_start_window);
+                branch.hash = balancer.hash_policies.iter().map(hashed).collect();
+            }
+            let service = chain_target.service.clone();
+            branch.targets.push(chain_target);
+            if followed.has_excess_failover() {
+                let why = format!(
+                    "service-resolver {service} has more than {FAILOVER_TARGETS_MAX} failover targets: the excess ones get no requests"
+                );
+                self.report("proxy.failover", why);
+            }
+            for target in followed.failover() {
+                if let Some((next, _)) = self.follow(target, &service)
+                    && !branch.targets.contains(&next)
+                {
+                    branch.targets.push(next);
+                }
+            }
+        }
+        self.budget.spend(hash_bytes(&branch.hash));
+        let index = self.add_branch(branch);
+        self.known_branches.insert(key, index);
+        index
+    }
+
+    /// The index of the branch, which is added if it is new.
+    fn add_branch(&mut self, branch: DiscoveryBranch) -> usize {
+        let branches = &mut self.chain.branches;
+        let same = branches.iter().position(|known| *known == branch);
+        same.unwrap_or_else(|| {
+            branches.push(branch);
+            branches.len() - 1
+        })
+    }
+
+    /// Whether a service's instances are preferred by locality. `proxy-defaults` applies unless the resolver sets it.
+    fn prefers_near(&mut self, resolver: &ServiceResolver) -> bool {
+        let mode = |setting: &PrioritizeByLocality| setting.mode == "failover";
+        if let Some(setting) = &resolver.prioritize_by_locality {
+            return mode(setting);
+        }
+        let defaults = (self.fetch)(Kind::ProxyDefaults, PROXY_DEFAULTS_ENTRY).flatten();
+        match defaults.as_deref().map(|entry| &entry.body) {
+            Some(ConfigEntryBody::ProxyDefaults(defaults)) => {
+                defaults.prioritize_by_locality.as_ref().is_some_and(mode)
+            }
+            _ => false,
+        }
+    }
+
+    /// The content of a config entry; `None` if there is none, or if it is not known yet.
+    fn body(&mut self, kind: Kind, name: &str) -> Option<ConfigEntryBody> {
+        let fetched = (self.fetch)(kind, name);
+        self.is_unknown |= fetched.is_none();
+        fetched.flatten().map(|entry| entry.body.clone())
+    }
+
+    /// Follows redirects from `target`, which an entry of service `named_by` names.
+    fn follow(
+        &mut self,
+        target: TargetLocation,
+        named_by: &str,
+    ) -> Option<(DiscoveryTarget, FollowedTarget)> {
+        let followed = match follow(target, named_by, self.fetch) {
+            Ok(followed) => followed,
+            Err(TargetFault::Unknown) => return None,
+            Err(TargetFault::Wrong(problem)) => {
+                self.report(problem.reason, problem.detail);
+                return None;
+            }
+        };
+        let at = &followed.location;
+        let subset = followed.subset();
+        let chain_target = DiscoveryTarget {
+            service: at.service.clone(),
+            subset: at.subset.clone(),
+            filter: subset.filter,
+            only_passing: subset.only_passing,
+            place: ClusterPlace::new(&at.peer, &at.datacenter, self.datacenter),
+        };
+        let texts =
+            chain_target.service.len() + chain_target.subset.len() + chain_target.filter.len();
+        self.budget.spend(size_of::<DiscoveryTarget>() + texts);
+        Some((chain_target, followed))
+    }
+
+    fn report(&mut self, reason: &'static str, detail: String) {
+        if self.budget.spend(size_of::<ProxyProblem>() + detail.len()) {
+            self.chain.problems.push(ProxyProblem::new(reason, detail));
+        }
+    }
+}
+
+/// Merges shares with the same destination and header changes. Keeps at most one more than [`SHARES_MAX`].
+fn merged(shares: Vec<SplitPlan>) -> Vec<SplitPlan> {
+    let mut different: Vec<SplitPlan> = Vec::new();
+    for share in shares {
+        let is_same = |other: &&mut SplitPlan| {
+            other.branch == share.branch
+                && other.request == share.request
+                && other.response == share.response
+        };
+        if let Some(other) = different.iter_mut().find(is_same) {
+            other.weight += share.weight;
+        } else if different.len() <= SHARES_MAX {
+            different.push(share);
+        }
+    }
+    different
+}
+
+fn policy(balancer: &LoadBalancer) -> Option<BalancingPolicy> {
+    match balancer.policy.as_str() {
+        "random" => Some(BalancingPolicy::Random),
+        "round_robin" => Some(BalancingPolicy::RoundRobin),
+        "least_request" => Some(BalancingPolicy::LeastConnections),
+        "ring_hash" | "maglev" => Some(BalancingPolicy::Hash),
+        _ => None,
+    }
+}
+
+fn hashed(policy: &HashPolicy) -> RequestHashPolicy {
+    let name = policy.field_value.clone();
+    let part = match policy.field.as_str() {
+        "header" => HashedPart::Header(name),
+        "query_parameter" => HashedPart::Query(name),
+        "cookie" => HashedPart::Cookie {
+            name,
+            made: policy.cookie.as_ref().map(|cookie| GeneratedCookie {
+                ttl: if cookie.session {
+                    Duration::ZERO
+                } else {
+                    time(cookie.ttl)
+                },
+                path: cookie.path.clone(),
+            }),
+        },
+        _ => HashedPart::Source,
+    };
+    RequestHashPolicy {
+        part,
+        is_last: policy.terminal,
+    }
+}

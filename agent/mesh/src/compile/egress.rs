@@ -1,0 +1,44 @@
+//! The policy for calls of applications to hosts outside the mesh.
+//!
+//! Owns: the conversion of the `mesh` config entry and of the services with a `Destination`. Never: denies a call; the
+//! proxies do.
+//! Source: Consul docs, "Mesh config entry", `MeshDestinationsOnly`.
+
+use std::sync::Arc;
+
+use weft_catalog::DestinationService;
+use weft_catalog::config_entry::{ConfigEntryBody, ParsedConfigEntry};
+use weft_catalog::view::ViewTopic;
+use weft_proxy::egress::{EgressDestination, EgressPlan};
+
+use crate::inputs::reader::CatalogInputReader;
+
+impl CatalogInputReader {
+    /// The policy, and the index of the data behind it. `None`: not known yet. `mesh`: the config entry, if it exists.
+    pub(crate) fn egress(
+        &self,
+        mesh: Option<&ParsedConfigEntry>,
+    ) -> Option<(u64, Arc<EgressPlan>)> {
+        let denies_others = match mesh.map(|entry| &entry.body) {
+            Some(ConfigEntryBody::Mesh(mesh)) => mesh.transparent_proxy.mesh_destinations_only,
+            _ => false,
+        };
+        self.catalog.read(&ViewTopic::Destinations, |reader| {
+            let answer = reader.destinations();
+            let plan = EgressPlan {
+                denies_others,
+                destinations: answer.rows.iter().map(destination).collect(),
+            };
+            (answer.index.get(), Arc::new(plan))
+        })
+    }
+}
+
+fn destination(service: &DestinationService<'_>) -> EgressDestination {
+    EgressDestination {
+        service: service.service.into(),
+        hosts: service.hosts.to_vec(),
+        port: service.port,
+        address: service.address.map(Into::into),
+    }
+}

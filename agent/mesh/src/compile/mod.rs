@@ -1,0 +1,10 @@
+//! Pure functions from registrations and catalog data to the plans of proxies.
+
+pub(crate) mod compiled_mesh;
+pub(crate) mod egress;
+pub(crate) mod jwt_providers;
+pub(crate) mod path_normalization;
+pub(crate) mod plan_json;
+pub(crate) mod proxy;
+pub(crate) mod route_fault;
+pub(crate) mod settings;

@@ -1,0 +1,751 @@
+//! Compiles a proxy's registration and catalog data into the proxy's plan. Pure functions.
+//!
+//! Owns: defaults of timeouts, limits and addresses; which endpoints an upstream has. Never: reads the catalog, waits,
+//! or keeps state.
+//! Source: Consul docs, "Proxy configuration reference", "Envoy proxy configuration".
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+use weft_catalog::InstanceHealth;
+use weft_catalog::config_entry::form::same_name;
+use weft_catalog::config_entry::routing::HttpMatch;
+use weft_catalog::config_entry::service::{REQUEST_HEADERS_KB_MAX, RateLimits};
+use weft_catalog::filter;
+use weft_catalog::mesh::default_port;
+use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration, RegisteredUpstream};
+use weft_identity::ca::TrustDomain;
+use weft_proto::v1;
+use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
+use weft_proxy::config::{
+    DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress, UnderscoreHeaders,
+};
+use weft_proxy::filter::rate::RateLimitPlan;
+use weft_proxy::plan::{
+    BranchLimits, BranchPlan, EndpointPlan, InboundPlan, LeafPlan, ServicePlan, TargetPlan,
+    UpstreamPlan, is_server_name,
+};
+
+use super::settings;
+use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
+use crate::chain::locality::{
+    KnownEndpoints, LocatedEndpoint, by_distance, in_one_group, of_instance,
+};
+use crate::chain::remote_cluster::{TargetIdentity, routed, upstream_label};
+use crate::chain::resolver::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget, NamedPorts};
+use crate::observe::{access_log, traces};
+use crate::problem::{ProblemSeverity, ProxyProblem};
+
+/// Timeout for connecting to the application (`local_connect_timeout_ms`) and to an endpoint (`connect_timeout_ms`).
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a caller's TLS handshake (`handshake_timeout_ms`).
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Idle connections are closed after this time (`tcp_idle_timeout_ms`): Envoy's default for TCP.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
+/// Timeout for an application's response to begin (`local_request_timeout_ms`): Envoy's default.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Default limit of concurrent connections to a service (`max_inbound_connections`) and to an upstream
+/// (`limits.max_connections`). With HTTP, of concurrent requests (`limits.max_concurrent_requests`) and of requests
+/// that wait for a connection (`max_pending_requests`).
+pub(crate) const CONNECTIONS_MAX: u32 = 16_384;
+/// Port at which the transparent proxy with the first sidecar port receives redirected connections. Each further proxy
+/// has a port of its own: with a shared one, the calls of one service would be made with the identity of another.
+const CAPTURED_PORT: u16 = 15_001;
+/// Ports that sidecar registrations get by default (`SIDECAR_PORTS` in `agent/config`).
+const SIDECAR_PORTS: RangeInclusive<u16> = 21_000..=21_255;
+/// Longest duration that a setting can have: 7 days.
+const TIME_MAX_MILLIS: u64 = 7 * 24 * 3_600 * 1_000;
+
+/// Endpoints by discovery target; `None` if not known yet.
+pub(crate) type TargetEndpoints = BTreeMap<DiscoveryTarget, Option<KnownEndpoints>>;
+/// Discovery chains by upstream.
+pub(crate) type DiscoveryChains = BTreeMap<ChainKey, DiscoveryChain>;
+
+/// What an upstream's discovery chain depends on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChainKey {
+    /// The upstream's name in lowercase.
+    pub(crate) service: String,
+    /// `tcp` unless a config entry sets another protocol.
+    pub(crate) protocol: String,
+    /// The named port to call; empty for the default port.
+    pub(crate) port: String,
+    pub(crate) place: ClusterPlace,
+}
+
+/// Inputs for the plan of one proxy.
+pub(crate) struct ProxyInputs<'a> {
+    /// The proxy's registration, merged with config entries.
+    pub(crate) service: &'a v1::Service,
+    /// The parsed form of `service`.
+    pub(crate) registration: &'a ProxyRegistration,
+    /// Leaf certificate of the service that the proxy represents.
+    pub(crate) leaf: Option<LeafPlan>,
+    /// Intentions with that service as destination.
+    pub(crate) intentions: DestinationIntentions,
+    /// Rate limits of inbound requests.
+    pub(crate) rates: Option<&'a RateLimits>,
+    /// Discovery chains of the upstreams.
+    pub(crate) chains: &'a DiscoveryChains,
+    /// Endpoints of the upstreams.
+    pub(crate) endpoints: &'a TargetEndpoints,
+}
+
+/// Settings and facts that all proxies of a node share.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeContext {
+    /// Default bind address of proxies.
+    pub(crate) bind: IpAddr,
+    /// The local datacenter.
+    pub(crate) datacenter: String,
+    /// Trust domain of the mesh; `None` if not known yet.
+    pub(crate) domain: Option<TrustDomain>,
+    /// HTTP settings of the `mesh` config entry.
+    pub(crate) http: HttpSettings,
+    /// Whether calls to virtual addresses can be resolved.
+    pub(crate) resolves_virtual_addresses: bool,
+}
+
+/// Like [`plan`], and also reports the registration's settings without effect.
+pub(crate) fn plan_with_notices(
+    known: ProxyInputs<'_>,
+    place: &NodeContext,
+) -> (ServicePlan, Vec<ProxyProblem>) {
+    let ignored = settings::registration_problems(known.service, &place.datacenter);
+    let (plan, mut problems) = plan(known, place);
+    problems.extend(ignored);
+    (plan, problems)
+}
+
+/// Compiles the plan of a proxy and reports problems with it. A part with an invalid setting is left out.
+pub(crate) fn plan(
+    known: ProxyInputs<'_>,
+    place: &NodeContext,
+) -> (ServicePlan, Vec<ProxyProblem>) {
+    let mut problems = Vec::new();
+    let registration = known.registration;
+    let settings = OpaqueSettings(&registration.config);
+    if registration.is_transparent && !place.resolves_virtual_addresses {
+        let what = "Mode transparent has no effect here: only calls to the local ports of upstreams go through the mesh; use a proxy that runs in the agent for it";
+        problems.push(ProxyProblem::new("proxy.transparent", what));
+    }
+    let inbound = inbound(&known, settings, place, &mut problems);
+    let mut upstreams: Vec<UpstreamPlan> = Vec::new();
+    for wanted in &registration.upstreams {
+        match upstream(wanted, &known, place, &mut problems) {
+            Ok(mut plan) => {
+                let twins = registration.upstreams.iter();
+                let twins = twins.take_while(|other| !std::ptr::eq(*other, wanted));
+                let is_twin = |other: &&RegisteredUpstream| {
+                    // A label begins with the name: most upstreams need no comparison of labels.
+                    plan.name.starts_with(&other.name)
+                        && upstream_label(other, &place.datacenter) == *plan.name
+                };
+                let before = twins.filter(is_twin).count();
+                if before > 0 {
+                    plan.name = UpstreamPlan::numbered(&plan.name, before + 1);
+                }
+                upstreams.push(plan);
+            }
+            Err(problem) => problems.push(problem),
+        }
+    }
+    let log = access_log::plan(known.service, &mut problems);
+    let tracing = traces::plan(known.service, &mut problems);
+    let plan = ServicePlan {
+        id: known.service.id.clone(),
+        name: registration.destination_name.as_str().into(),
+        leaf: known.leaf,
+        inbound,
+        upstreams,
+        captured: (registration.is_transparent && place.resolves_virtual_addresses).then(|| {
+            SocketAddr::new(
+                Ipv4Addr::LOCALHOST.into(),
+                captured_port(known.service, registration),
+            )
+        }),
+        gateway_ports: Vec::new(),
+        passthrough: None,
+        log,
+        tracing,
+    };
+    (plan, problems)
+}
+
+fn inbound(
+    known: &ProxyInputs<'_>,
+    settings: OpaqueSettings<'_>,
+    place: &NodeContext,
+    problems: &mut Vec<ProxyProblem>,
+) -> Option<InboundPlan> {
+    let service = known.service;
+    let port = settings
+        .port("bind_port")
+        .or_else(|| u16::try_from(service.port).ok());
+    let port = port.filter(|port| *port != 0)?;
+    let own = settings.text("bind_address").unwrap_or_default();
+    let bind = match own {
+        "" => service.address.parse().unwrap_or(place.bind),
+        text => match text.parse() {
+            Ok(ip) => ip,
+            Err(_) => {
+                let what = format!("bind_address {text:?} is not an IP address");
+                problems.push(ProxyProblem::new("proxy.bind_address", what));
+                return None;
+            }
+        },
+    };
+    let application = match &known.registration.local {
+        LocalSocket::Tcp { address, port } => match address.parse::<IpAddr>() {
+            Ok(ip) => TcpOrUnixAddress::Tcp(SocketAddr::new(ip, *port)),
+            Err(_) => {
+                let what = format!("local_service_address {address:?} is not an IP address");
+                problems.push(ProxyProblem::new("proxy.local_service_address", what));
+                return None;
+            }
+        },
+        LocalSocket::Unix { path, .. } => TcpOrUnixAddress::Unix(path.into(), None),
+    };
+    if matches!(&application, TcpOrUnixAddress::Tcp(address) if address.port() == 0) {
+        let what = "the port of the application is not known: set local_service_port";
+        problems.push(ProxyProblem::new("proxy.local_service_port", what));
+        return None;
+    }
+    let max = settings
+        .number("max_inbound_connections")
+        .filter(|max| *max > 0);
+    Some(InboundPlan {
+        bind: SocketAddr::new(bind, port),
+        application,
+        ports: BTreeMap::new(),
+        connect_timeout: settings
+            .time("local_connect_timeout_ms")
+            .unwrap_or(CONNECT_TIMEOUT),
+        handshake_timeout: settings
+            .time("handshake_timeout_ms")
+            .filter(|time| !time.is_zero())
+            .unwrap_or(HANDSHAKE_TIMEOUT),
+        idle_timeout: settings
+            .time("local_idle_timeout_ms")
+            .unwrap_or(IDLE_TIMEOUT),
+        max_connections: max.map_or(CONNECTIONS_MAX, clamped),
+        intentions: known.intentions.clone(),
+        http: http(settings, place).map(|http| HttpSettings {
+            timeout: settings
+                .time("local_request_timeout_ms")
+                .unwrap_or(REQUEST_TIMEOUT),
+            head_bytes_max: head_bytes_max(settings),
+            ..http
+        }),
+        rates: known.rates.map(rates).unwrap_or_default(),
+        plaintext: match known.registration {
+            one if !one.is_transparent => PlaintextPolicy::NotCaptured,
+            one if one.is_permissive => PlaintextPolicy::Accept,
+            _ => PlaintextPolicy::Reject,
+        },
+        jwt_providers: Vec::new(),
+        external: None,
+        peers: Vec::new(),
+    })
+}
+
+/// Addresses of the application's named ports.
+pub(crate) fn named_ports(
+    registration: &ProxyRegistration,
+    ports: &[v1::NamedPort],
+) -> BTreeMap<String, TcpOrUnixAddress> {
+    let address = match &registration.local {
+        LocalSocket::Tcp { address, .. } => address.parse().ok(),
+        LocalSocket::Unix { .. } => None,
+    };
+    let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    let ports = ports.iter().filter_map(|port| {
+        let number = u16::try_from(port.port).ok()?;
+        let at = TcpOrUnixAddress::Tcp(SocketAddr::new(address, number));
+        Some((port.name.clone(), at))
+    });
+    ports.collect()
+}
+
+/// The named ports of a service's instances, and whether each is the default port of one of them.
+pub(crate) fn ports_of_instances<'a>(
+    instances: impl Iterator<Item = &'a v1::Service>,
+) -> NamedPorts {
+    let mut ports = NamedPorts::new();
+    for instance in instances {
+        let default = default_port(instance);
+        for port in &instance.ports {
+            *ports.entry(port.name.clone()).or_default() |= default == Some(port);
+        }
+    }
+    ports
+}
+
+fn captured_port(service: &v1::Service, registration: &ProxyRegistration) -> u16 {
+    let port = u16::try_from(service.port).ok();
+    let port = port.filter(|port| SIDECAR_PORTS.contains(port));
+    match registration.outbound_port {
+        0 => CAPTURED_PORT + port.map_or(0, |port| port - SIDECAR_PORTS.start()),
+        configured => configured,
+    }
+}
+
+/// Limits of single paths come first: the first match decides.
+fn rates(limits: &RateLimits) -> Vec<RateLimitPlan> {
+    let plan = |test, per_second: u32, burst: u32| RateLimitPlan {
+        test,
+        per_second,
+        burst: if burst == 0 { per_second } else { burst },
+    };
+    let all = &limits.instance_level;
+    let routes = all.routes.iter().map(|route| {
+        let test = HttpMatch {
+            path_exact: route.path_exact.clone(),
+            path_prefix: route.path_prefix.clone(),
+            path_regex: route.path_regex.clone(),
+            ..HttpMatch::default()
+        };
+        plan(test, route.requests_per_second, route.requests_max_burst)
+    });
+    let rest = plan(
+        HttpMatch::default(),
+        all.requests_per_second,
+        all.requests_max_burst,
+    );
+    routes
+        .chain([rest])
+        .filter(|plan| plan.per_second > 0)
+        .collect()
+}
+
+/// The key of an upstream's discovery chain. `datacenter`: the local one.
+pub(crate) fn chain_key(upstream: &RegisteredUpstream, datacenter: &str) -> ChainKey {
+    let protocol = OpaqueSettings(&upstream.config).text("protocol");
+    ChainKey {
+        service: upstream.name.to_ascii_lowercase(),
+        protocol: protocol.unwrap_or("tcp").to_ascii_lowercase(),
+        port: upstream.port.clone(),
+        place: ClusterPlace::of_upstream(upstream, datacenter),
+    }
+}
+
+fn upstream(
+    wanted: &RegisteredUpstream,
+    known: &ProxyInputs<'_>,
+    place: &NodeContext,
+    problems: &mut Vec<ProxyProblem>,
+) -> Result<UpstreamPlan, ProxyProblem> {
+    let unusable =
+        |reason, why: String| ProxyProblem::new(reason, format!("upstream {}: {why}", wanted.name));
+    let key = chain_key(wanted, &place.datacenter);
+    let chain = known.chains.get(&key);
+    let chain = chain.cloned().unwrap_or_default();
+    if let Some(problem) = chain.unreachable {
+        return Err(unusable(problem.reason, problem.detail));
+    }
+    if !matches!(wanted.destination_type.as_str(), "" | "service") {
+        let why = format!(
+            "its type is {}, but only services can be called",
+            wanted.destination_type
+        );
+        return Err(unusable("proxy.upstream_type", why));
+    }
+    let bind = match &wanted.local_bind {
+        LocalSocket::Tcp { address, port } => match address.parse::<IpAddr>() {
+            Ok(ip) => TcpOrUnixAddress::Tcp(SocketAddr::new(ip, *port)),
+            Err(_) => {
+                let why = format!("local_bind_address {address:?} is not an IP address");
+                return Err(unusable("proxy.upstream_bind", why));
+            }
+        },
+        LocalSocket::Unix { path, mode } => TcpOrUnixAddress::Unix(path.into(), *mode),
+    };
+    if place.domain.is_none() {
+        let why = "the CA roots are not known yet";
+        return Err(unusable("proxy.roots_unknown", why.to_owned()));
+    }
+    let before = problems.len();
+    for problem in chain.problems {
+        problems.push(ProxyProblem {
+            severity: problem.severity,
+            ..unusable(problem.reason, problem.detail)
+        });
+    }
+    let prefers_near = chain.branches.iter().any(|branch| branch.prefers_near);
+    if prefers_near && known.service.locality.is_none() {
+        let why = format!(
+            "PrioritizeByLocality has no effect: neither the registration of {} nor its agent's configuration has a locality",
+            known.registration.destination_name
+        );
+        problems.push(ProxyProblem {
+            severity: ProblemSeverity::Warning,
+            ..unusable("proxy.locality", why)
+        });
+    }
+    let settings = OpaqueSettings(&wanted.config);
+    let is_named = !wanted.port.is_empty() && !chain.is_of_default_port;
+    let port = is_named.then_some(wanted.port.as_str());
+    let mut branches = Vec::new();
+    for branch in &chain.branches {
+        branches.push(branch_of(
+            (branch, port, GatewayMode::parse(&wanted.mesh_gateway)),
+            settings,
+            known.endpoints,
+            known.service.locality.as_ref(),
+            place,
+            &mut |reason, why| {
+                problems.push(unusable(reason, why));
+            },
+        ));
+    }
+    if branches.is_empty() || branches.iter().any(|branch| branch.targets.is_empty()) {
+        let why = "its instances are not known yet, or it resolves to no service";
+        problems.push(unusable("proxy.endpoints_unknown", why.to_owned()));
+    }
+    // A call to a virtual address waits until the upstream exists, so the upstream must not exist without endpoints.
+    let is_virtual = matches!(&bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
+    let is_unknown = |problem: &ProxyProblem| problem.reason == "proxy.endpoints_unknown";
+    if is_virtual && let Some(at) = problems[before..].iter().position(is_unknown) {
+        return Err(problems.remove(before + at));
+    }
+    let http = http(settings, place).map(|http| HttpSettings {
+        // A setting of the calling proxy, not of the upstream.
+        head_bytes_max: head_bytes_max(OpaqueSettings(&known.registration.config)),
+        ..upstream_http(http)
+    });
+    let limits = settings.member("limits").map(OpaqueSettings);
+    let limit = |name: &str| {
+        let max = limits.and_then(|limits| limits.number(name));
+        max.map_or(CONNECTIONS_MAX, clamped)
+    };
+    Ok(UpstreamPlan {
+        name: key.place.label(&wanted.name).into(),
+        bind,
+        branches,
+        routes: chain.routes,
+        idle_timeout: settings.time("idle_timeout_ms").unwrap_or(IDLE_TIMEOUT),
+        max_connections: match http {
+            None => limit("max_connections"),
+            Some(_) => limit("max_concurrent_requests"),
+        },
+        max_pending: limit("max_pending_requests"),
+        http,
+    })
+}
+
+/// Compiles one branch of a discovery chain. `port`: the named port to call. `mode`: which mesh gateways are used for other
+/// clusters. `own_locality`: that of the calling proxy.
+pub(crate) fn branch_of(
+    (branch, port, mode): (&DiscoveryBranch, Option<&str>, GatewayMode),
+    settings: OpaqueSettings<'_>,
+    endpoints: &TargetEndpoints,
+    own_locality: Option<&v1::Locality>,
+    place: &NodeContext,
+    name: &mut dyn FnMut(&'static str, String),
+) -> BranchPlan {
+    if place.domain.is_none() {
+        return BranchPlan::default();
+    }
+    let policy = policy(settings)
+        .or(branch.policy)
+        .unwrap_or(BalancingPolicy::LeastLoad);
+    let mut targets = Vec::new();
+    for target in &branch.targets {
+        // `None`: the endpoints are not known yet.
+        let known = endpoints.get(target).cloned().flatten();
+        if known.is_none() {
+            let why = format!("no server has sent the instances of {} yet", target.service);
+            name("proxy.endpoints_unknown", why);
+        }
+        let known = known.unwrap_or_default();
+        for fault in &known.faults {
+            name(fault.reason, fault.detail.clone());
+        }
+        let identity = match TargetIdentity::of(target, &known, place) {
+            Ok(Some(identity)) if is_server_name(&identity.server_name) => identity,
+            Ok(Some(identity)) => {
+                let why = format!("{} is no valid server name", identity.server_name);
+                name("proxy.upstream_name", why);
+                continue;
+            }
+            Ok(None) => continue,
+            Err(why) => {
+                name("proxy.upstream_name", why.to_string());
+                continue;
+            }
+        };
+        let KnownEndpoints {
+            endpoints: known,
+            is_outside_mesh,
+            gateways,
+            ..
+        } = known;
+        if is_outside_mesh && known.is_empty() {
+            let (reason, why) = no_gateway_problem(&target.service);
+            name(reason, why);
+        }
+        let groups = match own_locality {
+            Some(own) if branch.prefers_near => by_distance(known, own),
+            _ => in_one_group(known),
+        };
+        let groups = groups.into_iter();
+        let groups = groups.flat_map(|group| routed(target, group, (&gateways, mode)));
+        targets.extend(groups.map(|endpoints| TargetPlan {
+            service: target.service.as_str().into(),
+            port: port.map(str::to_owned),
+            server_name: identity.server_name.clone(),
+            expected: vec![identity.expected.clone()],
+            endpoints,
+            policy,
+            outlier: outlier(settings),
+            is_outside_mesh,
+            peer: target.place.peer(),
+        }));
+    }
+    let connect_timeout = settings
+        .time("connect_timeout_ms")
+        .or(branch.connect_timeout);
+    BranchPlan {
+        targets,
+        connect_timeout: connect_timeout.unwrap_or(CONNECT_TIMEOUT),
+        hash: branch.hash.clone(),
+        slow_start: branch.slow_start,
+        limits: BranchLimits::default(),
+    }
+}
+
+/// HTTP settings of an upstream or a service; `None` if its protocol is not HTTP and its connections are forwarded as
+/// TCP. The called service's proxy enforces the request timeout.
+fn http(settings: OpaqueSettings<'_>, place: &NodeContext) -> Option<HttpSettings> {
+    http_of_protocol(&settings.text("protocol")?.to_ascii_lowercase(), place)
+}
+
+/// HTTP settings of an upstream: what the `mesh` entry demands of requests applies where they enter a service.
+pub(crate) fn upstream_http(http: HttpSettings) -> HttpSettings {
+    HttpSettings {
+        underscores: UnderscoreHeaders::Allow,
+        hides_caller: false,
+        ..http
+    }
+}
+
+/// HTTP settings for a protocol; `None` if it is not HTTP.
+pub(crate) fn http_of_protocol(protocol: &str, place: &NodeContext) -> Option<HttpSettings> {
+    let two = match protocol {
+        "http" => false,
+        "http2" | "grpc" => true,
+        _ => return None,
+    };
+    Some(HttpSettings {
+        uses_http2: two,
+        ..place.http
+    })
+}
+
+/// Maximum size of a request's head in bytes (`max_request_headers_kb`); 0: the default.
+fn head_bytes_max(settings: OpaqueSettings<'_>) -> u32 {
+    let kib = settings.number("max_request_headers_kb");
+    clamped(
+        kib.unwrap_or_default()
+            .min(u64::from(REQUEST_HEADERS_KB_MAX))
+            * 1_024,
+    )
+}
+
+/// Server name (SNI) for the TLS handshake, in Consul's format.
+pub(crate) fn server_name(
+    target: &DiscoveryTarget,
+    datacenter: &str,
+    domain: &TrustDomain,
+) -> String {
+    let service = match target.subset.as_str() {
+        "" => target.service.clone(),
+        subset => format!("{subset}.{}", target.service),
+    };
+    format!("{service}.default.{datacenter}.internal.{domain}")
+}
+
+fn policy(settings: OpaqueSettings<'_>) -> Option<BalancingPolicy> {
+    match settings.text("load_balancer")? {
+        "round_robin" => Some(BalancingPolicy::RoundRobin),
+        "least_request" => Some(BalancingPolicy::LeastConnections),
+        "random" => Some(BalancingPolicy::Random),
+        _ => None,
+    }
+}
+
+/// Settings of `passive_health_check`, with Consul's names.
+fn outlier(settings: OpaqueSettings<'_>) -> OutlierDetection {
+    let default = OutlierDetection::default();
+    let Some(map) = settings.member("passive_health_check") else {
+        return default;
+    };
+    let check = OpaqueSettings(map);
+    let failures = check.number("consecutive_5xx");
+    let failures = failures.or_else(|| check.number("max_failures"));
+    let gateway = check.number("consecutive_gateway_failure");
+    let base = check.time_or_duration("base_ejection_time");
+    let interval = check.time_or_duration("interval");
+    let percent = |name: &str, default: u32| {
+        let percent = check.number(name);
+        percent.map_or(default, |percent| clamped(percent).min(100))
+    };
+    let enforced = percent("enforcing_consecutive_5xx", default.enforced_percent);
+    OutlierDetection {
+        max_failures: match enforced {
+            0 => 0,
+            _ => failures.map_or(default.max_failures, clamped),
+        },
+        enforced_percent: enforced,
+        max_gateway_failures: gateway.map_or(default.max_gateway_failures, clamped),
+        enforced_gateway_percent: percent(
+            "enforcing_consecutive_gateway_failure",
+            default.enforced_gateway_percent,
+        ),
+        base_ejection: base.unwrap_or(default.base_ejection),
+        max_percent: percent("max_ejection_percent", default.max_percent),
+        // With 0 %, instances are not ejected for their failure rate either.
+        interval: match enforced {
+            0 => Duration::ZERO,
+            _ => interval.unwrap_or(default.interval),
+        },
+        ..default
+    }
+}
+
+/// Endpoints of `leg` among a service's instances, without those whose checks are critical. `here`: the name of this
+/// node, and whether a service id is a proxy that runs here.
+pub(crate) fn endpoints(
+    target: &DiscoveryTarget,
+    rows: &[InstanceHealth<'_>],
+    here: (&str, &dyn Fn(&str) -> bool),
+) -> Vec<LocatedEndpoint> {
+    let (node, is_ours) = here;
+    // A service with sidecars is called through them, although a gateway may be linked to it, too.
+    let is_in_mesh = rows.iter().any(|row| !is_gateway(row));
+    // Stored entries have valid filters; an invalid one matches no instance.
+    let filter = (!target.filter.is_empty()).then(|| filter::parse(&target.filter));
+    let is_meant = |row: &&InstanceHealth<'_>| {
+        let warns = || row.checks.iter().any(|check| check.status == "warning");
+        let selected = match &filter {
+            None => true,
+            Some(filter) => filter.as_ref().is_ok_and(|filter| filter.matches(*row)),
+        };
+        // Gateways do not select instances by subset.
+        let may_serve = !is_gateway(row) || !is_in_mesh && target.subset.is_empty();
+        selected && may_serve && !(target.only_passing && warns())
+    };
+    let mut found: Vec<LocatedEndpoint> = rows
+        .iter()
+        .filter(is_meant)
+        .filter_map(|row| endpoint(row, node, is_ours))
+        .collect();
+    found.sort_by_key(|endpoint| endpoint.plan.address);
+    found.dedup_by_key(|endpoint| endpoint.plan.address);
+    found
+}
+
+/// Whether an instance is a terminating gateway linked to the service, rather than an instance of the service itself.
+pub(crate) fn is_gateway(row: &InstanceHealth<'_>) -> bool {
+    row.service.kind == "terminating-gateway"
+}
+
+/// The problem that a service outside the mesh has no gateway: a reason id and the text.
+pub(crate) fn no_gateway_problem(service: &str) -> (&'static str, String) {
+    let what =
+        format!("{service} is outside the mesh, and no terminating gateway for it is healthy");
+    ("egress.no_gateway", what)
+}
+
+fn endpoint(
+    row: &InstanceHealth<'_>,
+    node: &str,
+    is_ours: &dyn Fn(&str) -> bool,
+) -> Option<LocatedEndpoint> {
+    let is = |status: &str| row.checks.iter().any(|check| check.status == status);
+    if is("critical") {
+        return None;
+    }
+    let service = row.service;
+    let address = match service.address.as_str() {
+        "" => row.node.address.as_str(),
+        own => own,
+    };
+    let port = u16::try_from(service.port).ok().filter(|port| *port != 0)?;
+    // Skip host names: endpoints need an IP address, and there is no resolver here.
+    let ip = address.parse().ok()?;
+    let weights = service.weights.as_ref();
+    let weight = match is("warning") {
+        true => weights.map_or(1, |weights| weights.warning),
+        false => weights.map_or(1, |weights| weights.passing),
+    };
+    let is_here = row.node.name.eq_ignore_ascii_case(node) && is_ours(&service.id);
+    let plan = EndpointPlan {
+        address: SocketAddr::new(ip, port),
+        weight,
+        local_proxy_id: is_here.then(|| Arc::from(service.id.as_str())),
+        instance: None,
+    };
+    Some(LocatedEndpoint {
+        plan,
+        locality: of_instance(service, row.node),
+    })
+}
+
+/// Free-form settings of a registration. A value of the wrong type counts as absent.
+#[derive(Clone, Copy)]
+pub(crate) struct OpaqueSettings<'a>(pub(crate) &'a Map<String, Value>);
+
+impl<'a> OpaqueSettings<'a> {
+    /// Finds a setting in any spelling: config entries use `MaxFailures`, registrations `max_failures`.
+    pub(crate) fn find(self, name: &str) -> Option<&'a Value> {
+        let any_spelling = || self.0.iter().find(|(key, _)| same_name(key, name));
+        let exact = self.0.get(name);
+        exact.or_else(|| any_spelling().map(|(_, value)| value))
+    }
+
+    pub(crate) fn member(self, name: &str) -> Option<&'a Map<String, Value>> {
+        self.find(name)?.as_object()
+    }
+
+    pub(crate) fn text(self, name: &str) -> Option<&'a str> {
+        self.find(name)?.as_str()
+    }
+
+    /// Accepts a number in quotes too: HCL sometimes produces one.
+    fn number(self, name: &str) -> Option<u64> {
+        match self.find(name)? {
+            Value::String(text) => text.parse().ok(),
+            Value::Number(number) => number
+                .as_u64()
+                .or_else(|| number.as_f64().filter(|n| *n >= 0.0).map(|n| n as u64)),
+            _ => None,
+        }
+    }
+
+    fn port(self, name: &str) -> Option<u16> {
+        self.number(name)
+            .and_then(|number| u16::try_from(number).ok())
+    }
+
+    fn time(self, name: &str) -> Option<Duration> {
+        let millis = self.number(name)?;
+        Some(Duration::from_millis(millis.min(TIME_MAX_MILLIS)))
+    }
+
+    /// Accepts nanoseconds or Go's duration format.
+    fn time_or_duration(self, name: &str) -> Option<Duration> {
+        match self.text(name) {
+            Some(text) => weft_proto::duration::parse(text).ok(),
+            None => self.number(name).map(Duration::from_nanos),
+        }
+    }
+}
+
+fn clamped(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}

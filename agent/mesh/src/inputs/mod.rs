@@ -1,0 +1,7 @@
+//! What the plans of proxies depend on, and how it is read.
+
+pub(crate) mod catalog_reader;
+pub(crate) mod hostnames;
+pub(crate) mod reader;
+pub(crate) mod server_names;
+pub(crate) mod virtual_upstreams;

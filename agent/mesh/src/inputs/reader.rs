@@ -1,0 +1,436 @@
+//! What the plans of this node's proxies depend on: registrations merged with config entries, discovery chains,
+//! endpoints, intentions and CA roots.
+//!
+//! Owns: which catalog data is read for a proxy, and what counts as unconfirmed by a server. Never: compiles a plan.
+
+mod remote;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
+use weft_catalog::intention::{ANY_SERVICE, is_in_audit_mode};
+use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_catalog::mesh::{CONNECT_PROXY, is_transparent};
+use weft_catalog::view::ViewTopic;
+use weft_identity::ca::{SpiffeId, TrustDomain};
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+use weft_proxy::config::DestinationIntentions;
+use weft_proxy::egress::EgressPlan;
+use weft_proxy::plan::MeshTrust;
+
+use super::catalog_reader::CatalogReader;
+use super::virtual_upstreams::RequestedVirtualAddresses;
+use crate::central_config::CentralConfig;
+use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
+use crate::chain::endpoint_budget::read_service_endpoints;
+use crate::chain::entries::{ChainEntryReader, PROXY_DEFAULTS_ENTRY};
+use crate::chain::locality::KnownEndpoints;
+use crate::chain::resolver;
+use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget, NamedPorts};
+use crate::compile::proxy::{ChainKey, DiscoveryChains, NodeContext, TargetEndpoints};
+use crate::compile::{path_normalization, proxy, settings};
+use crate::config::MeshConfig;
+use crate::problem::ProxyProblem;
+
+/// Name of the `mesh` config entry; there is only one.
+const MESH_ENTRY: &str = "mesh";
+
+/// Catalog data for one reconciliation.
+pub(crate) struct CatalogInputs {
+    pub(crate) node: NodeContext,
+    pub(crate) trust: Option<Arc<MeshTrust>>,
+    pub(crate) index: u64,
+    pub(crate) chains: DiscoveryChains,
+    pub(crate) endpoints: TargetEndpoints,
+    /// Settings without effect that concern all proxies.
+    pub(crate) problems: Vec<ProxyProblem>,
+    /// Upstreams whose endpoints no server has confirmed since this agent started.
+    pub(crate) unconfirmed_upstreams: BTreeSet<String>,
+    /// The CA roots come from state that a server has not confirmed since this agent started.
+    pub(crate) is_trust_unconfirmed: bool,
+    /// Policy for calls to hosts outside the mesh; `None`: no proxy needs it, or it is not known yet.
+    pub(crate) egress: Option<Arc<EgressPlan>>,
+}
+
+/// Reads the inputs of one node's proxies.
+pub(crate) struct CatalogInputReader {
+    pub(crate) catalog: CatalogReader,
+    pub(crate) config: MeshConfig,
+}
+
+impl CatalogInputReader {
+    /// The registration merged with config entries. A transparent proxy also gets an upstream for each virtual address
+    /// that its application has called.
+    pub(crate) fn with_requested_upstreams(
+        &self,
+        service: &v1::Service,
+        wanted: &RequestedVirtualAddresses,
+    ) -> v1::Service {
+        let merged = self.with_central(service);
+        if !is_transparent(&merged) {
+            return merged;
+        }
+        let mut more = Vec::new();
+        for (address, name) in wanted.addresses(&service.id) {
+            let found = match &name {
+                None => self.catalog.read(&ViewTopic::Address(address), |reader| {
+                    reader.virtual_service(address).rows.map(str::to_owned)
+                }),
+                // The name is known from an earlier round: read only that service's view, not the one of all addresses.
+                Some(name) => self.catalog.read(&ViewTopic::connect(name), |reader| {
+                    let is_its = reader.virtual_address(name).rows.map(IpAddr::from);
+                    (is_its == Some(address)).then(|| name.clone())
+                }),
+            };
+            if let Some(found) = &found {
+                wanted.set_service(&service.id, address, found.as_deref());
+            }
+            if let Some(name) = found.unwrap_or(name) {
+                more.push(json!({"DestinationName": name, "LocalBindAddress": address}));
+            }
+        }
+        if more.is_empty() {
+            return merged;
+        }
+        let mut proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
+        match &mut proxy["Upstreams"] {
+            Value::Array(upstreams) => upstreams.extend(more),
+            none => *none = Value::Array(more),
+        }
+        self.with_central(&v1::Service {
+            proxy_json: proxy.to_string(),
+            ..service.clone()
+        })
+    }
+
+    /// The registration merged with config entries.
+    fn with_central(&self, service: &v1::Service) -> v1::Service {
+        let mut fetch = |kind: Kind, name: &str| self.entry(kind, name).unwrap_or_default();
+        let service = without_operator_settings(service);
+        let central = CentralConfig::read(std::iter::once(&*service), &mut fetch);
+        let merged = central.merged(&service);
+        self.with_peer_protocols(merged.unwrap_or_else(|| service.into_owned()))
+    }
+
+    /// A gateway's registration merged with config entries, as that of the sidecar of a service with its name.
+    pub(crate) fn merged_gateway(&self, gateway: &v1::Service) -> v1::Service {
+        let proxy = serde_json::from_str(&gateway.proxy_json);
+        let mut proxy: Map<String, Value> = proxy.unwrap_or_default();
+        let name = json!(gateway.name);
+        proxy.insert("DestinationServiceName".to_owned(), name);
+        let merged = self.with_central(&v1::Service {
+            kind: CONNECT_PROXY.to_owned(),
+            proxy_json: Value::Object(proxy).to_string(),
+            ..gateway.clone()
+        });
+        v1::Service {
+            kind: gateway.kind.clone(),
+            ..merged
+        }
+    }
+
+    /// The registration that the sidecar of a service would have at the place of a terminating gateway, merged with config
+    /// entries.
+    pub(crate) fn linked_service(&self, gateway: &v1::Service, service: &str) -> v1::Service {
+        let proxy = json!({
+            "DestinationServiceName": service,
+            // The service has instances in place of an application; any port will do.
+            "LocalServicePort": 1,
+            "Mode": "direct",
+        });
+        self.with_central(&v1::Service {
+            id: format!("{}/{service}", gateway.id),
+            name: gateway.name.clone(),
+            kind: CONNECT_PROXY.to_owned(),
+            address: gateway.address.clone(),
+            port: gateway.port,
+            proxy_json: proxy.to_string(),
+            ..v1::Service::default()
+        })
+    }
+
+    /// Reads what the proxies `read` depend on. `proxies`: all proxies that this agent runs, by id.
+    pub(crate) fn read_catalog(
+        &self,
+        read: &[(v1::Service, ProxyRegistration)],
+        proxies: &BTreeMap<&str, &v1::Service>,
+    ) -> CatalogInputs {
+        let mut index = 0;
+        self.catalog.take_unconfirmed();
+        let ca = self.catalog.read(&ViewTopic::MeshCa, |reader| {
+            let answer = reader.mesh_ca();
+            (answer.index.get(), answer.rows.cloned())
+        });
+        let trust = ca.and_then(|(at, row)| {
+            index = index.max(at);
+            trust_bundle(&*row?)
+        });
+        let doubts_trust = self.catalog.take_unconfirmed() || trust.is_none();
+        let mesh = self.entry(Kind::Mesh, MESH_ENTRY);
+        let is_mesh_known = mesh.is_some();
+        let mesh = mesh.and_then(|(_, entry)| entry);
+        let all = self.entry(Kind::ProxyDefaults, PROXY_DEFAULTS_ENTRY);
+        let all = all.and_then(|(_, entry)| entry);
+        self.catalog.take_unconfirmed();
+        let mut doubtful = BTreeSet::new();
+        let mut chains = DiscoveryChains::new();
+        let upstreams = read
+            .iter()
+            .flat_map(|(_, registration)| &registration.upstreams);
+        for upstream in upstreams {
+            let key = proxy::chain_key(upstream, &self.config.datacenter);
+            if chains.contains_key(&key) {
+                continue;
+            }
+            let chain = self.chain(&upstream.name, &key, &mut index);
+            if self.catalog.take_unconfirmed() {
+                doubtful.insert(key.service.clone());
+            }
+            chains.insert(key, chain);
+        }
+        let modes: Vec<GatewayMode> = read
+            .iter()
+            .flat_map(|(_, registration)| &registration.upstreams)
+            .map(|upstream| GatewayMode::parse(&upstream.mesh_gateway))
+            .collect();
+        let mut endpoints = TargetEndpoints::new();
+        for (key, chain) in &mut chains {
+            // Targets of other chains are read again, to learn whether this one is unconfirmed too.
+            let mut own = TargetEndpoints::new();
+            read_service_endpoints(chain, &key.service, &mut own, &mut |target| {
+                let found = self.endpoints(target, proxies);
+                if self.catalog.take_unconfirmed() {
+                    doubtful.insert(key.service.clone());
+                }
+                let (at, mut endpoints) = found?;
+                index = index.max(at);
+                let is_complete = self.add_gateways(&mut endpoints, &target.place, &modes);
+                is_complete.then_some(endpoints)
+            });
+            endpoints.extend(own);
+        }
+        let needs_egress = read.iter().any(|(_, proxy)| proxy.is_transparent) && is_mesh_known;
+        let egress = needs_egress.then(|| self.egress(mesh.as_deref())).flatten();
+        let egress = egress.map(|(at, plan)| {
+            index = index.max(at);
+            plan
+        });
+        // It says nothing about the proxies' own data.
+        self.catalog.take_unconfirmed();
+        CatalogInputs {
+            node: NodeContext {
+                bind: self.config.bind,
+                datacenter: self.config.datacenter.clone(),
+                domain: trust.as_ref().map(|trust| trust.domain.clone()),
+                http: path_normalization::http_settings(mesh.as_deref()),
+                resolves_virtual_addresses: true,
+            },
+            trust,
+            index,
+            chains,
+            endpoints,
+            problems: mesh
+                .iter()
+                .chain(&all)
+                .flat_map(|entry| settings::entry_problems(entry))
+                .collect(),
+            unconfirmed_upstreams: doubtful,
+            is_trust_unconfirmed: doubts_trust,
+            egress,
+        }
+    }
+
+    /// Resolves the discovery chain of an upstream.
+    fn chain(&self, service: &str, key: &ChainKey, index: &mut u64) -> DiscoveryChain {
+        if key.place != ClusterPlace::Local {
+            return self.remote_chain(service, key, index);
+        }
+        if !key.port.is_empty() {
+            // Until the named ports are known, route nothing: taking a named port for the default one would send
+            // requests to the wrong port.
+            let Some(ports) = self.named_ports(service) else {
+                return DiscoveryChain::default();
+            };
+            if let Some(chain) = resolver::named_port_chain(service, &key.port, &ports) {
+                return chain;
+            }
+        }
+        let datacenter = &self.config.datacenter;
+        let mut fetch = |kind: Kind, name: &str| {
+            let (at, entry) = self.entry(kind, name)?;
+            *index = (*index).max(at);
+            Some(entry)
+        };
+        let chain = with_entry_problems(&mut fetch, |fetch| {
+            resolver::resolve(service, &key.protocol, datacenter, fetch)
+        });
+        DiscoveryChain {
+            is_of_default_port: true,
+            ..self.with_peer_targets(chain, index)
+        }
+    }
+
+    /// The named ports of a service's instances; `None` if not known yet.
+    fn named_ports(&self, service: &str) -> Option<NamedPorts> {
+        let topic = ViewTopic::connect(&service.to_ascii_lowercase());
+        self.catalog.read(&topic, |reader| {
+            let instances = reader.service_instances(service).rows.into_iter();
+            proxy::ports_of_instances(instances.map(|instance| &**instance.service))
+        })
+    }
+
+    /// Endpoints of a target, with the index of the answer; `None` if not known yet.
+    pub(crate) fn endpoints(
+        &self,
+        target: &DiscoveryTarget,
+        proxies: &BTreeMap<&str, &v1::Service>,
+    ) -> Option<(u64, KnownEndpoints)> {
+        if target.place != ClusterPlace::Local {
+            return self.remote_endpoints(target);
+        }
+        let is_ours = |id: &str| proxies.contains_key(id);
+        let topic = ViewTopic::connect(&target.service.to_ascii_lowercase());
+        self.catalog.read(&topic, |reader| {
+            let answer = reader.connect_instances(&target.service);
+            let here = (
+                self.config.node_name.as_str(),
+                &is_ours as &dyn Fn(&str) -> bool,
+            );
+            let endpoints = proxy::endpoints(target, &answer.rows, here);
+            let outside = reader.is_outside_mesh(&target.service);
+            let found = KnownEndpoints {
+                endpoints,
+                is_outside_mesh: outside.rows,
+                ..KnownEndpoints::default()
+            };
+            (answer.index.max(outside.index).get(), found)
+        })
+    }
+
+    /// A config entry, if it exists, with the index of the answer; `None` if not known yet.
+    pub(crate) fn entry(
+        &self,
+        kind: Kind,
+        name: &str,
+    ) -> Option<(u64, Option<Arc<ParsedConfigEntry>>)> {
+        let topic = ViewTopic::config_entry(kind, name);
+        self.catalog.read(&topic, |reader| {
+            let answer = reader.config_entry(kind, name);
+            (answer.index.get(), answer.rows.cloned())
+        })
+    }
+
+    /// The intentions with `destination` as destination.
+    pub(crate) fn intentions(&self, destination: &str) -> DestinationIntentions {
+        let entry = |name: &str| self.entry(Kind::ServiceIntentions, name);
+        let (exact, any) = (entry(destination), entry(ANY_SERVICE));
+        let index = match (&exact, &any) {
+            (Some((exact, _)), Some((any, _))) => Some((*exact).max(*any)),
+            _ => None,
+        };
+        DestinationIntentions {
+            exact: exact.and_then(|(_, entry)| entry),
+            any: any.and_then(|(_, entry)| entry),
+            default: self.config.default_policy,
+            index,
+            audits_all: self.audits_all(),
+        }
+    }
+
+    /// The data of a proxy that the servers refuse to send, so that it is unknown.
+    pub(crate) fn refused_views(&self, proxy: &ProxyRegistration) -> Vec<ProxyProblem> {
+        let intentions = ViewTopic::config_entry(Kind::ServiceIntentions, &proxy.destination_name);
+        let upstreams = proxy.upstreams.iter().map(|upstream| {
+            (
+                format!("the instances of {}", upstream.name),
+                ViewTopic::connect(&upstream.name),
+            )
+        });
+        let topics = upstreams.chain([(
+            "the intentions, so all callers are refused".to_owned(),
+            intentions,
+        )]);
+        let refused = topics.filter_map(|(what, topic)| {
+            let why = self.catalog.refusal(&topic)?;
+            Some(ProxyProblem::new(
+                "proxy.view_refused",
+                format!("no token on this machine may read {what}: {why}"),
+            ))
+        });
+        refused.collect()
+    }
+
+    /// Whether the `mesh` entry turns on audit mode. While the entry is not known, intentions are enforced.
+    fn audits_all(&self) -> bool {
+        let mesh = self.entry(Kind::Mesh, MESH_ENTRY);
+        let mesh = mesh.and_then(|(_, entry)| entry);
+        mesh.is_some_and(|entry| is_in_audit_mode(&entry))
+    }
+}
+
+/// Runs `resolve`, and adds the problems of the config entries that it has read to the chain.
+pub(crate) fn with_entry_problems(
+    fetch: &mut ChainEntryReader<'_>,
+    resolve: impl FnOnce(&mut ChainEntryReader<'_>) -> DiscoveryChain,
+) -> DiscoveryChain {
+    let mut ignored = BTreeMap::new();
+    let mut chain = resolve(&mut |kind, name| {
+        let entry = fetch(kind, name)?;
+        if let Some(entry) = &entry
+            && resolver::is_part_of_chains(kind)
+        {
+            let problems = settings::entry_problems(entry);
+            ignored.insert((kind, entry.name.clone()), problems);
+        }
+        Some(entry)
+    });
+    chain.problems.extend(ignored.into_values().flatten());
+    chain
+}
+
+/// The registration without settings that only config entries may set: the files the agent writes logs to, and whether
+/// callers need a certificate.
+pub(crate) fn without_operator_settings(service: &v1::Service) -> Cow<'_, v1::Service> {
+    let proxy = serde_json::from_str(&service.proxy_json);
+    let Ok(Value::Object(mut proxy)) = proxy else {
+        return Cow::Borrowed(service);
+    };
+    let taken = ["AccessLogs", "MutualTLSMode"].map(|name| proxy.remove(name));
+    if taken.iter().all(Option::is_none) {
+        return Cow::Borrowed(service);
+    }
+    Cow::Owned(v1::Service {
+        proxy_json: Value::Object(proxy).to_string(),
+        ..service.clone()
+    })
+}
+
+/// The trust bundle of a CA row; `None` if it cannot be parsed.
+fn trust_bundle(row: &v1::MeshCa) -> Option<Arc<MeshTrust>> {
+    let domain = TrustDomain::parse(&row.trust_domain).ok()?;
+    Some(Arc::new(MeshTrust {
+        domain,
+        roots: row
+            .roots
+            .iter()
+            .map(|root| root.certificate.clone())
+            .collect(),
+        cut_offs: cut_offs(&row.cut_offs),
+    }))
+}
+
+/// Identities whose certificates are refused if they were issued before a time.
+fn cut_offs(rows: &[v1::MeshCutOff]) -> Vec<(SpiffeId, UnixMillis)> {
+    let valid = rows.iter().filter_map(|cut| {
+        let id = SpiffeId::parse(&cut.spiffe_id).ok()?;
+        Some((id, UnixMillis(cut.not_issued_before_millis)))
+    });
+    valid.collect()
+}

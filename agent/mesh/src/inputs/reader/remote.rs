@@ -1,0 +1,453 @@
+//! Reads what proxies need of other clusters: the services of peers and other datacenters, and the mesh gateways before
+//! them.
+//!
+//! Owns: which peers may call a service, and whose roots are trusted. Never: decides how a target is called;
+//! [`crate::chain::remote_cluster`] does.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use serde_json::Value;
+use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::intention::ANY_SERVICE;
+use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_catalog::peering::instance_label;
+use weft_catalog::view::ViewTopic;
+use weft_catalog::{InstanceHealth, ServiceInstance, StateReader};
+use weft_identity::ca::TrustDomain;
+use weft_proto::v1::{self, PeeringStage};
+use weft_proxy::plan::{MeshTrust, PeerTrustPlan};
+
+use super::{CatalogInputReader, cut_offs, with_entry_problems};
+use crate::chain::cluster_place::{CalledPeer, ClusterGateways, ClusterPlace, GatewayMode};
+use crate::chain::locality::{KnownEndpoints, LocatedEndpoint};
+use crate::chain::peer::{follow_into_peers, resolve_in_peer};
+use crate::chain::remote_cluster::unreachable_chain;
+use crate::chain::resolver;
+use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget};
+use crate::compile::proxy;
+use crate::compile::proxy::ChainKey;
+use crate::problem::ProxyProblem;
+
+/// Kind of the gateways between clusters.
+const MESH_GATEWAY: &str = "mesh-gateway";
+/// The service of the servers, which is never exported.
+const SERVERS: &str = "consul";
+/// The field that names the peer of an upstream.
+const DESTINATION_PEER: &str = "DestinationPeer";
+/// Name of the tagged address for callers in other clusters.
+const WAN: &str = "wan";
+/// Address of an instance that is only called through gateways, and port of one without any.
+const BEHIND_GATEWAY: (&str, u32) = ("0.0.0.0", 1);
+
+impl CatalogInputReader {
+    /// All peerings that are in use; `None`: not known yet.
+    fn peerings(&self) -> Option<Vec<Arc<v1::Peering>>> {
+        let read = |reader: StateReader<'_>| {
+            let rows = reader.peerings().rows.into_iter().cloned();
+            let has_ended = |row: &Arc<v1::Peering>| {
+                matches!(
+                    row.stage(),
+                    PeeringStage::Deleting | PeeringStage::Terminated
+                )
+            };
+            rows.filter(|row| !has_ended(row)).collect()
+        };
+        let topic = ViewTopic::Peerings;
+        self.catalog
+            .optionally(|catalog| catalog.read(&topic, read))
+    }
+
+    /// A peering; inner `None`: there is none. Outer `None`: not known yet.
+    fn peering(&self, name: &str) -> Option<Option<Arc<v1::Peering>>> {
+        let mut peerings = self.peerings()?.into_iter();
+        Some(peerings.find(|row| row.name.eq_ignore_ascii_case(name)))
+    }
+
+    /// The trusted roots of all peers; `None`: not known yet.
+    pub(crate) fn peer_trusts(&self) -> Option<Vec<Arc<PeerTrustPlan>>> {
+        let mut peerings = self.peerings()?;
+        // If two peers claim the same trust domain, it belongs to the first one.
+        peerings.sort_by_key(|row| row.create_index);
+        let trusts = peerings.into_iter().filter_map(|row| {
+            let domain = TrustDomain::parse(&row.trust_domain).ok()?;
+            let trust = MeshTrust {
+                domain,
+                roots: row.roots.clone(),
+                cut_offs: cut_offs(&row.cut_offs),
+            };
+            (!row.roots.is_empty()).then(|| {
+                Arc::new(PeerTrustPlan {
+                    name: row.name.as_str().into(),
+                    trust: Arc::new(trust),
+                })
+            })
+        });
+        Some(trusts.collect())
+    }
+
+    /// Names of the peers to which a service is exported, sorted; `None`: not known yet.
+    pub(crate) fn exported_to(&self, service: &str) -> Option<Vec<Arc<str>>> {
+        let peerings = self.peerings()?;
+        if peerings.is_empty() || service.eq_ignore_ascii_case(SERVERS) {
+            return Some(Vec::new());
+        }
+        let topic = ViewTopic::config_kind(Kind::ExportedServices);
+        let read = |reader: StateReader<'_>| {
+            let services = reader
+                .exported_services()
+                .filter(|one| one.name == ANY_SERVICE || one.name.eq_ignore_ascii_case(service));
+            let consumers = services.flat_map(|one| &one.consumers);
+            let names = consumers.map(|consumer| consumer.peer.to_ascii_lowercase());
+            names.collect::<BTreeSet<_>>()
+        };
+        let consumers = self
+            .catalog
+            .optionally(|catalog| catalog.read(&topic, read))?;
+        let names = peerings.iter().map(|row| row.name.as_str());
+        let names = names.filter(|name| consumers.contains(&name.to_ascii_lowercase()));
+        Some(names.map(Arc::from).collect())
+    }
+
+    /// The services that are exported by name, each with a peer that may call it, in lower case; `None`: not known yet.
+    pub(crate) fn named_exports(&self) -> Option<BTreeSet<(String, String)>> {
+        let topic = ViewTopic::config_kind(Kind::ExportedServices);
+        let read = |reader: StateReader<'_>| {
+            let mut names = BTreeSet::new();
+            for service in reader
+                .exported_services()
+                .filter(|one| one.name != ANY_SERVICE)
+            {
+                let name = service.name.to_ascii_lowercase();
+                let consumers = service.consumers.iter();
+                let peers = consumers.map(|consumer| consumer.peer.to_ascii_lowercase());
+                names.extend(peers.map(|peer| (name.clone(), peer)));
+            }
+            names
+        };
+        self.catalog
+            .optionally(|catalog| catalog.read(&topic, read))
+    }
+
+    /// The chain of an upstream in another cluster.
+    pub(super) fn remote_chain(
+        &self,
+        service: &str,
+        key: &ChainKey,
+        index: &mut u64,
+    ) -> DiscoveryChain {
+        let is_known = match &key.place {
+            ClusterPlace::Local => true,
+            ClusterPlace::Peer(peer) => match self.peering(peer) {
+                None => return DiscoveryChain::default(),
+                Some(row) => row.is_some(),
+            },
+            ClusterPlace::Datacenter(datacenter) => self.catalog.knows_datacenter(datacenter),
+        };
+        if let Some(problem) = key.place.unknown_problem().filter(|_| !is_known) {
+            return unreachable_chain(problem);
+        }
+        if !key.port.is_empty() {
+            let what = format!(
+                "the port {:?} cannot be called in another cluster",
+                key.port
+            );
+            return unreachable_chain(ProxyProblem::new("proxy.upstream_port", what));
+        }
+        let chain = match &key.place {
+            ClusterPlace::Peer(peer) => self.chain_in_peer(peer, service, &key.protocol, index),
+            ClusterPlace::Datacenter(datacenter) => {
+                let own = self.config.datacenter.as_str();
+                let mut fetch = |kind: Kind, name: &str| {
+                    let (at, entry) = self.entry(kind, name)?;
+                    *index = (*index).max(at);
+                    Some(entry)
+                };
+                // Config entries are the same in all datacenters.
+                let chain = with_entry_problems(&mut fetch, |fetch| {
+                    resolver::resolve_at(service, &key.protocol, (datacenter, own), fetch)
+                });
+                Some(self.with_peer_targets(chain, index))
+            }
+            ClusterPlace::Local => None,
+        };
+        DiscoveryChain {
+            is_of_default_port: true,
+            ..chain.unwrap_or_default()
+        }
+    }
+
+    /// The chain of a peer's service, by the peer's own entries; `None`: the peering is not known.
+    fn chain_in_peer(
+        &self,
+        peer: &str,
+        service: &str,
+        protocol: &str,
+        index: &mut u64,
+    ) -> Option<DiscoveryChain> {
+        let row = self.peering(peer)??;
+        let place = ClusterPlace::Peer(peer.to_owned());
+        let mut fetch = |kind: Kind, name: &str| {
+            let topic = ViewTopic::config_entry(kind, name);
+            self.catalog.read_in(&place, topic, |reader| {
+                let answer = reader.config_entry(kind, name);
+                *index = (*index).max(answer.index.get());
+                answer.rows.cloned()
+            })
+        };
+        let at = (peer, row.peer_datacenter.as_str());
+        Some(resolve_in_peer(service, protocol, at, &mut fetch))
+    }
+
+    /// A local chain in which the services of peers are those to which the peers lead their callers.
+    pub(crate) fn with_peer_targets(
+        &self,
+        mut chain: DiscoveryChain,
+        index: &mut u64,
+    ) -> DiscoveryChain {
+        follow_into_peers(&mut chain, &mut |peer, service| {
+            self.chain_in_peer(peer, service, "tcp", index)
+        });
+        chain
+    }
+
+    /// The protocol of a peer's service, which the peer decides; `None`: not known yet.
+    pub(super) fn protocol_in_peer(&self, peer: &str, service: &str) -> Option<String> {
+        let place = ClusterPlace::Peer(peer.to_ascii_lowercase());
+        let topic = ViewTopic::config_entry(Kind::ServiceDefaults, service);
+        let read = self.catalog.read_in(&place, topic, |reader| {
+            let entry = reader.config_entry(Kind::ServiceDefaults, service).rows;
+            match entry.map(|entry| &entry.body) {
+                Some(ConfigEntryBody::ServiceDefaults(defaults)) => defaults.protocol.clone(),
+                _ => String::new(),
+            }
+        });
+        read.filter(|protocol| !protocol.is_empty())
+    }
+
+    /// A registration whose upstreams to peers have the protocols that the peers set, unless it sets others.
+    pub(super) fn with_peer_protocols(&self, mut service: v1::Service) -> v1::Service {
+        if !service.proxy_json.contains(DESTINATION_PEER) {
+            return service;
+        }
+        let proxy = serde_json::from_str(&service.proxy_json);
+        let mut proxy: Value = proxy.unwrap_or_default();
+        let upstreams = proxy["Upstreams"].as_array_mut();
+        for upstream in upstreams.into_iter().flatten() {
+            let peer = upstream[DESTINATION_PEER].as_str().unwrap_or_default();
+            let name = upstream["DestinationName"].as_str().unwrap_or_default();
+            let is_set = !upstream["Config"]["protocol"].is_null();
+            if peer.is_empty() || is_set {
+                continue;
+            }
+            if let Some(protocol) = self.protocol_in_peer(peer, name) {
+                upstream["Config"]["protocol"] = protocol.into();
+            }
+        }
+        service.proxy_json = proxy.to_string();
+        service
+    }
+
+    /// Endpoints of a target in another cluster, with the index of the answer; `None`: not known yet.
+    pub(super) fn remote_endpoints(
+        &self,
+        target: &DiscoveryTarget,
+    ) -> Option<(u64, KnownEndpoints)> {
+        let (peer, datacenter) = match &target.place {
+            ClusterPlace::Peer(peer) => (self.peering(peer)?, None),
+            ClusterPlace::Datacenter(name) => (None, Some(name)),
+            ClusterPlace::Local => return None,
+        };
+        let is_known = match datacenter {
+            Some(name) => self.catalog.knows_datacenter(name),
+            None => peer.is_some(),
+        };
+        if let Some(problem) = target.place.unknown_problem().filter(|_| !is_known) {
+            let problem = ProxyProblem::new("proxy.resolver_datacenter", problem.detail);
+            return Some((0, KnownEndpoints::without(problem)));
+        }
+        let service = target.service.as_str();
+        let topic = ViewTopic::connect(service);
+        let (index, endpoints) = self.catalog.read_in(&target.place, topic, |reader| {
+            let answer = reader.connect_instances(service);
+            // A service with sidecars is called through them, although a gateway may be linked to it, too.
+            let is_in_mesh = answer.rows.iter().any(|row| !proxy::is_gateway(row));
+            let rows = answer.rows.iter();
+            let rows = rows.filter(|row| !is_in_mesh || !proxy::is_gateway(row));
+            let applications = reader.service_instances(service).rows;
+            let endpoints = rows.filter_map(|row| remote_instance(target, row, &applications));
+            (answer.index.get(), endpoints.collect::<Vec<_>>())
+        })?;
+        let mut known = KnownEndpoints {
+            endpoints,
+            ..KnownEndpoints::default()
+        };
+        let Some(row) = peer else {
+            // The other datacenter has a log of its own, whose indexes mean nothing here.
+            return Some((0, known));
+        };
+        let name = row.name.as_str();
+        if known.endpoints.is_empty() && self.protocol_in_peer(name, service).is_none() {
+            let what = format!(
+                "peer {name} does not export {service} to this cluster: add it to its exported-services entry there"
+            );
+            known
+                .faults
+                .push(ProxyProblem::new("proxy.not_imported", what));
+        }
+        known.gateways.remote = row
+            .gateways
+            .iter()
+            .filter_map(|at| at.parse().ok())
+            .collect();
+        if known.gateways.remote.is_empty() {
+            let what = match row.gateways.is_empty() {
+                true => format!("peer {name} has no healthy mesh gateway"),
+                false => format!(
+                    "the mesh gateways of peer {name} have host names: set IP addresses as their wan addresses"
+                ),
+            };
+            known
+                .faults
+                .push(ProxyProblem::new("proxy.no_mesh_gateway", what));
+        }
+        // Its gateways know this cluster by a name that the peer sends with the first connection.
+        let has_connected = !row.name_there.is_empty();
+        known.peer = TrustDomain::parse(&row.trust_domain)
+            .ok()
+            .filter(|_| has_connected)
+            .map(|domain| CalledPeer {
+                domain,
+                datacenter: row.peer_datacenter.clone(),
+                name_there: row.name_there.clone(),
+            });
+        Some((index, known))
+    }
+
+    /// Adds the mesh gateways that calls to `place` need, besides those of peers. `modes`: those of all upstreams. Returns
+    /// `false` if those of another datacenter are not known yet: without them, its instances cannot be called.
+    pub(crate) fn add_gateways(
+        &self,
+        known: &mut KnownEndpoints,
+        place: &ClusterPlace,
+        modes: &[GatewayMode],
+    ) -> bool {
+        let ClusterGateways { own, remote } = &mut known.gateways;
+        if *place != ClusterPlace::Local && modes.contains(&GatewayMode::Local) {
+            let local = &ClusterPlace::Local;
+            let found = self.catalog.optionally(|_| self.mesh_gateways(local));
+            *own = found.unwrap_or_default();
+        }
+        let is_routed = modes.iter().any(|mode| *mode != GatewayMode::Direct);
+        if !matches!(place, ClusterPlace::Datacenter(_)) || !is_routed || !known.faults.is_empty() {
+            return true;
+        }
+        let found = self.mesh_gateways(place);
+        let is_known = found.is_some();
+        *remote = found.unwrap_or_default();
+        is_known
+    }
+
+    /// Addresses of the healthy mesh gateways of a cluster, as callers in the local one reach them; `None`: not known yet.
+    fn mesh_gateways(&self, place: &ClusterPlace) -> Option<Vec<SocketAddr>> {
+        let topic = ViewTopic::Services;
+        let names = self.catalog.read_in(place, topic, |reader| {
+            let instances = reader.all_instances().rows.into_iter();
+            let gateways = instances.filter(|one| one.service.kind == MESH_GATEWAY);
+            let names = gateways.map(|one| one.service.name.clone());
+            names.collect::<BTreeSet<String>>()
+        });
+        let mut addresses = BTreeSet::new();
+        for name in names? {
+            let found = self
+                .catalog
+                .read_in(place, ViewTopic::service(&name), |reader| {
+                    let instances = reader.health_service(&name).rows;
+                    let healthy = instances.iter().filter(|row| {
+                        let mut checks = row.checks.iter();
+                        row.service.kind == MESH_GATEWAY
+                            && !checks.any(|check| check.status == "critical")
+                    });
+                    let addresses = healthy.filter_map(|row| match place {
+                        ClusterPlace::Local => socket_address(&own_address(row)),
+                        _ => socket_address(&wan_address(row)),
+                    });
+                    addresses.collect::<Vec<_>>()
+                });
+            addresses.extend(found?);
+        }
+        Some(addresses.into_iter().collect())
+    }
+}
+
+/// An instance in another cluster with its label; `None`: it gets no calls.
+fn remote_instance(
+    target: &DiscoveryTarget,
+    row: &InstanceHealth<'_>,
+    applications: &[ServiceInstance<'_>],
+) -> Option<LocatedEndpoint> {
+    let (mut address, mut port) = wan_address(row);
+    if matches!(target.place, ClusterPlace::Peer(_)) {
+        // Only gateways reach it, so its own address need not be valid here.
+        (address, port) = (BEHIND_GATEWAY.0.to_owned(), BEHIND_GATEWAY.1);
+    }
+    let service = Arc::new(v1::Service {
+        address,
+        port,
+        ..v1::Service::clone(row.service)
+    });
+    let row = InstanceHealth {
+        service: &service,
+        node: row.node,
+        checks: row.checks.clone(),
+    };
+    let found = proxy::endpoints(target, std::slice::from_ref(&row), ("", &|_| false)).pop();
+    let mut found = found?;
+    let application = ProxyRegistration::from_service(&service).ok();
+    let id = match application {
+        None => service.id.clone(),
+        // The id is optional: the application on the same node is meant then.
+        Some(proxy) if proxy.destination_id.is_empty() => {
+            let mut applications = applications.iter();
+            let found = applications
+                .find(|one| one.node.name == row.node.name && one.service.kind.is_empty());
+            found.map_or(proxy.destination_name, |found| found.service.id.clone())
+        }
+        Some(proxy) => proxy.destination_id,
+    };
+    found.plan.instance = Some(instance_label(&row.node.name, &id).into());
+    Some(found)
+}
+
+fn own_address(row: &InstanceHealth<'_>) -> (String, u32) {
+    let address = match row.service.address.as_str() {
+        "" => &row.node.address,
+        _ => &row.service.address,
+    };
+    (address.clone(), row.service.port)
+}
+
+/// The address for callers in other clusters: the tagged one, else the instance's own, else that of its node.
+fn wan_address(row: &InstanceHealth<'_>) -> (String, u32) {
+    let (node, service) = (row.node, row.service);
+    let tagged = service.tagged_addresses.get(WAN);
+    let tagged = tagged.filter(|wan| !wan.address.is_empty());
+    if let Some(wan) = tagged {
+        let port = if wan.port == 0 {
+            service.port
+        } else {
+            wan.port
+        };
+        return (wan.address.clone(), port);
+    }
+    match node.tagged_addresses.get(WAN) {
+        Some(wan) if service.address.is_empty() => (wan.clone(), service.port),
+        _ => own_address(row),
+    }
+}
+
+fn socket_address((address, port): &(String, u32)) -> Option<SocketAddr> {
+    let port = u16::try_from(*port).ok().filter(|port| *port != 0)?;
+    Some(SocketAddr::new(address.parse::<IpAddr>().ok()?, port))
+}

@@ -1,0 +1,197 @@
+//! Server names that callers have sent to the mesh gateways of this node.
+//!
+//! Owns: which gateway needs which names, and when it no longer does. A gateway has routes for these only, however many
+//! services the mesh has.
+//! Never: looks up where a name leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use weft_proxy::plan::ProxySnapshot;
+
+/// Maximum number of names for one gateway.
+const NAMES_MAX: usize = 1_024;
+/// Maximum number of names that lead nowhere and make room for new ones in one reconciliation. Anyone can send names to a
+/// gateway, and each new one is looked up on the servers.
+const REPLACED_MAX: usize = 16;
+/// Maximum length of a server name (RFC 1035).
+const NAME_BYTES_MAX: usize = 253;
+/// Time without a connection after which a name is forgotten. Gateways report names in use every 30 s.
+const IDLE_TIME: Duration = Duration::from_mins(10);
+/// Like `IDLE_TIME`, for a name that leads nowhere.
+const UNKNOWN_IDLE_TIME: Duration = Duration::from_mins(2);
+
+/// Requested server names, by gateway.
+#[derive(Default)]
+pub(crate) struct RequestedServerNames(Mutex<BTreeMap<String, NamesOfGateway>>);
+
+#[derive(Default)]
+struct NamesOfGateway {
+    known: BTreeMap<String, RequestedName>,
+    /// Number of names that have made room since the last [`RequestedServerNames::names`].
+    replaced: usize,
+    /// Whether it was logged that there is no room.
+    is_full_logged: bool,
+}
+
+#[derive(Default)]
+struct RequestedName {
+    /// Whether it was reported since the last [`RequestedServerNames::names`].
+    is_reported: bool,
+    /// On the monotonic clock.
+    last_use: Duration,
+    leads_nowhere: bool,
+}
+
+impl RequestedServerNames {
+    /// Adds names that a proxy reports, one per line; addresses are skipped. Returns whether one of them is new.
+    pub(crate) fn add_lines(&self, gateway: &str, lines: &[u8]) -> bool {
+        let text = String::from_utf8_lossy(lines);
+        let is_name = |line: &&str| {
+            let is_short = (1..=NAME_BYTES_MAX).contains(&line.len());
+            is_short && line.parse::<IpAddr>().is_err()
+        };
+        let mut has_new = false;
+        for name in text.lines().filter(is_name) {
+            has_new |= self.add(gateway, name);
+        }
+        has_new
+    }
+
+    fn add(&self, gateway: &str, name: &str) -> bool {
+        let mut all = self.0.lock();
+        let names = all.entry(gateway.to_owned()).or_default();
+        if let Some(known) = names.known.get_mut(name) {
+            known.is_reported = true;
+            return false;
+        }
+        if names.known.len() >= NAMES_MAX && !names.make_room(gateway) {
+            return false;
+        }
+        let requested = RequestedName {
+            is_reported: true,
+            ..RequestedName::default()
+        };
+        names.known.insert(name.to_owned(), requested);
+        true
+    }
+
+    /// The names that a gateway needs `now`, on the monotonic clock.
+    pub(crate) fn names(&self, gateway: &str, now: Duration) -> BTreeSet<String> {
+        let mut all = self.0.lock();
+        let Some(names) = all.get_mut(gateway) else {
+            return BTreeSet::new();
+        };
+        names.replaced = 0;
+        let known = &mut names.known;
+        known.retain(|_, name| {
+            if std::mem::take(&mut name.is_reported) {
+                name.last_use = now;
+            }
+            let time_limit = match name.leads_nowhere {
+                true => UNKNOWN_IDLE_TIME,
+                false => IDLE_TIME,
+            };
+            now.saturating_sub(name.last_use) < time_limit
+        });
+        names.is_full_logged &= known.len() >= NAMES_MAX;
+        known.keys().cloned().collect()
+    }
+
+    /// Records whether a name leads to an endpoint.
+    pub(crate) fn set_result(&self, gateway: &str, name: &str, leads_nowhere: bool) {
+        let mut all = self.0.lock();
+        let names = all.get_mut(gateway);
+        if let Some(known) = names.and_then(|names| names.known.get_mut(name)) {
+            known.leads_nowhere = leads_nowhere;
+        }
+    }
+
+    /// Adds the names for which the gateways of an earlier agent have routes.
+    pub(crate) fn inherit(&self, snapshot: &ProxySnapshot) {
+        for service in &snapshot.services {
+            for route in service.passthrough.iter().flat_map(|plan| &plan.routes) {
+                self.add(&service.id, &route.server_name);
+            }
+        }
+    }
+
+    /// Drops gateways that are no longer registered.
+    pub(crate) fn keep(&self, is_there: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|gateway, _| is_there(gateway));
+    }
+}
+
+impl NamesOfGateway {
+    /// Forgets a name that leads nowhere. Returns `false` if there is none, or if there were too many.
+    fn make_room(&mut self, gateway: &str) -> bool {
+        if self.replaced >= REPLACED_MAX {
+            return false;
+        }
+        let useless = self.known.iter().find(|(_, known)| known.leads_nowhere);
+        let Some(useless) = useless.map(|(name, _)| name.clone()) else {
+            if !std::mem::replace(&mut self.is_full_logged, true) {
+                tracing::warn!(
+                    reason = "proxy.limit",
+                    proxy.id = gateway,
+                    "too many services are called through a mesh gateway; add another one"
+                );
+            }
+            return false;
+        };
+        self.replaced += 1;
+        self.known.remove(&useless).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_forgotten_when_they_are_not_used() {
+        let requested = RequestedServerNames::default();
+        let at = Duration::from_mins;
+        let names = |now| {
+            let names = requested.names("gateway", at(now));
+            names.into_iter().collect::<Vec<_>>().join(" ")
+        };
+        assert!(requested.add_lines("gateway", b"db.example\n240.0.0.1\n\nno.example\n"));
+        assert!(!requested.add_lines("gateway", b"db.example\n"));
+        requested.set_result("gateway", "no.example", true);
+        assert_eq!(names(1), "db.example no.example");
+        assert_eq!(names(3), "db.example");
+        assert!(!requested.add_lines("gateway", b"db.example\n"));
+        assert_eq!(names(9), "db.example");
+        assert_eq!(names(18), "db.example");
+        assert_eq!(names(19), "");
+    }
+
+    #[test]
+    fn names_that_lead_nowhere_make_room() {
+        let requested = RequestedServerNames::default();
+        for n in 0..NAMES_MAX {
+            assert!(requested.add("gateway", &format!("{n}.example")));
+        }
+        assert!(!requested.add("gateway", "db.example"));
+        requested.set_result("gateway", "7.example", true);
+        assert!(requested.add("gateway", "db.example"));
+        let names = requested.names("gateway", Duration::ZERO);
+        assert_eq!(names.len(), NAMES_MAX);
+        assert!(names.contains("db.example") && !names.contains("7.example"));
+        for name in &names {
+            requested.set_result("gateway", name, true);
+        }
+        let add_many = |prefix: &str| {
+            let new = (0..NAMES_MAX).map(|n| format!("{prefix}{n}.example"));
+            new.filter(|name| requested.add("gateway", name)).count()
+        };
+        assert_eq!(add_many("a"), REPLACED_MAX, "few at a time");
+        requested.names("gateway", Duration::ZERO);
+        assert_eq!(add_many("b"), REPLACED_MAX);
+        requested.keep(|gateway| gateway != "gateway");
+        assert!(requested.names("gateway", Duration::ZERO).is_empty());
+    }
+}

@@ -1,0 +1,88 @@
+//! Virtual addresses that applications have called without having declared an upstream.
+//!
+//! Owns: which proxy needs which addresses. A proxy gets configuration for these only, however many services the mesh
+//! has.
+//! Never: looks up which service an address belongs to.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use parking_lot::Mutex;
+
+/// Maximum number of addresses for one proxy.
+const ADDRESSES_MAX: usize = 1_024;
+
+/// Virtual addresses with the names of their services; `None`: still to be looked up.
+type AddressServices = BTreeMap<IpAddr, Option<String>>;
+
+/// Requested virtual addresses, by proxy id.
+#[derive(Default)]
+pub(crate) struct RequestedVirtualAddresses(Mutex<BTreeMap<String, AddressServices>>);
+
+impl RequestedVirtualAddresses {
+    /// Adds addresses that a proxy reports, one per line. Returns whether one of them is new.
+    pub(crate) fn add_lines(&self, proxy: &str, lines: &[u8]) -> bool {
+        let text = String::from_utf8_lossy(lines);
+        let addresses = text.lines().filter_map(|line| line.parse().ok());
+        let mut all = self.0.lock();
+        let known = all.entry(proxy.to_owned()).or_default();
+        let before = known.len();
+        for address in addresses {
+            if known.len() >= ADDRESSES_MAX && !known.contains_key(&address) {
+                tracing::warn!(reason = "proxy.limit", proxy.id = proxy, net.ip = %address, "too many services are called by virtual address; declare the important ones as upstreams");
+                break;
+            }
+            known.entry(address).or_default();
+        }
+        known.len() > before
+    }
+
+    /// The addresses that a proxy needs.
+    pub(crate) fn addresses(&self, proxy: &str) -> AddressServices {
+        self.0.lock().get(proxy).cloned().unwrap_or_default()
+    }
+
+    /// Records which service an address belongs to. With `None` it belongs to no service and is dropped until it is
+    /// called again.
+    pub(crate) fn set_service(&self, proxy: &str, address: IpAddr, service: Option<&str>) {
+        let mut all = self.0.lock();
+        let Some(known) = all.get_mut(proxy) else {
+            return;
+        };
+        match service {
+            Some(service) => _ = known.insert(address, Some(service.to_owned())),
+            None => _ = known.remove(&address),
+        }
+    }
+
+    /// Drops proxies that are no longer registered.
+    pub(crate) fn keep(&self, is_there: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|proxy, _| is_there(proxy));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requested_addresses_are_limited_and_removed_with_their_proxy() {
+        let wanted = RequestedVirtualAddresses::default();
+        assert!(wanted.add_lines("web", b"240.0.0.1\nnonsense\n240.0.0.2\n"));
+        assert!(!wanted.add_lines("web", b"240.0.0.2\n"));
+        let [one, two] = ["240.0.0.1", "240.0.0.2"].map(|text| text.parse().expect("an address"));
+        wanted.set_service("web", one, Some("db"));
+        wanted.set_service("web", two, None);
+        assert_eq!(
+            wanted.addresses("web"),
+            [(one, Some("db".to_owned()))].into()
+        );
+        let many: String = (0..2_000)
+            .map(|n| format!("240.1.{}.{}\n", n / 256, n % 256))
+            .collect();
+        assert!(wanted.add_lines("web", many.as_bytes()));
+        assert_eq!(wanted.addresses("web").len(), ADDRESSES_MAX);
+        wanted.keep(|proxy| proxy != "web");
+        assert!(wanted.addresses("web").is_empty());
+    }
+}

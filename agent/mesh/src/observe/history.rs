@@ -1,0 +1,216 @@
+//! Recent traffic between services: connections, requests, errors and latencies of the last 15 minutes.
+//!
+//! Owns: the figures of each 5-second interval, and their limit. Never: fetches telemetry from the proxies, or adds up
+//! those of several instances.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair};
+
+/// Length of an interval.
+pub(crate) const INTERVAL_LENGTH: Duration = Duration::from_secs(5);
+/// Older intervals are dropped.
+pub(crate) const KEPT: Duration = Duration::from_mins(15);
+/// Maximum number of rows in all intervals together; beyond it the oldest intervals are dropped early.
+const ROWS_MAX: usize = 10_000;
+
+/// Traffic figures by interval.
+#[derive(Default)]
+pub(crate) struct TrafficHistory {
+    /// Totals since the proxies started, as of the last mark.
+    sum: Option<(Duration, BTreeMap<ServicePair, PairMetrics>)>,
+    marks: VecDeque<TrafficInterval>,
+    rows: usize,
+}
+
+struct TrafficInterval {
+    from: Duration,
+    until: Duration,
+    pairs: Vec<(ServicePair, PairMetrics)>,
+}
+
+/// Traffic between two times of the monotonic clock.
+pub(crate) struct CountedInterval<'a> {
+    pub(crate) from: Duration,
+    pub(crate) until: Duration,
+    pub(crate) pairs: Cow<'a, [(ServicePair, PairMetrics)]>,
+}
+
+impl TrafficHistory {
+    /// Whether there is no mark yet. Earlier traffic cannot be assigned to a time.
+    pub(crate) fn is_new(&self) -> bool {
+        self.sum.is_none()
+    }
+
+    /// Ends an interval: records what was counted since the previous mark.
+    pub(crate) fn end_interval(&mut self, now: Duration, telemetry: &ProxyMetrics) {
+        // Called paths are not part of the history, and larger than the rest.
+        let nothing = PairMetrics::default();
+        let sum = telemetry.pairs().iter();
+        let sum = sum.map(|(pair, counts)| (pair.clone(), counts.since(&nothing)));
+        let Some((from, before)) = self.sum.replace((now, sum.collect())) else {
+            return;
+        };
+        let pairs: Vec<_> = since(&before, telemetry.pairs()).collect();
+        self.rows += pairs.len();
+        self.marks.push_back(TrafficInterval {
+            from,
+            until: now,
+            pairs,
+        });
+        let horizon = now.saturating_sub(KEPT);
+        while let Some(oldest) = self.marks.front()
+            && (oldest.until < horizon || self.rows > ROWS_MAX)
+        {
+            self.rows -= oldest.pairs.len();
+            self.marks.pop_front();
+        }
+    }
+
+    /// When the last interval ended; `None`: there is no mark yet.
+    pub(crate) fn last_mark(&self) -> Option<Duration> {
+        self.sum.as_ref().map(|(at, _)| *at)
+    }
+
+    /// The beginning of the first interval; `None`: there is no mark yet.
+    pub(crate) fn begins_at(&self) -> Option<Duration> {
+        let first = self.marks.front().map(|mark| mark.from);
+        first.or_else(|| self.last_mark())
+    }
+
+    /// All intervals, oldest first, and then what was counted since the last one. `telemetry`: as of `now`.
+    pub(crate) fn intervals<'a>(
+        &'a self,
+        now: Duration,
+        telemetry: &'a ProxyMetrics,
+    ) -> impl Iterator<Item = CountedInterval<'a>> {
+        let marks = self.marks.iter().map(|mark| CountedInterval {
+            from: mark.from,
+            until: mark.until,
+            pairs: Cow::Borrowed(mark.pairs.as_slice()),
+        });
+        let latest = self.sum.iter().map(move |(from, before)| CountedInterval {
+            from: *from,
+            until: now,
+            pairs: since(before, telemetry.pairs()).collect(),
+        });
+        marks.chain(latest)
+    }
+
+    /// Traffic in about the last `window`, and the time that the figures really cover. `telemetry`: as of `now`.
+    pub(crate) fn traffic_within(
+        &self,
+        window: Duration,
+        now: Duration,
+        telemetry: &ProxyMetrics,
+    ) -> (Duration, BTreeMap<ServicePair, PairMetrics>) {
+        let Some((last, before)) = &self.sum else {
+            return (Duration::ZERO, BTreeMap::new());
+        };
+        let mut from = *last;
+        let mut sums: BTreeMap<ServicePair, PairMetrics> =
+            since(before, telemetry.pairs()).collect();
+        let since = now.saturating_sub(window);
+        for mark in self.marks.iter().rev() {
+            // An interval counts if at least half of it lies in the window.
+            if (mark.from + mark.until) / 2 < since {
+                break;
+            }
+            from = mark.from;
+            for (pair, counts) in &mark.pairs {
+                sums.entry(pair.clone()).or_default().add(counts);
+            }
+        }
+        (now.saturating_sub(from), sums)
+    }
+}
+
+/// The increase of each pair's counters, without pairs that had no traffic.
+fn since<'a>(
+    before: &'a BTreeMap<ServicePair, PairMetrics>,
+    now: &'a BTreeMap<ServicePair, PairMetrics>,
+) -> impl Iterator<Item = (ServicePair, PairMetrics)> + 'a {
+    now.iter().filter_map(|(pair, counts)| {
+        let increments = match before.get(pair) {
+            None => counts.since(&PairMetrics::default()),
+            Some(before) => counts.since(before),
+        };
+        (increments != PairMetrics::default()).then(|| (pair.clone(), increments))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proxy::observe::telemetry::TrafficDirection;
+
+    use super::*;
+
+    fn pair() -> ServicePair {
+        ServicePair {
+            direction: TrafficDirection::Outbound,
+            source: "web".into(),
+            destination: "db".into(),
+            instance: "web-proxy".into(),
+        }
+    }
+
+    #[test]
+    fn a_window_has_what_was_counted_in_it() {
+        let mut telemetry = ProxyMetrics::default();
+        let mut history = TrafficHistory::default();
+        let at = Duration::from_secs;
+        // Traffic from before this agent started.
+        telemetry.answered(&pair(), 500, None, Duration::ZERO, (0, 0));
+        assert!(history.is_new());
+        history.end_interval(at(100), &telemetry);
+        assert!(!history.is_new());
+        for second in 1..=300 {
+            telemetry.answered(&pair(), 200, None, Duration::from_millis(1), (0, 0));
+            if second % 5 == 0 {
+                history.end_interval(at(100 + second), &telemetry);
+            }
+        }
+        telemetry.answered(&pair(), 503, Some("proxy.limit"), Duration::ZERO, (0, 0));
+        let query = |window| {
+            let (covered, sums) = history.traffic_within(at(window), at(402), &telemetry);
+            (covered.as_secs(), sums[&pair()].requests.classes)
+        };
+        assert_eq!(query(1), (2, [0, 0, 0, 0, 0, 1]));
+        assert_eq!(query(60), (62, [0, 0, 60, 0, 0, 1]));
+        assert_eq!(query(3_600), (302, [0, 0, 300, 0, 0, 1]));
+        let (_, sums) = history.traffic_within(at(60), at(402), &telemetry);
+        assert_eq!(sums[&pair()].reasons["proxy.limit"], 1);
+    }
+
+    #[test]
+    fn counters_of_a_restarted_proxy_count_from_zero() {
+        let mut telemetry = ProxyMetrics::default();
+        telemetry.answered(&pair(), 200, None, Duration::ZERO, (0, 0));
+        telemetry.answered(&pair(), 200, None, Duration::ZERO, (0, 0));
+        let mut history = TrafficHistory::default();
+        history.end_interval(Duration::from_secs(1), &telemetry);
+        let mut telemetry = ProxyMetrics::default();
+        telemetry.answered(&pair(), 200, None, Duration::ZERO, (0, 0));
+        let (_, sums) = history.traffic_within(KEPT, Duration::from_secs(2), &telemetry);
+        assert_eq!(sums[&pair()].requests.classes[2], 1);
+    }
+
+    #[test]
+    fn many_pairs_shorten_it() {
+        let mut history = TrafficHistory::default();
+        let mut telemetry = ProxyMetrics::default();
+        for moment in 0..10 {
+            for n in 0..3_000 {
+                let pair = ServicePair {
+                    source: format!("web-{n}").into(),
+                    ..pair()
+                };
+                telemetry.opened(&pair);
+            }
+            history.end_interval(Duration::from_secs(5 * moment), &telemetry);
+        }
+        assert_eq!((history.marks.len(), history.rows), (3, 9_000));
+    }
+}

@@ -1,0 +1,121 @@
+//! What is counted while the proxies are configured, and about the process that runs them.
+//!
+//! Owns: [`SnapshotApplyMetrics`] and [`ProxyProcessMetrics`]. Never: reads the proxies' telemetry; `metrics_collector`
+//! does.
+
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use weft_proxy::data_plane::SnapshotFault;
+
+/// Metrics of the snapshots sent to the proxies.
+#[derive(Default)]
+pub(crate) struct SnapshotApplyMetrics {
+    count: Counter,
+    seconds: Gauge<f64, std::sync::atomic::AtomicU64>,
+    faults: Gauge,
+}
+
+impl SnapshotApplyMetrics {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "weft_proxy_snapshots_applied",
+            "Configuration snapshots sent to the proxies of this node",
+            self.count.clone(),
+        );
+        registry.register(
+            "weft_proxy_snapshot_apply_seconds",
+            "Time that the proxies took to apply the newest configuration snapshot",
+            self.seconds.clone(),
+        );
+        registry.register(
+            "weft_proxy_faults",
+            "Parts of the newest configuration snapshot that could not be applied; weft proxy status lists them",
+            self.faults.clone(),
+        );
+    }
+
+    pub(crate) fn record(&self, took: Duration, faults: &[SnapshotFault]) {
+        self.count.inc();
+        self.seconds.set(took.as_secs_f64());
+        self.faults
+            .set(i64::try_from(faults.len()).unwrap_or(i64::MAX));
+    }
+}
+
+/// Metrics of the separate proxy process.
+#[derive(Clone, Default)]
+pub(crate) struct ProxyProcessMetrics {
+    restarts: Counter,
+    take_overs: Counter,
+    replaced: Counter,
+    not_replaced: Counter,
+    index: Gauge,
+    retiring: Gauge,
+}
+
+impl ProxyProcessMetrics {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let counters = [
+            (
+                "weft_proxy_process_restarts",
+                "Unexpected exits of the proxy process, after which it was restarted",
+                &self.restarts,
+            ),
+            (
+                "weft_proxy_process_taken_over",
+                "Running proxy processes that this agent found when it started",
+                &self.take_overs,
+            ),
+            (
+                "weft_proxy_process_replaced",
+                "Replacements of the proxy process by another weft version, as in an upgrade",
+                &self.replaced,
+            ),
+            (
+                "weft_proxy_process_not_replaced",
+                "Failed replacements of the proxy process; the older version keeps running",
+                &self.not_replaced,
+            ),
+        ];
+        for (name, help, counter) in counters {
+            registry.register(name, help, counter.clone());
+        }
+        registry.register(
+            "weft_proxy_applied_index",
+            "Catalog index of the configuration that the proxy process has applied",
+            self.index.clone(),
+        );
+        registry.register(
+            "weft_proxy_process_retiring",
+            "Replaced proxy processes that still have open connections",
+            self.retiring.clone(),
+        );
+    }
+
+    pub(crate) fn restarted(&self) {
+        self.restarts.inc();
+    }
+
+    pub(crate) fn taken_over(&self) {
+        self.take_overs.inc();
+    }
+
+    pub(crate) fn replaced(&self) {
+        self.replaced.inc();
+    }
+
+    pub(crate) fn not_replaced(&self) {
+        self.not_replaced.inc();
+    }
+
+    pub(crate) fn applied(&self, index: u64) {
+        self.index.set(i64::try_from(index).unwrap_or(i64::MAX));
+    }
+
+    pub(crate) fn retiring(&self, processes: u32) {
+        self.retiring.set(i64::from(processes));
+    }
+}

@@ -1,0 +1,269 @@
+//! Metrics of the traffic between services, read from the last telemetry at each scrape.
+//!
+//! Owns: the `weft_proxy_*` metrics by source and destination. Never: counts connections; the proxy's worker threads
+//! do.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use weft_proxy::observe::telemetry::{
+    MirrorMetrics, PairMetrics, ProxyMetrics, REQUEST_BOUNDS_MICROS, RequestMetrics, ServicePair,
+};
+
+use crate::state::NodeMeshState;
+
+/// Registers the metrics that are computed at each scrape.
+pub(crate) fn register(registry: &mut Registry, state: Arc<NodeMeshState>) {
+    registry.register_collector(Box::new(MeshCollector(state)));
+}
+
+struct MeshCollector(Arc<NodeMeshState>);
+
+impl fmt::Debug for MeshCollector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("mesh")
+    }
+}
+
+type CounterColumn = (&'static str, &'static str, fn(&PairMetrics) -> u64);
+
+const COLUMNS: [CounterColumn; 6] = [
+    (
+        "weft_proxy_connections_opened",
+        "Connections opened, by direction, source and destination",
+        |counts| counts.opened,
+    ),
+    (
+        "weft_proxy_connections_closed",
+        "Connections closed, by direction, source and destination",
+        |counts| counts.closed,
+    ),
+    (
+        "weft_proxy_request_bytes",
+        "Bytes received from callers, by direction, source and destination",
+        |counts| counts.request_bytes,
+    ),
+    (
+        "weft_proxy_response_bytes",
+        "Bytes sent to callers, by direction, source and destination",
+        |counts| counts.response_bytes,
+    ),
+    (
+        "weft_proxy_retries",
+        "Requests that were retried according to a service-router, by direction, source and destination",
+        |counts| counts.retries.0,
+    ),
+    (
+        "weft_proxy_retries_refused",
+        "Requests that were not retried because a fifth of the open requests were retries already, by direction, source and destination",
+        |counts| counts.retries.1,
+    ),
+];
+
+impl Collector for MeshCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let traffic = ScrapedTraffic::of(&self.0.observed.telemetry.lock());
+        let status = self.0.observed.status.load_full();
+        let count = ConstGauge::new(i64::try_from(status.len()).unwrap_or(i64::MAX));
+        let proxies = encoder.encode_descriptor(
+            "weft_proxy_services",
+            "Proxies that run on this node",
+            None,
+            MetricType::Gauge,
+        )?;
+        count.encode(proxies)?;
+        if status.is_empty() {
+            return Ok(());
+        }
+        for (name, help, of) in COLUMNS {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (pair, counts) in &traffic.pairs {
+                let labels = labels(pair);
+                ConstCounter::new(of(counts)).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        durations(&traffic, &mut encoder)?;
+        requests(&traffic, &mut encoder)?;
+        mirrors(&traffic, &mut encoder)?;
+        refusals(&traffic, &mut encoder)
+    }
+}
+
+/// The proxies' counts for one scrape.
+struct ScrapedTraffic {
+    /// By source and destination. Instances on the same node are added up: the metrics have no label for them.
+    pairs: BTreeMap<ServicePair, PairMetrics>,
+    /// Refused handshakes, by called service and reason id.
+    handshakes: BTreeMap<(Arc<str>, &'static str), u64>,
+}
+
+impl ScrapedTraffic {
+    fn of(telemetry: &ProxyMetrics) -> Self {
+        let mut pairs: BTreeMap<ServicePair, PairMetrics> = BTreeMap::new();
+        for (pair, counts) in telemetry.pairs() {
+            let pair = ServicePair {
+                instance: Arc::default(),
+                ..pair.clone()
+            };
+            pairs.entry(pair).or_default().add(counts);
+        }
+        Self {
+            pairs,
+            handshakes: telemetry.handshakes.clone(),
+        }
+    }
+}
+
+fn labels(pair: &ServicePair) -> [(&'static str, &str); 3] {
+    [
+        ("direction", pair.direction.name()),
+        ("source", &pair.source),
+        ("destination", &pair.destination),
+    ]
+}
+
+fn durations(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(
+        "weft_proxy_connection_seconds",
+        "Total duration of closed connections; divide by weft_proxy_connections_closed for the mean",
+        None,
+        MetricType::Counter,
+    )?;
+    for (pair, counts) in &traffic.pairs {
+        let seconds = counts.duration_sum as f64 / 1_000.0;
+        ConstCounter::new(seconds).encode(family.encode_family(&labels(pair))?)?;
+    }
+    Ok(())
+}
+
+/// Labels by the first digit of the status; index 0: no response.
+const CLASSES: [&str; 6] = ["none", "1xx", "2xx", "3xx", "4xx", "5xx"];
+
+fn requests(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let with_requests = || {
+        let pairs = traffic.pairs.iter();
+        pairs.filter(|(_, counts)| counts.requests != RequestMetrics::default())
+    };
+    let mut family = encoder.encode_descriptor(
+        "weft_proxy_requests",
+        "HTTP and gRPC requests, by direction, source, destination and status class",
+        None,
+        MetricType::Counter,
+    )?;
+    for (pair, counts) in with_requests() {
+        let [direction, source, destination] = labels(pair);
+        for (class, count) in CLASSES.into_iter().zip(counts.requests.classes) {
+            if count > 0 {
+                let labels = [direction, source, destination, ("status", class)];
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+    }
+    let mut family = encoder.encode_descriptor(
+        "weft_proxy_request_seconds",
+        "Duration of requests until the end of their response",
+        None,
+        MetricType::Histogram,
+    )?;
+    for (pair, counts) in with_requests() {
+        let requests = &counts.requests;
+        let bounds = REQUEST_BOUNDS_MICROS
+            .iter()
+            .map(|micros| *micros as f64 / 1e6);
+        let buckets: Vec<(f64, u64)> = bounds
+            .chain([f64::INFINITY])
+            .zip(requests.durations)
+            .collect();
+        let count = requests.durations.iter().sum();
+        let seconds = requests.duration_sum as f64 / 1e6;
+        family
+            .encode_family(&labels(pair))?
+            .encode_histogram::<NoLabelSet>(seconds, count, &buckets, None)?;
+    }
+    Ok(())
+}
+
+fn mirrors(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(
+        "weft_proxy_mirrored_requests",
+        "Requests that a route mirrors, by direction, source, destination and result: equal or different status class of the copy, or skipped",
+        None,
+        MetricType::Counter,
+    )?;
+    for (pair, counts) in &traffic.pairs {
+        let [direction, source, destination] = labels(pair);
+        let MirrorMetrics {
+            equal,
+            different,
+            skipped,
+        } = counts.mirrors;
+        let results = [
+            ("equal", equal),
+            ("different", different),
+            ("skipped", skipped),
+        ];
+        for (result, count) in results.into_iter().filter(|(_, count)| *count > 0) {
+            let labels = [direction, source, destination, ("result", result)];
+            ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn refusals(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(
+        "weft_proxy_refusals",
+        "Connections that were refused or ended early, and requests that a proxy answered itself, by direction, source, destination and reason",
+        None,
+        MetricType::Counter,
+    )?;
+    for (pair, counts) in &traffic.pairs {
+        let [direction, source, destination] = labels(pair);
+        for (reason, count) in &counts.reasons {
+            let labels = [direction, source, destination, ("reason", *reason)];
+            ConstCounter::new(*count).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    let mut family = encoder.encode_descriptor(
+        "weft_proxy_handshakes_refused",
+        "Inbound connections that failed the TLS handshake, by the called service and the reason",
+        None,
+        MetricType::Counter,
+    )?;
+    for ((service, reason), count) in &traffic.handshakes {
+        let labels = [("destination", &**service), ("reason", *reason)];
+        ConstCounter::new(*count).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proxy::observe::telemetry::TrafficDirection;
+
+    use super::*;
+
+    #[test]
+    fn instances_of_a_node_share_a_series() {
+        let mut telemetry = ProxyMetrics::default();
+        let pair = |instance: &str| ServicePair {
+            direction: TrafficDirection::Inbound,
+            source: "web".into(),
+            destination: "db".into(),
+            instance: instance.into(),
+        };
+        for instance in ["db-1", "db-2", "db-2"] {
+            telemetry.opened(&pair(instance));
+        }
+        let traffic = ScrapedTraffic::of(&telemetry);
+        let opened = traffic.pairs.values().map(|counts| counts.opened);
+        assert_eq!(opened.collect::<Vec<_>>(), [3]);
+    }
+}

@@ -1,0 +1,306 @@
+//! Status of this node's proxies for the API and the command line.
+//!
+//! Owns: [`ProxyStatus`]. Never: formats it; `/v1/agent/connect/proxies` does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_proxy::data_plane::SnapshotFault;
+use weft_proxy::plan::passthrough::PassthroughPlan;
+use weft_proxy::plan::{BranchPlan, UpstreamPlan};
+
+use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
+use crate::problem::{ProblemSeverity, ProxyProblem};
+use crate::runtime::envoy::ENVOY_REJECTED;
+
+/// Status of a proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProxyStatus {
+    /// Service id of the proxy's registration.
+    pub id: String,
+    /// The service that it represents.
+    pub service: String,
+    /// The external program that runs it; empty if this agent does.
+    pub run_by: String,
+    /// Address of its inbound listener, or of a gateway's first port; empty if it has only upstreams.
+    pub listen: String,
+    /// All addresses at which a gateway accepts connections; empty for other proxies.
+    pub gateway_addresses: Vec<String>,
+    /// Highest catalog index contained in its configuration.
+    pub index: u64,
+    /// Highest catalog index contained in the last configuration that it has applied as a whole; 0: none yet.
+    pub applied_index: u64,
+    /// Catalog index of the intentions it enforces; `None` if they are not known yet, and all callers are denied.
+    pub intentions_index: Option<u64>,
+    /// Serial number of its leaf certificate; empty if it has none yet.
+    pub leaf_serial: String,
+    /// Last second in which its leaf certificate is valid, Unix time; 0 if it has none yet.
+    pub leaf_not_after: i64,
+    /// It forwards connections without opening them, and needs no certificate.
+    pub is_passthrough: bool,
+    pub upstreams: Vec<UpstreamStatus>,
+    /// Settings and conditions that keep it from doing all that is configured.
+    pub problems: Vec<ProxyProblem>,
+}
+
+/// Status of an upstream.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UpstreamStatus {
+    pub name: String,
+    /// Local address at which the application reaches the upstream.
+    pub bind: String,
+    /// Addresses of the instances that may be called.
+    pub endpoints: Vec<String>,
+}
+
+/// `before`: the previous result.
+pub(crate) fn proxy_statuses(
+    made: &CompiledMesh,
+    faults: &[SnapshotFault],
+    before: &[ProxyStatus],
+) -> Vec<ProxyStatus> {
+    let mut rows: BTreeMap<String, ProxyStatus> = BTreeMap::new();
+    let plans = made.plans();
+    for plan in plans.filter(|plan| plan.registration() == plan.id) {
+        let upstreams = plan.upstreams.iter().map(|upstream| UpstreamStatus {
+            name: upstream.name.to_string(),
+            bind: upstream.bind.to_string(),
+            endpoints: endpoints(&upstream.branches),
+        });
+        let is_gateway = made.gateway_ids.contains(&plan.id);
+        let ports = plan.gateway_ports.iter();
+        let passthrough = plan.passthrough.as_ref();
+        let ports = ports.map(|port| &port.bind);
+        let ports = ports.chain(passthrough.into_iter().flat_map(|listener| &listener.ports));
+        let gateway_addresses: Vec<String> = ports.map(ToString::to_string).collect();
+        let inbound = plan.inbound.as_ref();
+        let listen = inbound.map(|inbound| inbound.bind.to_string());
+        rows.insert(
+            plan.id.clone(),
+            ProxyStatus {
+                id: plan.id.clone(),
+                service: plan.name.to_string(),
+                run_by: made
+                    .external_proxies
+                    .get(&plan.id)
+                    .map(|(_, other)| other.describe())
+                    .unwrap_or_default(),
+                listen: listen
+                    .or_else(|| gateway_addresses.first().cloned())
+                    .unwrap_or_default(),
+                gateway_addresses,
+                index: made.snapshot.index,
+                applied_index: 0,
+                intentions_index: match is_gateway {
+                    // It enforces none: its clients are outside the mesh.
+                    true => Some(made.snapshot.index),
+                    false => inbound.and_then(|inbound| inbound.intentions.index),
+                },
+                leaf_serial: plan
+                    .leaf
+                    .as_ref()
+                    .map(|leaf| leaf.serial.clone())
+                    .unwrap_or_default(),
+                leaf_not_after: made
+                    .leaves_expire_at
+                    .get(&plan.id)
+                    .copied()
+                    .unwrap_or_default(),
+                is_passthrough: passthrough.is_some(),
+                upstreams: match (passthrough, is_gateway) {
+                    (Some(listener), _) => routes(listener),
+                    (None, true) => called_services(&plan.upstreams),
+                    (None, false) => upstreams.collect(),
+                },
+                problems: Vec::new(),
+            },
+        );
+    }
+    for (id, gateway) in &made.terminating {
+        let row = terminating_gateway(made, (id, gateway));
+        rows.insert(id.clone(), row);
+    }
+    for (id, (service, other)) in &made.external_proxies {
+        let row = ProxyStatus {
+            id: id.clone(),
+            service: service.clone(),
+            run_by: other.describe(),
+            ..ProxyStatus::default()
+        };
+        // An Envoy that this agent configures has a plan.
+        rows.entry(id.clone()).or_insert(row);
+    }
+    for (id, problems) in &made.problems {
+        let row = rows.entry(id.clone()).or_insert_with(|| ProxyStatus {
+            id: id.clone(),
+            ..ProxyStatus::default()
+        });
+        row.problems.extend(problems.iter().cloned());
+    }
+    for row in rows.values_mut() {
+        // A fault without a service id concerns all proxies that this agent runs.
+        let is_ours = row.run_by.is_empty();
+        let theirs: Vec<&SnapshotFault> = faults
+            .iter()
+            .filter(|fault| (is_ours && fault.service.is_empty()) || fault.service == row.id)
+            .collect();
+        let is_rejected = row.problems.iter().any(|it| it.reason == ENVOY_REJECTED);
+        row.applied_index = if theirs.is_empty() && !is_rejected {
+            row.index
+        } else {
+            let was = before.iter().find(|was| was.id == row.id);
+            was.map_or(0, |was| was.applied_index)
+        };
+        let mut all = std::mem::take(&mut row.problems);
+        // If the compiler has reported the same reason, its message is the more precise one.
+        let theirs = theirs.into_iter();
+        let new_fault =
+            theirs.filter(|fault| !all.iter().any(|known| known.reason == fault.reason));
+        let new_fault: Vec<_> = new_fault
+            .map(|fault| ProxyProblem {
+                reason: fault.reason,
+                detail: fault.detail.clone(),
+                severity: ProblemSeverity::Critical,
+            })
+            .collect();
+        all.extend(new_fault);
+        all.sort();
+        all.dedup();
+        row.problems = all;
+    }
+    rows.into_values().collect()
+}
+
+/// The status of a terminating gateway, which has the certificates and intentions of all its services. The one that expires
+/// first is shown.
+fn terminating_gateway(
+    made: &CompiledMesh,
+    (id, gateway): (&str, &RunningTerminatingGateway),
+) -> ProxyStatus {
+    let plans = made.snapshot.services.iter();
+    let plans: Vec<_> = plans.filter(|plan| plan.registration() == id).collect();
+    let inbounds = plans.iter().filter_map(|plan| plan.inbound.as_ref());
+    let intentions: Option<Vec<u64>> = inbounds.map(|inbound| inbound.intentions.index).collect();
+    let newest = |indexes: Vec<u64>| indexes.into_iter().max().unwrap_or(made.snapshot.index);
+    let first = plans
+        .iter()
+        .filter_map(|plan| Some((made.leaves_expire_at.get(&plan.id)?, plan.leaf.as_ref()?)))
+        .min_by_key(|(not_after, _)| **not_after);
+    let services = plans.iter().map(|plan| {
+        let external = plan.inbound.as_ref();
+        let external = external.and_then(|inbound| inbound.external.as_ref());
+        let instances = external
+            .into_iter()
+            .flat_map(|external| &external.instances);
+        UpstreamStatus {
+            name: plan.name.to_string(),
+            bind: String::new(),
+            endpoints: instances.map(|one| one.address.to_string()).collect(),
+        }
+    });
+    let addresses: Vec<String> = gateway.ports.iter().map(ToString::to_string).collect();
+    ProxyStatus {
+        id: id.to_owned(),
+        service: gateway.name.clone(),
+        listen: addresses.first().cloned().unwrap_or_default(),
+        gateway_addresses: addresses,
+        index: made.snapshot.index,
+        intentions_index: intentions.map(newest),
+        leaf_serial: first.map_or_else(String::new, |(_, leaf)| leaf.serial.clone()),
+        leaf_not_after: first.map_or(0, |(not_after, _)| *not_after),
+        upstreams: services.collect(),
+        ..ProxyStatus::default()
+    }
+}
+
+/// Where a mesh gateway leads. Names without endpoints are left out: anyone can send them.
+fn routes(listener: &PassthroughPlan) -> Vec<UpstreamStatus> {
+    let routes = listener.routes.iter();
+    let routes = routes.filter(|route| !route.endpoints.is_empty());
+    let rows = routes.map(|route| UpstreamStatus {
+        name: route.destination.to_string(),
+        bind: String::new(),
+        endpoints: {
+            let endpoints = route.endpoints.iter();
+            endpoints.map(|one| one.address.to_string()).collect()
+        },
+    });
+    rows.collect()
+}
+
+/// The services that a gateway calls. Its upstreams stand for hosts, which may have several services.
+fn called_services(upstreams: &[UpstreamPlan]) -> Vec<UpstreamStatus> {
+    let mut branches: BTreeMap<&str, Vec<BranchPlan>> = BTreeMap::new();
+    for branch in upstreams.iter().flat_map(|upstream| &upstream.branches) {
+        if let Some(first) = branch.targets.first() {
+            let known = branches.entry(&first.service).or_default();
+            if !known.contains(branch) {
+                known.push(branch.clone());
+            }
+        }
+    }
+    let rows = branches
+        .into_iter()
+        .map(|(service, branches)| UpstreamStatus {
+            name: service.to_owned(),
+            bind: String::new(),
+            endpoints: endpoints(&branches),
+        });
+    rows.collect()
+}
+
+/// Addresses of the endpoints without duplicates, in order of preference.
+fn endpoints(branches: &[BranchPlan]) -> Vec<String> {
+    let targets = branches.iter().flat_map(|branch| &branch.targets);
+    let all = targets.flat_map(|target| &target.endpoints);
+    let mut seen = BTreeSet::new();
+    // An instance behind mesh gateways has an endpoint for each of them.
+    let once = all.filter(|endpoint| {
+        let address = endpoint.instance.is_none().then_some(endpoint.address);
+        seen.insert((address, endpoint.instance.clone()))
+    });
+    once.map(|endpoint| endpoint.address.to_string()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use weft_proxy::plan::ServicePlan;
+
+    use super::*;
+
+    #[test]
+    fn a_proxy_with_a_fault_keeps_its_applied_index() {
+        let mut made = CompiledMesh::default();
+        made.snapshot.services.push(Arc::new(ServicePlan {
+            id: "web-proxy".to_owned(),
+            name: "web".into(),
+            leaf: None,
+            inbound: None,
+            upstreams: Vec::new(),
+            captured: None,
+            gateway_ports: Vec::new(),
+            passthrough: None,
+            log: None,
+            tracing: None,
+        }));
+        let mut status = Vec::new();
+        for (index, faulty, expected) in [
+            (7, Some("web-proxy"), 0),
+            (8, None, 8),
+            (9, Some(""), 8),
+            (10, Some("other"), 10),
+        ] {
+            made.snapshot.index = index;
+            let faults = faulty.map(|id| SnapshotFault {
+                service: id.to_owned(),
+                reason: "proxy.listen",
+                detail: String::new(),
+            });
+            let faults: Vec<_> = faults.into_iter().collect();
+            status = proxy_statuses(&made, &faults, &status);
+            let found = (status[0].index, status[0].applied_index);
+            assert_eq!(found, (index, expected));
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Traffic between services in steps of 15 seconds of the server's clock, in which the reports of all nodes fit together.
+//!
+//! Owns: which step an interval of the [history](super::history) belongs to, and what counts as a failure or a refusal.
+//! Never: counts; the proxies do.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use weft_proto::v1;
+use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair, TrafficDirection};
+
+use super::history::{INTERVAL_LENGTH, TrafficHistory};
+use super::server_clock::ServerClock;
+
+/// Length of a step.
+const STEP_MILLIS: u64 = 15_000;
+/// Longest time for which one interval counts. It began earlier if there were no proxies for a while.
+const INTERVAL_MAX: Duration = INTERVAL_LENGTH.saturating_mul(2);
+/// Prefix of the reason ids of connections and requests that an intention denies.
+const INTENTION: &str = "intention.";
+/// Reason id of what an intention denies, but only records.
+const AUDITED: &str = "intention.audited";
+/// Reason ids of connections that ended early without a fault of a proxy or a service.
+const USUAL_ENDS: [&str; 3] = ["proxy.reset", "proxy.idle", "proxy.drained"];
+
+/// The steps from number `first` up to now. Each one has all of its traffic, and replaces an earlier report of it.
+/// `telemetry`: as of `now`.
+pub(crate) fn traffic_steps(
+    history: &TrafficHistory,
+    telemetry: &ProxyMetrics,
+    (now, clock): (Duration, ServerClock),
+    first: u64,
+) -> Vec<v1::TrafficStep> {
+    let number_at = |time| step_number(clock, time);
+    let steps = (first..=number_at(now)).map(|number| (number, BTreeMap::new()));
+    let mut steps: BTreeMap<u64, BTreeMap<ServicePair, PairMetrics>> = steps.collect();
+    for interval in history.intervals(now, telemetry) {
+        let length = interval.until.saturating_sub(interval.from);
+        let middle = interval.until.saturating_sub(length.min(INTERVAL_MAX) / 2);
+        let Some(step) = steps.get_mut(&number_at(middle)) else {
+            continue;
+        };
+        for (pair, counts) in interval.pairs.iter() {
+            step.entry(pair.clone()).or_default().add(counts);
+        }
+    }
+    let counts = |(pair, counts): (ServicePair, PairMetrics)| {
+        // Proxies that were restarted have counted nothing for some pairs yet.
+        let totals = telemetry.pairs().get(&pair).unwrap_or(&counts);
+        let uses_http = totals.requests.count() + counts.requests.count() > 0;
+        call_counts(&pair, counts, uses_http)
+    };
+    let steps = steps.into_iter().map(|(number, calls)| v1::TrafficStep {
+        number,
+        calls: calls.into_iter().map(&counts).collect(),
+    });
+    steps.collect()
+}
+
+/// Number of the step at `time` of the monotonic clock.
+pub(crate) fn step_number(clock: ServerClock, time: Duration) -> u64 {
+    clock.at(time) / STEP_MILLIS
+}
+
+/// Whether a report has all traffic that is known on its node, not only what is new since an earlier report.
+#[must_use]
+pub fn has_all_traffic(report: &v1::NodeReport) -> bool {
+    let known_since = report.traffic_since_millis / STEP_MILLIS;
+    let first = report.steps.first();
+    first.is_some_and(|step| step.number <= known_since)
+}
+
+/// Number of the first step whose traffic may still change after `now`.
+pub(crate) fn first_open_step(history: &TrafficHistory, now: Duration, clock: ServerClock) -> u64 {
+    // The middle of an interval that has not ended yet is not before its beginning.
+    let began = history.last_mark().unwrap_or(now);
+    step_number(clock, began.max(now.saturating_sub(INTERVAL_MAX)))
+}
+
+fn call_counts(pair: &ServicePair, counts: PairMetrics, uses_http: bool) -> v1::CallCounts {
+    let totals = CallTotals::of(&counts, uses_http);
+    let reasons = counts.reasons.into_iter();
+    v1::CallCounts {
+        outbound: pair.direction == TrafficDirection::Outbound,
+        source: pair.source.to_string(),
+        destination: pair.destination.to_string(),
+        instance: pair.instance.to_string(),
+        requests: totals.requests,
+        failures: totals.failures,
+        refusals: totals.refusals,
+        retries: counts.retries.0,
+        durations: counts.requests.durations.to_vec(),
+        bytes: counts.request_bytes.saturating_add(counts.response_bytes),
+        reasons: reasons
+            .map(|(reason, count)| (reason.to_owned(), count))
+            .collect(),
+    }
+}
+
+/// Requests, or connections to a service that does not use HTTP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CallTotals {
+    pub(crate) requests: u64,
+    failures: u64,
+    refusals: u64,
+}
+
+impl CallTotals {
+    pub(crate) fn of(counts: &PairMetrics, uses_http: bool) -> Self {
+        let with = |is_counted: fn(&str) -> bool| {
+            let reasons = counts.reasons.iter();
+            let counted = reasons.filter(|(reason, _)| is_counted(reason));
+            counted.map(|(_, count)| count).sum::<u64>()
+        };
+        let refusals = with(|reason| reason.starts_with(INTENTION) && reason != AUDITED);
+        if uses_http {
+            return Self {
+                requests: counts.requests.count(),
+                failures: counts.requests.failures(),
+                refusals,
+            };
+        }
+        let failures =
+            with(|reason| !reason.starts_with(INTENTION) && !USUAL_ENDS.contains(&reason));
+        Self {
+            // A connection that could not be established was not opened, but it was attempted.
+            requests: counts.opened.max(failures + refusals),
+            failures,
+            refusals,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pair(instance: &str) -> ServicePair {
+        ServicePair {
+            direction: TrafficDirection::Outbound,
+            source: "web".into(),
+            destination: "db".into(),
+            instance: instance.into(),
+        }
+    }
+
+    fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    /// Requests by step.
+    fn requests(steps: &[v1::TrafficStep]) -> Vec<(u64, u64)> {
+        let steps = steps.iter();
+        let sum = |step: &v1::TrafficStep| step.calls.iter().map(|call| call.requests).sum::<u64>();
+        steps.map(|step| (step.number, sum(step))).collect()
+    }
+
+    #[test]
+    fn steps_are_of_the_servers_clock_and_open_ones_are_sent_again() {
+        let mut telemetry = ProxyMetrics::default();
+        let mut history = TrafficHistory::default();
+        history.end_interval(at(1_000), &telemetry);
+        // A request a second, from 1,000 s on. For the server, that is 1,503 s.
+        let clock = ServerClock::new(1_503_000, at(1_000));
+        for second in 1_001..=1_031 {
+            telemetry.answered(&pair("a"), 200, None, Duration::ZERO, (1, 2));
+            if second % 5 == 0 {
+                history.end_interval(at(second), &telemetry);
+            }
+        }
+        let first = step_number(clock, at(1_000));
+        let steps = traffic_steps(&history, &telemetry, (at(1_031), clock), first);
+        // The intervals from 1,503 to 1,513 s, then to 1,528 s, then the rest.
+        assert_eq!(requests(&steps), [(100, 10), (101, 15), (102, 6)]);
+        let call = &steps[2].calls[0];
+        assert_eq!(
+            (&*call.instance, call.outbound, call.bytes),
+            ("a", true, 18)
+        );
+        let open = first_open_step(&history, at(1_031), clock);
+        assert_eq!(open, 102);
+        let again = traffic_steps(&history, &telemetry, (at(1_034), clock), open);
+        assert_eq!(requests(&again), [(102, 6)]);
+    }
+
+    #[test]
+    fn traffic_after_a_pause_is_not_of_the_pause() {
+        let mut telemetry = ProxyMetrics::default();
+        let mut history = TrafficHistory::default();
+        history.end_interval(at(100), &telemetry);
+        telemetry.answered(&pair("a"), 200, None, Duration::ZERO, (0, 0));
+        history.end_interval(at(700), &telemetry);
+        let clock = ServerClock::new(700_000, at(700));
+        let steps = traffic_steps(&history, &telemetry, (at(700), clock), 46);
+        assert_eq!(requests(&steps), [(46, 1)]);
+    }
+
+    #[test]
+    fn the_protocol_decides_which_counts_are_failures() {
+        let mut telemetry = ProxyMetrics::default();
+        let pair = pair("a");
+        telemetry.answered(&pair, 503, Some("proxy.limit"), Duration::ZERO, (0, 0));
+        telemetry.answered(&pair, 403, Some("intention.deny"), Duration::ZERO, (0, 0));
+        telemetry.answered(
+            &pair,
+            200,
+            Some("intention.audited"),
+            Duration::ZERO,
+            (0, 0),
+        );
+        let totals = |requests, failures, refusals| CallTotals {
+            requests,
+            failures,
+            refusals,
+        };
+        let counts = &telemetry.pairs()[&pair];
+        assert_eq!(CallTotals::of(counts, true), totals(3, 1, 1));
+        let mut telemetry = ProxyMetrics::default();
+        telemetry.opened(&pair);
+        for reason in ["proxy.idle", "proxy.connect", "intention.denied"] {
+            telemetry.refused(&pair, reason);
+        }
+        let counts = &telemetry.pairs()[&pair];
+        assert_eq!(CallTotals::of(counts, false), totals(2, 1, 1));
+    }
+}

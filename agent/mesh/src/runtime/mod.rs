@@ -1,0 +1,8 @@
+//! What runs a proxy: the agent's threads, its proxy process, Envoy or another program.
+
+pub(crate) mod envoy;
+pub(crate) mod envoy_connection;
+pub(crate) mod external_proxy;
+pub(crate) mod proxy_process;
+pub(crate) mod proxy_runtime;
+pub(crate) mod registration_fingerprint;

@@ -1,0 +1,465 @@
+//! Runs the proxies in a separate process: starts it, connects to it, sends it snapshots, and replaces it after an
+//! upgrade.
+//!
+//! Owns: the process's directory below the data directory, with its control socket and crash log; the backoff between
+//! restarts.
+//! Never: stops the process because the agent stops: service traffic goes on without the agent (ADR 22).
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::{UnixListener, UnixStream as StdStream};
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::net::UnixStream;
+use tokio::sync::Notify;
+use weft_base::Backoff;
+use weft_proto::clock::Clock;
+use weft_proxy::data_plane::SnapshotFault;
+use weft_proxy::observe::access_log::line_queue::LineQueue;
+use weft_proxy::observe::telemetry::ProxyMetrics;
+use weft_proxy::plan::ProxySnapshot;
+use weft_proxy::process::{
+    self, InheritedState, ProxyProcessClient, ProxyProcessInfo, ProxyProcessOptions,
+};
+
+use crate::observe::metrics::ProxyProcessMetrics;
+
+/// Name of the control socket in the process's directory.
+const SOCKET: &str = "control.sock";
+/// Name of the crash log, which receives the process's last output. The file exists while there is a process, also
+/// while no agent runs.
+const CRASH_LOG: &str = "last-words";
+/// How long open connections may go on after the last service is gone.
+const DRAIN: Duration = Duration::from_secs(30);
+/// Pauses before a failed process is started again.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+/// A process that ran for this long counts as healthy: the next restart begins with the shortest backoff.
+const HEALTHY_AFTER: Duration = Duration::from_secs(60);
+/// Longest path of a unix socket that Linux accepts, without the final zero byte.
+const PATH_BYTES_MAX: usize = 107;
+
+/// Settings of the separate proxy process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProcessConfig {
+    /// Path of the weft executable.
+    pub program: PathBuf,
+    /// The process's own directory, below the data directory.
+    pub dir: PathBuf,
+    /// Socket at which a service manager (systemd) listens and starts the process on demand.
+    pub manager_socket: Option<PathBuf>,
+    /// User and group id of the process; `None` for the agent's.
+    pub user: Option<(u32, u32)>,
+    /// Log level, as in the agent's configuration.
+    pub log_level: String,
+}
+
+/// Metadata that a separate proxy process stores with its snapshot.
+pub(crate) struct SnapshotMetadata {
+    /// Data for the next agent; see `registration_fingerprint`.
+    pub(crate) registration_fingerprints: Bytes,
+    /// Unix time in seconds at which the last leaf certificate expires.
+    pub(crate) leaves_expire_at: i64,
+}
+
+/// The separate proxy process, for status output.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProxyProcess {
+    pub pid: u32,
+    /// The weft version that it runs.
+    pub version: String,
+    /// When it started, in milliseconds on the agent's monotonic clock; negative if before the clock's origin.
+    pub began_millis: i64,
+    /// Catalog index of the snapshot that it reports as applied.
+    pub index: u64,
+}
+
+pub(crate) struct ProxyProcessManager {
+    config: ProcessConfig,
+    clock: Arc<dyn Clock>,
+    /// Wakes the reconciliation loop when the process is lost, and when it may be started again.
+    wake_reconciler: Arc<Notify>,
+    metrics: ProxyProcessMetrics,
+    /// Receives the process's access log lines.
+    outbox: Arc<LineQueue>,
+    link: Option<ProxyProcessConnection>,
+    /// The process, if this agent started it.
+    child: Option<Child>,
+    /// Earlier processes that have not ended yet; they are waited for, so that none becomes a zombie.
+    ending: Vec<Child>,
+    /// When the process was last started.
+    started: Option<Duration>,
+    backoff: Backoff,
+    not_before: Duration,
+    /// Whether there are proxies to run.
+    has_proxies: bool,
+    /// Id of the process last seen. Cleared once its end has been logged.
+    last_pid: Option<u32>,
+    /// The process runs another weft version and could not decode its snapshot. It is replaced after it has received a
+    /// new one.
+    replace_after_snapshot: bool,
+}
+
+struct ProxyProcessConnection {
+    client: ProxyProcessClient,
+    process: ProxyProcess,
+}
+
+impl ProxyProcessManager {
+    pub(crate) fn new(
+        config: ProcessConfig,
+        clock: Arc<dyn Clock>,
+        wake_reconciler: Arc<Notify>,
+        metrics: ProxyProcessMetrics,
+        outbox: Arc<LineQueue>,
+    ) -> Self {
+        Self {
+            config,
+            clock,
+            wake_reconciler,
+            metrics,
+            outbox,
+            link: None,
+            child: None,
+            ending: Vec::new(),
+            started: None,
+            backoff: RESTART_BACKOFF,
+            not_before: Duration::ZERO,
+            has_proxies: false,
+            last_pid: None,
+            replace_after_snapshot: false,
+        }
+    }
+
+    /// Connects to the process that an earlier agent left running, if there is one.
+    pub(crate) async fn reconnect(&mut self) -> Option<InheritedState> {
+        if !self.path(CRASH_LOG).exists() {
+            return None;
+        }
+        match self.connect_and_upgrade().await {
+            Ok(held) => {
+                self.metrics.taken_over();
+                self.has_proxies = true;
+                // A process without a snapshot counts as running with an empty one, so that it gets one in any case.
+                Some(held.unwrap_or_default())
+            }
+            Err(error) => {
+                tracing::info!(%error, "the proxy process ended while no agent was running");
+                None
+            }
+        }
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        let is_there = |link: &ProxyProcessConnection| !link.client.is_lost();
+        self.has_proxies && !self.link.as_ref().is_some_and(is_there)
+    }
+
+    /// Collects the exit status of ended child processes, so that none stays a zombie.
+    pub(crate) fn reap(&mut self) {
+        self.ending
+            .retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        if !self.is_lost()
+            && let Some(child) = &mut self.child
+            && !matches!(child.try_wait(), Ok(None))
+        {
+            self.child = None;
+        }
+    }
+
+    pub(crate) fn process(&self) -> Option<ProxyProcess> {
+        self.link.as_ref().map(|link| link.process.clone())
+    }
+
+    pub(crate) async fn apply(
+        &mut self,
+        snapshot: &ProxySnapshot,
+        beside: SnapshotMetadata,
+    ) -> Vec<SnapshotFault> {
+        if snapshot.services.is_empty() {
+            self.end().await;
+            return Vec::new();
+        }
+        self.has_proxies = true;
+        match self.send_snapshot(snapshot, beside).await {
+            Ok(faults) => faults,
+            Err(error) => {
+                self.link = None;
+                vec![SnapshotFault {
+                    service: String::new(),
+                    reason: "proxy.process",
+                    detail: error.to_string(),
+                }]
+            }
+        }
+    }
+
+    /// Telemetry from the process; `None` if it cannot be fetched now.
+    pub(crate) async fn telemetry(&mut self) -> Option<ProxyMetrics> {
+        let Some(link) = &mut self.link else {
+            return (!self.has_proxies).then(ProxyMetrics::default);
+        };
+        match link.client.counted().await {
+            Ok((counted, retiring)) => {
+                self.metrics.retiring(retiring);
+                Some(counted)
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot fetch telemetry from the proxy process");
+                // The reconciliation loop reconnects or restarts it.
+                self.wake_reconciler.notify_one();
+                None
+            }
+        }
+    }
+
+    /// Lets the process end once its connections have. Called when no service is left, or when the agent leaves for
+    /// good.
+    pub(crate) async fn end(&mut self) {
+        (self.has_proxies, self.last_pid) = (false, None);
+        if self.link.is_none()
+            && self.path(CRASH_LOG).exists()
+            // A process that does not respond counts as ended.
+            && let Ok((link, ..)) = self.connect().await
+        {
+            self.link = Some(link);
+        }
+        if let Some(mut link) = self.link.take()
+            && let Err(error) = link.client.drain(DRAIN).await
+        {
+            tracing::warn!(reason = "proxy.process", %error, "could not ask the proxy process to stop");
+        }
+        // Nothing to remove if the process never started; it stops in any case.
+        let _ = std::fs::remove_file(self.path(CRASH_LOG));
+        // This was no failure: the next start needs no backoff.
+        (self.backoff, self.not_before) = (RESTART_BACKOFF, Duration::ZERO);
+    }
+
+    async fn send_snapshot(
+        &mut self,
+        snapshot: &ProxySnapshot,
+        beside: SnapshotMetadata,
+    ) -> io::Result<Vec<SnapshotFault>> {
+        if self.is_lost() {
+            self.link = None;
+            self.connect_or_start().await?;
+        }
+        let gone = || io::Error::from(io::ErrorKind::NotConnected);
+        let link = self.link.as_mut().ok_or_else(gone)?;
+        let applying = link.client.apply(
+            snapshot,
+            beside.registration_fingerprints,
+            beside.leaves_expire_at,
+        );
+        let (index, faults) = applying.await?;
+        link.process.index = index;
+        if !self.path(CRASH_LOG).exists() {
+            self.make_dir()?;
+            File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(self.path(CRASH_LOG))?;
+        }
+        self.metrics.applied(index);
+        if faults.is_empty() && std::mem::take(&mut self.replace_after_snapshot) {
+            self.connect_and_upgrade().await?;
+        }
+        Ok(faults)
+    }
+
+    /// Connects to the running process, or starts a new one.
+    async fn connect_or_start(&mut self) -> io::Result<()> {
+        let mut greeted = self.connect_and_upgrade().await;
+        if self.config.manager_socket.is_some() && greeted.as_ref().is_err_and(is_not_listening) {
+            // The old process was just stopping; the service manager starts a new one on the second attempt.
+            greeted = self.connect_and_upgrade().await;
+        }
+        match greeted {
+            Ok(_) => return Ok(()),
+            Err(error) if is_not_listening(&error) => self.log_exit(),
+            Err(error) => return Err(error),
+        }
+        let now = self.clock.monotonic();
+        if let Some(wait) = self
+            .not_before
+            .checked_sub(now)
+            .filter(|wait| !wait.is_zero())
+        {
+            self.wake_in(wait);
+            let what = format!(
+                "the proxy process failed; restarting it in {} ms",
+                wait.as_millis()
+            );
+            return Err(io::Error::other(what));
+        }
+        let was_healthy = self
+            .started
+            .is_some_and(|at| now.saturating_sub(at) >= HEALTHY_AFTER);
+        if was_healthy {
+            self.backoff.reset();
+        } else {
+            self.backoff.fail();
+        }
+        (self.started, self.not_before) = (Some(now), now + self.backoff.pause());
+        self.start()?;
+        let greeted = self.connect_and_upgrade().await;
+        if greeted.is_err() {
+            self.wake_in(self.backoff.pause());
+        }
+        greeted.map(|_| ())
+    }
+
+    fn wake_in(&self, wait: Duration) {
+        let woken = self.wake_reconciler.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(wait).await;
+            woken.notify_one();
+        });
+    }
+
+    fn make_dir(&self) -> io::Result<()> {
+        std::fs::create_dir_all(&self.config.dir)?;
+        std::fs::set_permissions(&self.config.dir, Permissions::from_mode(0o700))
+    }
+
+    fn start(&mut self) -> io::Result<()> {
+        self.make_dir()?;
+        let path = self.path(SOCKET);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let control = with_short_path(&path, |path| UnixListener::bind(path))?;
+        std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        let crash_log = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(self.path(CRASH_LOG))?;
+        let child = process::start(ProxyProcessOptions {
+            program: &self.config.program,
+            control: &control,
+            crash_log,
+            user: self.config.user,
+        })?;
+        tracing::info!(proxy.pid = child.id(), "started the proxy process");
+        self.ending.extend(self.child.replace(child));
+        Ok(())
+    }
+
+    /// Logs how the last process ended.
+    fn log_exit(&mut self) {
+        if self.last_pid.take().is_none() {
+            return;
+        }
+        self.metrics.restarted();
+        let mut child = self.child.take();
+        let status = child
+            .as_mut()
+            .and_then(|child| child.try_wait().ok().flatten());
+        self.ending.extend(child.filter(|_| status.is_none()));
+        let status = status.map_or_else(|| "unknown".to_owned(), |status| status.to_string());
+        let text = std::fs::read_to_string(self.path(CRASH_LOG)).unwrap_or_default();
+        let text = text.lines().take(8).collect::<Vec<_>>().join(" | ");
+        tracing::error!(reason = "proxy.process", %status, text, "the proxy process has ended; restarting it");
+    }
+
+    /// Connects to the process. One that runs another weft version is replaced first.
+    async fn connect_and_upgrade(&mut self) -> io::Result<Option<InheritedState>> {
+        let (link, running, held) = self.connect().await?;
+        let ours = process::build(&self.config.program);
+        if self.last_pid.is_some_and(|pid| pid != running.pid) {
+            // The service manager has already restarted it.
+            self.log_exit();
+        }
+        self.last_pid = Some(running.pid);
+        if running.build == ours || running.build.is_empty() || ours.is_empty() {
+            self.link = Some(link);
+            return Ok(held);
+        }
+        if held == Some(InheritedState::default()) {
+            // That version could not decode its predecessor's snapshot. Replacing it now would lose the configuration
+            // again.
+            self.replace_after_snapshot = true;
+            self.link = Some(link);
+            return Ok(held);
+        }
+        tracing::info!(proxy.pid = running.pid, proxy.version = %running.version, "the proxy process runs another weft version; replacing it");
+        let mut link = link;
+        if let Err(error) = link.client.replace(&self.config.program).await {
+            tracing::error!(reason = "proxy.replace", %error, "could not replace the proxy process; the older version keeps running");
+            self.metrics.not_replaced();
+            self.link = Some(link);
+            return Ok(held);
+        }
+        self.metrics.replaced();
+        let (link, running, held) = self.connect().await?;
+        self.last_pid = Some(running.pid);
+        self.link = Some(link);
+        Ok(held)
+    }
+
+    async fn connect(
+        &self,
+    ) -> io::Result<(
+        ProxyProcessConnection,
+        ProxyProcessInfo,
+        Option<InheritedState>,
+    )> {
+        let connect = |path: &Path| with_short_path(path, |path| StdStream::connect(path));
+        let managed = self.config.manager_socket.as_deref().map(connect);
+        // Without the service manager's socket, the process is a child of the agent.
+        let stream = match managed {
+            Some(Ok(stream)) => stream,
+            _ => connect(&self.path(SOCKET))?,
+        };
+        stream.set_nonblocking(true)?;
+        let stream = UnixStream::from_std(stream)?;
+        let (woken, outbox) = (self.wake_reconciler.clone(), self.outbox.clone());
+        let greeting = ProxyProcessClient::connect(stream, &self.config.log_level, woken, outbox);
+        let (client, running, held) = greeting.await?;
+        let up = i64::try_from(running.up.as_millis()).unwrap_or(i64::MAX);
+        let now = i64::try_from(self.clock.monotonic().as_millis()).unwrap_or(i64::MAX);
+        let process = ProxyProcess {
+            pid: running.pid,
+            version: running.version.clone(),
+            began_millis: now.saturating_sub(up),
+            index: held.as_ref().map_or(0, |held| held.snapshot.index),
+        };
+        Ok((ProxyProcessConnection { client, process }, running, held))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.config.dir.join(name)
+    }
+}
+
+/// Whether the error means that no process listens at the socket.
+fn is_not_listening(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+    matches!(
+        error.kind(),
+        NotFound | ConnectionRefused | ConnectionReset | UnexpectedEof
+    )
+}
+
+/// Calls `with` with a path that is short enough for a unix socket: long ones go through `/proc/self/fd`.
+fn with_short_path<T>(path: &Path, with: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    if path.as_os_str().len() <= PATH_BYTES_MAX {
+        return with(path);
+    }
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        return with(path);
+    };
+    let dir = File::open(dir)?;
+    let short = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&dir));
+    with(&Path::new(&short).join(name))
+}

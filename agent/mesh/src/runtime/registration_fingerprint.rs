@@ -1,0 +1,69 @@
+//! Fingerprints of registrations, stored by the proxy process. The next agent sees from them whether a proxy's plan
+//! still matches its registration.
+//!
+//! Owns: their format, which newer and older versions read too. Never: reveals more than whether two registrations are
+//! equal.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message as _;
+use weft_proto::v1;
+
+/// A fingerprint of the registration's content, without its catalog indexes.
+pub(crate) fn fingerprint(service: &v1::Service) -> u64 {
+    let plain = v1::Service {
+        create_index: 0,
+        modify_index: 0,
+        ..service.clone()
+    };
+    // FNV-1a: the result is the same in every build.
+    let bytes = plain.encode_to_vec();
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
+        (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
+/// Encodes fingerprints as a JSON object: proxy ids with hexadecimal text.
+pub(crate) fn encode(marks: impl Iterator<Item = (String, u64)>) -> Bytes {
+    let marks: BTreeMap<String, String> =
+        marks.map(|(id, mark)| (id, format!("{mark:x}"))).collect();
+    serde_json::to_vec(&marks).unwrap_or_default().into()
+}
+
+/// Decodes fingerprints; skips what is invalid.
+pub(crate) fn decode(memo: &[u8]) -> BTreeMap<String, u64> {
+    let marks: BTreeMap<String, String> = serde_json::from_slice(memo).unwrap_or_default();
+    let marks = marks.into_iter();
+    marks
+        .filter_map(|(id, mark)| Some((id, u64::from_str_radix(&mark, 16).ok()?)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_is_of_the_registration_and_comes_back() {
+        let db = v1::Service {
+            id: "db".to_owned(),
+            port: 1,
+            ..v1::Service::default()
+        };
+        let stored = v1::Service {
+            create_index: 4,
+            modify_index: 5,
+            ..db.clone()
+        };
+        let moved = v1::Service {
+            port: 2,
+            ..db.clone()
+        };
+        assert_eq!(fingerprint(&db), fingerprint(&stored));
+        assert_ne!(fingerprint(&db), fingerprint(&moved));
+        let memo = encode([("db".to_owned(), fingerprint(&db))].into_iter());
+        assert_eq!(decode(&memo), [("db".to_owned(), fingerprint(&db))].into());
+        assert_eq!(decode(b"of another version"), BTreeMap::new());
+    }
+}

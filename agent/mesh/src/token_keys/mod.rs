@@ -1,0 +1,4 @@
+//! The keys of `jwt-provider` entries.
+
+pub(crate) mod key_source;
+pub(crate) mod keys;

@@ -1,0 +1,132 @@
+//! The log on standard output, which cannot block the agent.
+//!
+//! Owns: dropping lines while the output is not read, and reporting how many. Programs that start an agent for their
+//! tests often read its log up to one line and then stop reading: a write to the full pipe would block every task that
+//! logs.
+//! Never: formats a line.
+
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+/// Time for the reader to make room before lines are dropped.
+const READER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Bytes that fit into a pipe that is ready for writing (`PIPE_BUF` of Linux).
+const CHUNK_BYTES: usize = 4_096;
+
+/// A writer that drops lines that do not fit.
+pub(crate) struct BoundedOutput<F> {
+    output: F,
+    timeout: Duration,
+    /// Lines dropped since the last successful write.
+    dropped_lines: u64,
+}
+
+impl<F: AsFd> BoundedOutput<F> {
+    pub(crate) const fn new(output: F) -> Self {
+        Self {
+            output,
+            timeout: READER_TIMEOUT,
+            dropped_lines: 0,
+        }
+    }
+
+    /// Whether a write of [`CHUNK_BYTES`] would not block, now or within the reader's time.
+    fn has_room(&self) -> bool {
+        // After the first dropped line, do not wait for the reader again.
+        let timeout = if self.dropped_lines == 0 {
+            self.timeout
+        } else {
+            Duration::ZERO
+        };
+        let timeout = Timespec::try_from(timeout).ok();
+        let mut output = [PollFd::new(&self.output, PollFlags::OUT)];
+        // Errors are reported by the write.
+        !matches!(poll(&mut output, timeout.as_ref()), Ok(0))
+    }
+
+    /// Returns whether the whole line was written.
+    fn write_if_room(&self, line: &[u8]) -> io::Result<bool> {
+        for chunk in line.chunks(CHUNK_BYTES) {
+            let mut rest = chunk;
+            while !rest.is_empty() {
+                if !self.has_room() {
+                    return Ok(false);
+                }
+                match rustix::io::write(&self.output, rest) {
+                    Ok(written) => rest = rest.get(written..).unwrap_or_default(),
+                    Err(rustix::io::Errno::INTR | rustix::io::Errno::AGAIN) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl<F: AsFd> Write for BoundedOutput<F> {
+    /// Takes a whole line; a dropped line counts as written.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if self.dropped_lines > 0 {
+            let note = format!(
+                "... {} lines left out: the output was not read\n",
+                self.dropped_lines
+            );
+            if !self.write_if_room(note.as_bytes())? {
+                self.dropped_lines += 1;
+                return Ok(line.len());
+            }
+            self.dropped_lines = 0;
+        }
+        if !self.write_if_room(line)? {
+            self.dropped_lines += 1;
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[test]
+    fn a_stalled_reader_blocks_no_writer_and_gets_the_number_of_dropped_lines() {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let mut output = BoundedOutput::new(writer);
+        output.timeout = Duration::from_millis(1);
+        // Far more than a pipe holds.
+        for number in 0..100_000 {
+            let line = format!("line {number}\n");
+            output.write_all(line.as_bytes()).unwrap();
+        }
+        assert!(output.dropped_lines > 0);
+        let mut seen = vec![0; 1 << 20];
+        let length = reader.read(&mut seen).unwrap();
+        let seen_before = String::from_utf8_lossy(&seen[..length]).into_owned();
+        assert!(seen_before.starts_with("line 0\nline 1\n"));
+        output.write_all(b"later\n").unwrap();
+        drop(output);
+        let mut rest = String::new();
+        reader.read_to_string(&mut rest).unwrap();
+        assert!(
+            rest.contains(" lines left out: the output was not read\nlater\n"),
+            "{rest}"
+        );
+    }
+
+    #[test]
+    fn a_reader_that_has_left_is_an_error() {
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        let error = BoundedOutput::new(writer).write(b"line\n").unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
+    }
+}

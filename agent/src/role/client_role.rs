@@ -1,0 +1,433 @@
+//! The client role as the agent's backend: an agent that forwards to servers.
+//!
+//! Owns: converting between the types of `client` and `agent`, finding servers in the gossip pool, connecting to them.
+//! Never: chooses a server or retries; the client role does.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use weft_acl::{AccessControl, TokenSlot};
+use weft_catalog::{CatalogState, WatchHub};
+use weft_client::views::{CatalogViews, SubscriptionReplies, SubscriptionStreams};
+use weft_client::{
+    ClientConfig, DialResult, RowsError, ServerCallError, ServerClient, ServerDialer, ServerStream,
+    SyncError,
+};
+use weft_cluster::{
+    Backend, ClusterOperator, JoinTicket, NodeFollowGuard, ObservationDemands, ObservationSink,
+    OperatorError, ReadConsistency, ReadError, SnapshotSource, SnapshotStream, StateFreshness,
+    TokenDirectory, WriteError,
+};
+use weft_config::RuntimeConfig;
+use weft_gossip::Gossip;
+use weft_local::LocalState;
+use weft_proto::clock::Clock;
+use weft_proto::v1;
+use weft_proto::v1::subscribe_request::Request;
+use weft_proto::v1::views_client::ViewsClient;
+use weft_server::ServerTransport;
+
+use super::server_backend::acl_status;
+use super::server_discovery;
+use crate::tls::ConfiguredTls;
+
+/// Maximum size of a message of a view stream. Parts of a view are much smaller, but a single row may be large.
+const VIEW_MESSAGE_MAX_BYTES: usize = 16 << 20;
+
+/// Creates the client role. It knows no server yet.
+pub(crate) fn create_client_role(
+    config: &RuntimeConfig,
+    id: &str,
+    tls: &ConfiguredTls,
+    seed: u64,
+    clock: Arc<dyn Clock>,
+) -> ClientRole {
+    let gossip = Arc::<OnceLock<Arc<Gossip>>>::default();
+    let (revoked, _) = tokio::sync::watch::channel(None);
+    let dialer = AgentDialer {
+        gossip: gossip.clone(),
+        revoked: revoked.clone(),
+        transport: ServerTransport::new(tls.rpc(), config.limits.rpc_handshake_timeout),
+        greeting: v1::AgentGreeting {
+            datacenter: config.datacenter.clone(),
+            node_name: config.node.name.clone(),
+            node_id: id.to_owned(),
+            ..v1::AgentGreeting::default()
+        },
+    };
+    ClientRole {
+        client: ServerClient::new(client_config(config, seed), Arc::new(dialer), clock),
+        gossip,
+        revoked,
+    }
+}
+
+pub(crate) fn client_config(config: &RuntimeConfig, seed: u64) -> ClientConfig {
+    ClientConfig {
+        hold_timeout: config.raft.rpc_hold_timeout,
+        answer_limit: config.limits.rpc_client_timeout,
+        max_calls: config.limits.rpc_max_calls,
+        seed,
+    }
+}
+
+/// The client role, with the gossip pool in which it finds the servers.
+#[derive(Clone)]
+pub(crate) struct ClientRole {
+    pub(crate) client: ServerClient,
+    gossip: Arc<OnceLock<Arc<Gossip>>>,
+    /// The text with which a server has refused this machine as revoked.
+    revoked: tokio::sync::watch::Sender<Option<String>>,
+}
+
+impl ClientRole {
+    pub(crate) fn attach_gossip(&self, gossip: &Arc<Gossip>, datacenter: &str) {
+        // Called once, right after the start.
+        let _ = self.gossip.set(gossip.clone());
+        let finding = update_servers(gossip.clone(), self.client.clone(), datacenter.to_owned());
+        tokio::spawn(finding);
+    }
+
+    pub(crate) fn gossip(&self) -> Option<&Arc<Gossip>> {
+        self.gossip.get()
+    }
+
+    /// Resolves with the reason if a server refuses this machine because it was revoked.
+    pub(crate) async fn revoked(&self) -> String {
+        let mut revoked = self.revoked.subscribe();
+        let why = revoked.wait_for(Option::is_some).await;
+        why.ok().and_then(|why| why.clone()).unwrap_or_default()
+    }
+
+    /// See [`ServerClient::run`].
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        self.client.run(stop).await;
+    }
+}
+
+struct AgentDialer {
+    transport: ServerTransport,
+    greeting: v1::AgentGreeting,
+    gossip: Arc<OnceLock<Arc<Gossip>>>,
+    revoked: tokio::sync::watch::Sender<Option<String>>,
+}
+
+impl ServerDialer for AgentDialer {
+    fn dial(&self, address: &str) -> BoxFuture<'static, DialResult> {
+        let (transport, address) = (self.transport.clone(), address.to_owned());
+        let own = self.gossip.get().map(|gossip| gossip.local());
+        let greeting = v1::AgentGreeting {
+            cluster_id: own.map(|own| own.cluster().to_owned()).unwrap_or_default(),
+            ..self.greeting.clone()
+        };
+        let revoked = self.revoked.clone();
+        async move {
+            let (stream, _) = transport
+                .dial_agent(&address, &greeting)
+                .await
+                .inspect_err(|error| {
+                    let text = error.to_string();
+                    if text.contains(weft_server::REVOKED_REASON) {
+                        revoked.send_replace(Some(text));
+                    }
+                })?;
+            Ok(Box::new(stream) as Box<dyn ServerStream>)
+        }
+        .boxed()
+    }
+}
+
+/// Updates the role's list of live servers from the gossip pool, until gossip ends.
+async fn update_servers(gossip: Arc<Gossip>, client: ServerClient, datacenter: String) {
+    let mut events = gossip.events();
+    loop {
+        client.set_servers(server_discovery::server_addresses(&gossip, &datacenter));
+        tokio::select! {
+            () = gossip.ended() => return,
+            // Missed events do not matter, because the whole list is read again.
+            _ = events.next() => {}
+        }
+    }
+}
+
+/// Registers this node's services again whenever it has followed new servers into another cluster, until gossip ends.
+pub(crate) async fn follow_cluster(gossip: Arc<Gossip>, local: LocalState, access: AccessControl) {
+    let (mut events, mut known) = (gossip.events(), gossip.local());
+    while events.next().await.is_some() {
+        let own = gossip.local();
+        if own.is_foreign_to(known.cluster()) {
+            access.clear_cache();
+            local.compare_after_restore();
+        }
+        known = own;
+    }
+}
+
+/// The client role as the agent's backend.
+#[derive(Clone)]
+pub(crate) struct ClientBackend {
+    pub(crate) client: ServerClient,
+    /// Name of this node.
+    pub(crate) node: String,
+    pub(crate) acl_enabled: bool,
+}
+
+#[async_trait]
+impl Backend for ClientBackend {
+    async fn write(&self, command: v1::stamped::Command) -> Result<v1::Outcome, WriteError> {
+        // A client agent writes nothing but registrations.
+        self.register(command, "").await
+    }
+
+    async fn register(
+        &self,
+        command: v1::stamped::Command,
+        token: &str,
+    ) -> Result<v1::Outcome, WriteError> {
+        self.client.sync(command, token).await.map_err(write_failed)
+    }
+
+    async fn barrier(&self, consistency: ReadConsistency) -> Result<StateFreshness, ReadError> {
+        if consistency != ReadConsistency::Stale {
+            self.client.refresh(&self.node).await.map_err(read_failed)?;
+        }
+        Ok(StateFreshness {
+            known_leader: consistency != ReadConsistency::Stale,
+            last_contact: std::time::Duration::ZERO,
+        })
+    }
+
+    fn report_coordinate(&self, coordinate: v1::Coordinate) -> Result<(), WriteError> {
+        let client = self.client.clone();
+        tokio::spawn(async move {
+            if let Err(error) = client.report_coordinate(coordinate).await {
+                tracing::debug!(%error, "coordinate not reported");
+            }
+        });
+        Ok(())
+    }
+
+    async fn follow(&self, node: &str) -> Result<NodeFollowGuard, ReadError> {
+        let following = self.client.follow(node).await.map_err(read_failed)?;
+        Ok(Box::new(following))
+    }
+
+    fn nodes(&self) -> usize {
+        self.client.nodes()
+    }
+
+    fn state(&self) -> Arc<CatalogState> {
+        self.client.state()
+    }
+
+    fn hub(&self) -> &WatchHub {
+        self.client.hub()
+    }
+}
+
+#[async_trait]
+impl TokenDirectory for ClientBackend {
+    async fn resolve_token(
+        &self,
+        secret_hash: &[u8],
+    ) -> Result<Option<v1::AclResolvedToken>, ReadError> {
+        let resolved = self.client.resolve_token(secret_hash).await;
+        resolved.map_err(|error| ReadError::Unreachable(error.to_string()))
+    }
+
+    fn acl_index(&self) -> Option<u64> {
+        None
+    }
+}
+
+fn write_failed(error: SyncError) -> WriteError {
+    use v1::WriteFailureKind as Kind;
+    match error {
+        SyncError::Call(ServerCallError::Unknown(why) | ServerCallError::Unanswered(why)) => {
+            WriteError::Unknown(why)
+        }
+        SyncError::Call(error) => WriteError::Unreachable(error.to_string()),
+        SyncError::Write(failure) => match failure.kind() {
+            Kind::NoLeader => WriteError::NoLeader,
+            Kind::DiskFull => WriteError::DiskFull(failure.message),
+            Kind::Overloaded => WriteError::Overloaded(failure.message),
+            Kind::TooLarge => WriteError::TooLarge(failure.message),
+            Kind::Denied => WriteError::Denied(failure.message),
+            Kind::Unspecified | Kind::Unknown => WriteError::Unknown(failure.message),
+        },
+    }
+}
+
+fn read_failed(error: RowsError) -> ReadError {
+    match error {
+        RowsError::Call(error) => ReadError::Unreachable(error.to_string()),
+        RowsError::Refused(why) => ReadError::Timeout(why),
+    }
+}
+
+/// Opens the view streams to the servers. They show what one of the tokens on this machine may read.
+pub(crate) struct ViewStreams {
+    pub(crate) client: ServerClient,
+    pub(crate) access: AccessControl,
+    pub(crate) local: LocalState,
+}
+
+#[async_trait]
+impl SubscriptionStreams for ViewStreams {
+    async fn subscribe(
+        &self,
+        requests: tokio::sync::mpsc::Receiver<v1::SubscribeRequest>,
+    ) -> Result<SubscriptionReplies, String> {
+        let mut client = ViewsClient::new(self.client.stream())
+            .max_decoding_message_size(VIEW_MESSAGE_MAX_BYTES);
+        let token = self.access.token(TokenSlot::Agent);
+        let requests = ReceiverStream::new(requests).map(move |mut request| {
+            if let Some(Request::Open(open)) = &mut request.request {
+                open.token = token.to_string();
+            }
+            request
+        });
+        let replies = client.subscribe(requests).await;
+        let replies = replies.map_err(|status| status.message().to_owned())?;
+        let replies = replies.into_inner().map_err(|status| status.to_string());
+        Ok(replies.boxed())
+    }
+
+    fn switch_server(&self) {
+        self.client.switch_server();
+    }
+
+    fn agent_token(&self) -> Arc<str> {
+        self.client.agent_token()
+    }
+
+    fn further_tokens(&self) -> Vec<Arc<str>> {
+        // An empty token for DNS is the anonymous one, which may have rights, too.
+        let mut tokens = self.local.service_tokens();
+        tokens.extend([TokenSlot::Dns, TokenSlot::Default].map(|slot| self.access.token(slot)));
+        tokens.remove(&self.agent_token());
+        tokens.into_iter().collect()
+    }
+
+    fn state_replaced(&self) {
+        self.access.clear_cache();
+        self.local.compare_after_restore();
+    }
+}
+
+/// Delivers this agent's reports to the server that has requested them. It is the one that serves the views.
+pub(crate) struct ClientObservations {
+    client: ServerClient,
+    views: CatalogViews,
+    /// Number of the stream whose server has all traffic of this node.
+    informed_stream: AtomicU64,
+}
+
+impl ClientObservations {
+    pub(crate) fn new(client: ServerClient, views: CatalogViews) -> Self {
+        Self {
+            client,
+            views,
+            informed_stream: AtomicU64::new(0),
+        }
+    }
+}
+
+#[async_trait]
+impl ObservationSink for ClientObservations {
+    fn demands(&self) -> ObservationDemands {
+        self.views.demands()
+    }
+
+    async fn report(&self, report: v1::NodeReport) -> Result<(), ReadError> {
+        let stream = self.views.serving_stream();
+        let is_informed = self.informed_stream.load(Ordering::Relaxed) == stream.number;
+        if !is_informed && !weft_mesh::has_all_traffic(&report) {
+            let why = "another server serves this agent now, and needs all traffic";
+            return Err(ReadError::Unreachable(why.to_owned()));
+        }
+        let reported = self.client.report(report, &stream.server_name).await;
+        let reply = reported.map_err(|error| ReadError::Unreachable(error.to_string()))?;
+        if reply.wants_complete {
+            let why = "the server has dropped this node's observations, and needs all traffic";
+            return Err(ReadError::Unreachable(why.to_owned()));
+        }
+        self.informed_stream.store(stream.number, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Operator requests are never executed here: a client agent forwards the user's HTTP call to a server instead. Only
+/// information about this agent itself is available.
+#[async_trait]
+impl ClusterOperator for ClientBackend {
+    fn leader(&self) -> Option<String> {
+        None
+    }
+
+    fn peers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn raft_configuration(&self, _stale: bool) -> Result<v1::RaftPeers, OperatorError> {
+        Err(not_a_server())
+    }
+
+    async fn remove_peer(
+        &self,
+        _id: Option<String>,
+        _address: Option<String>,
+    ) -> Result<(), OperatorError> {
+        Err(not_a_server())
+    }
+
+    async fn transfer_leader(&self, _id: Option<String>) -> Result<(), OperatorError> {
+        Err(not_a_server())
+    }
+
+    async fn snapshot_save(&self, _stale: bool) -> Result<(u64, SnapshotStream), OperatorError> {
+        Err(not_a_server())
+    }
+
+    async fn snapshot_restore(
+        &self,
+        _source: SnapshotSource,
+        _without_keys: bool,
+    ) -> Result<Vec<String>, OperatorError> {
+        Err(not_a_server())
+    }
+
+    async fn ca(&self, _op: v1::ca_request::Op) -> Result<v1::CaReply, OperatorError> {
+        Err(not_a_server())
+    }
+
+    fn join_ticket(&self, _node: &str, _expires_millis: u64) -> Result<JoinTicket, OperatorError> {
+        Err(not_a_server())
+    }
+
+    fn stats(&self) -> BTreeMap<String, BTreeMap<String, String>> {
+        let known = self.client.known_servers().to_string();
+        let current = self.client.current_server();
+        let consul = [
+            ("server", "false".to_owned()),
+            ("acl", acl_status(self.acl_enabled).to_owned()),
+            ("known_servers", known),
+            (
+                "current_server",
+                current.map(|server| server.address).unwrap_or_default(),
+            ),
+        ];
+        let consul = consul.map(|(key, value)| (key.to_owned(), value));
+        BTreeMap::from([("consul".to_owned(), BTreeMap::from(consul))])
+    }
+}
+
+fn not_a_server() -> OperatorError {
+    OperatorError::Failed("this agent is not a server; send the request to a server".into())
+}

@@ -1,0 +1,200 @@
+//! Which records a command has changed, with their content before and after it.
+//!
+//! Owns: finding these records. A command can change more than it names: it may remove a node with all its services, or
+//! replace one machine by another.
+//! Never: copies a record or formats anything, because this runs while the log is applied; observes keys, sessions,
+//! prepared queries or coordinates.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use weft_proto::v1::acl_command::Op;
+use weft_proto::v1::stamped::Command;
+use weft_proto::v1::{self, txn_op};
+
+use crate::apply::Catalog;
+use crate::changed_records::change::{AclRecordChange, RecordAction, RecordChange};
+use crate::config_entry::{Kind, ParsedConfigEntry};
+use crate::keys::{self, NamePairRef};
+use crate::state::{CatalogState, MESH_CA_KEY};
+
+/// The records that a command may change, as they are before it is applied.
+#[derive(Debug)]
+pub struct RecordProbe<'a>(ProbedRecords<'a>);
+
+#[derive(Debug)]
+enum ProbedRecords<'a> {
+    /// [`Catalog`] has collected them.
+    Rows,
+    ConfigEntry {
+        kind: Kind,
+        /// Folded.
+        name: Cow<'a, str>,
+        before: Option<Arc<ParsedConfigEntry>>,
+    },
+    MeshCa(Option<Arc<v1::MeshCa>>),
+    Acl(Vec<AclRecordChange>),
+}
+
+impl<'a> RecordProbe<'a> {
+    /// Finds the records that `command` may change in `state`. `None`: commands of this kind change none that are
+    /// observed. Commands that change a key or a session are recognized immediately.
+    #[must_use]
+    pub fn new(state: &CatalogState, command: &'a Command) -> Option<Self> {
+        let records = match command {
+            Command::Register(_) | Command::Deregister(_) => ProbedRecords::Rows,
+            Command::Txn(command) if changes_rows(command) => ProbedRecords::Rows,
+            Command::ConfigEntry(command) => {
+                let entry = command.entry.as_ref()?;
+                let kind = Kind::parse(&entry.kind).ok()?;
+                let name = keys::fold(&entry.name);
+                let before = config_entry(state, kind, &name).cloned();
+                ProbedRecords::ConfigEntry { kind, name, before }
+            }
+            Command::Intention(command) => {
+                let (kind, name) = (Kind::ServiceIntentions, keys::fold(&command.destination));
+                let before = config_entry(state, kind, &name).cloned();
+                ProbedRecords::ConfigEntry { kind, name, before }
+            }
+            Command::MeshCa(_) => ProbedRecords::MeshCa(state.mesh_ca.get(MESH_CA_KEY).cloned()),
+            Command::Acl(command) => ProbedRecords::Acl(acl_changes(state, command)),
+            _ => return None,
+        };
+        Some(Self(records))
+    }
+
+    /// What the command has changed. `catalog`: after it was applied, and before the next command.
+    #[must_use]
+    pub fn changes(self, catalog: &mut Catalog) -> Vec<RecordChange> {
+        if matches!(self.0, ProbedRecords::Rows) {
+            return catalog.take_row_changes();
+        }
+        let state = catalog.state();
+        match self.0 {
+            ProbedRecords::Rows => Vec::new(),
+            ProbedRecords::ConfigEntry { kind, name, before } => {
+                let after = config_entry(state, kind, &name);
+                let hashes = [before.as_ref(), after].map(|entry| entry.map(|entry| entry.hash()));
+                // A private key may have been sealed for other servers.
+                let is_same_content = hashes[0].is_some() && hashes[0] == hashes[1];
+                if is_same_row(before.as_ref(), after) || is_same_content {
+                    return Vec::new();
+                }
+                let after = after.cloned();
+                vec![RecordChange::ConfigEntry { before, after }]
+            }
+            ProbedRecords::MeshCa(before) => {
+                let after = state.mesh_ca.get(MESH_CA_KEY);
+                ca_changes(before.as_deref(), after.map(|row| &**row))
+            }
+            // A refused command changes no table.
+            ProbedRecords::Acl(changes) if state.acl_index() == state.index().get() => {
+                changes.into_iter().map(RecordChange::Acl).collect()
+            }
+            ProbedRecords::Acl(_) => Vec::new(),
+        }
+    }
+}
+
+/// Whether the transaction may change a node, service or check.
+fn changes_rows(command: &v1::Txn) -> bool {
+    let mut ops = command.ops.iter().filter_map(|op| op.op.as_ref());
+    ops.any(|op| !matches!(op, txn_op::Op::Kv(_) | txn_op::Op::Session(_)))
+}
+
+fn config_entry<'a>(
+    state: &'a CatalogState,
+    kind: Kind,
+    name: &str,
+) -> Option<&'a Arc<ParsedConfigEntry>> {
+    state.config.get(&NamePairRef(kind.as_str(), name))
+}
+
+/// Rows are replaced, never modified: an unchanged one is the same allocation.
+fn is_same_row<T>(before: Option<&Arc<T>>, after: Option<&Arc<T>>) -> bool {
+    match (before, after) {
+        (Some(before), Some(after)) => Arc::ptr_eq(before, after),
+        (None, None) => true,
+        _ => false,
+    }
+}
+
+fn ca_changes(before: Option<&v1::MeshCa>, after: Option<&v1::MeshCa>) -> Vec<RecordChange> {
+    let Some(after) = after else {
+        return Vec::new();
+    };
+    let active = |row: &v1::MeshCa| {
+        let root = row.roots.iter().find(|root| root.active);
+        root.map(|root| root.id.clone()).unwrap_or_default()
+    };
+    let (was, is) = (before.map(active).unwrap_or_default(), active(after));
+    let mut changes = Vec::new();
+    if was != is {
+        changes.push(RecordChange::CaRoot {
+            before: was,
+            after: is,
+        });
+    }
+    let is_known =
+        |cut_off: &v1::MeshCutOff| before.is_some_and(|before| before.cut_offs.contains(cut_off));
+    let new = after.cut_offs.iter().filter(|cut_off| !is_known(cut_off));
+    changes.extend(new.map(|cut_off| RecordChange::CaCutOff {
+        spiffe_id: cut_off.spiffe_id.clone(),
+    }));
+    changes
+}
+
+/// The records that `command` names. Tokens of logins are left out: there may be thousands an hour.
+fn acl_changes(state: &CatalogState, command: &v1::AclCommand) -> Vec<AclRecordChange> {
+    let acl = &*state.acl;
+    let set = match command.update {
+        true => RecordAction::Changed,
+        false => RecordAction::Created,
+    };
+    let change = |record, name: &str, action| AclRecordChange {
+        record,
+        name: name.to_owned(),
+        description: String::new(),
+        action,
+    };
+    let token = |token: &v1::AclToken, action| AclRecordChange {
+        description: token.description.clone(),
+        ..change("token", &token.accessor_id, action)
+    };
+    let changed = match &command.op {
+        Some(Op::TokensDelete(tokens)) if !tokens.expired => {
+            let known = tokens.accessor_ids.iter();
+            let known = known.filter_map(|id| acl.tokens.get(&*keys::fold(id)));
+            return known
+                .filter(|known| known.auth_method.is_empty())
+                .map(|known| token(known, RecordAction::Deleted))
+                .collect();
+        }
+        Some(Op::Bootstrap(bootstrap)) => {
+            let created = bootstrap.token.as_ref();
+            created.map(|created| token(created, RecordAction::Created))
+        }
+        Some(Op::TokenSet(wanted)) if wanted.auth_method.is_empty() => Some(token(wanted, set)),
+        Some(Op::PolicySet(policy)) => Some(change("policy", &policy.name, set)),
+        Some(Op::PolicyDelete(id)) => {
+            let known = acl.policies.get(&*keys::fold(id));
+            known.map(|known| change("policy", &known.name, RecordAction::Deleted))
+        }
+        Some(Op::RoleSet(role)) => Some(change("role", &role.name, set)),
+        Some(Op::RoleDelete(id)) => {
+            let known = acl.roles.get(&*keys::fold(id));
+            known.map(|known| change("role", &known.name, RecordAction::Deleted))
+        }
+        Some(Op::AuthMethodSet(method)) => Some(change("auth method", &method.name, set)),
+        Some(Op::AuthMethodDelete(name)) => {
+            Some(change("auth method", name, RecordAction::Deleted))
+        }
+        Some(Op::BindingRuleSet(rule)) => Some(change("binding rule", &rule.id, set)),
+        Some(Op::BindingRuleDelete(id)) => Some(change("binding rule", id, RecordAction::Deleted)),
+        Some(Op::Initialize(_) | Op::TokenSet(_) | Op::TokensDelete(_)) | None => None,
+    };
+    Vec::from_iter(changed)
+}
+
+#[cfg(test)]
+mod tests;

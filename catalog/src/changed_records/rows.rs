@@ -1,0 +1,154 @@
+//! The nodes, services and checks that a command has replaced, as the functions of [`crate::rows`] report them.
+//!
+//! Owns: merging these reports into one change for each record.
+//! Never: looks rows up or copies them, because this runs for every registration.
+
+use std::sync::Arc;
+
+use weft_proto::v1;
+
+use crate::changed_records::change::RecordChange;
+use crate::keys::FoldedName;
+use crate::state::CatalogState;
+
+/// One replaced row. Rows are replaced, never modified: an unchanged one is the same allocation.
+#[derive(Clone, Debug)]
+struct RowChange<K, V> {
+    key: K,
+    before: Option<Arc<V>>,
+    after: Option<Arc<V>>,
+}
+
+/// Folded names of a node and of one of its services or checks.
+type NodeRowKey = (FoldedName, FoldedName);
+
+/// All rows that one command has replaced, in the order in which that happened.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChangedRows {
+    nodes: Vec<RowChange<FoldedName, v1::Node>>,
+    services: Vec<RowChange<NodeRowKey, v1::Service>>,
+    checks: Vec<RowChange<NodeRowKey, v1::Check>>,
+}
+
+impl ChangedRows {
+    pub(crate) fn clear(&mut self) {
+        self.nodes.clear();
+        self.services.clear();
+        self.checks.clear();
+    }
+
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.nodes.append(&mut other.nodes);
+        self.services.append(&mut other.services);
+        self.checks.append(&mut other.checks);
+    }
+
+    pub(crate) fn add_node(
+        &mut self,
+        key: &FoldedName,
+        before: Option<Arc<v1::Node>>,
+        after: Option<Arc<v1::Node>>,
+    ) {
+        let key = key.clone();
+        self.nodes.push(RowChange { key, before, after });
+    }
+
+    pub(crate) fn add_service(
+        &mut self,
+        node: &FoldedName,
+        id: &FoldedName,
+        before: Option<Arc<v1::Service>>,
+        after: Option<Arc<v1::Service>>,
+    ) {
+        let key = (node.clone(), id.clone());
+        self.services.push(RowChange { key, before, after });
+    }
+
+    pub(crate) fn add_check(
+        &mut self,
+        node: &FoldedName,
+        id: &FoldedName,
+        before: Option<Arc<v1::Check>>,
+        after: Option<Arc<v1::Check>>,
+    ) {
+        let key = (node.clone(), id.clone());
+        self.checks.push(RowChange { key, before, after });
+    }
+
+    /// Removes the changes from this list and adds one to `to` for each record that is different now. `state`: after the
+    /// command.
+    pub(crate) fn take_changes(&mut self, state: &CatalogState, to: &mut Vec<RecordChange>) {
+        merge_rows(&mut self.nodes);
+        merge_rows(&mut self.services);
+        merge_rows(&mut self.checks);
+        for row in &self.nodes {
+            let (before, after) = (row.before.clone(), row.after.clone());
+            to.push(RecordChange::Node { before, after });
+        }
+        for row in self.services.drain(..) {
+            let node = &row.key.0;
+            // The name as it was registered.
+            let known = state.nodes.get(node).or_else(|| {
+                let mut removed = self.nodes.iter();
+                removed
+                    .find(|removed| removed.key == *node)?
+                    .before
+                    .as_ref()
+            });
+            to.push(RecordChange::Service {
+                node: known.map_or_else(|| node.to_string(), |node| node.name.clone()),
+                before: row.before,
+                after: row.after,
+            });
+        }
+        let checks = self.checks.drain(..).filter(|row| {
+            is_status_changed(row.before.as_deref(), row.after.as_deref())
+                && (row.after.is_some() || !went_with_others(state, row))
+        });
+        to.extend(checks.map(|row| RecordChange::Check {
+            before: row.before,
+            after: row.after,
+        }));
+        self.nodes.clear();
+    }
+}
+
+/// Merges the changes of the same row, and removes those that are none.
+fn merge_rows<K: Ord, V>(rows: &mut Vec<RowChange<K, V>>) {
+    if rows.len() > 1 {
+        rows.sort_by(|a, b| a.key.cmp(&b.key));
+        rows.dedup_by(|later, first| {
+            let is_same = later.key == first.key;
+            if is_same {
+                first.after = later.after.take();
+            }
+            is_same
+        });
+    }
+    rows.retain(|row| match (&row.before, &row.after) {
+        (Some(before), Some(after)) => !Arc::ptr_eq(before, after),
+        (None, None) => false,
+        _ => true,
+    });
+}
+
+/// Whether a check was removed because its service or node was.
+fn went_with_others(state: &CatalogState, row: &RowChange<NodeRowKey, v1::Check>) -> bool {
+    let Some(check) = &row.before else {
+        return false;
+    };
+    let service = crate::keys::fold(&check.service_id);
+    let is_of_service = !service.is_empty();
+    let key = crate::keys::NamePairRef(&row.key.0, &service);
+    !state.nodes.contains_key(&row.key.0) || (is_of_service && !state.services.contains_key(&key))
+}
+
+fn is_status_changed(before: Option<&v1::Check>, after: Option<&v1::Check>) -> bool {
+    problem_status(before) != problem_status(after)
+}
+
+/// The status, unless the check passes or does not exist: both prevent nothing.
+fn problem_status(check: Option<&v1::Check>) -> Option<&str> {
+    let status = check.map(|check| check.status.as_str());
+    status.filter(|status| *status != "passing")
+}

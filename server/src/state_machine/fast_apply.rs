@@ -1,0 +1,149 @@
+//! Recognizes commands that take only microseconds to apply, by their first bytes.
+//!
+//! Owns: the list of such commands. Never: decodes a command; `fsm` does that once, when it applies it.
+
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use weft_proto::v1::KvVerb;
+
+/// Field numbers of `Stamped.command` (`proto/weft/v1/command.proto`).
+const FIRST_COMMAND: u32 = 10;
+const KV: u32 = 12;
+const SESSION_RENEW: u32 = 15;
+/// Field number of `KvCommand.verb`.
+const VERB: u32 = 1;
+
+/// Maximum number of watches for which the Raft thread may notify: all of them may watch one key.
+const WATCHES_MAX: u64 = 256;
+
+/// Whether applying `stamped`, an encoded `Stamped`, takes only microseconds: it changes one key or one session, and
+/// notifies few of the `watches`.
+pub(crate) fn is_fast_to_apply(stamped: &[u8], watches: u64) -> bool {
+    watches <= WATCHES_MAX && changes_one_row(stamped)
+}
+
+/// Whether `stamped` changes only one key or one session, at a cost that does not depend on the size of the state.
+/// `false` for anything unrecognized.
+fn changes_one_row(mut stamped: &[u8]) -> bool {
+    let body = &mut stamped;
+    while let Ok((field, wire)) = decode_key(body) {
+        match field {
+            SESSION_RENEW => return true,
+            KV => return wire == WireType::LengthDelimited && changes_one_key(body),
+            FIRST_COMMAND.. => return false,
+            _ => {}
+        }
+        if skip_field(wire, field, body, DecodeContext::default()).is_err() {
+            return false;
+        }
+    }
+    false
+}
+
+/// Whether the `KvCommand` at `body` changes a single key. `body` starts at its length; weft encodes the verb first.
+fn changes_one_key(body: &mut &[u8]) -> bool {
+    if decode_varint(body).is_err() {
+        return false;
+    }
+    let Ok((VERB, WireType::Varint)) = decode_key(body) else {
+        return false;
+    };
+    let verb = decode_varint(body)
+        .ok()
+        .and_then(|verb| i32::try_from(verb).ok())
+        .and_then(|verb| KvVerb::try_from(verb).ok());
+    matches!(
+        verb,
+        Some(
+            KvVerb::Set
+                | KvVerb::Cas
+                | KvVerb::Lock
+                | KvVerb::Unlock
+                | KvVerb::Delete
+                | KvVerb::DeleteCas
+        )
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use weft_proto::v1::{self, stamped::Command};
+
+    use super::*;
+
+    fn light(command: Command) -> bool {
+        let stamped = v1::Stamped {
+            at_millis: 1_700_000_000_000,
+            term: 7,
+            scope: Some(v1::Scope::default()),
+            rights_before_index: 0,
+            accessor: "00000000-0000-0000-0000-000000000002".into(),
+            command: Some(command),
+        };
+        changes_one_row(&stamped.encode_to_vec())
+    }
+
+    fn kv(verb: KvVerb) -> Command {
+        Command::Kv(v1::KvCommand {
+            verb: verb.into(),
+            entry: Some(v1::KvEntry {
+                key: "a".into(),
+                ..v1::KvEntry::default()
+            }),
+        })
+    }
+
+    #[test]
+    fn one_key_or_one_session_is_light() {
+        for verb in [
+            KvVerb::Set,
+            KvVerb::Cas,
+            KvVerb::Lock,
+            KvVerb::Unlock,
+            KvVerb::Delete,
+            KvVerb::DeleteCas,
+        ] {
+            assert!(light(kv(verb)), "{verb:?}");
+        }
+        assert!(light(Command::SessionRenew(v1::SessionRenew::default())));
+    }
+
+    #[test]
+    fn commands_that_may_touch_many_rows_are_not_light() {
+        for verb in [KvVerb::DeleteTree, KvVerb::GetTree, KvVerb::Unspecified] {
+            assert!(!light(kv(verb)), "{verb:?}");
+        }
+        for command in [
+            Command::Register(v1::Register::default()),
+            Command::Deregister(v1::Deregister::default()),
+            Command::SessionCreate(v1::SessionCreate::default()),
+            Command::SessionDestroy(v1::SessionDestroy::default()),
+            Command::SessionExpire(v1::SessionExpire::default()),
+            Command::Txn(v1::Txn::default()),
+            Command::TombstoneReap(v1::TombstoneReap::default()),
+            Command::LeaderStart(v1::LeaderStart::default()),
+        ] {
+            assert!(!light(command.clone()), "{command:?}");
+        }
+    }
+
+    #[test]
+    fn nonsense_is_not_light() {
+        for bytes in [&b""[..], b"\xff", b"\x62", b"\x62\x02", b"\x62\x02\x10\x01"] {
+            assert!(!changes_one_row(bytes), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_key_that_many_may_watch_is_not_light() {
+        let put = v1::Stamped {
+            command: Some(kv(KvVerb::Set)),
+            ..v1::Stamped::default()
+        }
+        .encode_to_vec();
+        assert_eq!(
+            [0, WATCHES_MAX, WATCHES_MAX + 1].map(|watches| is_fast_to_apply(&put, watches)),
+            [true, true, false]
+        );
+    }
+}
