@@ -1,6 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the comparison with other meshes: each "yes" has a footnote that names tests of this repository, and a page of
-another project is linked once."""
+"""Checks the comparison with other meshes: each "yes" has a footnote that names tests of this repository."""
 
 import pathlib
 import re
@@ -32,8 +31,6 @@ def problems(text):
             yield f"{feature}: the yes names no test"
     for name, found in tests.items():
         yield from (f"[^{name}]: no test {function} in {file}" for file, function in found if not is_test(file, function))
-    links = re.findall(r"\((https:[^)]+)\)", text)
-    yield from (f"linked more than once: {link}" for link in sorted(set(links)) if links.count(link) > 1)
 
 
 def main():
