@@ -21,12 +21,13 @@ use crate::rendezvous;
 
 /// Time constant with which a latency measurement loses its weight.
 const LATENCY_DECAY: Duration = Duration::from_secs(10);
-/// Assumed latency of an endpoint without measurements.
-const LATENCY_UNKNOWN_MICROS: f64 = 1_000.0;
-/// Upper bound of a measured latency when endpoints are compared: a handshake is a single sample, often taken under
-/// load.
-const LATENCY_MOST_MICROS: f64 = 8.0 * LATENCY_UNKNOWN_MICROS;
-/// Latency that a failed connection counts as.
+/// Weight of a new measurement in the average latency.
+const LATENCY_SAMPLE_WEIGHT: f64 = 0.25;
+/// Added to both latencies of a comparison: smaller differences come from scheduling, not from the endpoints.
+const LATENCY_NOISE_MICROS: f64 = 5_000.0;
+/// Endpoints count as equally fast unless one takes this many times as long as the other.
+const LATENCY_TOLERANCE: f64 = 2.0;
+/// Latency that a failure counts as, and the most that one measurement does.
 const LATENCY_FAILED: Duration = Duration::from_secs(1);
 /// Responses that an endpoint needs within [`OutlierDetection::interval`] for its failure rate to be compared (Envoy's
 /// `success_rate_request_volume`).
@@ -46,7 +47,8 @@ const UNKNOWN_EJECTION: Duration = Duration::from_secs(1);
 /// Load balancing policy. Consul's `LoadBalancer.BalancingPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BalancingPolicy {
-    /// Default: of two random endpoints, the one with the lower load × latency.
+    /// Default: of two random endpoints, the one with the lower load × latency. Idle ones that are about equally fast
+    /// get shares by weight.
     #[default]
     LeastLoad,
     /// `round_robin`, by weight.
@@ -218,40 +220,33 @@ impl EndpointState {
     pub fn record_connection(&self, took: Duration, now: Duration) {
         self.known.store(true, Relaxed);
         self.reset_failures();
-        self.measure(took, now);
+        self.record_latency(took, now);
     }
 
-    fn measure(&self, took: Duration, now: Duration) {
-        let took = took.as_secs_f64() * 1e6;
-        let old = f64::from_bits(self.latency.load(Relaxed));
-        let keep = Self::keep(now, self.measured_millis.swap(millis(now), Relaxed));
-        // Believe a slower response immediately, a faster one gradually.
-        let new = if old == 0.0 || took > old {
-            took
-        } else {
-            old * keep + took * (1.0 - keep)
-        };
+    /// Records the time until a connection was made, or a response began.
+    pub fn record_latency(&self, took: Duration, now: Duration) {
+        let took = took.min(LATENCY_FAILED).as_secs_f64() * 1e6;
+        let old = self.latency_micros(now);
+        let new = old + (took - old) * LATENCY_SAMPLE_WEIGHT;
         self.latency.store(new.to_bits(), Relaxed);
+        self.measured_millis.store(millis(now), Relaxed);
     }
 
-    fn cost(&self, weight: u32, now: Duration) -> f64 {
-        let latency = match f64::from_bits(self.latency.load(Relaxed)) {
-            0.0 => LATENCY_UNKNOWN_MICROS,
-            // Tunnels are long-lived, so measurements are rare: an old one does not reflect the current load.
-            known => {
-                let keep = Self::keep(now, self.measured_millis.load(Relaxed));
-                let known = known.min(LATENCY_MOST_MICROS);
-                LATENCY_UNKNOWN_MICROS + (known - LATENCY_UNKNOWN_MICROS) * keep
-            }
-        };
-        latency * f64::from(self.active() + 1) / f64::from(weight)
+    /// The average latency. It fades without new measurements, so that an endpoint that was slow gets another chance.
+    fn latency_micros(&self, now: Duration) -> f64 {
+        let latency = f64::from_bits(self.latency.load(Relaxed));
+        match millis(now).saturating_sub(self.measured_millis.load(Relaxed)) {
+            0 => latency,
+            age => latency * (-(age as f64) / LATENCY_DECAY.as_millis() as f64).exp(),
+        }
     }
 
-    /// Remaining weight of a measurement, in the end 0, so that endpoints with equal load alternate.
-    fn keep(now: Duration, measured_millis: u64) -> f64 {
-        let age = millis(now).saturating_sub(measured_millis);
-        let keep = (-(age as f64) / LATENCY_DECAY.as_millis() as f64).exp();
-        if keep < 0.01 { 0.0 } else { keep }
+    /// How many times slower this endpoint is than `other`, beyond the tolerance: 1 if they are about equal.
+    fn slowness(&self, other: &Self, now: Duration) -> f64 {
+        let [own, other] =
+            [self, other].map(|state| state.latency_micros(now) + LATENCY_NOISE_MICROS);
+        let ratio = own / other;
+        ratio / ratio.clamp(1.0 / LATENCY_TOLERANCE, LATENCY_TOLERANCE)
     }
 }
 
@@ -376,15 +371,22 @@ impl EndpointBalancer {
         let other = self.from(second, |e| {
             fits(e) && !Arc::ptr_eq(&e.state, &self.endpoints[one].state)
         });
-        let (one, other) = (&self.endpoints[one], other.map(|at| &self.endpoints[at]));
-        let load = |e: &Endpoint| match self.policy {
-            BalancingPolicy::LeastLoad => e.state.cost(e.weight, now),
-            _ => f64::from(e.state.active() + 1) / f64::from(e.weight),
+        let one = &self.endpoints[one];
+        let Some(other) = other.map(|at| &self.endpoints[at]) else {
+            return Some(one);
         };
-        match other {
-            Some(other) if load(other) < load(one) => Some(other),
-            _ => Some(one),
-        }
+        let slowness = match self.policy {
+            BalancingPolicy::LeastLoad => one.state.slowness(&other.state, now),
+            _ => 1.0,
+        };
+        let load = |e: &Endpoint| f64::from(e.state.active() + 1) / f64::from(e.weight);
+        let prefers_other = if one.state.active() == 0 && other.state.active() == 0 {
+            // With one request at a time, a comparison would always have the same loser. The first draw follows the weights.
+            slowness > 1.0 && rng.random_range(0.0..slowness) > 1.0
+        } else {
+            load(other) < load(one) * slowness
+        };
+        Some(if prefers_other { other } else { one })
     }
 
     /// An ejected endpoint, for use when no other is left: trying it costs no more than an immediate error.
@@ -409,7 +411,7 @@ impl EndpointBalancer {
             // The gateway has failed, not the instance.
             return false;
         }
-        state.measure(LATENCY_FAILED, now);
+        state.record_latency(LATENCY_FAILED, now);
         state.failures.fetch_add(1, Relaxed);
         match failure {
             EndpointFailure::Gateway => state.gateway_failures.fetch_add(1, Relaxed),

@@ -183,7 +183,9 @@ impl GatewayCompiler {
         };
         let mode = settings.mesh_gateways;
         let reader = GatewayReader::new(known.catalog, certificates, known.proxies, mode);
+        let kind = entry_kind(&service.kind).unwrap_or(Kind::ApiGateway);
         let mut ports = GatewayPortCompiler {
+            kind,
             reader: &reader,
             settings: &settings,
             node,
@@ -192,7 +194,6 @@ impl GatewayCompiler {
             upstreams: Vec::new(),
             problems,
         };
-        let kind = entry_kind(&service.kind).unwrap_or(Kind::ApiGateway);
         let (mut gateway_ports, mut needs_leaf_since) = (Vec::new(), None);
         let binding = reader.binding(kind, &service.name);
         match &binding {

@@ -14,7 +14,7 @@ use super::mesh::check_tls;
 use super::quantity::GoDuration;
 use super::routing::HeaderModifiers;
 use super::service::PassiveHealthCheck;
-use super::{ConfigEntryError, not_negative, one_of, regex};
+use super::{ConfigEntryError, one_of, regex};
 
 /// Shown instead of a private key in responses.
 pub(crate) const HIDDEN: &str = "hidden: weft keeps private keys to itself";
@@ -546,10 +546,6 @@ fn check_text_match(
 
 fn check_filters(place: &str, filters: &HttpFilters) -> Result<(), ConfigEntryError> {
     check_jwt(&format!("{place} JWT"), filters.jwt.as_ref())?;
-    if let Some(timeout) = &filters.timeout {
-        not_negative(&format!("{place} RequestTimeout"), timeout.request)?;
-        not_negative(&format!("{place} IdleTimeout"), timeout.idle)?;
-    }
     match &filters.url_rewrite {
         Some(rewrite) if !rewrite.path.starts_with('/') => Err(ConfigEntryError::invalid(format!(
             "{place} URLRewrite: path doesn't start with '/': {:?}",

@@ -13,7 +13,7 @@ use super::form::{ConfigField, EntryReadContext, FieldPath, bad_value, integer, 
 /// A duration in nanoseconds, written as in Go: `5s`, or a number of nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration {
-    /// May be negative until the entry is validated.
+    /// Negative only where that turns a timeout off.
     pub nanos: i64,
 }
 

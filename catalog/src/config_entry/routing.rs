@@ -259,11 +259,7 @@ fn check_route(place: &str, route: &ServiceRoute) -> Result<(), ConfigEntryError
             "{place} cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix"
         )));
     }
-    not_negative(
-        &format!("{place} RequestTimeout"),
-        destination.request_timeout,
-    )?;
-    not_negative(&format!("{place} IdleTimeout"), destination.idle_timeout)?;
+    // A negative RequestTimeout or IdleTimeout turns it off.
     let (one, all) = (destination.per_try_timeout, destination.request_timeout);
     not_negative(&format!("{place} PerTryTimeout"), one)?;
     if all.nanos > 0 && one.nanos >= all.nanos {

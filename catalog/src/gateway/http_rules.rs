@@ -17,10 +17,6 @@ use crate::config_entry::intentions::JwtRequirement;
 use crate::config_entry::quantity::GoDuration;
 use crate::config_entry::routing::{HeaderMatch, HttpMatch, QueryMatch};
 
-/// Time for a whole response, unless the route sets one.
-const REQUEST_TIMEOUT: GoDuration = GoDuration {
-    nanos: 15_000_000_000,
-};
 /// Time until the next byte of a response, unless the route sets one.
 const IDLE_TIMEOUT: GoDuration = GoDuration {
     nanos: 300_000_000_000,
@@ -130,7 +126,7 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
     let timeout = |field: fn(&TimeoutFilter) -> GoDuration, default| {
         let filters = [own, general].into_iter();
         let timeouts = filters.filter_map(|filters| filters.timeout.as_ref().map(field));
-        let mut set = timeouts.filter(|timeout| timeout.nanos > 0);
+        let mut set = timeouts.filter(|timeout| timeout.nanos != 0);
         set.next().unwrap_or(default)
     };
     let services = rule.services.iter();
@@ -140,7 +136,8 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
             .unwrap_or_default(),
         request_headers: general.headers.clone(),
         response_headers: rule.response_filters.headers.clone(),
-        request_timeout: timeout(|filter| filter.request, REQUEST_TIMEOUT),
+        // Without one, only the called service's proxy limits the time until the response begins, so that streams last.
+        request_timeout: timeout(|filter| filter.request, GoDuration::default()),
         idle_timeout: timeout(|filter| filter.idle, IDLE_TIMEOUT),
         retries: own.retry.clone().or_else(|| general.retry.clone()),
         tokens: required_tokens(rule, settings),

@@ -94,7 +94,9 @@ pub struct BoundRule {
     pub prefix_rewrite: String,
     pub request_headers: Vec<HeaderModifiers>,
     pub response_headers: Vec<HeaderModifiers>,
+    /// Zero or negative: none.
     pub request_timeout: GoDuration,
+    /// Zero or negative: none.
     pub idle_timeout: GoDuration,
     pub retries: Option<RetryFilter>,
     /// A request must satisfy all of them; empty: it needs no token.

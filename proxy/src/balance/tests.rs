@@ -96,6 +96,28 @@ fn chance_follows_weight_and_load_is_evened_out() {
 }
 
 #[test]
+fn one_request_at_a_time_is_spread_by_weight_despite_noisy_latencies() {
+    for policy in [
+        BalancingPolicy::LeastLoad,
+        BalancingPolicy::LeastConnections,
+    ] {
+        let balancer = balancer(&[1, 1, 2], policy);
+        for (endpoint, millis) in balancer.endpoints().iter().zip([1, 12, 3]) {
+            endpoint
+                .state
+                .record_connection(Duration::from_millis(millis), SECOND);
+        }
+        let counts = picks(&balancer, 4_000, false);
+        for (endpoint, share) in [(0, 1_000), (1, 1_000), (2, 2_000)] {
+            assert!(
+                counts[&endpoint].abs_diff(share) < 120,
+                "{policy:?}: {counts:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_slow_one_gets_less() {
     let balancer = balancer(&[1, 1, 1], BalancingPolicy::LeastLoad);
     for endpoint in balancer.endpoints() {
@@ -105,12 +127,10 @@ fn a_slow_one_gets_less() {
     }
     balancer.endpoints()[1]
         .state
-        .record_connection(Duration::from_millis(50), SECOND);
+        .record_latency(Duration::from_millis(500), SECOND);
     let counts = picks(&balancer, 3_000, false);
-    assert!(
-        counts.get(&1).copied().unwrap_or_default() < 10,
-        "{counts:?}"
-    );
+    // A few requests show when it has recovered.
+    assert!((50..150).contains(&counts[&1]), "{counts:?}");
     // Old measurements have lost their weight.
     let mut rng = SmallRng::seed_from_u64(1);
     let later = (0..300).filter_map(|_| {

@@ -135,7 +135,7 @@ impl<'a> GatewayBuilder<'a> {
             http: plan.http,
             head_bytes_max: match plan.head_bytes_max {
                 0 => APPLICATION_HEAD_MAX.0,
-                bytes => APPLICATION_HEAD_MAX.0.min(bytes as usize),
+                bytes => bytes as usize,
             },
             trusted,
             has_proxy_protocol: plan.client_addresses.has_proxy_protocol,

@@ -211,6 +211,8 @@ pub struct ProxyResponse<'a> {
     pub is_1_0: bool,
     /// Status for gRPC clients; `None`: see [`grpc_status`].
     pub grpc_status: Option<u8>,
+    /// Headers that the request's route gives to all responses, with names in lower case.
+    pub headers: &'a [(String, String)],
 }
 
 impl ProxyResponse<'_> {
@@ -253,6 +255,17 @@ impl ProxyResponse<'_> {
         out
     }
 
+    /// Whether the proxy decides about this header: a route's value is meant for the application's responses.
+    fn describes_itself_by(&self, name: &str) -> bool {
+        match name {
+            "content-type" | "content-encoding" | "grpc-status" | "grpc-message" => true,
+            "location" => !self.location.is_empty(),
+            "www-authenticate" => self.status == 401,
+            "retry-after" => self.retry_after > 0,
+            _ => false,
+        }
+    }
+
     fn put_rest(&self, out: &mut BytesMut) {
         put(out, b"x-weft-reason", self.reason.as_bytes());
         // Headers that clients of Envoy know.
@@ -270,6 +283,11 @@ impl ProxyResponse<'_> {
         }
         if self.retry_after > 0 {
             put(out, b"retry-after", self.retry_after.to_string().as_bytes());
+        }
+        for (name, value) in self.headers {
+            if !self.describes_itself_by(name) {
+                put(out, name.as_bytes(), value.as_bytes());
+            }
         }
         match (self.closes, self.is_1_0) {
             (true, _) => put(out, b"connection", b"close"),
@@ -635,6 +653,7 @@ mod tests {
             closes: true,
             is_1_0: false,
             grpc_status: None,
+            headers: &[],
         };
         let out = own.http();
         let mut head = ResponseHead::default();

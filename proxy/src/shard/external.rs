@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -22,6 +23,8 @@ use crate::tls::handshake::{self, AuthenticatedStream};
 
 /// Maximum number of instances tried for one connection.
 const TRIES: usize = 3;
+/// Idle time until the first TCP keepalive probe. NAT gateways and firewalls forget idle connections after some minutes.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Reason id: no instance of the service can be reached. The caller tries another gateway then.
 const UNREACHABLE: &str = "proxy.no_application";
 /// Reason id: an instance cannot be called with TLS as configured, or proves another name.
@@ -107,6 +110,7 @@ pub(super) fn tls_key(external: &ExternalService, instance: SocketAddr) -> Optio
 
 async fn connect(external: &ExternalService, address: SocketAddr) -> io::Result<AppSocket> {
     let stream = TcpStream::connect(address).await?;
+    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))?;
     let Some(tls) = &external.tls else {
         return Ok(stream.into());
     };

@@ -127,6 +127,8 @@ struct ErrorResponse {
     is_failure: bool,
     /// Status for gRPC clients; `None`: the one that corresponds to `status`.
     grpc_status: Option<u8>,
+    /// Headers that the request's route sets or adds.
+    headers: Vec<(String, String)>,
 }
 
 impl ErrorResponse {
@@ -139,6 +141,7 @@ impl ErrorResponse {
             location: String::new(),
             is_failure: true,
             grpc_status: None,
+            headers: Vec::new(),
         }
     }
 
@@ -578,6 +581,7 @@ where
         closes: !stays,
         is_1_0: request.is_some_and(|request| !request.head.is_1_1),
         grpc_status: refused.grpc_status,
+        headers: &refused.headers,
     };
     let mut answer = match request.is_some_and(ParsedRequest::is_grpc) {
         true => own.grpc(),

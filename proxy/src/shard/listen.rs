@@ -83,6 +83,7 @@ pub(super) struct ShardListeners {
 }
 
 struct OpenListener {
+    is_v6_only: bool,
     role: ListenerRole,
     socket: ListeningSocket,
     task: AbortHandle,
@@ -136,8 +137,10 @@ impl ShardListeners {
             }));
             wanted.insert(address, winner);
         }
+        let v6_only = v6_only_addresses(&wanted);
         self.open.retain(|address, open| {
-            let stays = wanted.get(address) == Some(&open.role);
+            let stays = wanted.get(address) == Some(&open.role)
+                && open.is_v6_only == v6_only.contains(address);
             if !stays {
                 close(address, &open.task);
             }
@@ -151,7 +154,7 @@ impl ShardListeners {
             }
             let proxy = role.proxy().clone();
             let is_optional = matches!(role, ListenerRole::Egress(_));
-            match self.listen(&address, role) {
+            match self.listen(&address, role, v6_only.contains(&address)) {
                 Ok(open) => {
                     self.open.insert(address, open);
                 }
@@ -214,7 +217,7 @@ impl ShardListeners {
         let at = self
             .given
             .iter()
-            .position(|passed_sockets| passed_sockets.address == *address)?;
+            .position(|given| given.address == *address)?;
         Some(self.given.swap_remove(at).socket)
     }
 
@@ -222,6 +225,7 @@ impl ShardListeners {
         &mut self,
         address: &TcpOrUnixAddress,
         role: ListenerRole,
+        is_v6_only: bool,
     ) -> io::Result<OpenListener> {
         let given = self.take_given(address);
         let shard = self.shard.clone();
@@ -230,7 +234,7 @@ impl ShardListeners {
             TcpOrUnixAddress::Tcp(address) => {
                 let (socket, share) = match given {
                     Some(socket) => (socket.into(), self.ports.take(*address)),
-                    None => self.ports.open(*address)?,
+                    None => self.ports.open(*address, is_v6_only)?,
                 };
                 let port = Rc::new(CountedTcpListener {
                     socket: TcpListener::from_std(socket)?,
@@ -266,6 +270,7 @@ impl ShardListeners {
             }
         };
         Ok(OpenListener {
+            is_v6_only,
             role,
             socket,
             task: task.abort_handle(),
@@ -362,6 +367,22 @@ fn close(address: &TcpOrUnixAddress, task: &AbortHandle) {
         // Fails only if the path was removed or replaced.
         let _ = remove_socket(path);
     }
+}
+
+/// The addresses `[::]` whose proxy also listens at an IPv4 address with the same port. Others accept IPv4 too.
+fn v6_only_addresses(wanted: &BTreeMap<TcpOrUnixAddress, ListenerRole>) -> Vec<TcpOrUnixAddress> {
+    let tcp = wanted.iter().filter_map(|(address, role)| match address {
+        TcpOrUnixAddress::Tcp(address) => Some((*address, role.proxy())),
+        TcpOrUnixAddress::Unix(..) => None,
+    });
+    let has_ipv4 = |port, proxy| {
+        tcp.clone()
+            .any(|(at, other)| at.is_ipv4() && at.port() == port && other == proxy)
+    };
+    tcp.clone()
+        .filter(|(at, proxy)| at.ip() == Ipv6Addr::UNSPECIFIED && has_ipv4(at.port(), *proxy))
+        .map(|(at, _)| TcpOrUnixAddress::Tcp(at))
+        .collect()
 }
 
 /// Purposes of each address in the configuration; more than one is a conflict.

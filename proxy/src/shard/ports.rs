@@ -27,16 +27,17 @@ pub(super) struct PortShare {
 }
 
 impl SharedPorts {
-    /// Opens a listening socket in addition to those of the other shards.
+    /// Opens a listening socket in addition to those of the other shards. `is_v6_only`: it leaves IPv4 to other sockets.
     pub(super) fn open(
         &self,
         address: SocketAddr,
+        is_v6_only: bool,
     ) -> io::Result<(std::net::TcpListener, PortShare)> {
         let mut ours = self.0.lock();
         if !ours.contains_key(&address) {
-            bound(address, false)?;
+            bound(address, is_v6_only, false)?;
         }
-        let socket = bound(address, true)?;
+        let socket = bound(address, is_v6_only, true)?;
         socket.listen(BACKLOG)?;
         *ours.entry(address).or_default() += 1;
         drop(ours);
@@ -67,8 +68,11 @@ impl Drop for PortShare {
     }
 }
 
-fn bound(address: SocketAddr, shared: bool) -> io::Result<Socket> {
+fn bound(address: SocketAddr, is_v6_only: bool, shared: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    if is_v6_only {
+        socket.set_only_v6(true)?;
+    }
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shared)?;
     socket.set_nonblocking(true)?;
@@ -88,22 +92,22 @@ mod tests {
     #[test]
     fn shards_share_a_port_and_processes_do_not() {
         let (ours, theirs, address) = (SharedPorts::default(), SharedPorts::default(), free());
-        let first = ours.open(address).unwrap();
-        let second = ours.open(address).unwrap();
-        let refused = theirs.open(address).unwrap_err();
+        let first = ours.open(address, false).unwrap();
+        let second = ours.open(address, false).unwrap();
+        let refused = theirs.open(address, false).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
         drop(first);
-        assert!(theirs.open(address).is_err());
+        assert!(theirs.open(address, false).is_err());
         drop(second);
-        assert!(theirs.open(address).is_ok());
+        assert!(theirs.open(address, false).is_ok());
     }
 
     #[test]
     fn a_port_that_was_handed_over_is_ours() {
         let (before, after, address) = (SharedPorts::default(), SharedPorts::default(), free());
-        let handed_over = before.open(address).unwrap();
+        let handed_over = before.open(address, false).unwrap();
         let share = after.take(address);
-        assert!(after.open(address).is_ok());
+        assert!(after.open(address, false).is_ok());
         drop((handed_over, share));
         assert!(after.0.lock().is_empty());
     }

@@ -5,6 +5,8 @@
 //! Never: handles instances. Settings that cannot take effect are reported as problems.
 //! Source: Consul docs, "Discovery chain", "Service router", "Service splitter", "Service resolver".
 
+mod gateway;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,7 +16,6 @@ use weft_catalog::config_entry::routing::{
 };
 use weft_catalog::config_entry::service::PrioritizeByLocality;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
-use weft_catalog::gateway::BoundRule;
 use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::filter::mirror::MirrorPlan;
@@ -24,6 +25,7 @@ use weft_proxy::http::header_variables::unknown_variables;
 use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
 use weft_proxy::plan::{RoutePlan, SplitPlan};
 
+pub(crate) use self::gateway::{resolve_ingress, resolve_rules};
 use super::budget::{ChainBudget, changes_bytes, hash_bytes, splits_bytes, too_large};
 use super::cluster_place::ClusterPlace;
 use super::entries::{
@@ -136,42 +138,7 @@ pub(crate) fn resolve_at(
     } else {
         walk.branch(service, "");
     }
-    if walk.is_unknown {
-        // Route nothing until all entries are known: without its router, requests would go to the wrong service.
-        return DiscoveryChain::default();
-    }
-    if walk.budget.is_exceeded() {
-        return DiscoveryChain::refused(too_large(service));
-    }
-    walk.chain
-}
-
-/// Resolves the rules of a gateway's host. The chain has one route for each rule, in the same order.
-///
-/// Splitters and resolvers of the rules' services apply, but not their routers, as for the destinations of a
-/// `service-router`. Requests to a service with an entry that is not known yet lead nowhere; other rules are not
-/// affected.
-pub(crate) fn resolve_rules(
-    rules: &[BoundRule],
-    datacenter: &str,
-    fetch: &mut ChainEntryReader<'_>,
-) -> DiscoveryChain {
-    let mut walk = ChainResolver::new(datacenter, fetch);
-    for rule in rules {
-        let (branches, problems) = (walk.chain.branches.len(), walk.chain.problems.len());
-        let mut route = walk.gateway_route(rule);
-        // Each rule has its own budget, so that the entries of one service cannot break the rules of others.
-        if std::mem::take(&mut walk.budget).is_exceeded() {
-            walk.known.clear();
-            walk.known_branches.clear();
-            walk.chain.branches.truncate(branches);
-            walk.chain.problems.truncate(problems);
-            walk.chain.problems.push(too_large(&rule.source));
-            (route.splits, route.split_hash) = (vec![walk.nowhere()], Vec::new());
-        }
-        walk.chain.routes.push(route);
-    }
-    walk.chain
+    walk.finish(service)
 }
 
 /// A chain to all instances of `service`, without its router, splitter and resolver.
@@ -252,8 +219,32 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         }
     }
 
+    /// The chain of `service`, if it is complete.
+    fn finish(self, service: &str) -> DiscoveryChain {
+        if self.is_unknown {
+            // Route nothing until all entries are known: without its router, requests would go to the wrong service.
+            return DiscoveryChain::default();
+        }
+        if self.budget.is_exceeded() {
+            return DiscoveryChain::refused(too_large(service));
+        }
+        self.chain
+    }
+
     /// Adds the routes of requests to `service`.
     fn route(&mut self, service: &str) {
+        let rest = self.routes(service);
+        // Without routes, splits, a timeout or header changes, the default route is not needed.
+        let is_straight = self.chain.routes.is_empty()
+            && rest.timeout.is_zero()
+            && matches!(&rest.splits[..], [all] if all.request.is_empty() && all.response.is_empty());
+        if !is_straight {
+            self.chain.routes.push(rest);
+        }
+    }
+
+    /// Adds the routes of the service's router, and returns the route of all other requests.
+    fn routes(&mut self, service: &str) -> RoutePlan {
         if let Some(ConfigEntryBody::Router(router)) = self.body(Kind::ServiceRouter, service) {
             for (at, route) in router.routes.iter().enumerate() {
                 let plan = self.one_route(service, at, route);
@@ -269,18 +260,11 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             }
             _ => None,
         };
-        let rest = RoutePlan {
+        RoutePlan {
             timeout: timeout.unwrap_or_default(),
             splits,
             split_hash: hash,
             ..RoutePlan::default()
-        };
-        // Without routes, splits, a timeout or header changes, the default route is not needed.
-        let is_straight = self.chain.routes.is_empty()
-            && rest.timeout.is_zero()
-            && matches!(&rest.splits[..], [all] if all.request.is_empty() && all.response.is_empty());
-        if !is_straight {
-            self.chain.routes.push(rest);
         }
     }
 
@@ -297,11 +281,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         );
         let shares = self.shares(to, &destination.service_subset, &mut Vec::new());
         let TrafficShares { mut splits, hash } = shares;
-        self.spend_on_changes(&mut splits, &request, &response);
-        for split in &mut splits {
-            split.request = split.request.then(&request);
-            split.response = split.response.then(&response);
-        }
+        self.change_headers(&mut splits, &request, &response);
         let mirror = destination.mirror.as_ref();
         let mirror = mirror.and_then(|mirror| self.mirror(&place, to, mirror));
         let matching = route.matching.as_ref().and_then(|m| m.http.clone());
@@ -361,84 +341,6 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             branch: self.branch(to, &mirror.service_subset),
             share: mirror.percent.map_or(ALL_REQUESTS, share),
         })
-    }
-
-    /// The route for a rule of a gateway.
-    fn gateway_route(&mut self, rule: &BoundRule) -> RoutePlan {
-        let place = rule.source.as_str();
-        let request = self.all_changes(place, &rule.request_headers);
-        let response = self.all_changes(place, &rule.response_headers);
-        let sum: u64 = rule
-            .services
-            .iter()
-            .map(|service| u64::from(service.weight))
-            .sum();
-        let mut splits = Vec::new();
-        let mut hash = Vec::new();
-        for service in rule.services.iter().filter(|service| service.weight > 0) {
-            // For the same header, the changes of a service override those of its rule.
-            let of_service = self.all_changes(place, &service.request_headers);
-            let request = request.then(&of_service);
-            let of_service = self.all_changes(place, &service.response_headers);
-            let response = response.then(&of_service);
-            self.is_unknown = false;
-            let mut shares = self.shares(&service.name, "", &mut Vec::new());
-            if self.is_unknown {
-                // Without its splitter, all requests would go to one of several services.
-                self.known.clear();
-                shares.splits = vec![self.nowhere()];
-            }
-            self.spend_on_changes(&mut shares.splits, &request, &response);
-            if hash.is_empty() {
-                hash = shares.hash;
-            }
-            for share in shares.splits {
-                let product = u64::from(service.weight) * u64::from(share.weight);
-                let part = u32::try_from(product / sum).unwrap_or(ALL_REQUESTS);
-                splits.push(SplitPlan {
-                    // Rounding down must not turn a small share into none.
-                    weight: part.max(u32::from(product > 0)),
-                    branch: share.branch,
-                    request: share.request.then(&request),
-                    response: share.response.then(&response),
-                    label: share.label,
-                });
-            }
-        }
-        let mut splits = merged(splits);
-        splits.truncate(SHARES_MAX);
-        if splits.is_empty() {
-            self.report(
-                "gateway.no_service",
-                format!("{place}: no service has a weight, so its requests are refused"),
-            );
-            splits.push(self.nowhere());
-        }
-        let retries = rule.retries.clone().unwrap_or_default();
-        let destination = RouteDestination {
-            prefix_rewrite: rule.prefix_rewrite.clone(),
-            request_timeout: rule.request_timeout,
-            idle_timeout: rule.idle_timeout,
-            num_retries: retries.num_retries,
-            retry_on: retries.retry_on,
-            retry_on_status_codes: retries.retry_on_status_codes,
-            retry_on_connect_failure: retries.retry_on_connect_failure,
-            ..RouteDestination::default()
-        };
-        let shares = TrafficShares { splits, hash };
-        RoutePlan {
-            tokens: rule.tokens.clone(),
-            ..self.route_plan(place, rule.matching.clone(), &destination, shares)
-        }
-    }
-
-    /// All requests, to a branch without targets.
-    fn nowhere(&mut self) -> SplitPlan {
-        SplitPlan {
-            weight: ALL_REQUESTS,
-            branch: self.add_branch(DiscoveryBranch::default()),
-            ..SplitPlan::default()
-        }
     }
 
     fn retries(&mut self, place: &str, destination: &RouteDestination) -> RouteRetryPolicy {
@@ -503,20 +405,6 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         changes
     }
 
-    /// Several changes that apply together: first all removals, then the new values, then the additional ones.
-    fn all_changes(&mut self, place: &str, list: &[HeaderModifiers]) -> HeaderChanges {
-        let mut all = HeaderChanges::default();
-        for headers in list {
-            let changes = self.header_changes(place, headers);
-            let is_replaced = |name: &String| changes.set.iter().any(|(other, _)| other == name);
-            all.set.retain(|(name, _)| !is_replaced(name));
-            all.set.extend(changes.set);
-            all.add.extend(changes.add);
-            all.remove.extend(changes.remove);
-        }
-        all
-    }
-
     /// How requests to a service are divided. `above`: the splitters that led here, to detect loops.
     fn shares(&mut self, service: &str, subset: &str, above: &mut Vec<String>) -> TrafficShares {
         if self.budget.is_exceeded() {
@@ -526,6 +414,20 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         self.budget
             .spend(splits_bytes(&shares.splits) + hash_bytes(&shares.hash));
         shares
+    }
+
+    /// Adds header changes to each of `splits`; they take precedence over those of the split.
+    fn change_headers(
+        &mut self,
+        splits: &mut Vec<SplitPlan>,
+        request: &HeaderChanges,
+        response: &HeaderChanges,
+    ) {
+        self.spend_on_changes(splits, request, response);
+        for split in splits {
+            split.request = split.request.then(request);
+            split.response = split.response.then(response);
+        }
     }
 
     /// Counts a copy of the changes for each of `splits`. Removes the splits if that exceeds the budget.

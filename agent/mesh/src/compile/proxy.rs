@@ -547,7 +547,7 @@ pub(crate) fn http_of_protocol(protocol: &str, place: &NodeContext) -> Option<Ht
 }
 
 /// Maximum size of a request's head in bytes (`max_request_headers_kb`); 0: the default.
-fn head_bytes_max(settings: OpaqueSettings<'_>) -> u32 {
+pub(crate) fn head_bytes_max(settings: OpaqueSettings<'_>) -> u32 {
     let kib = settings.number("max_request_headers_kb");
     clamped(
         kib.unwrap_or_default()
@@ -617,7 +617,7 @@ fn outlier(settings: OpaqueSettings<'_>) -> OutlierDetection {
     }
 }
 
-/// Endpoints of `leg` among a service's instances, without those whose checks are critical. `here`: the name of this
+/// Endpoints of `target` among a service's instances, without those whose checks are critical. `here`: the name of this
 /// node, and whether a service id is a proxy that runs here.
 pub(crate) fn endpoints(
     target: &DiscoveryTarget,

@@ -9,8 +9,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_catalog::config_entry::Kind;
 use weft_catalog::config_entry::quantity::GoDuration;
-use weft_catalog::config_entry::service::PassiveHealthCheck;
+use weft_catalog::config_entry::service::{PassiveHealthCheck, REQUEST_HEADERS_KB_MAX};
 use weft_catalog::gateway::{BoundHost, BoundLimits, BoundListener, BoundService, BoundTls};
 use weft_identity::CertificateFields;
 use weft_proxy::balance::OutlierDetection;
@@ -37,6 +38,8 @@ const MESH_CERTIFICATE: &str = "the mesh certificate of the gateway";
 
 /// Compiles the ports of one gateway.
 pub(super) struct GatewayPortCompiler<'a> {
+    /// Kind of the gateway's config entry.
+    pub(super) kind: Kind,
     pub(super) reader: &'a GatewayReader<'a>,
     pub(super) settings: &'a GatewaySettings,
     pub(super) node: &'a NodeContext,
@@ -57,7 +60,12 @@ impl GatewayPortCompiler<'_> {
         }
         let mut ports = Vec::new();
         for (port, listeners) in by_port {
+            let head_bytes_max = self.head_bytes_max(&listeners);
             let http = proxy::http_of_protocol(&listeners[0].protocol, self.node);
+            let http = http.map(|http| HttpSettings {
+                head_bytes_max,
+                ..http
+            });
             let mut plans = Vec::new();
             for listener in &listeners {
                 if self.may_share_port(listeners[0], listener) {
@@ -68,18 +76,26 @@ impl GatewayPortCompiler<'_> {
                 continue;
             }
             let acme = self.reader.acme_answers();
-            let head_kib = listeners.iter().map(|one| one.max_request_headers_kb).max();
             ports.extend(self.settings.addresses.iter().map(|ip| GatewayPortPlan {
                 bind: SocketAddr::new(*ip, port),
                 acme: acme.clone(),
                 listeners: plans.clone(),
                 http,
                 client_addresses: self.settings.client_addresses.clone(),
-                head_bytes_max: head_kib.unwrap_or_default().saturating_mul(1_024),
+                head_bytes_max,
                 jwt_providers: Vec::new(),
             }));
         }
         ports
+    }
+
+    /// Maximum size of a request's head at a port; 0: the default. Its listeners take precedence over the gateway's `Config`.
+    fn head_bytes_max(&self, listeners: &[&BoundListener]) -> u32 {
+        let kib = listeners.iter().map(|one| one.max_request_headers_kb).max();
+        match kib.unwrap_or_default().min(REQUEST_HEADERS_KB_MAX) {
+            0 => proxy::head_bytes_max(OpaqueSettings(&self.settings.config)),
+            kib => kib * 1_024,
+        }
     }
 
     /// Whether a listener treats requests like the first one of its port: as HTTP or as TCP.
@@ -184,7 +200,9 @@ impl GatewayPortCompiler<'_> {
     ) -> Arc<str> {
         // Listeners differ in their names, and their hosts in theirs.
         let name: Arc<str> = format!("{}/{}", listener.name, host.hostname).into();
-        let chain = self.reader.host_chain(&listener.protocol, &host.rules);
+        let chain = self
+            .reader
+            .host_chain(self.kind, &listener.protocol, &host.rules);
         let endpoints = self.reader.endpoints();
         let mut problems = chain.problems;
         let mut report = |reason, why: String| {

@@ -13,14 +13,15 @@ use weft_catalog::gateway::{BoundGateway, BoundRule};
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1;
 use weft_proxy::plan::gateway::AcmeAnswersPlan;
+use weft_proxy::plan::{RoutePlan, SplitPlan};
 
 use super::certificates::{CertificateUse, GatewayCertificates, UsableCertificate, WantedKeys};
 use crate::chain::cluster_place::GatewayMode;
 use crate::chain::endpoint_budget::{read_rule_endpoints, read_service_endpoints};
-use crate::chain::entries::is_http;
+use crate::chain::entries::{ALL_REQUESTS, is_http};
 use crate::chain::locality::KnownEndpoints;
 use crate::chain::resolver;
-use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget};
+use crate::chain::resolver::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget};
 use crate::compile::proxy::TargetEndpoints;
 use crate::inputs::reader::{CatalogInputReader, with_entry_problems};
 use crate::problem::{ProblemSeverity, ProxyProblem};
@@ -115,13 +116,20 @@ impl<'a> GatewayReader<'a> {
         }
     }
 
-    /// The discovery chain for the rules of a host, with the endpoints of its targets.
-    pub(super) fn host_chain(&self, protocol: &str, rules: &[BoundRule]) -> DiscoveryChain {
+    /// The discovery chain for the rules of a host, with the endpoints of its targets. `kind`: that of the gateway's entry.
+    pub(super) fn host_chain(
+        &self,
+        kind: Kind,
+        protocol: &str,
+        rules: &[BoundRule],
+    ) -> DiscoveryChain {
+        let has_own_routes = is_http(protocol) && kind == Kind::ApiGateway;
         let datacenter = &self.inputs.config.datacenter;
         let mut fetch = |kind: Kind, name: &str| self.entry(kind, name);
         let service = rules.first().and_then(|rule| rule.services.first());
         let chain = with_entry_problems(&mut fetch, |fetch| match service {
-            _ if is_http(protocol) => resolver::resolve_rules(rules, datacenter, fetch),
+            _ if has_own_routes => resolver::resolve_rules(rules, datacenter, fetch),
+            Some(_) if is_http(protocol) => resolver::resolve_ingress(&rules[0], datacenter, fetch),
             Some(service) => resolver::resolve(&service.name, protocol, datacenter, fetch),
             None => DiscoveryChain::default(),
         });
@@ -130,10 +138,21 @@ impl<'a> GatewayReader<'a> {
         self.note_index(index);
         let known = &mut *self.endpoints.borrow_mut();
         let read = &mut |target: &DiscoveryTarget| self.read_endpoints(target);
-        if is_http(protocol) {
+        if has_own_routes {
             read_rule_endpoints(&mut chain, rules, known, read);
         } else if let Some(service) = service {
             read_service_endpoints(&mut chain, &service.name, known, read);
+            if is_http(protocol) && chain.routes.is_empty() {
+                // The service cannot be called now. Without a route, its requests would get "not found".
+                chain.branches = vec![DiscoveryBranch::default()];
+                chain.routes.push(RoutePlan {
+                    splits: vec![SplitPlan {
+                        weight: ALL_REQUESTS,
+                        ..SplitPlan::default()
+                    }],
+                    ..RoutePlan::default()
+                });
+            }
         }
         chain
     }

@@ -449,6 +449,79 @@ async fn an_ingress_gateway_names_the_services_that_refuse_it() {
     assert_eq!(cluster.listeners(), expected);
 }
 
+#[tokio::test]
+async fn an_ingress_gateway_follows_the_router_of_its_service() {
+    let mut cluster = TestCluster::new();
+    cluster.write(json!({"Kind": "service-defaults", "Name": "site", "Protocol": "http"}));
+    let destination = json!({"Service": "orders", "PrefixRewrite": "/", "RequestHeaders": {"Set": {"a": "route", "b": "route"}}});
+    cluster.write(json!({"Kind": "service-router", "Name": "site",
+        "Routes": [{"Match": {"HTTP": {"PathPrefix": "/orders/"}}, "Destination": destination}]}));
+    cluster.write(
+        json!({"Kind": "service-resolver", "Name": "site", "Redirect": {"Service": "cart"}}),
+    );
+    let site = json!({"Name": "site", "Hosts": ["*"], "RequestHeaders": {"Set": {"b": "gateway"}}});
+    cluster.write(json!({"Kind": "ingress-gateway", "Name": "edge",
+        "Listeners": [{"Port": 8080, "Protocol": "http", "Services": [site]}]}));
+    let problems = cluster.compile("ingress-gateway");
+    assert_eq!(reasons(&problems), [""; 0], "{problems:?}");
+    assert_eq!(
+        cluster.listeners(),
+        ["10.0.0.9:8080 *: /orders/ 100=orders,  100=cart, 404"]
+    );
+    let routes = &cluster.before.as_ref().unwrap().upstreams[0].routes;
+    let headers = |route: &weft_proxy::plan::RoutePlan| {
+        let set = route.splits[0].request.set.iter();
+        set.map(|(name, value)| format!("{name}={value}"))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(routes[0].prefix_rewrite, "/");
+    assert_eq!(headers(&routes[0]), ["a=route", "b=gateway"]);
+    assert_eq!(headers(&routes[1]), ["b=gateway"]);
+}
+
+#[tokio::test]
+async fn a_route_limits_a_whole_response_only_if_it_sets_a_positive_timeout() {
+    let mut cluster = TestCluster::new();
+    cluster.write(json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 80, "Protocol": "http"}]}));
+    for (filter, seconds) in [
+        (json!(null), [0, 300]),
+        (
+            json!({"RequestTimeout": "0s", "IdleTimeout": "0s"}),
+            [0, 300],
+        ),
+        (
+            json!({"RequestTimeout": "-1s", "IdleTimeout": "-1s"}),
+            [0, 0],
+        ),
+        (json!({"RequestTimeout": "5s", "IdleTimeout": "2s"}), [5, 2]),
+    ] {
+        cluster.write(
+            json!({"Kind": "http-route", "Name": "r", "Parents": [{"Name": "edge"}],
+            "Rules": [{"Filters": {"TimeoutFilter": filter}, "Services": [{"Name": "orders"}]}]}),
+        );
+        cluster.compile("api-gateway");
+        let route = &cluster.before.as_ref().unwrap().upstreams[0].routes[0];
+        assert_eq!(
+            [route.timeout, route.idle_timeout].map(|time| time.as_secs()),
+            seconds,
+            "{filter}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_header_limit_of_a_listener_applies_where_requests_are_read() {
+    let mut cluster = TestCluster::new();
+    cluster.write(json!({"Kind": "api-gateway", "Name": "edge",
+        "Listeners": [{"Name": "web", "Port": 80, "Protocol": "http", "MaxRequestHeadersKB": 96}]}));
+    cluster.compile("api-gateway");
+    let port = &cluster.before.as_ref().unwrap().gateway_ports[0];
+    assert_eq!(
+        [port.head_bytes_max, port.http.unwrap().head_bytes_max],
+        [96 << 10; 2]
+    );
+}
+
 #[test]
 fn a_port_that_is_not_free_is_a_fault_of_its_gateway() {
     let fault = |service: &str, reason, detail: &str| SnapshotFault {

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
+use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::intention::{ANY_SERVICE, is_in_audit_mode};
 use weft_catalog::mesh::registration::ProxyRegistration;
@@ -41,6 +42,15 @@ use crate::problem::ProxyProblem;
 
 /// Name of the `mesh` config entry; there is only one.
 const MESH_ENTRY: &str = "mesh";
+/// Settings of a terminating gateway's registration that apply to each of its services, as a sidecar's do to its own.
+const LINKED_SERVICE_SETTINGS: [&str; 6] = [
+    "handshake_timeout_ms",
+    "local_connect_timeout_ms",
+    "local_idle_timeout_ms",
+    "local_request_timeout_ms",
+    "max_inbound_connections",
+    "max_request_headers_kb",
+];
 
 /// Catalog data for one reconciliation.
 pub(crate) struct CatalogInputs {
@@ -139,7 +149,18 @@ impl CatalogInputReader {
     /// The registration that the sidecar of a service would have at the place of a terminating gateway, merged with config
     /// entries.
     pub(crate) fn linked_service(&self, gateway: &v1::Service, service: &str) -> v1::Service {
+        let registered: Value = serde_json::from_str(&gateway.proxy_json).unwrap_or_default();
+        let mut config = registered["Config"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
+        config.retain(|key, _| {
+            LINKED_SERVICE_SETTINGS
+                .iter()
+                .any(|name| same_name(key, name))
+        });
         let proxy = json!({
+            "Config": config,
             "DestinationServiceName": service,
             // The service has instances in place of an application; any port will do.
             "LocalServicePort": 1,

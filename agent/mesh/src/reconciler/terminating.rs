@@ -78,7 +78,7 @@ impl MeshReconciler {
                 for link in links {
                     let mut was = before.iter();
                     let was = was.find(|was| was.name.eq_ignore_ascii_case(&link.name));
-                    let known = (gateway, link, was);
+                    let known = (registered, gateway, link, was);
                     let index = &mut made.snapshot.index;
                     plans.extend(self.linked_plan(known, seen, index, &mut unknown, &mut problems));
                 }
@@ -116,7 +116,8 @@ impl MeshReconciler {
     /// The plan of a linked service; `None`: the gateway cannot serve it now. `was`: the one in force.
     fn linked_plan(
         &self,
-        (gateway, link, was): (
+        (registered, gateway, link, was): (
+            &v1::Service,
             &TerminatingGateway,
             &LinkedService,
             Option<&Arc<ServicePlan>>,
@@ -126,7 +127,7 @@ impl MeshReconciler {
         unknown: &mut BTreeSet<String>,
         problems: &mut Vec<ProxyProblem>,
     ) -> Option<Arc<ServicePlan>> {
-        let service = self.inputs.linked_service(&gateway.service, &link.name);
+        let service = self.inputs.linked_service(registered, &link.name);
         let registration = ProxyRegistration::from_service(&service);
         let registration = registration
             .map_err(|why| {

@@ -165,7 +165,7 @@ fn routes_and_splits_are_judged() {
             r#""Match":{"HTTP":{"PathRegex":"/x"}},"Destination":{"PrefixRewrite":"/x"}"#,
             "cannot make use of PrefixRewrite",
         ),
-        (r#""Destination":{"RequestTimeout":"-1s"}"#, "must be >= 0"),
+        (r#""Destination":{"PerTryTimeout":"-1s"}"#, "must be >= 0"),
         (
             r#""Destination":{"RequestTimeout":"1s","PerTryTimeout":"1s"}"#,
             "PerTryTimeout '1s' must be less than RequestTimeout '1s'",

@@ -7,7 +7,7 @@ use super::request_stream::Http2RequestStream;
 use super::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::http::head::RequestHead;
 
-/// Maximum number of concurrent streams per connection of an application.
+/// Maximum number of concurrent streams per connection.
 const STREAMS_MAX: u32 = 1_024;
 /// Maximum number of streams that are reset before they were accepted; protects from rapid resets (CVE-2023-44487).
 const UNSEEN_RESETS_MAX: usize = 20;
@@ -23,26 +23,13 @@ pub async fn serve<Io>(
 ) where
     Io: AsyncRead + AsyncWrite + Unpin,
 {
-    serve_limited(io, STREAMS_MAX, head_bytes_max, open, leaves).await;
-}
-
-/// Like [`serve`], with at most `streams` concurrent streams.
-pub async fn serve_limited<Io>(
-    io: Io,
-    streams: u32,
-    head_bytes_max: u32,
-    open: impl Fn(Http2RequestStream),
-    leaves: impl Future<Output = ()>,
-) where
-    Io: AsyncRead + AsyncWrite + Unpin,
-{
     let limit = RequestHead {
         bytes_max: head_bytes_max,
         ..RequestHead::default()
     };
     let limit = u32::try_from(limit.size_limit()).unwrap_or(u32::MAX);
     let handshake = h2::server::Builder::new()
-        .max_concurrent_streams(streams)
+        .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(limit)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

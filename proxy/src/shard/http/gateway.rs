@@ -41,8 +41,6 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time for a client of HTTP/2 to close an idle connection after GOAWAY.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of concurrent HTTP/2 streams per connection.
-const STREAMS_MAX: u32 = 100;
 /// Paths with which certificate authorities check a host; they are never redirected.
 const ACME_CHALLENGE: &str = "/.well-known/acme-challenge/";
 
@@ -120,6 +118,7 @@ impl ProxyShard {
             });
         };
         let (service, port) = &connection.first;
+        let head_bytes_max = port.http.map_or(0, |http| http.head_bytes_max);
         let departure = async {
             tokio::select! {
                 () = self.connections.drain_requested(|config| served(config, &service.id, port.bind).is_some()) => {}
@@ -127,7 +126,7 @@ impl ProxyShard {
             }
         };
         tokio::select! {
-            () = http2::serve_limited(downstream, STREAMS_MAX, 0, open, departure) => {}
+            () = http2::serve(downstream, head_bytes_max, open, departure) => {}
             () = until_idle(&self.context.tick, &connection, IDLE_TIMEOUT + CLOSE_TIMEOUT) => {}
         }
     }

@@ -2,6 +2,7 @@
 
 mod acme;
 mod client_certificates;
+mod limits_and_errors;
 mod tokens;
 
 use std::net::SocketAddr;

@@ -333,10 +333,13 @@ impl ProxyShard {
                     self.recorder
                         .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 }
-                let refused = match client.gateway {
+                let mut refused = match client.gateway {
                     Some(_) => refused.for_outside_client(),
                     None => refused,
                 };
+                // Without the route's CORS headers, for example, a browser hides the status from the page.
+                let changes = call.fill(&call.split.response).into_owned();
+                refused.headers = [changes.set, changes.add].concat();
                 refuse(downstream, &refused, Some(request)).await
             }
             RequestOutcome::ResponseTruncated
@@ -507,6 +510,9 @@ impl ProxyShard {
                 .await;
             cause = call.notes.may_be_tapped().then(|| retry_cause(&result));
             if let Some(verdict) = result.verdict().filter(|_| !call.is_copy) {
+                if let Some(began) = call.response_began.get().filter(|began| *began >= now) {
+                    endpoint.state.record_latency(began - now, began);
+                }
                 self.picker
                     .record_response(target, &endpoint, verdict.err());
             }

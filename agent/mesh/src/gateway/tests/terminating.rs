@@ -104,3 +104,20 @@ async fn a_gateway_leads_to_the_services_outside_the_mesh_that_it_is_linked_to()
     ];
     assert_eq!(compile(), expected);
 }
+
+#[tokio::test]
+async fn linked_services_get_the_timeouts_of_the_gateways_registration() {
+    let mut cluster = TestCluster::new();
+    let config = json!({"local_idle_timeout_ms": 3_000, "protocol": "tcp", "bind_port": 1});
+    let gateway = v1::Service {
+        proxy_json: json!({ "Config": config }).to_string(),
+        ..v1::Service::default()
+    };
+    let linked = input_reader(&mut cluster.catalog, "n1").linked_service(&gateway, "orders");
+    let config = crate::gateway::config(&linked);
+    assert_eq!(config["local_idle_timeout_ms"], 3_000);
+    assert_eq!(
+        (config["protocol"].as_str(), config.get("bind_port")),
+        (Some("http"), None)
+    );
+}

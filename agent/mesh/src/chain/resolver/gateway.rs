@@ -1,0 +1,154 @@
+//! The discovery chains of gateways: for the rules of an API gateway, and for a service of an ingress gateway.
+
+use weft_catalog::config_entry::routing::{HeaderModifiers, RouteDestination};
+use weft_catalog::gateway::BoundRule;
+use weft_proxy::filter::headers::HeaderChanges;
+use weft_proxy::plan::{RoutePlan, SplitPlan};
+
+use super::{ChainResolver, DiscoveryBranch, DiscoveryChain, TrafficShares, merged};
+use crate::chain::budget::too_large;
+use crate::chain::entries::{ALL_REQUESTS, ChainEntryReader, SHARES_MAX};
+
+/// Resolves the rules of a gateway's host. The chain has one route for each rule, in the same order.
+///
+/// Splitters and resolvers of the rules' services apply, but not their routers, as for the destinations of a
+/// `service-router`. Requests to a service with an entry that is not known yet lead nowhere; other rules are not
+/// affected.
+pub(crate) fn resolve_rules(
+    rules: &[BoundRule],
+    datacenter: &str,
+    fetch: &mut ChainEntryReader<'_>,
+) -> DiscoveryChain {
+    let mut walk = ChainResolver::new(datacenter, fetch);
+    for rule in rules {
+        let (branches, problems) = (walk.chain.branches.len(), walk.chain.problems.len());
+        let mut route = walk.gateway_route(rule);
+        // Each rule has its own budget, so that the entries of one service cannot break the rules of others.
+        if std::mem::take(&mut walk.budget).is_exceeded() {
+            walk.known.clear();
+            walk.known_branches.clear();
+            walk.chain.branches.truncate(branches);
+            walk.chain.problems.truncate(problems);
+            walk.chain.problems.push(too_large(&rule.source));
+            (route.splits, route.split_hash) = (vec![walk.nowhere()], Vec::new());
+        }
+        walk.chain.routes.push(route);
+    }
+    walk.chain
+}
+
+/// Resolves the HTTP service of an ingress gateway's host. It has the routes of a sidecar, with the gateway's header changes.
+pub(crate) fn resolve_ingress(
+    rule: &BoundRule,
+    datacenter: &str,
+    fetch: &mut ChainEntryReader<'_>,
+) -> DiscoveryChain {
+    let Some(service) = rule.services.first() else {
+        return DiscoveryChain::default();
+    };
+    let mut walk = ChainResolver::new(datacenter, fetch);
+    let rest = walk.routes(&service.name);
+    let request = walk.all_changes(&rule.source, &service.request_headers);
+    let response = walk.all_changes(&rule.source, &service.response_headers);
+    let mut routes = std::mem::take(&mut walk.chain.routes);
+    routes.push(rest);
+    for route in &mut routes {
+        walk.change_headers(&mut route.splits, &request, &response);
+    }
+    walk.chain.routes = routes;
+    walk.finish(&service.name)
+}
+
+impl ChainResolver<'_, '_> {
+    /// The route for a rule of a gateway.
+    fn gateway_route(&mut self, rule: &BoundRule) -> RoutePlan {
+        let place = rule.source.as_str();
+        let request = self.all_changes(place, &rule.request_headers);
+        let response = self.all_changes(place, &rule.response_headers);
+        let sum: u64 = rule
+            .services
+            .iter()
+            .map(|service| u64::from(service.weight))
+            .sum();
+        let mut splits = Vec::new();
+        let mut hash = Vec::new();
+        for service in rule.services.iter().filter(|service| service.weight > 0) {
+            // For the same header, the changes of a service override those of its rule.
+            let of_service = self.all_changes(place, &service.request_headers);
+            let request = request.then(&of_service);
+            let of_service = self.all_changes(place, &service.response_headers);
+            let response = response.then(&of_service);
+            self.is_unknown = false;
+            let mut shares = self.shares(&service.name, "", &mut Vec::new());
+            if self.is_unknown {
+                // Without its splitter, all requests would go to one of several services.
+                self.known.clear();
+                shares.splits = vec![self.nowhere()];
+            }
+            self.spend_on_changes(&mut shares.splits, &request, &response);
+            if hash.is_empty() {
+                hash = shares.hash;
+            }
+            for share in shares.splits {
+                let product = u64::from(service.weight) * u64::from(share.weight);
+                let part = u32::try_from(product / sum).unwrap_or(ALL_REQUESTS);
+                splits.push(SplitPlan {
+                    // Rounding down must not turn a small share into none.
+                    weight: part.max(u32::from(product > 0)),
+                    branch: share.branch,
+                    request: share.request.then(&request),
+                    response: share.response.then(&response),
+                    label: share.label,
+                });
+            }
+        }
+        let mut splits = merged(splits);
+        splits.truncate(SHARES_MAX);
+        if splits.is_empty() {
+            self.report(
+                "gateway.no_service",
+                format!("{place}: no service has a weight, so its requests are refused"),
+            );
+            splits.push(self.nowhere());
+        }
+        let retries = rule.retries.clone().unwrap_or_default();
+        let destination = RouteDestination {
+            prefix_rewrite: rule.prefix_rewrite.clone(),
+            request_timeout: rule.request_timeout,
+            idle_timeout: rule.idle_timeout,
+            num_retries: retries.num_retries,
+            retry_on: retries.retry_on,
+            retry_on_status_codes: retries.retry_on_status_codes,
+            retry_on_connect_failure: retries.retry_on_connect_failure,
+            ..RouteDestination::default()
+        };
+        let shares = TrafficShares { splits, hash };
+        RoutePlan {
+            tokens: rule.tokens.clone(),
+            ..self.route_plan(place, rule.matching.clone(), &destination, shares)
+        }
+    }
+
+    /// All requests, to a branch without targets.
+    fn nowhere(&mut self) -> SplitPlan {
+        SplitPlan {
+            weight: ALL_REQUESTS,
+            branch: self.add_branch(DiscoveryBranch::default()),
+            ..SplitPlan::default()
+        }
+    }
+
+    /// Several changes that apply together: first all removals, then the new values, then the additional ones.
+    fn all_changes(&mut self, place: &str, list: &[HeaderModifiers]) -> HeaderChanges {
+        let mut all = HeaderChanges::default();
+        for headers in list {
+            let changes = self.header_changes(place, headers);
+            let is_replaced = |name: &String| changes.set.iter().any(|(other, _)| other == name);
+            all.set.retain(|(name, _)| !is_replaced(name));
+            all.set.extend(changes.set);
+            all.add.extend(changes.add);
+            all.remove.extend(changes.remove);
+        }
+        all
+    }
+}

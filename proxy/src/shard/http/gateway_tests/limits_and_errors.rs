@@ -1,0 +1,72 @@
+//! Limits of a gateway's port, and the responses that the gateway makes itself.
+
+use super::*;
+use crate::config::HttpSettings;
+use crate::shard::http::route_tests::route;
+
+#[test]
+fn the_gateways_own_errors_have_the_response_headers_of_their_route() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let mut gateway = TestGateway::new(&mesh, free().await);
+        let mut all = route("{}", 0);
+        let set = [
+            ("access-control-allow-origin", "*"),
+            ("content-type", "text/html"),
+        ];
+        all.splits[0].response.set = set
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
+        gateway.plan.upstreams[0].routes = vec![all];
+        let at = gateway.port(vec![plain(API)]).await;
+        gateway.start().await;
+        let answer = ask_at(at, "GET / HTTP/1.1|Host: api.shop.example").await;
+        assert_eq!(answer.status, 503);
+        assert_eq!(answer.field("access-control-allow-origin"), "*");
+        assert!(!answer.head.contains("text/html"), "{}", answer.head);
+    });
+}
+
+#[test]
+fn a_port_may_allow_larger_heads_than_the_default() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let mut gateway = TestGateway::new(&mesh, free().await);
+        let at = gateway.port(vec![plain(API)]).await;
+        let (port, head_bytes_max) = (&mut gateway.plan.gateway_ports[0], 96 << 10);
+        port.head_bytes_max = head_bytes_max;
+        port.http = Some(HttpSettings {
+            head_bytes_max,
+            ..HTTP
+        });
+        gateway.start().await;
+        // 404: the gateway has read the request, and has no route for its host.
+        for (bytes, status) in [(80_000, 404), (99_000, 431)] {
+            let request = format!("GET / HTTP/1.1|Host: other|Cookie: {}", "x".repeat(bytes));
+            assert_eq!(ask_at(at, &request).await.status, status, "{bytes}");
+        }
+    });
+}
+
+#[test]
+fn a_gateway_listens_at_the_wildcard_addresses_of_both_families() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (_far, endpoint) = db(&mesh).await;
+        let mut gateway = TestGateway::new(&mesh, endpoint);
+        let port = gateway.port(vec![plain(API)]).await.port();
+        let at = |address: &str| SocketAddr::new(address.parse().unwrap(), port);
+        let first = gateway.plan.gateway_ports.remove(0);
+        for bind in [at("0.0.0.0"), at("::")] {
+            gateway.plan.gateway_ports.push(GatewayPortPlan {
+                bind,
+                ..first.clone()
+            });
+        }
+        gateway.start().await;
+        for address in [at("127.0.0.1"), at("::1")] {
+            let answer = ask_at(address, "GET / HTTP/1.1|Host: api.shop.example").await;
+            assert_eq!(answer.status, 200, "{address}");
+        }
+    });
+}
