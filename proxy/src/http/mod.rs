@@ -1,9 +1,8 @@
 //! HTTP between services.
 //!
 //! Owns: strict parsing of HTTP/1 heads ([`head`], [`header_names`]), bodies ([`body`]) and paths ([`path`]); heads as they
-//! are forwarded ([`forward`]), with header changes from config entries ([`changes`], [`header_variables`]); one request and
-//! its response between two connections ([`exchange`]); routing ([`route`]), redirects ([`redirect`]), retries ([`retry`]),
-//! injected faults ([`fault`]), copies of requests ([`mirror`]), rate limits ([`rate`]) and timeouts ([`connection_timer`]).
+//! are forwarded ([`forward`]), with the variables of header values ([`header_variables`]); one request and its response
+//! between two connections ([`exchange`]); routing ([`route`]) and timeouts ([`connection_timer`]).
 //!
 //! Between proxies every request is HTTP/1; [`http2`] converts the HTTP/2 of applications ([`parsed_heads`] saves a part of
 //! that), and [`spoken_protocol`] recognizes those that speak neither.
