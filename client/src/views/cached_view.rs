@@ -70,13 +70,17 @@ impl CachedView {
         self.state.load_full()
     }
 
-    /// Replaces the content. `bytes`: size of the frame, if that held the complete content.
+    /// Replaces the content by what the current stream has sent. `bytes`: size of the frame, if that held the complete
+    /// content.
     pub(super) fn replace_content(&self, state: Arc<CatalogState>, bytes: Option<usize>) {
+        // Before the content, or a reader in between would take a first content for infinitely old.
+        self.live.store(true, Ordering::SeqCst);
         if let Some(bytes) = bytes {
             // Decoded and with its indexes, the content takes about four times its encoded size.
             self.bytes.store(VIEW_BYTES + bytes * 4, Ordering::Relaxed);
         }
         self.state.store(Some(state));
+        self.mark_live();
     }
 
     /// Marks the view as kept up to date by the current stream.
@@ -88,8 +92,9 @@ impl CachedView {
 
     /// Marks the view as no longer kept up to date. It last matched the servers' state at `contact`.
     pub(super) fn mark_stale(&self, contact: i64) {
-        if self.live.swap(false, Ordering::SeqCst) {
+        if self.is_live() {
             self.as_of.store(contact, Ordering::SeqCst);
+            self.live.store(false, Ordering::SeqCst);
         }
     }
 

@@ -465,7 +465,6 @@ impl<'a> ViewSession<'a> {
         let is_reset = whole.is_some() && seat.view.state().is_some();
         seat.has_content = true;
         seat.view.replace_content(Arc::new(state), whole);
-        seat.view.mark_live();
         inner.hub.publish(&touched);
         inner.metrics.changes.inc();
         if is_reset {
