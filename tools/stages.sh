@@ -12,7 +12,7 @@ LONG_OTHERS=(long_unit chaos clusters away gateways upgrade oldest)
 # Whatever `main` held at these commits counts as released.
 LAST_RELEASE=ed9a91be
 OLDEST_RELEASE=61eeadb
-# Multiplies the faults, seeds and minutes of the long forms. docs/src/explanation/promises.md is about 10.
+# Multiplies the faults, seeds and minutes of the long forms.
 SCALE=${WEFT_LONG_SCALE:-1}
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}

@@ -229,6 +229,7 @@ fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -
         ..Counts::default()
     };
     let mut ended = Ok(());
+    let mut of_weft = Vec::new();
     for story in &family.stories {
         let outcomes = std::thread::scope(|scope| {
             let handles = sides
@@ -242,6 +243,8 @@ fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -
         if show {
             print_outcomes(family, story, &outcomes[0]);
         }
+        let [_, outcomes] = outcomes;
+        of_weft.push(outcomes);
         if let Some(side) = sides
             .iter_mut()
             .find_map(|side| (!side.alive()).then_some(side))
@@ -256,8 +259,54 @@ fn run_family(family: &Family, recipes: &[Recipe; 2], book: &Book, show: bool) -
         }
     }
     counts.seconds = clock.elapsed().as_secs_f64();
+    drop(sides);
+    if ended.is_ok() && counts.mismatches > 0 {
+        ended = confirm_mismatches(family, &recipes[0], of_weft, book, &mut counts);
+    }
     book.lock().expect("no worker panics").1.counts.push(counts);
     ended
+}
+
+/// Plays the family on Consul once more, and keeps the mismatches that remain: Consul does not always answer alike, for
+/// example just after its start. weft has no second try.
+fn confirm_mismatches(
+    family: &Family,
+    consul: &Recipe,
+    of_weft: Vec<Vec<serde_json::Value>>,
+    book: &Book,
+    counts: &mut Counts,
+) -> Result<()> {
+    eprintln!("playing {} on Consul again", family.name);
+    let mut side = Side::start(consul, family)?;
+    let mut again = Report::default();
+    for (story, of_weft) in family.stories.iter().zip(of_weft) {
+        let outcomes = [play(Place::of(&side), Some(&mut side), story), of_weft];
+        let known = &mut book.lock().expect("no worker panics").0;
+        judge(
+            family,
+            story,
+            &outcomes,
+            known,
+            &mut Counts::default(),
+            &mut again,
+        );
+    }
+    let mismatches = &mut book.lock().expect("no worker panics").1.mismatches;
+    let is_gone = |first: &mut Mismatch| {
+        first.family == family.name
+            && again
+                .mismatches
+                .iter()
+                .all(|second| second.line != first.line)
+    };
+    for gone in mismatches.extract_if(.., is_gone) {
+        eprintln!(
+            "{}, line {}: Consul's second answer is weft's",
+            gone.family, gone.line
+        );
+        counts.mismatches -= 1;
+    }
+    Ok(())
 }
 
 fn print_outcomes(family: &Family, story: &Story, outcomes: &[serde_json::Value]) {
