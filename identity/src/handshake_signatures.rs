@@ -1,5 +1,15 @@
 //! The part that all certificate verifiers for rustls have in common.
 
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
+use rustls::{CertificateError, DigitallySignedStruct, Error};
+use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
+use webpki::RawPublicKeyEntity;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
 /// The methods of a `ServerCertVerifier` or `ClientCertVerifier` that verify signatures of a handshake: the peer has the
 /// private key of its certificate. `$algorithms` is the field with the accepted algorithms.
 macro_rules! verify_handshake_signatures {
@@ -10,7 +20,7 @@ macro_rules! verify_handshake_signatures {
             cert: &rustls_pki_types::CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            rustls::crypto::verify_tls12_signature(message, cert, signed, &self.$($algorithms).+)
+            $crate::handshake_signatures::verify_tls12(message, cert, signed, &self.$($algorithms).+)
         }
 
         fn verify_tls13_signature(
@@ -19,7 +29,7 @@ macro_rules! verify_handshake_signatures {
             cert: &rustls_pki_types::CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            rustls::crypto::verify_tls13_signature(message, cert, signed, &self.$($algorithms).+)
+            $crate::handshake_signatures::verify_tls13(message, cert, signed, &self.$($algorithms).+)
         }
 
         fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
@@ -29,3 +39,53 @@ macro_rules! verify_handshake_signatures {
 }
 
 pub(crate) use verify_handshake_signatures;
+
+pub(crate) fn verify_tls12(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    supported: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls12_signature(message, certificate, signed, supported).or_else(|why| {
+        let key = key_of_version_1(certificate).ok_or(why)?;
+        let mut schemes = supported.mapping.iter();
+        let is_signed = schemes.any(|(scheme, algorithms)| {
+            *scheme == signed.scheme && is_signed_by(&key, algorithms, message, signed.signature())
+        });
+        is_signed
+            .then(HandshakeSignatureValid::assertion)
+            .ok_or_else(|| CertificateError::BadSignature.into())
+    })
+}
+
+pub(crate) fn verify_tls13(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    supported: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls13_signature(message, certificate, signed, supported).or_else(|why| {
+        let key = key_of_version_1(certificate).ok_or(why)?;
+        verify_tls13_signature_with_raw_key(message, &key, signed, supported)
+    })
+}
+
+/// The public key of a certificate of X.509 version 1, which webpki does not read; `None` for all others.
+pub(crate) fn key_of_version_1(certificate: &[u8]) -> Option<SubjectPublicKeyInfoDer<'static>> {
+    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+    (certificate.version().0 == 0).then(|| certificate.public_key().raw.to_vec().into())
+}
+
+/// Whether `key` has signed `message` with one of the algorithms.
+pub(crate) fn is_signed_by(
+    key: &SubjectPublicKeyInfoDer<'_>,
+    algorithms: &[&dyn SignatureVerificationAlgorithm],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    RawPublicKeyEntity::try_from(key).is_ok_and(|key| {
+        algorithms
+            .iter()
+            .any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok())
+    })
+}

@@ -2,10 +2,13 @@
 //!
 //! Owns: what such a pair must fulfil. Never: judges who has issued the certificate, or reads a file.
 
+use rustls::InconsistentKeys;
+use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::handshake_signatures::key_of_version_1;
 use crate::pki::certificates_pem;
 
 /// Why a certificate and a private key cannot be used by a server.
@@ -33,11 +36,31 @@ pub fn check_server_pair(chain: &str, key: &str) -> Result<String, ServerPairErr
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| ServerPairError::Key)?;
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     let text = certificates_pem(&chain);
-    match CertifiedKey::from_der(chain, key, &provider) {
+    match certified_key(chain, key, &provider) {
         Ok(_) => Ok(text),
         Err(rustls::Error::InconsistentKeys(_)) => Err(ServerPairError::Mismatch),
         Err(rustls::Error::InvalidCertificate(_)) => Err(ServerPairError::Certificate),
         Err(_) => Err(ServerPairError::KeyKind),
+    }
+}
+
+/// As [`CertifiedKey::from_der`], also for a certificate of X.509 version 1: whether that will do is for the other side
+/// to say.
+///
+/// # Errors
+/// One of the two is malformed, or they do not belong together.
+pub fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error> {
+    let Some(public) = chain.first().and_then(|own| key_of_version_1(own)) else {
+        return CertifiedKey::from_der(chain, key, provider);
+    };
+    let key = provider.key_provider.load_private_key(key)?;
+    match key.public_key() == Some(public) {
+        true => Ok(CertifiedKey::new(chain, key)),
+        false => Err(InconsistentKeys::KeyMismatch.into()),
     }
 }
 

@@ -4,13 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
-
-/// Certificate chain and key with which a client authenticates.
-pub type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub use weft_identity::tls::ClientIdentity;
+use weft_identity::tls::client_config;
 
 /// Why there is no connection. If the name has several addresses, this is about the last one.
 #[derive(Debug)]
@@ -56,14 +55,8 @@ pub fn tls_config(
     roots: RootCertStore,
     identity: Option<ClientIdentity>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots);
-    Ok(Arc::new(match identity {
-        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
-        None => builder.with_no_client_auth(),
-    }))
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    client_config(provider, Arc::new(roots), identity).map(Arc::new)
 }
 
 /// The operating system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.

@@ -6,13 +6,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use weft_identity::tls::InsecureVerifier;
+use weft_identity::tls::{InsecureVerifier, client_config};
 
 use crate::failure::CliFailure;
 
@@ -44,25 +44,12 @@ impl AgentTlsConnector {
         let name = files.server_name.clone().unwrap_or_else(|| host.to_owned());
         let name = ServerName::try_from(name.clone())
             .map_err(|_| CliFailure::usage(format!("{name:?} is not a host name")))?;
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| CliFailure::usage(error.to_string()))?;
-        let builder = if files.verify {
-            builder.with_root_certificates(roots(&files)?)
-        } else {
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(InsecureVerifier::new(&provider)))
-        };
-        let config = match (&files.cert, &files.key) {
-            (None, None) => builder.with_no_client_auth(),
+        let identity = match (&files.cert, &files.key) {
+            (None, None) => None,
             (Some(cert), Some(key)) => {
                 let private = PrivateKeyDer::from_pem_file(key)
                     .map_err(|error| unusable_file(key, &error))?;
-                builder
-                    .with_client_auth_cert(certificates(cert)?, private)
-                    .map_err(|error| unusable_file(cert, &error))?
+                Some((certificates(cert)?, private))
             }
             _ => {
                 return Err(CliFailure::usage(
@@ -70,6 +57,22 @@ impl AgentTlsConnector {
                 ));
             }
         };
+        let roots = if files.verify {
+            roots(&files)?
+        } else {
+            RootCertStore::empty()
+        };
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let mut config = client_config(provider, Arc::new(roots), identity).map_err(|error| {
+            match &files.cert {
+                Some(cert) => unusable_file(cert, &error),
+                None => CliFailure::usage(error.to_string()),
+            }
+        })?;
+        if !files.verify {
+            let any = InsecureVerifier::new(config.crypto_provider());
+            config.dangerous().set_certificate_verifier(Arc::new(any));
+        }
         Ok(Self {
             connector: TlsConnector::from(Arc::new(config)),
             name,

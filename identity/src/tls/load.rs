@@ -5,18 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::server::{NoClientAuth, WebPkiClientVerifier};
+use rustls::server::NoClientAuth;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use weft_proto::ids::UnixMillis;
 
+use super::TrustedClients;
 use super::verify::server_verifier;
 use super::{LoadedTls, TlsError, TlsMinVersion, TlsSettings};
 use crate::certificate::CertificateFields;
 use crate::files::{self, FileError};
 use crate::secret_file::{SecretFile, SecretFileError};
+use crate::server_pair::certified_key;
 
 /// Maximum number of CA files read from `ca_path`.
 const CA_FILES_MAX: usize = 1_024;
@@ -117,20 +120,12 @@ fn server_side(
     roots: Option<Arc<RootCertStore>>,
     key: &Arc<CertifiedKey>,
 ) -> Result<ServerConfig, TlsError> {
-    let verifier = match roots {
+    let verifier: Arc<dyn ClientCertVerifier> = match roots {
         None => Arc::new(NoClientAuth),
-        Some(roots) => {
-            let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
-            // Without `verify_incoming` a client certificate is optional, but verified if there is one.
-            let builder = if material.verify_incoming {
-                builder
-            } else {
-                builder.allow_unauthenticated()
-            };
-            builder
-                .build()
-                .map_err(|error| TlsError::Library(rustls::Error::General(error.to_string())))?
-        }
+        Some(roots) => Arc::new(
+            TrustedClients::new(roots, provider, material.verify_incoming)
+                .map_err(TlsError::Library)?,
+        ),
     };
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(versions(material.min_version))
@@ -355,7 +350,7 @@ fn load_certified_key(
             )
         }
     })?;
-    match CertifiedKey::from_der(chain, key, provider) {
+    match certified_key(chain, key, provider) {
         Ok(certified) => Ok(Some(Arc::new(certified))),
         Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::KeyMismatch {
             certificate: cert_file.display().to_string(),

@@ -4,8 +4,10 @@
 //! Never: replaces a working configuration by an invalid one; decides what a peer may do.
 //! Settings are named as in Consul's `tls {}` stanza. The crypto provider, aws-lc-rs, is chosen explicitly.
 
+mod client_config;
 mod insecure;
 mod load;
+mod trusted;
 mod verify;
 
 use std::io;
@@ -20,7 +22,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use weft_proto::ids::UnixMillis;
 
+pub use client_config::{ClientIdentity, client_config};
 pub use insecure::InsecureVerifier;
+pub use trusted::{TrustedClients, TrustedServers};
 
 use crate::certificate::{CertificateFields, server_name};
 use crate::files::FileError;

@@ -4,12 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
-use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use super::trusted::{TrustedServers, verify_name};
 use super::{InsecureVerifier, TlsSettings};
 use crate::certificate::{server_datacenter, server_name};
 use crate::handshake_signatures::verify_handshake_signatures;
@@ -32,7 +31,7 @@ pub(super) fn server_verifier(
 #[derive(Debug)]
 struct PeerVerifier {
     provider: Arc<CryptoProvider>,
-    roots: Arc<RootCertStore>,
+    servers: TrustedServers,
     name: ExpectedName,
 }
 
@@ -65,8 +64,8 @@ impl PeerVerifier {
             _ => ExpectedName::Any,
         };
         Self {
+            servers: TrustedServers::new(roots, &provider),
             provider,
-            roots,
             name,
         }
     }
@@ -85,25 +84,17 @@ impl ServerCertVerifier for PeerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &self.roots,
-            intermediates,
-            now,
-            algorithms,
-        )?;
+        self.servers.verify_chain(end_entity, intermediates, now)?;
         match &self.name {
             ExpectedName::Any => {}
-            ExpectedName::Dialled => verify_server_name(&certificate, dialled)?,
+            ExpectedName::Dialled => verify_name(end_entity, dialled)?,
             ExpectedName::Role { own, domain } => {
                 let role = if is_server_role(dialled, domain) {
                     dialled
                 } else {
                     own
                 };
-                verify_server_name(&certificate, role)?;
+                verify_name(end_entity, role)?;
             }
         }
         Ok(ServerCertVerified::assertion())

@@ -9,6 +9,7 @@ use rustls::{ClientConfig, Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use weft_identity::Secret;
+use weft_identity::tls::client_config;
 
 use super::provider;
 
@@ -54,11 +55,8 @@ pub fn external_client(
     certificate: Option<(&str, &Secret<String>)>,
     uses_http2: bool,
 ) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(authorities);
-    let mut config = match certificate {
-        None => builder.with_no_client_auth(),
+    let identity = match certificate {
+        None => None,
         Some((chain, key)) => {
             let malformed = |what: &str| Error::General(format!("the {what} is not valid PEM"));
             let chain = CertificateDer::pem_slice_iter(chain.as_bytes());
@@ -66,9 +64,10 @@ pub fn external_client(
             let chain = chain.map_err(|_| malformed("client certificate"))?;
             let key = PrivateKeyDer::from_pem_slice(key.reveal().as_bytes());
             let key = key.map_err(|_| malformed("private key"))?;
-            builder.with_client_auth_cert(chain, key)?
+            Some((chain, key))
         }
     };
+    let mut config = client_config(provider(), authorities, identity)?;
     if uses_http2 {
         config.alpn_protocols = vec![b"h2".to_vec()];
     }

@@ -4,10 +4,11 @@
 //! certificates where a listener needs them.
 //! Never: applies to connections between proxies.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::aws_lc_rs::Ticketer;
+use rustls::crypto::aws_lc_rs::{ALL_CIPHER_SUITES, Ticketer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
     ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert, WebPkiClientVerifier,
@@ -18,6 +19,8 @@ use rustls::{Error, ProtocolVersion, ServerConfig, SupportedCipherSuite};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use webpki::EndEntityCert;
+use weft_identity::server_pair::certified_key;
+use weft_identity::tls::TrustedClients;
 
 use super::external::ExternalAuthorities;
 use super::provider;
@@ -74,12 +77,16 @@ impl PublicTls {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
         let chain = chain.map_err(|_| malformed("certificate"))?;
         let own = chain.first().ok_or_else(|| malformed("certificate"))?;
-        let own = EndEntityCert::try_from(own)
-            .map_err(|why| Error::General(format!("the certificate is malformed: {why}")))?;
-        let names = own.valid_dns_names().map(str::to_owned).collect();
+        // One of version 1 has no names.
+        let own = EndEntityCert::try_from(own);
+        let names = own
+            .iter()
+            .flat_map(|own| own.valid_dns_names())
+            .map(str::to_owned)
+            .collect();
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
         let key = key.map_err(|_| malformed("private key"))?;
-        let key = CertifiedKey::from_der(chain, key, &self.provider)?;
+        let key = certified_key(chain, key, &self.provider)?;
         Ok(PublicCertificate {
             key: Arc::new(key),
             names,
@@ -137,9 +144,7 @@ impl PublicTls {
 
     fn client_verifier(&self, certificates: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         let roots = ExternalAuthorities::default().roots(&certificates.into())?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone());
-        let verifier = verifier.build();
-        verifier.map_err(|why| Error::General(format!("clients cannot be verified: {why}")))
+        Ok(Arc::new(TrustedClients::new(roots, &self.provider, true)?))
     }
 }
 
@@ -155,22 +160,32 @@ fn is_wanted(suite: &SupportedCipherSuite, names: &[String]) -> bool {
 /// The certificates of a listener.
 #[derive(Debug)]
 struct CertificatesByName {
-    by_name: HostTable<Arc<CertifiedKey>>,
-    /// For clients without a server name, and for unknown names.
-    first: Option<Arc<CertifiedKey>>,
+    /// A name can have certificates with several kinds of keys.
+    by_name: HostTable<Vec<Arc<CertifiedKey>>>,
+    /// For clients without a server name, and for unknown names: those with the names of the first.
+    first: Vec<Arc<CertifiedKey>>,
 }
 
 impl CertificatesByName {
     fn new(certificates: &[Arc<PublicCertificate>]) -> Self {
-        let mut by_name = HostTable::default();
+        let mut keys: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for certificate in certificates {
             for name in &certificate.names {
-                by_name.insert(name, certificate.key.clone());
+                keys.entry(name.to_ascii_lowercase())
+                    .or_default()
+                    .push(certificate.key.clone());
             }
         }
+        let mut by_name = HostTable::default();
+        for (name, keys) in keys {
+            by_name.insert(&name, keys);
+        }
+        let first = certificates
+            .iter()
+            .filter(|other| other.names == certificates[0].names);
         Self {
             by_name,
-            first: certificates.first().map(|first| first.key.clone()),
+            first: first.map(|first| first.key.clone()).collect(),
         }
     }
 }
@@ -178,7 +193,90 @@ impl CertificatesByName {
 impl ResolvesServerCert for CertificatesByName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().map(normalized_host);
-        let found = name.and_then(|name| self.by_name.find(&name));
-        found.or(self.first.as_ref()).cloned()
+        let found = name
+            .and_then(|name| self.by_name.find(&name))
+            .unwrap_or(&self.first);
+        if found.len() < 2 {
+            return found.first().cloned();
+        }
+        let usable = found.iter().find(|one| is_usable(one, &hello));
+        usable.or(found.first()).cloned()
+    }
+}
+
+/// Whether a client can verify the signatures of a key. Before TLS 1.3, cipher suites name the kind of key, too.
+fn is_usable(certified: &CertifiedKey, hello: &ClientHello<'_>) -> bool {
+    let kind = certified.key.algorithm();
+    let mut suites = ALL_CIPHER_SUITES.iter();
+    certified
+        .key
+        .choose_scheme(hello.signature_schemes())
+        .is_some()
+        && suites.any(|suite| {
+            hello.cipher_suites().contains(&suite.suite())
+                && suite.usable_for_signature_algorithm(kind)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256};
+    use rustls::crypto::aws_lc_rs::cipher_suite::{
+        TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+    };
+    use rustls::{ClientConfig, RootCertStore};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_gets_the_certificate_whose_kind_of_key_it_supports() {
+        let tls = PublicTls::new().unwrap();
+        let mut roots = RootCertStore::empty();
+        let certificates = [&PKCS_ECDSA_P256_SHA256, &PKCS_RSA_SHA256].map(|kind| {
+            let key = KeyPair::generate_for(kind).unwrap();
+            let mut params = CertificateParams::new(["shop.example".to_owned()]).unwrap();
+            params
+                .distinguished_name
+                .push(rcgen::DnType::CommonName, format!("{kind:?}"));
+            let certificate = params.self_signed(&key).unwrap();
+            roots.add(certificate.der().clone()).unwrap();
+            Arc::new(
+                tls.certificate(&certificate.pem(), &key.serialize_pem())
+                    .unwrap(),
+            )
+        });
+        let settings = PublicTlsSettings {
+            accepts_tls12: true,
+            accepts_tls13: true,
+            cipher_suites: &[],
+            client_authority: None,
+            offers_http: false,
+        };
+        let server = TlsAcceptor::from(Arc::new(tls.server(settings, &certificates).unwrap()));
+        let suites = [
+            TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+            TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+        ];
+        for (suite, expected) in suites.into_iter().zip(&certificates) {
+            let provider = CryptoProvider {
+                cipher_suites: vec![suite],
+                ..provider()
+            };
+            let client = ClientConfig::builder_with_provider(Arc::new(provider))
+                .with_protocol_versions(&[&TLS12])
+                .unwrap()
+                .with_root_certificates(roots.clone())
+                .with_no_client_auth();
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let connecting = TlsConnector::from(Arc::new(client))
+                .connect("shop.example".try_into().unwrap(), near);
+            let (connected, _) = tokio::join!(connecting, server.accept(far));
+            let connected = connected.unwrap();
+            assert_eq!(
+                connected.get_ref().1.peer_certificates(),
+                Some(&expected.key.cert[..])
+            );
+        }
     }
 }

@@ -1,0 +1,217 @@
+//! Verification of certificates against those that an operator has named.
+//!
+//! Owns: the two forms that Go and OpenSSL accept and webpki does not: a certificate that is itself trusted, and one of
+//! X.509 version 1 that a trusted one has signed.
+//! Never: accepts a certificate unless a trusted key is its own or has signed it; applies to the mesh's certificates.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use crate::handshake_signatures::{is_signed_by, verify_handshake_signatures};
+
+/// Verifies servers: their chain, and the name that was dialled.
+#[derive(Debug)]
+pub struct TrustedServers {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl TrustedServers {
+    #[must_use]
+    pub fn new(roots: Arc<RootCertStore>, provider: &CryptoProvider) -> Self {
+        Self {
+            roots,
+            algorithms: provider.signature_verification_algorithms,
+        }
+    }
+
+    /// Verifies all but the name.
+    pub(super) fn verify_chain(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let usual = ParsedCertificate::try_from(own).and_then(|own| {
+            verify_server_cert_signed_by_trust_anchor(
+                &own,
+                &self.roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )
+        });
+        usual.or_else(|why| {
+            verify_directly(
+                own,
+                KeyPurpose::Server,
+                (&self.roots, &self.algorithms),
+                now,
+            )
+            .unwrap_or(Err(why))
+        })
+    }
+}
+
+/// Whether a verified certificate is one of the server `name`. One of version 1 has no names.
+pub(super) fn verify_name(own: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+    let own = ParsedCertificate::try_from(own).map_err(|_| CertificateError::NotValidForName)?;
+    verify_server_name(&own, name)
+}
+
+impl ServerCertVerifier for TrustedServers {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        dialled: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verify_chain(end_entity, intermediates, now)?;
+        verify_name(end_entity, dialled)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verify_handshake_signatures!(algorithms);
+}
+
+/// Verifies the certificates of clients.
+#[derive(Debug)]
+pub struct TrustedClients {
+    usual: Arc<dyn ClientCertVerifier>,
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+    is_required: bool,
+}
+
+impl TrustedClients {
+    /// Unless `is_required`, a client may have no certificate; one that it has is verified.
+    ///
+    /// # Errors
+    /// `roots` is empty.
+    pub fn new(
+        roots: Arc<RootCertStore>,
+        provider: &Arc<CryptoProvider>,
+        is_required: bool,
+    ) -> Result<Self, Error> {
+        let usual =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
+        Ok(Self {
+            usual: usual
+                .map_err(|why| Error::General(format!("clients cannot be verified: {why}")))?,
+            roots,
+            algorithms: provider.signature_verification_algorithms,
+            is_required,
+        })
+    }
+}
+
+impl ClientCertVerifier for TrustedClients {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.usual.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.usual
+            .verify_client_cert(end_entity, intermediates, now)
+            .or_else(|why| {
+                let trusted = (&*self.roots, &self.algorithms);
+                verify_directly(end_entity, KeyPurpose::Client, trusted, now)
+                    .unwrap_or(Err(why))?;
+                Ok(ClientCertVerified::assertion())
+            })
+    }
+
+    verify_handshake_signatures!(algorithms);
+}
+
+#[derive(Clone, Copy)]
+enum KeyPurpose {
+    Server,
+    Client,
+}
+
+/// Verifies a certificate of one of the two forms; `None`: it has neither.
+///
+/// The holder of a trusted key could sign any certificate, so one with this key may say what it likes. That is not so if
+/// the trusted certificate has name constraints, which only webpki checks.
+fn verify_directly(
+    own: &CertificateDer<'_>,
+    purpose: KeyPurpose,
+    (roots, algorithms): (&RootCertStore, &WebPkiSupportedAlgorithms),
+    now: UnixTime,
+) -> Option<Result<(), Error>> {
+    let (_, certificate) = X509Certificate::from_der(own).ok()?;
+    let as_root = webpki::anchor_from_trusted_cert(own).ok()?;
+    let is_version_1 = certificate.version().0 == 0;
+    let mut unconstrained = roots
+        .roots
+        .iter()
+        .filter(|root| root.name_constraints.is_none());
+    let is_trusted = unconstrained.any(|root| {
+        let has_signed = || {
+            let (signed, signature) = (
+                certificate.tbs_certificate.as_ref(),
+                &certificate.signature_value.data,
+            );
+            // The name of a root lacks the tag and length that the issuer's has.
+            certificate.issuer().as_raw().ends_with(&root.subject)
+                && is_signed_by(
+                    &webpki::spki_for_anchor(root),
+                    algorithms.all,
+                    signed,
+                    signature,
+                )
+        };
+        *root == as_root || is_version_1 && has_signed()
+    });
+    match is_trusted {
+        true => Some(check_fields(&certificate, purpose, now).map_err(Error::from)),
+        false => is_version_1.then(|| Err(CertificateError::UnknownIssuer.into())),
+    }
+}
+
+fn check_fields(
+    certificate: &X509Certificate<'_>,
+    purpose: KeyPurpose,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < certificate.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet);
+    }
+    if now > certificate.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired);
+    }
+    let purposes = certificate
+        .extended_key_usage()
+        .map_err(|_| CertificateError::BadEncoding)?;
+    let is_allowed = purposes.is_none_or(|allowed| match purpose {
+        KeyPurpose::Server => allowed.value.any || allowed.value.server_auth,
+        KeyPurpose::Client => allowed.value.any || allowed.value.client_auth,
+    });
+    is_allowed
+        .then_some(())
+        .ok_or(CertificateError::InvalidPurpose)
+}
+
+#[cfg(test)]
+mod tests;
