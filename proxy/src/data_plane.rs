@@ -95,8 +95,9 @@ struct AppliedService {
     gateway: Arc<GatewayState>,
 }
 
-/// A peered cluster (`None`: the local one) and the accepted SPIFFE ids.
-type CalledIdentities = (Option<Arc<str>>, Vec<SpiffeId>);
+/// A peered cluster (`None`: the local one), the accepted SPIFFE ids, and the server name: at the one address of a
+/// terminating gateway, that selects the subset.
+type CalledIdentities = (Option<Arc<str>>, Vec<SpiffeId>, String);
 
 /// A leaf certificate with TLS settings for certain roots.
 #[derive(Clone)]
@@ -104,7 +105,7 @@ struct PreparedIdentity {
     round: u64,
     leaf: PreparedLeaf,
     identity: Arc<ServiceIdentity>,
-    /// Client settings by peered cluster and accepted SPIFFE ids. Tunnels are reused as long as these stay the same.
+    /// Client settings by what is called. Tunnels are reused as long as these stay the same.
     clients: BTreeMap<CalledIdentities, Arc<ClientConfig>>,
 }
 
@@ -531,7 +532,11 @@ impl DataPlane {
         let server_name = ServerName::try_from(plan.server_name.clone());
         let server_name =
             server_name.map_err(|why| SnapshotFault::of(&service.id, "proxy.server_name", &why))?;
-        let accepted = (plan.peer.clone(), plan.expected.clone());
+        let accepted = (
+            plan.peer.clone(),
+            plan.expected.clone(),
+            plan.server_name.clone(),
+        );
         let client = match proof.clients.get(&accepted) {
             Some(client) => client.clone(),
             None => {
@@ -543,7 +548,7 @@ impl DataPlane {
                         &"the CA roots are not known yet",
                     )
                 })?;
-                let (peer, expected) = accepted.clone();
+                let (peer, expected, _) = accepted.clone();
                 let client = tls.client_of(&proof.leaf, expected, peer);
                 let client =
                     client.map_err(|why| SnapshotFault::of(&service.id, "proxy.leaf", &why))?;

@@ -472,6 +472,7 @@ impl MeshReconciler {
                 let envoy = EnvoyPlan {
                     plan,
                     trust: made.snapshot.trust.clone(),
+                    peers: Vec::new(),
                     is_confirmed: !is_doubtful,
                 };
                 made.envoy_plans.insert(service.id.clone(), envoy);
@@ -491,7 +492,7 @@ impl MeshReconciler {
             let registered = registered.map_or(&gateway.service, |local| &local.service);
             self.compile_terminating((registered, gateway), &seen, &mut made);
         }
-        self.trust_peers(&mut made);
+        self.trust_peers(&seen, &mut made);
         made
     }
 

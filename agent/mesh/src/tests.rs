@@ -116,6 +116,7 @@ fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
     }
     let gateway = |port: u16| SocketAddr::from(([10, 0, 0, 8], port));
     known.gateways = ClusterGateways {
+        default_mode: Default::default(),
         own: vec![gateway(7_001)],
         remote: vec![gateway(8_001), gateway(8_002)],
     };

@@ -69,6 +69,8 @@ pub(crate) struct DeltaSession {
     endpoints: KindState,
     listeners: KindState,
     routes: KindState,
+    /// Until it is known what Envoy is to have, Envoy keeps what it has.
+    has_resources: bool,
     responses: u64,
     /// Since the last change of the clusters or the first subscription to a type.
     ticks: u8,
@@ -107,6 +109,7 @@ struct PendingResponse {
 impl DeltaSession {
     /// Replaces what Envoy is to have.
     pub(crate) fn set_resources(&mut self, resources: &EnvoyResources) {
+        self.has_resources = true;
         if self.clusters.set_wanted(&resources.clusters) {
             self.ticks = 0;
         }
@@ -126,23 +129,22 @@ impl DeltaSession {
         if self.kind_mut(kind).subscribe(kind, request) {
             self.ticks = 0;
         }
-        match answered? {
-            Err(message) => return Some((kind, message)),
-            // Envoy waits for the endpoints of a changed cluster, even if they are the same as before.
-            Ok(names) if kind == ResourceKind::Cluster => {
-                let held = &mut self.endpoints.held;
-                held.retain(|name, _| !names.contains(name));
-            }
-            Ok(_) => {}
-        }
-        None
+        answered?.err().map(|message| (kind, message))
     }
 
     /// The next response; `None`: Envoy has everything, or has to answer first.
     pub(crate) fn next_response(&mut self) -> Option<(ResourceKind, DeltaDiscoveryResponse)> {
+        if !self.has_resources {
+            return None;
+        }
         for kind in ResourceKind::ALL {
-            let state = self.kind_mut(kind);
-            if state.pending.is_some() {
+            let state = self.kind(kind);
+            // Envoy acknowledges clusters only when it has their endpoints, so these must not wait for that.
+            if kind == ResourceKind::Cluster && state.pending.is_some() {
+                continue;
+            }
+            let is_early = kind > ResourceKind::Endpoints && self.clusters.pending.is_some();
+            if state.pending.is_some() || is_early {
                 return None;
             }
             let mut changes = state.additions();
@@ -198,6 +200,10 @@ impl DeltaSession {
     ) -> DeltaDiscoveryResponse {
         self.responses += 1;
         let nonce = self.responses.to_string();
+        if kind == ResourceKind::Cluster {
+            // Envoy waits for the endpoints of a changed cluster, even if they are the same as before.
+            versions.keys().for_each(|name| self.endpoints.forget(name));
+        }
         let state = self.kind_mut(kind);
         let (added, removed): (Vec<_>, Vec<_>) =
             versions.iter().partition(|(_, version)| version.is_some());
@@ -255,16 +261,20 @@ impl KindState {
         is_changed || !before.is_empty()
     }
 
-    /// The outcome of the pending response, if the request answers it: the names of the accepted resources, or Envoy's
-    /// message.
-    fn answer(
-        &mut self,
-        request: &DeltaDiscoveryRequest,
-    ) -> Option<Result<BTreeSet<String>, String>> {
+    /// Lets a resource be sent again.
+    fn forget(&mut self, name: &str) {
+        self.held.remove(name);
+        if let Some(pending) = &mut self.pending {
+            pending.versions.remove(name);
+        }
+    }
+
+    /// The outcome of the pending response, if the request answers it. The error is Envoy's message.
+    fn answer(&mut self, request: &DeltaDiscoveryRequest) -> Option<Result<(), String>> {
         let pending = self
             .pending
             .take_if(|pending| pending.nonce == request.response_nonce)?;
-        let names = pending.versions.keys().cloned().collect();
+
         let Some(error) = &request.error_detail else {
             for (name, version) in pending.versions {
                 self.refused.remove(&name);
@@ -274,7 +284,7 @@ impl KindState {
                 };
             }
             self.error = None;
-            return Some(Ok(names));
+            return Some(Ok(()));
         };
         // Envoy may have accepted some of the resources. It does not tell which.
         for (name, version) in pending.versions {
@@ -499,12 +509,31 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_follow_their_changed_cluster() {
+    fn endpoints_follow_their_changed_cluster_before_it_is_acknowledged() {
         let mut session = settled("a=1 b=1");
         let mut changed = resources("a=1 b=1");
-        changed.clusters = map("a=1 b=2");
+        (changed.clusters, changed.routes) = (map("a=1 b=2"), map("a=2 b=1"));
         session.set_resources(&changed);
-        assert_eq!(accept_all(&mut session), ["clusters b", "endpoints b"]);
+        let (text, clusters_accepted) = next(&mut session).unwrap();
+        assert_eq!(text, "clusters b");
+        assert_eq!(accept_all(&mut session), ["endpoints b"]);
+        session.receive(&clusters_accepted);
+        assert_eq!(accept_all(&mut session), ["routes a"]);
+    }
+
+    #[test]
+    fn an_envoy_keeps_what_it_has_until_its_plan_is_known() {
+        let mut session = DeltaSession::default();
+        for kind in [Cluster, Listener] {
+            session.receive(&DeltaDiscoveryRequest {
+                initial_resource_versions: [("a".to_owned(), "1".to_owned())].into(),
+                ..subscribe(kind, &[])
+            });
+        }
+        wait(&mut session);
+        assert!(next(&mut session).is_none());
+        session.set_resources(&resources(""));
+        assert_eq!(accept_all(&mut session), ["listeners -a", "clusters -a"]);
     }
 
     #[test]

@@ -273,7 +273,7 @@ impl EnvoySession<'_> {
         }
         let trust = plan.trust.as_ref();
         let (visible, hidden) = visible_plan(&plan.plan, &*self.rights);
-        let resources = trust.and_then(|trust| envoy_resources(&visible, trust));
+        let resources = trust.and_then(|trust| envoy_resources(&visible, trust, &plan.peers));
         if let Some(resources) = resources {
             self.delta.set_resources(&resources);
             self.unsupported = resources.problems;

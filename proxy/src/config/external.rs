@@ -27,6 +27,8 @@ pub struct ExternalService {
     pub tls: Option<ExternalTls>,
     /// Whether requests get the host name of the instance as their host.
     pub rewrites_host: bool,
+    /// The subset that the instances are; empty: they are all instances.
+    pub subset: String,
 }
 
 /// TLS from a gateway to a service.

@@ -127,6 +127,7 @@ impl PassthroughRoute {
         Self {
             destination: plan.destination.clone(),
             targets: ExternalService {
+                subset: String::new(),
                 gateway: gateway.into(),
                 ports: Vec::new(),
                 balancer: EndpointBalancer::new(endpoints.collect(), policy, outlier),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustls_pki_types::ServerName;
 
 use super::{AppliedService, DataPlane, SnapshotFault};
-use crate::balance::{BalancingPolicy, Endpoint, EndpointBalancer, OutlierDetection};
+use crate::balance::{Endpoint, EndpointBalancer, OutlierDetection};
 use crate::config::{ExternalService, ExternalTls};
 use crate::plan::external::{ExternalServicePlan, ExternalTlsPlan};
 use crate::plan::{InboundPlan, ServicePlan};
@@ -41,14 +41,15 @@ impl DataPlane {
             behind: None,
         });
         let instances = instances.collect();
-        let (policy, outlier) = (BalancingPolicy::default(), OutlierDetection::default());
+
         Ok(Some(ExternalService {
             gateway: plan.gateway.clone(),
             ports: plan.ports.clone(),
-            balancer: EndpointBalancer::new(instances, policy, outlier),
+            balancer: EndpointBalancer::new(instances, plan.policy, OutlierDetection::default()),
             hostnames: hostnames(plan),
             tls,
             rewrites_host: plan.rewrites_host,
+            subset: plan.subset.clone(),
         }))
     }
 

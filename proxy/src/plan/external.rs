@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use weft_identity::Secret;
 
+use super::upstream::POLICIES;
+use crate::balance::BalancingPolicy;
 use crate::control::{self, socket};
 use crate::plan::{ProxySnapshot, ServicePlan};
 
@@ -24,6 +26,9 @@ pub struct ExternalServicePlan {
     pub tls: Option<ExternalTlsPlan>,
     /// Whether requests get the host name of the instance as their host.
     pub rewrites_host: bool,
+    /// The subset that the instances are, which callers name in the server name; empty: they are all instances.
+    pub subset: String,
+    pub policy: BalancingPolicy,
 }
 
 /// An instance of a service outside the mesh.
@@ -56,6 +61,7 @@ pub struct ClientCertificatePlan {
 
 impl From<&ExternalServicePlan> for control::ExternalServiceMessage {
     fn from(plan: &ExternalServicePlan) -> Self {
+        let policy = POLICIES.iter().find(|(_, policy)| *policy == plan.policy);
         let instances = plan.instances.iter();
         let instances = instances.map(|instance| control::ExternalInstanceMessage {
             address: instance.address.to_string(),
@@ -68,6 +74,8 @@ impl From<&ExternalServicePlan> for control::ExternalServiceMessage {
             instances: instances.collect(),
             tls: plan.tls.as_ref().map(control::ExternalTlsMessage::from),
             rewrites_host: plan.rewrites_host,
+            subset: plan.subset.clone(),
+            policy: policy.map_or("", |(word, _)| word).to_owned(),
         }
     }
 }
@@ -76,6 +84,7 @@ impl TryFrom<control::ExternalServiceMessage> for ExternalServicePlan {
     type Error = io::Error;
 
     fn try_from(message: control::ExternalServiceMessage) -> io::Result<Self> {
+        let policy = POLICIES.iter().find(|(word, _)| *word == message.policy);
         let ports = message.ports.iter().map(|port| socket(port));
         let instances = message.instances.into_iter().map(|instance| {
             Ok::<_, io::Error>(ExternalInstancePlan {
@@ -90,6 +99,8 @@ impl TryFrom<control::ExternalServiceMessage> for ExternalServicePlan {
             instances: instances.collect::<io::Result<_>>()?,
             tls: message.tls.map(ExternalTlsPlan::from),
             rewrites_host: message.rewrites_host,
+            subset: message.subset,
+            policy: policy.map(|(_, policy)| *policy).unwrap_or_default(),
         })
     }
 }

@@ -121,7 +121,7 @@ pub struct EndpointPlan {
     pub instance: Option<Arc<str>>,
 }
 
-const POLICIES: [(&str, BalancingPolicy); 5] = [
+pub(super) const POLICIES: [(&str, BalancingPolicy); 5] = [
     ("", BalancingPolicy::LeastLoad),
     ("round_robin", BalancingPolicy::RoundRobin),
     ("least_request", BalancingPolicy::LeastConnections),

@@ -67,8 +67,7 @@ impl ProxyShard {
     }
 }
 
-/// The service that a server name of the mesh stands for: `service.namespace.datacenter.internal.domain`. Names with a
-/// subset are unknown, because gateways do not select instances by subset.
+/// The service that a server name of the mesh stands for: `[subset.]service.namespace.datacenter.internal.domain`.
 fn linked_service(
     config: &RunningConfig,
     gateway: &str,
@@ -76,11 +75,19 @@ fn linked_service(
 ) -> Option<Arc<MeshService>> {
     // The only namespace is `default`.
     let (name, _) = server_name.split_once(".default.")?;
-    let mut linked = config.services.iter().filter(|service| {
-        let inbound = service.inbound.as_ref();
-        let external = inbound.and_then(|inbound| inbound.external.as_ref());
-        external.is_some_and(|external| *external.gateway == *gateway)
-    });
-    let found = linked.find(|service| service.name.eq_ignore_ascii_case(name));
-    found.cloned()
+    let find = |subset: &str, name: &str| {
+        config.services.iter().find(|service| {
+            let inbound = service.inbound.as_ref();
+            let external = inbound.and_then(|inbound| inbound.external.as_ref());
+            external
+                .is_some_and(|external| *external.gateway == *gateway && external.subset == subset)
+                && service.name.eq_ignore_ascii_case(name)
+        })
+    };
+    // Names of services may contain dots, those of subsets may not.
+    let of_subset = || {
+        name.split_once('.')
+            .and_then(|(subset, name)| find(subset, name))
+    };
+    find("", name).or_else(of_subset).cloned()
 }

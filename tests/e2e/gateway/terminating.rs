@@ -1,5 +1,6 @@
 //! Services of the mesh call services outside it through a terminating gateway.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -232,4 +233,32 @@ fn connections_reach_a_destination_without_instances() {
         (ask(&web).ok()? == "ledger").then_some(())
     });
     assert!(ask(&batch).is_err(), "an intention denies it");
+}
+
+#[test]
+fn a_subset_selects_among_the_instances_behind_the_gateway() {
+    let w = World::servers(1).clients(1).start();
+    let (at, address) = (w.at(11), w.address(11));
+    let _instances = [("v1", 9_001), ("v2", 9_002)].map(|(version, port)| {
+        let service = json!({"Service": "ledger", "Port": port, "Meta": {"version": version}});
+        let instance = json!({"Node": version, "Address": address, "Service": service});
+        at.put("/v1/catalog/register", instance.to_string())
+            .unwrap()
+            .ok();
+        Application::start(version, &format!("{address}:{port}"))
+    });
+    link(&at, &json!([{"Name": "ledger"}]));
+    register_gateway(&at, &address, "ledger");
+    intend(&at, "web", "ledger", "allow");
+    let web = register_caller(&w, 1, "web", 1, "ledger");
+    for (default, expected) in [("v1", &["v1"][..]), ("v2", &["v2"]), ("", &["v1", "v2"])] {
+        let subset = |version| json!({"Filter": format!("Service.Meta.version == {version}")});
+        at.write_entry(&json!({"Kind": "service-resolver", "Name": "ledger", "DefaultSubset": default,
+            "Subsets": {"v1": subset("v1"), "v2": subset("v2")}, "LoadBalancer": {"Policy": "round_robin"}}));
+        w.until(&format!("only {expected:?} to answer"), || {
+            let answers: BTreeSet<String> =
+                (0..20).map(|_| ask(&web).ok()).collect::<Option<_>>()?;
+            answers.iter().eq(expected).then_some(())
+        });
+    }
 }

@@ -2,7 +2,7 @@
 
     python3 -m tests.python.clients.mesh WEFT [PART...]
 
-Parts: standalone, consul, envoy, xds, databases, requests, smuggling, abuse, compare; none means all. Every part starts a
+Parts: standalone, consul, envoy, xds, xds-peers, databases, requests, smuggling, abuse, compare; none means all. Every part starts a
 cluster of its own, on 127.0.91.0/24 and 127.0.191.0/24. Consul and Envoy are taken from $PEERS (tools/setup-peers.sh mesh).
 One line per check; exit 1 when any fails."""
 
@@ -29,6 +29,7 @@ def main():
         "consul": mesh_proxies.consul,
         "envoy": mesh_proxies.envoy,
         "xds": mesh_xds.xds,
+        "xds-peers": mesh_xds.peers,
         "databases": mesh_databases.databases,
         "requests": mesh_requests.requests,
         "smuggling": mesh_smuggling.smuggling,

@@ -27,13 +27,14 @@ class Host(Api):
         return [f"-http-addr={self.address}:8500", f"-token={self.token_of(*services)}"]
 
     def service(self, name, port=1, proxy_port=None, upstreams=None, **config):
-        """A service on this host and its proxy, `NAME-proxy`. `upstreams`: name → local port."""
+        """A service on this host and its proxy, `NAME-proxy`. `upstreams`: name or name@peer → local port."""
         own = Api(self.address, self.token_of(name))
         own.put("/agent/service/register", {"Name": name, "Port": port, "Address": self.address})
         if proxy_port is None:
             return
         bound = [
-            {"DestinationName": other, "LocalBindAddress": self.address, "LocalBindPort": at}
+            {"DestinationName": other.partition("@")[0], "DestinationPeer": other.partition("@")[2],
+             "LocalBindAddress": self.address, "LocalBindPort": at}
             for other, at in (upstreams or {}).items()
         ]
         proxy = {"DestinationServiceName": name, "DestinationServiceID": name, "LocalServiceAddress": self.address,
@@ -81,7 +82,7 @@ class Part:
             print_logs(self.folder)
         self.stack.close()
 
-    def agent(self, binary, address):
+    def agent(self, binary, address, datacenter="dc1"):
         """A client agent of weft in the production profile, or a development agent of Consul. All calls are allowed at first."""
         if binary == CONSUL:
             agent = Agent(self.folder, "consul", address, CONSUL)
@@ -90,7 +91,7 @@ class Part:
             agent.wait_ready()
             return Host(agent, lambda *_: "")
         addresses = {"s1": address.replace(".91.", ".191."), "apps": address}
-        cluster = self.stack.enter_context(Cluster(self.folder, "dc1", addresses, ports={"grpc": 8502}))
+        cluster = self.stack.enter_context(Cluster(self.folder, datacenter, addresses, ports={"grpc": 8502}))
         cluster.start_all()
         host = Host(cluster.agents["apps"], cluster.token_of)
         host.intend("allow", "*", "*")

@@ -80,3 +80,25 @@ def requests(part, agent):
     part.soon("Envoy uses another service if there is no instance", lambda: agent.call(9103), "spare")
     agent.put("/agent/service/maintenance/stock-proxy?enable=false")
     part.soon("and the first one when it is back", lambda: agent.call(9103), "stock")
+    agent.put("/config", {"Kind": "service-resolver", "Name": "stock", "ConnectTimeout": "7s"})
+    agent.put("/config", {"Kind": "service-router", "Name": "stock", "Routes": [{"Destination": {"Service": "spare"}}]})
+    part.soon("a route follows a change of its cluster", lambda: agent.call(9103), "spare")
+    part.report.check("Envoy has never waited in vain for endpoints", "initial fetch timed out" in (part.folder / "shop-envoy.log").read_text(), False)
+
+
+def peers(part):
+    """Envoys of two peered clusters call each other through the clusters' mesh gateways."""
+    east, west = (part.agent(part.weft, address, name) for address, name in [("127.0.91.10", "east"), ("127.0.91.11", "west")])
+    token = east.send("POST", "/peering/token", {"PeerName": "west"})["PeeringToken"]
+    west.send("POST", "/peering/establish", {"PeerName": "east", "PeeringToken": token})
+    for agent, own, peer, other in [(east, "orders", "west", "shop"), (west, "shop", "east", "orders")]:
+        agent.put("/agent/service/register", {"Kind": "mesh-gateway", "Name": "mesh-gateway", "Address": agent.address, "Port": 8443})
+        agent.put("/config", {"Kind": "exported-services", "Name": "default", "Services": [{"Name": own, "Consumers": [{"Peer": peer}]}]})
+        part.backend(own, agent.address, 9001)
+        agent.service(own, 9001, 21001, {f"{other}@{peer}": 9101})
+        sidecar(part, agent, own, 19001)
+    for agent, own, peer, caller, calling in [(east, "orders", "west", "shop", west), (west, "shop", "east", "orders", east)]:
+        for source, expected in [({"Name": caller, "Peer": peer}, own), ({"Name": caller}, None)]:
+            agent.put("/config", {"Kind": "service-intentions", "Name": own, "Sources": [source | {"Action": "allow"}]})
+            part.soon(f"a call from {peer} while {source} is allowed", lambda calling=calling: calling.call(9101), expected)
+        part.report.check("the Envoy has refused nothing", rejected(agent), [])

@@ -86,12 +86,13 @@ pub(crate) enum GatewayMode {
 }
 
 impl GatewayMode {
-    /// Unknown modes are refused when they are written.
-    pub(crate) fn parse(mode: &str) -> Self {
+    /// `None`: it is not set. Unknown modes are refused when they are written.
+    pub(crate) fn parse(mode: &str) -> Option<Self> {
         match mode {
-            "local" => Self::Local,
-            "remote" => Self::Remote,
-            _ => Self::Direct,
+            "" => None,
+            "local" => Some(Self::Local),
+            "remote" => Some(Self::Remote),
+            _ => Some(Self::Direct),
         }
     }
 }
@@ -113,4 +114,6 @@ pub(crate) struct ClusterGateways {
     pub(crate) own: Vec<SocketAddr>,
     /// Those of the called one.
     pub(crate) remote: Vec<SocketAddr>,
+    /// The mode in the `service-defaults` of the called service, for callers that set none.
+    pub(crate) default_mode: GatewayMode,
 }

@@ -81,9 +81,9 @@ impl TargetIdentity {
 pub(crate) fn routed(
     target: &DiscoveryTarget,
     instances: Vec<EndpointPlan>,
-    (gateways, mode): (&ClusterGateways, GatewayMode),
+    (gateways, mode): (&ClusterGateways, Option<GatewayMode>),
 ) -> Vec<Vec<EndpointPlan>> {
-    let mode = match (&target.place, mode) {
+    let mode = match (&target.place, mode.unwrap_or(gateways.default_mode)) {
         (ClusterPlace::Local, _) => return vec![instances],
         (ClusterPlace::Peer(_), GatewayMode::Direct) => GatewayMode::Remote,
         (_, mode) => mode,

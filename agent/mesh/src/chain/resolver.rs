@@ -646,7 +646,7 @@ fn merged(shares: Vec<SplitPlan>) -> Vec<SplitPlan> {
     different
 }
 
-fn policy(balancer: &LoadBalancer) -> Option<BalancingPolicy> {
+pub(crate) fn policy(balancer: &LoadBalancer) -> Option<BalancingPolicy> {
     match balancer.policy.as_str() {
         "random" => Some(BalancingPolicy::Random),
         "round_robin" => Some(BalancingPolicy::RoundRobin),

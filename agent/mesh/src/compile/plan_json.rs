@@ -95,6 +95,7 @@ fn external(plan: &ExternalServicePlan) -> Value {
             "HasClientCertificate": tls.certificate.is_some(),
         })),
         "RewritesHost": plan.rewrites_host,
+        "Subset": plan.subset,
     })
 }
 

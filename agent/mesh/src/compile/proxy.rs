@@ -440,7 +440,7 @@ fn upstream(
 /// Compiles one branch of a discovery chain. `port`: the named port to call. `mode`: which mesh gateways are used for other
 /// clusters. `own_locality`: that of the calling proxy.
 pub(crate) fn branch_of(
-    (branch, port, mode): (&DiscoveryBranch, Option<&str>, GatewayMode),
+    (branch, port, mode): (&DiscoveryBranch, Option<&str>, Option<GatewayMode>),
     settings: OpaqueSettings<'_>,
     endpoints: &TargetEndpoints,
     own_locality: Option<&v1::Locality>,
@@ -627,17 +627,11 @@ pub(crate) fn endpoints(
     let (node, is_ours) = here;
     // A service with sidecars is called through them, although a gateway may be linked to it, too.
     let is_in_mesh = rows.iter().any(|row| !is_gateway(row));
-    // Stored entries have valid filters; an invalid one matches no instance.
-    let filter = (!target.filter.is_empty()).then(|| filter::parse(&target.filter));
-    let is_meant = |row: &&InstanceHealth<'_>| {
-        let warns = || row.checks.iter().any(|check| check.status == "warning");
-        let selected = match &filter {
-            None => true,
-            Some(filter) => filter.as_ref().is_ok_and(|filter| filter.matches(*row)),
-        };
-        // Gateways do not select instances by subset.
-        let may_serve = !is_gateway(row) || !is_in_mesh && target.subset.is_empty();
-        selected && may_serve && !(target.only_passing && warns())
+    let is_in_subset = subset_filter(&target.filter, target.only_passing);
+    let is_meant = |row: &&InstanceHealth<'_>| match is_gateway(row) {
+        // The gateway selects the instances of the subset.
+        true => !is_in_mesh,
+        false => is_in_subset(row),
     };
     let mut found: Vec<LocatedEndpoint> = rows
         .iter()
@@ -647,6 +641,22 @@ pub(crate) fn endpoints(
     found.sort_by_key(|endpoint| endpoint.plan.address);
     found.dedup_by_key(|endpoint| endpoint.plan.address);
     found
+}
+
+/// Whether an instance belongs to the subset with this filter expression, which is empty for all.
+pub(crate) fn subset_filter(
+    expression: &str,
+    only_passing: bool,
+) -> impl Fn(&InstanceHealth<'_>) -> bool {
+    // Stored entries have valid filters; an invalid one matches no instance.
+    let filter = (!expression.is_empty()).then(|| filter::parse(expression));
+    move |row| {
+        let warns = || row.checks.iter().any(|check| check.status == "warning");
+        let is_selected = filter
+            .as_ref()
+            .is_none_or(|filter| filter.as_ref().is_ok_and(|filter| filter.matches(row)));
+        is_selected && !(only_passing && warns())
+    }
 }
 
 /// Whether an instance is a terminating gateway linked to the service, rather than an instance of the service itself.

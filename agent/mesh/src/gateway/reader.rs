@@ -46,7 +46,7 @@ pub(super) struct GatewayReader<'a> {
     /// Proxies that this agent runs, by id.
     proxies: &'a BTreeMap<&'a str, &'a v1::Service>,
     /// Which mesh gateways its calls to other clusters use.
-    mesh_gateways: GatewayMode,
+    mesh_gateways: Option<GatewayMode>,
     /// Highest catalog index of all answers.
     index: Cell<u64>,
     unknown: RefCell<BTreeSet<String>>,
@@ -62,7 +62,7 @@ impl<'a> GatewayReader<'a> {
         inputs: &'a CatalogInputReader,
         certificates: GatewayCertificates<'a>,
         proxies: &'a BTreeMap<&'a str, &'a v1::Service>,
-        mesh_gateways: GatewayMode,
+        mesh_gateways: Option<GatewayMode>,
     ) -> Self {
         Self {
             inputs,
@@ -161,8 +161,10 @@ impl<'a> GatewayReader<'a> {
         let found = self.inputs.endpoints(target, self.proxies);
         let found = found.and_then(|(at, mut endpoints)| {
             self.note_index(at);
-            let (place, modes) = (&target.place, [self.mesh_gateways]);
-            let is_complete = self.inputs.add_gateways(&mut endpoints, place, &modes);
+
+            let is_complete =
+                self.inputs
+                    .add_gateways(&mut endpoints, target, &[self.mesh_gateways]);
             is_complete.then_some(endpoints)
         });
         if found.is_none() {

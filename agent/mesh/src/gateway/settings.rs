@@ -28,7 +28,7 @@ pub(super) struct GatewaySettings {
     /// Region and zone of the gateway.
     pub(super) locality: Option<v1::Locality>,
     /// Which mesh gateways its calls to other clusters use.
-    pub(super) mesh_gateways: GatewayMode,
+    pub(super) mesh_gateways: Option<GatewayMode>,
 }
 
 impl GatewaySettings {

@@ -15,18 +15,20 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use weft_catalog::InstanceHealth;
 use weft_catalog::config_entry::gateway::LinkedService;
+use weft_catalog::config_entry::resolver::ServiceSubset;
 use weft_catalog::config_entry::service::ExternalDestination;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh::default_port;
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1;
+use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::plan::external::{
     ClientCertificatePlan, ExternalInstancePlan, ExternalServicePlan, ExternalTlsPlan,
 };
 
 use super::certificate_files::{CertificateFiles, CertificatePair, CertificatePaths, PairResult};
 use super::pending_data::PendingData;
-use crate::compile::proxy::is_gateway;
+use crate::compile::proxy::{is_gateway, subset_filter};
 use crate::inputs::hostnames::HostnameFollower;
 use crate::inputs::reader::CatalogInputReader;
 use crate::problem::{ProblemSeverity, ProxyProblem};
@@ -74,6 +76,10 @@ pub(crate) struct LinkInputs<'a> {
     pub(crate) link: &'a LinkedService,
     /// Whether the service uses an HTTP protocol.
     pub(crate) is_http: bool,
+    /// The subset of its instances, with its name; `None`: all of them.
+    pub(crate) subset: Option<(&'a str, &'a ServiceSubset)>,
+    /// How the gateway chooses an instance.
+    pub(crate) policy: BalancingPolicy,
     /// The plan in force; `None`: there is none.
     pub(crate) before: Option<&'a ExternalServicePlan>,
 }
@@ -139,7 +145,7 @@ impl TerminatingGatewayCompiler {
     ) -> Option<ExternalServicePlan> {
         let (name, before) = (&known.link.name, known.before);
         let defaults = catalog.entry(Kind::ServiceDefaults, name);
-        let instances = known_instances(catalog, name);
+        let instances = known_instances(catalog, name, known.subset.map(|(_, subset)| subset));
         let (Some((_, defaults)), Some(found)) = (defaults, instances) else {
             unknown.insert(format!("the instances of {name}"));
             return before.cloned();
@@ -162,10 +168,13 @@ impl TerminatingGatewayCompiler {
             _ => None,
         };
         let healthy = match destination {
-            Some(destination) if found.registered == 0 => addresses_of(destination),
+            Some(destination) if found.registered == 0 && known.subset.is_none() => {
+                addresses_of(destination)
+            }
             _ => found.healthy,
         };
-        if healthy.is_empty() {
+        // A version without instances is usual before and after a rollout.
+        if healthy.is_empty() && known.subset.is_none() {
             let why = match found.registered {
                 0 => "no instance is registered, and its service-defaults have no Destination",
                 _ => "none of its instances is healthy",
@@ -204,6 +213,8 @@ impl TerminatingGatewayCompiler {
             instances,
             tls,
             rewrites_host: !known.link.disable_auto_host_rewrite,
+            subset: known.subset.map_or("", |(name, _)| name).to_owned(),
+            policy: known.policy,
         })
     }
 
@@ -358,7 +369,12 @@ fn usable<T>(
 }
 
 /// The instances of a service and whether it has sidecars; `None`: not known yet.
-fn known_instances(catalog: &CatalogInputReader, service: &str) -> Option<KnownInstances> {
+fn known_instances(
+    catalog: &CatalogInputReader,
+    service: &str,
+    subset: Option<&ServiceSubset>,
+) -> Option<KnownInstances> {
+    let is_in_subset = subset.map(|subset| subset_filter(&subset.filter, subset.only_passing));
     let topic = ViewTopic::connect(&service.to_ascii_lowercase());
     catalog.catalog.read(&topic, |reader| {
         let proxies = reader.connect_instances(service).rows;
@@ -367,8 +383,11 @@ fn known_instances(catalog: &CatalogInputReader, service: &str) -> Option<KnownI
             .iter()
             .filter(|row| row.service.kind.is_empty())
             .collect();
+        let selected = instances
+            .iter()
+            .filter(|row| is_in_subset.as_ref().is_none_or(|is_in| is_in(row)));
         KnownInstances {
-            healthy: instances.iter().filter_map(|row| instance(row)).collect(),
+            healthy: selected.filter_map(|row| instance(row)).collect(),
             registered: instances.len(),
             is_in_mesh: proxies.iter().any(|row| !is_gateway(row)),
         }

@@ -216,7 +216,7 @@ impl CatalogInputReader {
             }
             chains.insert(key, chain);
         }
-        let modes: Vec<GatewayMode> = read
+        let modes: Vec<Option<GatewayMode>> = read
             .iter()
             .flat_map(|(_, registration)| &registration.upstreams)
             .map(|upstream| GatewayMode::parse(&upstream.mesh_gateway))
@@ -232,7 +232,7 @@ impl CatalogInputReader {
                 }
                 let (at, mut endpoints) = found?;
                 index = index.max(at);
-                let is_complete = self.add_gateways(&mut endpoints, &target.place, &modes);
+                let is_complete = self.add_gateways(&mut endpoints, target, &modes);
                 is_complete.then_some(endpoints)
             });
             endpoints.extend(own);

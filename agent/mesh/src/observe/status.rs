@@ -192,7 +192,10 @@ fn terminating_gateway(
             .into_iter()
             .flat_map(|external| &external.instances);
         UpstreamStatus {
-            name: plan.name.to_string(),
+            name: match external.map_or("", |external| &external.subset) {
+                "" => plan.name.to_string(),
+                subset => format!("{subset}.{}", plan.name),
+            },
             bind: String::new(),
             endpoints: instances.map(|one| one.address.to_string()).collect(),
         }

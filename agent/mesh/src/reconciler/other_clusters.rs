@@ -2,7 +2,7 @@
 //!
 //! Owns: whose roots the proxies trust, and what stays in force while another cluster has not answered yet.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_proxy::plan::{PeerTrustPlan, ServicePlan, TargetPlan};
@@ -47,30 +47,60 @@ impl MeshReconciler {
         }
     }
 
-    /// The roots of the peers that the compiled plans name. Reports proxies that cannot use them.
-    pub(super) fn trust_peers(&self, made: &mut CompiledMesh) {
-        let mut named: BTreeSet<Arc<str>> = BTreeSet::new();
-        for plan in &made.snapshot.services {
-            let callers = plan.inbound.iter().flat_map(|inbound| &inbound.peers);
-            named.extend(callers.cloned());
-            named.extend(targets(plan).filter_map(|target| target.peer.clone()));
-        }
+    /// Adds the roots of the peers that the compiled plans name.
+    pub(super) fn trust_peers(&self, seen: &CatalogInputs, made: &mut CompiledMesh) {
         let known = self.inputs.peer_trusts();
+        let is_known = known.is_some();
         let before = || {
-            let applied = self.applied.as_ref();
-            applied.map_or_else(Vec::new, |(was, _)| was.snapshot.peers.clone())
+            let applied = self.applied.as_ref().map(|(was, _)| was);
+            let of_envoys = applied.iter().flat_map(|was| was.envoy_plans.values());
+            let own = applied.iter().flat_map(|was| &was.snapshot.peers);
+            let all = own.chain(of_envoys.flat_map(|envoy| &envoy.peers));
+            let by_name: BTreeMap<_, _> = all.map(|peer| (&peer.name, peer.clone())).collect();
+            by_name.into_values().collect()
         };
         let known: Vec<Arc<PeerTrustPlan>> = known.unwrap_or_else(before);
-        let is_named = |peer: &Arc<PeerTrustPlan>| named.contains(&peer.name);
-        made.snapshot.peers = known.into_iter().filter(is_named).collect();
-        for (id, envoy) in &made.envoy_plans {
-            if targets(&envoy.plan).any(|target| target.peer.is_some()) {
-                let what = "an external Envoy trusts no peers: calls to their services fail";
+        made.snapshot.peers = named_peers(&known, &made.snapshot.services);
+        for (id, envoy) in &mut made.envoy_plans {
+            envoy.peers = named_peers(&known, std::slice::from_ref(&envoy.plan));
+            envoy.is_confirmed &= is_known;
+            let subsets = seen
+                .endpoints
+                .keys()
+                .filter(|target| !target.subset.is_empty());
+            let mut subsets = subsets.filter(|subset| {
+                let peer = subset.place.peer();
+                peer.is_some()
+                    && targets(&envoy.plan)
+                        .any(|called| called.peer == peer && *called.service == *subset.service)
+            });
+            if let Some(subset) = subsets.next() {
+                let service = subset.place.label(&subset.service);
+                let what = format!(
+                    "Envoy cannot select a subset of {service}: its requests reach any instance"
+                );
                 let problem = ProxyProblem::new("proxy.upstream_peer", what);
                 made.problems.entry(id.clone()).or_default().push(problem);
             }
         }
     }
+}
+
+/// Those of the `known` peers that may call one of the plans, or that one of them calls.
+fn named_peers(
+    known: &[Arc<PeerTrustPlan>],
+    plans: &[Arc<ServicePlan>],
+) -> Vec<Arc<PeerTrustPlan>> {
+    let mut named: BTreeSet<&Arc<str>> = BTreeSet::new();
+    for plan in plans {
+        named.extend(plan.inbound.iter().flat_map(|inbound| &inbound.peers));
+        named.extend(targets(plan).filter_map(|target| target.peer.as_ref()));
+    }
+    known
+        .iter()
+        .filter(|peer| named.contains(&peer.name))
+        .cloned()
+        .collect()
 }
 
 fn targets(plan: &ServicePlan) -> impl Iterator<Item = &TargetPlan> {

@@ -9,18 +9,23 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use weft_catalog::config_entry::gateway::LinkedService;
+use weft_catalog::config_entry::resolver::ServiceResolver;
+use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_local::LocalService;
 use weft_proto::v1;
+use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
 use weft_proxy::plan::ServicePlan;
+use weft_proxy::plan::external::ExternalServicePlan;
 
 use super::{MeshReconciler, inherited_plan};
+use crate::chain::resolver::policy;
 use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
 use crate::compile::settings;
 use crate::gateway::{self, LinkInputs, TerminatingGateway, TerminatingGatewayCompiler};
 use crate::inputs::reader::CatalogInputs;
-use crate::problem::ProxyProblem;
+use crate::problem::{ProblemSeverity, ProxyProblem};
 use crate::state::ProxyRequests;
 
 /// In place of an application: connections to it fail.
@@ -76,11 +81,15 @@ impl MeshReconciler {
             }
             Some(links) => {
                 for link in links {
-                    let mut was = before.iter();
-                    let was = was.find(|was| was.name.eq_ignore_ascii_case(&link.name));
-                    let known = (registered, gateway, link, was);
+                    let known = (registered, gateway, link, &before[..]);
                     let index = &mut made.snapshot.index;
-                    plans.extend(self.linked_plan(known, seen, index, &mut unknown, &mut problems));
+                    plans.extend(self.linked_plans(
+                        known,
+                        seen,
+                        index,
+                        &mut unknown,
+                        &mut problems,
+                    ));
                 }
             }
         }
@@ -113,20 +122,75 @@ impl MeshReconciler {
         made.snapshot.services.extend(plans);
     }
 
-    /// The plan of a linked service; `None`: the gateway cannot serve it now. `was`: the one in force.
-    fn linked_plan(
+    /// The plans of a linked service: one for all its instances, and one for each subset. There is none if the gateway cannot
+    /// serve it now. `in_force`: the gateway's plans so far.
+    fn linked_plans(
         &self,
-        (registered, gateway, link, was): (
+        (registered, gateway, link, in_force): (
             &v1::Service,
             &TerminatingGateway,
             &LinkedService,
-            Option<&Arc<ServicePlan>>,
+            &[Arc<ServicePlan>],
         ),
         seen: &CatalogInputs,
         index: &mut u64,
         unknown: &mut BTreeSet<String>,
         problems: &mut Vec<ProxyProblem>,
-    ) -> Option<Arc<ServicePlan>> {
+    ) -> Vec<Arc<ServicePlan>> {
+        let in_force = in_force
+            .iter()
+            .filter(|was| was.name.eq_ignore_ascii_case(&link.name));
+        let in_force: Vec<_> = in_force.cloned().collect();
+        let plan = self.sidecar_plan((registered, link, in_force.first()), seen, index, problems);
+        let Some((_, resolver)) = self.inputs.entry(Kind::ServiceResolver, &link.name) else {
+            unknown.insert(format!("the service-resolver of {}", link.name));
+            return in_force;
+        };
+        let Some(plan) = plan else { return Vec::new() };
+        let resolver = match resolver.as_deref().map(|entry| &entry.body) {
+            Some(ConfigEntryBody::Resolver(resolver)) => Some(&**resolver),
+            _ => None,
+        };
+        let policy = gateway_policy(&link.name, resolver, problems);
+        let subsets = resolver.into_iter().flat_map(|resolver| &resolver.subsets);
+        let subsets = subsets.map(|(name, subset)| Some((name.as_str(), subset)));
+        let plans = [None].into_iter().chain(subsets).filter_map(|subset| {
+            let name = subset.map_or("", |(name, _)| name);
+            let was = in_force
+                .iter()
+                .find(|was| external(was).is_some_and(|was| was.subset == name));
+            let mut plan = plan.clone();
+            let inbound = plan.inbound.as_mut()?;
+            let known = LinkInputs {
+                gateway,
+                link,
+                is_http: inbound.http.is_some(),
+                subset,
+                policy,
+                before: was.and_then(|was| external(was)),
+            };
+            let external =
+                self.terminating
+                    .external_plan(&self.inputs, &known, unknown, problems)?;
+            inbound.bind = *external.ports.first()?;
+            inbound.external = Some(external);
+            if !name.is_empty() {
+                plan.id = format!("{}/{name}", plan.id);
+            }
+            let same = was.filter(|was| ***was == plan).cloned();
+            Some(same.unwrap_or_else(|| Arc::new(plan)))
+        });
+        plans.collect()
+    }
+
+    /// The plan that a sidecar of a linked service would have, without its application. `was`: one in force.
+    fn sidecar_plan(
+        &self,
+        (registered, link, was): (&v1::Service, &LinkedService, Option<&Arc<ServicePlan>>),
+        seen: &CatalogInputs,
+        index: &mut u64,
+        problems: &mut Vec<ProxyProblem>,
+    ) -> Option<ServicePlan> {
         let service = self.inputs.linked_service(registered, &link.name);
         let registration = ProxyRegistration::from_service(&service);
         let registration = registration
@@ -144,26 +208,39 @@ impl MeshReconciler {
         // A plan without one would be a fault, for which others wait.
         plan.leaf = Some(leaf?);
         let inbound = plan.inbound.as_mut()?;
-        let before = was.and_then(|was| was.inbound.as_ref()?.external.as_ref());
-        let known = LinkInputs {
-            gateway,
-            link,
-            is_http: inbound.http.is_some(),
-            before,
-        };
-        let external = self
-            .terminating
-            .external_plan(&self.inputs, &known, unknown, problems)?;
-        inbound.bind = *external.ports.first()?;
         inbound.application = TcpOrUnixAddress::Tcp(NO_APPLICATION);
         inbound.plaintext = PlaintextPolicy::NotCaptured;
         if let Some(http) = &mut inbound.http {
             // The identity of the caller stays in the mesh.
             http.hides_caller = true;
         }
-        inbound.external = Some(external);
         plan.captured = None;
-        let same = was.filter(|was| ***was == plan).cloned();
-        Some(same.unwrap_or_else(|| Arc::new(plan)))
+        Some(plan)
+    }
+}
+
+fn external(plan: &ServicePlan) -> Option<&ExternalServicePlan> {
+    plan.inbound.as_ref()?.external.as_ref()
+}
+
+/// How a gateway chooses among the instances of a service.
+fn gateway_policy(
+    service: &str,
+    resolver: Option<&ServiceResolver>,
+    problems: &mut Vec<ProxyProblem>,
+) -> BalancingPolicy {
+    let balancer = resolver.and_then(|resolver| resolver.load_balancer.as_ref());
+    match balancer.and_then(policy).unwrap_or_default() {
+        BalancingPolicy::Hash => {
+            let what = format!(
+                "{service}: the hash of its service-resolver selects a gateway, but the gateway selects the instance by load"
+            );
+            problems.push(ProxyProblem {
+                severity: ProblemSeverity::Warning,
+                ..ProxyProblem::new("egress.hash", what)
+            });
+            BalancingPolicy::default()
+        }
+        other => other,
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use weft_proxy::plan::{MeshTrust, ServicePlan};
+use weft_proxy::plan::{MeshTrust, PeerTrustPlan, ServicePlan};
 
 use crate::problem::ProxyProblem;
 
@@ -26,6 +26,8 @@ pub struct EnvoyPlan {
     pub plan: Arc<ServicePlan>,
     /// `None`: not known yet.
     pub trust: Option<Arc<MeshTrust>>,
+    /// The peered clusters that the plan names.
+    pub peers: Vec<Arc<PeerTrustPlan>>,
     /// Whether a server has confirmed the data since this agent started. Otherwise an Envoy that was connected before may
     /// have a newer configuration.
     pub is_confirmed: bool,

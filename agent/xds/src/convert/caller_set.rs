@@ -5,38 +5,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
-use envoy_types::pb::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
-use weft_identity::ca::SpiffeId;
+use weft_identity::ca::TrustDomain;
 
-use super::short_forms::{regex_matcher, text_matcher};
+use super::short_forms::regex_matcher;
 
-/// Services of this cluster. The case of their names does not matter.
+/// Services of one cluster, in any of its datacenters. The case of their names does not matter.
 #[derive(Clone, Debug)]
 pub(super) struct CallerSet(StringMatcher);
 
 impl CallerSet {
-    /// The service `name`; `None`: no certificate can have this name. `own`: identity of any service of the cluster.
-    pub(super) fn one(own: &SpiffeId, name: &str) -> Option<Self> {
-        let SpiffeId::Service {
-            trust_domain,
-            datacenter,
-            ..
-        } = own
-        else {
-            return None;
-        };
-        let id = SpiffeId::service(trust_domain, datacenter, name).ok()?;
-        let exact = MatchPattern::Exact(id.to_string());
-        Some(Self(text_matcher(exact, true)))
+    pub(super) fn one(domain: &TrustDomain, name: &str) -> Self {
+        Self::matching(domain, &regex::escape(name))
     }
 
     /// All services but those with these names, which are in lower case. Agents and gateways are no services.
-    pub(super) fn all_but(own: &SpiffeId, names: &BTreeSet<String>) -> Option<Self> {
-        let id = own.to_string();
-        let prefix = id.strip_suffix(own.service_name()?)?;
+    pub(super) fn all_but(domain: &TrustDomain, names: &BTreeSet<String>) -> Self {
         let names = names.iter().map(String::as_str).chain([""]).collect();
-        let pattern = format!("(?i){}{}", regex::escape(prefix), text_but(&names));
-        Some(Self(regex_matcher(pattern)))
+        Self::matching(domain, &text_but(&names))
+    }
+
+    fn matching(domain: &TrustDomain, names: &str) -> Self {
+        let domain = regex::escape(domain.as_str());
+        Self(regex_matcher(format!(
+            "(?i)spiffe://{domain}/ns/default/dc/[^/]+/svc/{names}"
+        )))
     }
 
     /// Matches the URI name in a certificate.

@@ -20,9 +20,8 @@ use weft_catalog::config_entry::routing::HeaderMatch;
 use weft_catalog::intention::{
     ANY_SERVICE, DefaultPolicy, IntentionAction, IntentionRule, intentions, is_in_audit_mode, rules,
 };
-use weft_identity::ca::SpiffeId;
 use weft_proxy::http::path::EscapedSlashes;
-use weft_proxy::plan::InboundPlan;
+use weft_proxy::plan::{InboundPlan, MeshTrust};
 
 use super::EnvoyResources;
 use super::caller_set::CallerSet;
@@ -47,39 +46,56 @@ impl CallerAccess {
         if known.index.is_none() {
             return Self::default();
         }
-        let own = &tls.leaf.spiffe;
         let entries = [known.exact.as_deref(), known.any.as_deref()];
         report_audit_mode(known.audits_all, entries, out);
+        let mut access = Self::default();
+        for cluster in tls.calling_clusters(plan) {
+            access.add_cluster(plan, cluster, out);
+        }
+        access
+    }
+
+    /// Adds the allowed callers of a cluster. `peer`: its name; empty for this one.
+    fn add_cluster(
+        &mut self,
+        plan: &InboundPlan,
+        (peer, trust): (&str, &MeshTrust),
+        out: &mut EnvoyResources,
+    ) {
+        let known = &plan.intentions;
+        let entries = [known.exact.as_deref(), known.any.as_deref()];
         let allows_by_default = known.default == DefaultPolicy::Allow;
-        let mut allowed = Vec::new();
         // Names that are decided about. Services with revoked certificates are denied in any case.
-        let revoked = tls.revoked().into_iter().filter_map(SpiffeId::service_name);
+        let revoked = trust
+            .cut_offs
+            .iter()
+            .filter_map(|(id, _)| id.service_name());
         let mut decided: BTreeSet<String> = revoked.map(str::to_ascii_lowercase).collect();
         for rule in rules(entries[0], entries[1]) {
             let name = rule.source.name.to_ascii_lowercase();
-            // Callers from peered clusters do not reach this proxy, and a rule with a higher precedence hides this one.
-            if !rule.source.peer.is_empty() || decided.contains(&name) {
+            // A rule with a higher precedence hides this one.
+            if !rule.source.peer.eq_ignore_ascii_case(peer) || decided.contains(&name) {
                 continue;
             }
             let is_wildcard = name == ANY_SERVICE;
             let callers = match is_wildcard {
-                true => CallerSet::all_but(own, &decided),
-                false => CallerSet::one(own, &name),
+                true => CallerSet::all_but(&trust.domain, &decided),
+                false => CallerSet::one(&trust.domain, &name),
             };
             let requests = allowed_requests(&rule, plan, allows_by_default, out).into_iter();
-            allowed.extend(requests.filter_map(|request| Some((callers.clone()?, request))));
+            self.0
+                .extend(requests.map(|request| (callers.clone(), request)));
             if is_wildcard {
-                return Self(allowed);
+                return;
             }
             decided.insert(name);
         }
         if allows_by_default && entries.into_iter().flatten().any(requires_token) {
             out.deny_token(ANY_SERVICE);
         } else if allows_by_default {
-            let others = CallerSet::all_but(own, &decided);
-            allowed.extend(others.map(|others| (others, Vec::new())));
+            self.0
+                .push((CallerSet::all_but(&trust.domain, &decided), Vec::new()));
         }
-        Self(allowed)
     }
 
     /// Names of which a certificate must have one to be allowed anything.

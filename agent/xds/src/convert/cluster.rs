@@ -4,7 +4,7 @@
 //! request; routes do.
 //! Source: Envoy docs, "Cluster", "Priority levels", "Transport socket matches".
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use envoy_types::pb::envoy::config::cluster::v3::circuit_breakers::Thresholds;
@@ -160,7 +160,11 @@ pub(super) fn endpoints(
         let is_callable =
             target.port.is_none() && !target.expected.iter().any(|id| revoked.contains(id));
         let endpoints = target.endpoints.iter();
-        let endpoints = endpoints.filter(|endpoint| is_callable && endpoint.weight > 0);
+        // A mesh gateway stands there once for each instance behind it.
+        let mut addresses = HashSet::new();
+        let endpoints = endpoints.filter(|endpoint| {
+            is_callable && endpoint.weight > 0 && addresses.insert(endpoint.address)
+        });
         LocalityLbEndpoints {
             priority,
             lb_endpoints: endpoints

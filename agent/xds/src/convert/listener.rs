@@ -87,7 +87,7 @@ pub(super) fn public_listener(
     };
     let chain = FilterChain {
         filters,
-        transport_socket: tls.inbound(callers),
+        transport_socket: tls.inbound(plan, callers),
         transport_socket_connect_timeout: time(plan.handshake_timeout),
         ..FilterChain::default()
     };

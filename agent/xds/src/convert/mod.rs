@@ -16,6 +16,7 @@ mod tests;
 mod tls;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac as HttpRbac, RbacPerRoute};
@@ -23,7 +24,7 @@ use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
 use weft_mesh::{ProblemSeverity, ProxyProblem};
 use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
-use weft_proxy::plan::{InboundPlan, MeshTrust, ServicePlan, UpstreamPlan};
+use weft_proxy::plan::{InboundPlan, MeshTrust, PeerTrustPlan, ServicePlan, UpstreamPlan};
 
 use self::callers::CallerAccess;
 use self::tls::TlsMaterial;
@@ -45,8 +46,12 @@ pub struct EnvoyResources {
 
 /// The resources for a plan; `None`: the service has no certificate yet.
 #[must_use]
-pub fn envoy_resources(plan: &ServicePlan, trust: &MeshTrust) -> Option<EnvoyResources> {
-    let tls = TlsMaterial::new(plan.leaf.as_ref()?, trust);
+pub fn envoy_resources(
+    plan: &ServicePlan,
+    trust: &MeshTrust,
+    peers: &[Arc<PeerTrustPlan>],
+) -> Option<EnvoyResources> {
+    let tls = TlsMaterial::new(plan.leaf.as_ref()?, trust, peers);
     let mut out = EnvoyResources::default();
     if let Some(inbound) = &plan.inbound {
         out.add_inbound(inbound, &tls);

@@ -29,8 +29,8 @@ use weft_proto::ids::UnixMillis;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::{DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress};
 use weft_proxy::plan::{
-    BranchPlan, EndpointPlan, InboundPlan, LeafPlan, MeshTrust, RoutePlan, ServicePlan, SplitPlan,
-    TargetPlan, UpstreamPlan,
+    BranchPlan, EndpointPlan, InboundPlan, LeafPlan, MeshTrust, PeerTrustPlan, RoutePlan,
+    ServicePlan, SplitPlan, TargetPlan, UpstreamPlan,
 };
 
 use super::callers::CallerAccess;
@@ -183,7 +183,7 @@ fn a_plan_becomes_resources_of_all_kinds() {
             ),
         ],
     );
-    let made = envoy_resources(&plan, &trust()).unwrap();
+    let made = envoy_resources(&plan, &trust(), &[]).unwrap();
     assert_eq!(made.problems, BTreeSet::new());
     assert_eq!(
         names(&made.clusters),
@@ -215,7 +215,7 @@ fn a_plan_becomes_resources_of_all_kinds() {
     assert!(public.filter_chains[0].transport_socket.is_some());
 
     let without_leaf = ServicePlan { leaf: None, ..plan };
-    assert_eq!(envoy_resources(&without_leaf, &trust()), None);
+    assert_eq!(envoy_resources(&without_leaf, &trust(), &[]), None);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
         cut_offs: vec![(spiffe("old"), UnixMillis(1))],
         ..trust()
     };
-    let made = envoy_resources(&plan, &revoked).unwrap();
+    let made = envoy_resources(&plan, &revoked, &[]).unwrap();
     let reasons: Vec<&str> = made.problems.iter().map(|problem| problem.reason).collect();
     // Tokens of two kinds of callers, and the revoked certificate; the named port.
     assert_eq!(
@@ -250,7 +250,7 @@ fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
     let (leaf, trust) = (leaf(), trust());
     let mut unknown = inbound(None, None, DefaultPolicy::Allow);
     unknown.intentions.index = None;
-    let tls = TlsMaterial::new(&leaf, &trust);
+    let tls = TlsMaterial::new(&leaf, &trust, &[]);
     let access = CallerAccess::new(&unknown, &tls, &mut EnvoyResources::default());
     assert!(access.names().is_empty() && access.rules().policies.is_empty());
 }
@@ -309,7 +309,7 @@ proptest! {
             })
             .collect();
         let plan = service(Some(inbound(Some(HttpSettings::default()), None, DefaultPolicy::Deny)), built);
-        let made = envoy_resources(&plan, &trust()).unwrap();
+        let made = envoy_resources(&plan, &trust(), &[]).unwrap();
         prop_assert_eq!(made.listeners.len(), plan.upstreams.len() + 1);
         let branches: usize = plan.upstreams.iter().map(|upstream| upstream.branches.len()).sum();
         prop_assert_eq!(made.clusters.len(), branches + 1);
@@ -341,8 +341,7 @@ impl SentRequest<'_> {
             Identifier::OrIds(set) => set.ids.iter().any(|id| self.matches(id)),
             Identifier::NotId(id) => !self.matches(id),
             Identifier::Authenticated(id) => {
-                let name = format!("spiffe://{DOMAIN}/ns/default/dc/dc1/svc/{}", self.caller);
-                text_matches(id.principal_name.as_ref().unwrap(), &name)
+                text_matches(id.principal_name.as_ref().unwrap(), self.caller)
             }
             Identifier::UrlPath(path) => {
                 let Some(Rule::Path(path)) = &path.rule else {
@@ -404,6 +403,8 @@ const CONDITIONS: [&str; 12] = [
     r#"{"Header":[{"Name":"x","Contains":".","Invert":true}]}"#,
 ];
 const CALLERS: [&str; 4] = ["web", "WEB", "api", "other"];
+/// This cluster, a peer to which the service is exported, and another one.
+const PEERS: [&str; 3] = ["", "east", "south"];
 const PATHS: [&str; 5] = ["/", "/a", "/a/x", "/b/x", "/c"];
 const METHODS: [&str; 3] = ["GET", "POST", "PUT"];
 const VALUES: [&str; 5] = ["a.b", "a", "B", "axb", "c"];
@@ -414,20 +415,22 @@ proptest! {
     #[test]
     fn envoy_decides_as_weft_does(
         sources in prop::collection::btree_map(
-            prop::sample::select(vec!["web", "api", "*"]),
+            (prop::sample::select(vec!["web", "api", "*"]), prop::sample::select(&PEERS[..])),
             (any::<bool>(), prop::collection::vec((any::<bool>(), prop::bool::weighted(0.1), 0..CONDITIONS.len()), 0..4)),
-            1..4,
+            1..7,
         ),
         allows in any::<bool>(),
         caller in prop::sample::select(&CALLERS[..]),
+        peer in prop::sample::select(&PEERS[..]),
+        datacenter in prop::sample::select(&["dc1", "dc2"][..]),
         path in prop::sample::select(&PATHS[..]),
         method in prop::sample::select(&METHODS[..]),
         values in prop::collection::vec(prop::sample::select(&VALUES[..]), 0..3),
     ) {
-        let sources = sources.into_iter().map(|(name, (allows, permissions))| {
+        let sources = sources.into_iter().map(|((name, peer), (allows, permissions))| {
             let action = |allows| if allows { "allow" } else { "deny" };
             if permissions.is_empty() {
-                return json!({"Name": name, "Action": action(allows)});
+                return json!({"Name": name, "Peer": peer, "Action": action(allows)});
             }
             let permissions = permissions.into_iter().map(|(allows, needs_token, http)| {
                 let http: Value = serde_json::from_str(CONDITIONS[http]).unwrap();
@@ -437,11 +440,11 @@ proptest! {
                 }
                 permission
             });
-            json!({"Name": name, "Permissions": permissions.collect::<Vec<_>>()})
+            json!({"Name": name, "Peer": peer, "Permissions": permissions.collect::<Vec<_>>()})
         });
         let entry = json!({"Kind": "service-intentions", "Name": "db", "Sources": sources.collect::<Vec<_>>()});
         let default = if allows { DefaultPolicy::Allow } else { DefaultPolicy::Deny };
-        let plan = inbound(Some(HttpSettings::default()), Some(&entry), default);
+        let plan = InboundPlan { peers: vec!["east".into()], ..inbound(Some(HttpSettings::default()), Some(&entry), default) };
 
         let fields: Vec<(&str, &str)> = values.iter().map(|value| ("x", *value)).collect();
         let field = |name: &str| {
@@ -450,11 +453,18 @@ proptest! {
         };
         let request = RequestAttributes { method, path, query: "", field: &field };
         let rules = RequestRules::new(plan.intentions.exact.as_deref(), None);
-        let expected = rules.decide(CallingService::local(caller), &request, default, 1).allowed;
+        let calling = CallingService { peer, ..CallingService::local(caller) };
+        let expected = peer != "south" && rules.decide(calling, &request, default, 1).allowed;
 
+        let peers = ["east", "south"].map(|name| {
+            let trust = MeshTrust { domain: TrustDomain::parse(name).unwrap(), ..trust() };
+            Arc::new(PeerTrustPlan { name: name.into(), trust: Arc::new(trust) })
+        });
         let (leaf, trust) = (leaf(), trust());
-        let tls = TlsMaterial::new(&leaf, &trust);
+        let tls = TlsMaterial::new(&leaf, &trust, &peers);
         let access = CallerAccess::new(&plan, &tls, &mut EnvoyResources::default()).rules();
+        let domain = if peer.is_empty() { DOMAIN } else { peer };
+        let caller = &format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{caller}");
         let request = SentRequest { caller, method, path, fields: &fields };
         let mut principals = access.policies.values().flat_map(|policy| &policy.principals);
         let found = principals.any(|principal| request.matches(principal));

@@ -3,46 +3,88 @@
 //! Owns: which identities a peer may have. Never: authorizes a caller; the intentions do.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use envoy_types::pb::envoy::config::core::v3::TransportSocket;
+use envoy_types::pb::envoy::config::core::v3::{TransportSocket, TypedExtensionConfig};
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::common_tls_context::ValidationContextType;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::downstream_tls_context::SessionTicketKeysType;
+use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::spiffe_cert_validator_config::TrustDomain;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::subject_alt_name_matcher::SanType;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::tls_parameters::TlsProtocol;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{
-    CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SubjectAltNameMatcher,
-    TlsCertificate, TlsParameters, UpstreamTlsContext,
+    CertificateValidationContext, CommonTlsContext, DownstreamTlsContext,
+    SpiffeCertValidatorConfig, SubjectAltNameMatcher, TlsCertificate, TlsParameters,
+    UpstreamTlsContext,
 };
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
 use envoy_types::pb::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use envoy_types::util::pack_any;
 use weft_identity::ca::SpiffeId;
-use weft_proxy::plan::{LeafPlan, MeshTrust, TargetPlan};
+use weft_proxy::plan::{InboundPlan, LeafPlan, MeshTrust, PeerTrustPlan, TargetPlan};
 
 use super::short_forms::{boolean, inline, text_matcher, tls_socket};
 
 /// The certificate of a service, and the roots that it trusts.
 pub(super) struct TlsMaterial<'a> {
-    pub(super) leaf: &'a LeafPlan,
+    leaf: &'a LeafPlan,
     trust: &'a MeshTrust,
+    peers: &'a [Arc<PeerTrustPlan>],
 }
 
 impl<'a> TlsMaterial<'a> {
-    pub(super) const fn new(leaf: &'a LeafPlan, trust: &'a MeshTrust) -> Self {
-        Self { leaf, trust }
+    pub(super) const fn new(
+        leaf: &'a LeafPlan,
+        trust: &'a MeshTrust,
+        peers: &'a [Arc<PeerTrustPlan>],
+    ) -> Self {
+        Self { leaf, trust, peers }
+    }
+
+    /// The clusters whose services may call: this one, which has no name, and the peers to which the service is exported.
+    pub(super) fn calling_clusters(&self, plan: &InboundPlan) -> Vec<(&'a str, &'a MeshTrust)> {
+        let peers = self
+            .peers
+            .iter()
+            .filter(|peer| plan.peers.contains(&peer.name));
+        let mut clusters = vec![("", self.trust)];
+        for peer in peers {
+            // Envoy tells clusters apart by nothing but their trust domains.
+            if clusters
+                .iter()
+                .all(|(_, other)| other.domain != peer.trust.domain)
+            {
+                clusters.push((&*peer.name, &*peer.trust));
+            }
+        }
+        clusters
     }
 
     /// Identities of which some certificates were revoked. Envoy cannot tell these from newer ones, so it has to refuse
     /// all of them until the revoked ones have expired.
     pub(super) fn revoked(&self) -> BTreeSet<&'a SpiffeId> {
-        self.trust.cut_offs.iter().map(|(id, _)| id).collect()
+        let all = self
+            .peers
+            .iter()
+            .map(|peer| &*peer.trust)
+            .chain([self.trust]);
+        all.flat_map(|trust| &trust.cut_offs)
+            .map(|(id, _)| id)
+            .collect()
     }
 
     /// TLS for callers, which need a certificate with one of these names; `None`: any certificate of the mesh.
-    pub(super) fn inbound(&self, callers: Option<Vec<StringMatcher>>) -> Option<TransportSocket> {
+    pub(super) fn inbound(
+        &self,
+        plan: &InboundPlan,
+        callers: Option<Vec<StringMatcher>>,
+    ) -> Option<TransportSocket> {
         let names = callers.map_or_else(Vec::new, name_matchers);
+        let validation = match &self.calling_clusters(plan)[..] {
+            [_] => by_roots(self.trust),
+            several => by_trust_domain(several),
+        };
         tls_socket(pack_any(DownstreamTlsContext {
-            common_tls_context: Some(self.common(names)),
+            common_tls_context: Some(self.common(validation, names)),
             require_client_certificate: boolean(true),
             // A resumed session would not be verified against newer roots.
             disable_stateful_session_resumption: true,
@@ -55,25 +97,44 @@ impl<'a> TlsMaterial<'a> {
 
     /// TLS for calls to a target: its endpoints must prove that they are the called service.
     pub(super) fn outbound(&self, target: &TargetPlan) -> Option<TransportSocket> {
-        let expected = target.expected.iter();
+        let trust = self.trust_of(target);
+        // Without the peer's roots, no name is accepted.
+        let expected = target.expected.iter().filter(|_| trust.is_some());
         let expected = expected.map(|id| exact_name(id.to_string())).collect();
         tls_socket(pack_any(UpstreamTlsContext {
-            common_tls_context: Some(self.common(name_matchers(expected))),
+            common_tls_context: Some(self.common(
+                by_roots(trust.unwrap_or(self.trust)),
+                name_matchers(expected),
+            )),
             sni: target.server_name.clone(),
             ..UpstreamTlsContext::default()
         }))
     }
 
-    fn common(&self, names: Vec<SubjectAltNameMatcher>) -> CommonTlsContext {
+    fn trust_of(&self, target: &TargetPlan) -> Option<&'a MeshTrust> {
+        match &target.peer {
+            None => Some(self.trust),
+            Some(name) => self
+                .peers
+                .iter()
+                .find(|peer| peer.name == *name)
+                .map(|peer| &*peer.trust),
+        }
+    }
+
+    fn common(
+        &self,
+        validation: CertificateValidationContext,
+        names: Vec<SubjectAltNameMatcher>,
+    ) -> CommonTlsContext {
         let certificate = TlsCertificate {
             certificate_chain: inline(&self.leaf.chain),
             private_key: inline(self.leaf.key.reveal()),
             ..TlsCertificate::default()
         };
         let validation = CertificateValidationContext {
-            trusted_ca: inline(&self.trust.roots.join("\n")),
             match_typed_subject_alt_names: names,
-            ..CertificateValidationContext::default()
+            ..validation
         };
         CommonTlsContext {
             tls_params: Some(TlsParameters {
@@ -84,6 +145,34 @@ impl<'a> TlsMaterial<'a> {
             validation_context_type: Some(ValidationContextType::ValidationContext(validation)),
             ..CommonTlsContext::default()
         }
+    }
+}
+
+fn by_roots(trust: &MeshTrust) -> CertificateValidationContext {
+    CertificateValidationContext {
+        trusted_ca: inline(&trust.roots.join("\n")),
+        ..CertificateValidationContext::default()
+    }
+}
+
+/// Each cluster's roots vouch only for names of its own trust domain. With one list of roots, a peer could issue a
+/// certificate for any service of this cluster.
+fn by_trust_domain(clusters: &[(&str, &MeshTrust)]) -> CertificateValidationContext {
+    let domains = clusters.iter().map(|(_, trust)| TrustDomain {
+        name: trust.domain.to_string(),
+        trust_bundle: inline(&trust.roots.join("\n")),
+        ..TrustDomain::default()
+    });
+    let validator = SpiffeCertValidatorConfig {
+        trust_domains: domains.collect(),
+        ..SpiffeCertValidatorConfig::default()
+    };
+    CertificateValidationContext {
+        custom_validator_config: Some(TypedExtensionConfig {
+            name: "envoy.tls.cert_validator.spiffe".to_owned(),
+            typed_config: Some(pack_any(validator)),
+        }),
+        ..CertificateValidationContext::default()
     }
 }
 

@@ -71,6 +71,8 @@ pub(super) fn external_service() -> ExternalServicePlan {
             server_name: "bank.example".to_owned(),
         }),
         rewrites_host: true,
+        subset: "v2".to_owned(),
+        policy: crate::balance::BalancingPolicy::RoundRobin,
     }
 }
 

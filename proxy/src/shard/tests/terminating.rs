@@ -46,13 +46,15 @@ async fn secure_application(name: &'static str) -> (SocketAddr, String) {
     (address, certificate)
 }
 
-/// A service that the gateway `out` is linked to.
+/// A service that the gateway `out` is linked to; `v2.db` is a subset of one.
 fn linked(
     mesh: &TestMesh,
     (name, port): (&str, SocketAddr),
     instance: SocketAddr,
     tls: Option<ExternalTlsPlan>,
 ) -> Arc<ServicePlan> {
+    let id = format!("out/{name}");
+    let (subset, name) = name.split_once('.').unwrap_or(("", name));
     let external = ExternalServicePlan {
         gateway: "out".into(),
         ports: vec![port],
@@ -63,9 +65,11 @@ fn linked(
         }],
         tls,
         rewrites_host: true,
+        subset: subset.to_owned(),
+        policy: Default::default(),
     };
     Arc::new(ServicePlan {
-        id: format!("out/{name}"),
+        id,
         name: name.into(),
         leaf: Some(mesh.leaf_plan(name)),
         inbound: Some(InboundPlan {
@@ -112,6 +116,7 @@ fn a_gateway_stands_for_each_of_its_services() {
             trust: Some(Arc::new(mesh.trust())),
             services: vec![
                 linked(&mesh, ("db", port), application("db:").await, None),
+                linked(&mesh, ("v2.db", port), application("v2:").await, None),
                 linked(&mesh, ("mail", port), secure, tls(MAIL)),
                 // The instance proves neither this name nor its address.
                 linked(&mesh, ("post", port), secure, tls("post.example")),
@@ -138,7 +143,14 @@ fn a_gateway_stands_for_each_of_its_services() {
             ),
             ("web", "post", "post.default.dc1.internal.mesh", None),
             ("web", "pop", "pop.default.dc1.internal.mesh", None),
-            // The gateway is not linked to it, and selects no subsets.
+            (
+                "web",
+                "db",
+                "v2.db.default.dc1.internal.mesh",
+                Some("v2:hello"),
+            ),
+            ("api", "db", "v2.db.default.dc1.internal.mesh", None),
+            // The gateway is not linked to the first, and the second has no such subset.
             ("web", "shop", "shop.default.dc1.internal.mesh", None),
             ("web", "db", "v1.db.default.dc1.internal.mesh", None),
         ] {

@@ -69,6 +69,8 @@ async fn a_gateway_leads_to_the_services_outside_the_mesh_that_it_is_linked_to()
                 gateway: &gateway,
                 link,
                 is_http: true,
+                subset: None,
+                policy: Default::default(),
                 before: None,
             };
             let (mut unknown, mut problems) = (BTreeSet::new(), Vec::new());

@@ -325,15 +325,35 @@ impl CatalogInputReader {
         Some((index, known))
     }
 
-    /// Adds the mesh gateways that calls to `place` need, besides those of peers. `modes`: those of all upstreams. Returns
+    /// Adds the mesh gateways that calls to `target` need, besides those of peers. `modes`: those of all upstreams. Returns
     /// `false` if those of another datacenter are not known yet: without them, its instances cannot be called.
     pub(crate) fn add_gateways(
         &self,
         known: &mut KnownEndpoints,
-        place: &ClusterPlace,
-        modes: &[GatewayMode],
+        target: &DiscoveryTarget,
+        modes: &[Option<GatewayMode>],
     ) -> bool {
-        let ClusterGateways { own, remote } = &mut known.gateways;
+        let place = &target.place;
+        let ClusterGateways {
+            own,
+            remote,
+            default_mode,
+        } = &mut known.gateways;
+        // The entries of this cluster say nothing about the service of a peer.
+        if matches!(place, ClusterPlace::Datacenter(_)) && modes.contains(&None) {
+            let Some((_, entry)) = self.entry(Kind::ServiceDefaults, &target.service) else {
+                return false;
+            };
+            if let Some(ConfigEntryBody::ServiceDefaults(defaults)) =
+                entry.as_deref().map(|entry| &entry.body)
+            {
+                *default_mode = GatewayMode::parse(&defaults.mesh_gateway.mode).unwrap_or_default();
+            }
+        }
+        let modes: Vec<_> = modes
+            .iter()
+            .map(|mode| mode.unwrap_or(*default_mode))
+            .collect();
         if *place != ClusterPlace::Local && modes.contains(&GatewayMode::Local) {
             let local = &ClusterPlace::Local;
             let found = self.catalog.optionally(|_| self.mesh_gateways(local));
@@ -389,6 +409,10 @@ fn remote_instance(
 ) -> Option<LocatedEndpoint> {
     let (mut address, mut port) = wan_address(row);
     if matches!(target.place, ClusterPlace::Peer(_)) {
+        // Server names for peers have no subset, so a terminating gateway there could not select one.
+        if proxy::is_gateway(row) && !target.subset.is_empty() {
+            return None;
+        }
         // Only gateways reach it, so its own address need not be valid here.
         (address, port) = (BEHIND_GATEWAY.0.to_owned(), BEHIND_GATEWAY.1);
     }

@@ -295,3 +295,28 @@ fn an_upstream_with_too_many_endpoints_is_refused() {
     let reasons: Vec<_> = summary.problems.iter().map(|it| it.reason).collect();
     assert_eq!(reasons, ["proxy.chain_too_large"]);
 }
+
+#[test]
+fn the_called_service_sets_the_mode_of_mesh_gateways_in_datacenters_but_not_in_peers() {
+    let mut west = west();
+    west.write(
+        &json!({"Kind": "service-defaults", "Name": "db", "MeshGateway": {"Mode": "local"}}),
+    );
+    let inputs = input_reader(&mut west.catalog, "n1");
+    for (place, expected) in [
+        (
+            ClusterPlace::Datacenter("dc2".to_owned()),
+            GatewayMode::Local,
+        ),
+        (ClusterPlace::Peer("east".to_owned()), GatewayMode::Direct),
+    ] {
+        let target = DiscoveryTarget {
+            service: "db".to_owned(),
+            place,
+            ..DiscoveryTarget::default()
+        };
+        let mut known = KnownEndpoints::default();
+        inputs.add_gateways(&mut known, &target, &[None]);
+        assert_eq!(known.gateways.default_mode, expected);
+    }
+}
