@@ -7,7 +7,7 @@ use weft_proto::ids::LogIndex;
 use weft_proto::v1::{self, stamped::Command};
 
 use crate::Catalog;
-use crate::apply::config_entry;
+use crate::apply::{config_entry, register};
 use crate::refusal::invalid;
 use crate::rows::StateChange;
 use crate::state::CatalogState;
@@ -52,6 +52,7 @@ impl CatalogState {
                     .is_some_and(|(key, _)| key.starts_with(&entry.key)),
                 _ => false,
             },
+            Command::Register(command) => register::is_certain_to_change(self, command),
             Command::Peering(peering) => {
                 matches!(peering.change, Some(v1::peering_command::Change::Import(_)))
             }
@@ -146,6 +147,57 @@ mod tests {
                     }
                     (preview, real) => panic!("{preview:?} but {real:?}"),
                 }
+            }
+        }
+    }
+
+    fn registration() -> impl Strategy<Value = v1::Register> {
+        let one_of = |words: &'static [&str]| prop::sample::select(words).prop_map(str::to_owned);
+        let service =
+            (one_of(&["", "web", "WEB"]), 1..3_u32).prop_map(|(name, port)| v1::Service {
+                name,
+                port,
+                ..v1::Service::default()
+            });
+        let check = (
+            one_of(&["", "passing", "critical", "wrong"]),
+            one_of(&["", "web"]),
+        )
+            .prop_map(|(status, service_id)| v1::Check {
+                id: "alive".to_owned(),
+                status,
+                service_id,
+                ..v1::Check::default()
+            });
+        let parts = (
+            one_of(&["n1", "n2"]),
+            prop::option::of(service),
+            prop::collection::vec(check, 0..3),
+        );
+        parts.prop_map(|(name, service, checks)| v1::Register {
+            node: Some(v1::Node {
+                name,
+                address: "10.0.0.1".to_owned(),
+                ..v1::Node::default()
+            }),
+            service,
+            checks,
+            ..v1::Register::default()
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn a_registration_that_is_certain_to_change_the_state_does(all in prop::collection::vec(registration(), 1..24)) {
+            let mut catalog = Catalog::new();
+            catalog.apply_next(1_000, Command::LeaderStart(v1::LeaderStart::default()));
+            for command in all {
+                let before = catalog.state().clone();
+                let is_certain = register::is_certain_to_change(&before, &command);
+                catalog.apply_next(1_000, Command::Register(command));
+                let mut after = catalog.state().clone();
+                after.scalars.index = before.scalars.index;
+                prop_assert!(!is_certain || after.hash() != before.hash());
             }
         }
     }

@@ -13,6 +13,7 @@ use crate::apply::{deregister, session, version};
 use crate::keys::{self, FoldedName, NamePairRef};
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
 use crate::rows::StateChange;
+use crate::state::CatalogState;
 
 /// The check that gossip maintains for a node. While it is not critical, no other machine can take the node's name.
 pub(crate) const SERF_HEALTH: &str = "serfhealth";
@@ -38,7 +39,7 @@ pub(crate) fn register(
         version::replaces_node(change.state.scalars.cluster_version, command, known)
     });
     check_command(
-        change,
+        change.state,
         command,
         wanted,
         known.as_deref(),
@@ -59,8 +60,31 @@ pub(crate) fn register(
     Ok(unit())
 }
 
+/// Whether a registration would be accepted, and add an instance, move one or change the status of a check. These are
+/// nearly all that change anything.
+pub(crate) fn is_certain_to_change(state: &CatalogState, command: &v1::Register) -> bool {
+    let Some(wanted) = &command.node else {
+        return false;
+    };
+    let node = keys::fold(&wanted.name);
+    let is_new_instance = command.service.as_ref().is_some_and(|service| {
+        let id = keys::fold(service_id(service));
+        let known = state.services.get(&NamePairRef(&node, &id));
+        known.is_none_or(|known| known.port != service.port || known.address != service.address)
+    });
+    // Of several checks with one id, the last counts.
+    let is_new_status = command.checks.last().is_some_and(|check| {
+        let id = keys::fold(check_id(check));
+        let known = state.checks.get(&NamePairRef(&node, &id));
+        known.is_none_or(|known| !check.status.is_empty() && known.status != check.status)
+    });
+    let known = state.nodes.get(node.as_ref()).map(|known| &**known);
+    (is_new_instance || is_new_status)
+        && check_command(state, command, wanted, known, false).is_ok()
+}
+
 fn check_command(
-    change: &StateChange<'_>,
+    state: &CatalogState,
     command: &v1::Register,
     wanted: &v1::Node,
     known: Option<&v1::Node>,
@@ -74,7 +98,7 @@ fn check_command(
         ));
     }
     if needs_address && !replaces {
-        name_is_free(change, wanted)?;
+        name_is_free(state, wanted)?;
     }
     let node = keys::fold(&wanted.name);
     let service = command.service.as_ref();
@@ -91,7 +115,7 @@ fn check_command(
         }
         let id = keys::fold(&check.service_id);
         let comes = service.is_some_and(|service| keys::fold(service_id(service)) == id);
-        let is_there = !replaces && change.state.services.contains_key(&NamePairRef(&node, &id));
+        let is_there = !replaces && state.services.contains_key(&NamePairRef(&node, &id));
         if !comes && !is_there {
             return Err(missing_service());
         }
@@ -125,25 +149,22 @@ fn missing_service() -> v1::Refusal {
 
 /// Refuses a name that belongs to another machine, unless that one has failed. Nodes without a `serfHealth` check are
 /// not protected: they were registered externally, not by gossip.
-fn name_is_free(change: &StateChange<'_>, wanted: &v1::Node) -> Result<(), v1::Refusal> {
+fn name_is_free(state: &CatalogState, wanted: &v1::Node) -> Result<(), v1::Refusal> {
     if wanted.id.is_empty() {
         return Ok(());
     }
     let name = keys::name(&wanted.name);
-    let Some(holder) = change.state.nodes.get(&name) else {
+    let Some(holder) = state.nodes.get(&name) else {
         return Ok(());
     };
     if holder.id.eq_ignore_ascii_case(&wanted.id) {
         return Ok(());
     }
-    let renames = change
-        .state
-        .node_ids
-        .contains_key(keys::fold(&wanted.id).as_ref());
+    let renames = state.node_ids.contains_key(keys::fold(&wanted.id).as_ref());
     if holder.id.is_empty() && !renames {
         return Ok(());
     }
-    let health = change.state.checks.get(&NamePairRef(&name, SERF_HEALTH));
+    let health = state.checks.get(&NamePairRef(&name, SERF_HEALTH));
     if health.is_some_and(|check| check.status != "critical") {
         return Err(internal(
             "catalog.node.reserved",
@@ -169,7 +190,7 @@ pub(crate) fn put_node(
             "Must provide node and address",
         ));
     }
-    name_is_free(change, wanted)?;
+    name_is_free(change.state, wanted)?;
     let key = keys::name(&wanted.name);
     let known = change.state.nodes.get(&key);
     if known.is_some_and(|known| is_same_node(known, wanted)) {
