@@ -71,8 +71,8 @@ pub(super) fn external_service() -> ExternalServicePlan {
             server_name: "bank.example".to_owned(),
         }),
         rewrites_host: true,
-        subset: "v2".to_owned(),
-        policy: crate::balance::BalancingPolicy::RoundRobin,
+        subset: String::new(),
+        policy: Default::default(),
     }
 }
 
@@ -84,4 +84,16 @@ fn a_process_that_verifies_no_clients_has_no_certificate_for_them() {
     let listeners = listeners.flat_map(|port| &port.listeners);
     let mut tls = listeners.filter_map(|listener| listener.tls.as_ref());
     assert!(tls.next().unwrap().certificates.is_empty());
+}
+
+#[test]
+fn subset_and_policy_of_an_external_service_arrive() {
+    let sent = ExternalServicePlan {
+        subset: "v2".to_owned(),
+        policy: crate::balance::BalancingPolicy::RoundRobin,
+        tls: None,
+        ..external_service()
+    };
+    let message = crate::control::ExternalServiceMessage::from(&sent);
+    assert_eq!(ExternalServicePlan::try_from(message).unwrap(), sent);
 }
