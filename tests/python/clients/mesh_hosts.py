@@ -32,11 +32,12 @@ class Host(Api):
         own.put("/agent/service/register", {"Name": name, "Port": port, "Address": self.address})
         if proxy_port is None:
             return
-        bound = [
-            {"DestinationName": other.partition("@")[0], "DestinationPeer": other.partition("@")[2],
-             "LocalBindAddress": self.address, "LocalBindPort": at}
-            for other, at in (upstreams or {}).items()
-        ]
+        bound = []
+        for called, at in (upstreams or {}).items():
+            other, _, peer = called.partition("@")
+            # Consul 1.8.7 refuses the field, even if it is empty.
+            of_peer = {"DestinationPeer": peer} if peer else {}
+            bound.append({"DestinationName": other, "LocalBindAddress": self.address, "LocalBindPort": at} | of_peer)
         proxy = {"DestinationServiceName": name, "DestinationServiceID": name, "LocalServiceAddress": self.address,
                  "LocalServicePort": port, "Upstreams": bound, "Config": config}
         own.put("/agent/service/register", {"Kind": "connect-proxy", "ID": f"{name}-proxy", "Name": f"{name}-sidecar-proxy",
