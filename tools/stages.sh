@@ -4,10 +4,10 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-OTHERS=(packages differential ui demo docs clients mesh observability explain powercut try)
+OTHERS=(packages differential traffic ui demo docs clients mesh observability explain powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
-LONG_OTHERS=(long_unit chaos clusters away gateways upgrade oldest)
+LONG_OTHERS=(long_unit chaos clusters away gateways streams upgrade oldest)
 
 # Whatever `main` held at these commits counts as released.
 LAST_RELEASE=ed9a91be
@@ -68,6 +68,11 @@ install_for() {
       need_namespaces
       tools/setup-peers.sh "$1" ;;
     mesh) tools/setup-peers.sh "$1" ;;
+    traffic | streams)
+      need_deb chromium:chromium nft:nftables openssl:openssl curl:curl
+      need_conda oauth2-proxy 7.15.1 oauth2-proxy
+      need_namespaces
+      tools/setup-peers.sh mesh ;;
     ui)
       need_deb chromium:chromium
       need_node
@@ -200,6 +205,10 @@ stage_mesh() {
   python_test clients.mesh "$WEFT"
 }
 
+stage_traffic() {
+  python_test traffic "$WEFT"
+}
+
 stage_demo() {
   as_root tests/demo.sh "$TARGET/debug"
 }
@@ -250,6 +259,10 @@ stage_clusters() {
 
 stage_gateways() {
   long_test edge
+}
+
+stage_streams() {
+  python_test traffic "$INSTALLED" streams
 }
 
 stage_away() {

@@ -19,6 +19,7 @@ mod changed_records;
 pub mod config_entry;
 mod digest;
 mod exported_entry;
+pub mod exported_routes;
 pub mod filter;
 pub mod gateway;
 mod hub;

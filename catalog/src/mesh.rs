@@ -48,7 +48,8 @@ pub fn destination(service: &v1::Service) -> Option<String> {
 }
 
 /// Id of the service instance that a sidecar proxy belongs to; empty if its registration does not name one.
-pub(crate) fn destination_id(service: &v1::Service) -> String {
+#[must_use]
+pub fn destination_id(service: &v1::Service) -> String {
     let proxy = parsed(&service.proxy_json);
     let id = member(&proxy, "DestinationServiceID").and_then(Value::as_str);
     id.unwrap_or_default().to_owned()

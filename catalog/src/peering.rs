@@ -16,6 +16,7 @@ use weft_proto::v1;
 
 use crate::config_entry::{Kind, ParsedConfigEntry};
 use crate::digest::WordHasher;
+use crate::exported_routes::followed_by_peers;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef};
 use crate::mesh::{self, CONNECT_PROXY};
 use crate::state::{CatalogState, InstanceRow};
@@ -66,6 +67,9 @@ pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>>
             names.insert(keys::name(&service.name));
         }
     }
+    let targets = names.iter().flat_map(|name| followed_by_peers(state, name));
+    let targets: Vec<FoldedName> = targets.map(|name| keys::name(&name)).collect();
+    names.extend(targets);
     names.retain(|name| {
         let group = state.instances_by_service.get(name);
         let is_application =
@@ -88,10 +92,11 @@ pub fn exported_service(
     let group = state.instances_by_service.get(&name);
     let rows = group.into_iter().flat_map(|group| group.iter());
     let applications = rows.filter(|(_, row)| row.service.kind.is_empty());
+    let is_behind_gateway = proxies.is_empty() && state.is_behind_gateway(&name);
     let instances = applications.map(|(key, row)| {
         let of_node = || proxies.get(&NamePair(key.0.clone(), FoldedName::from("")));
         let proxy = proxies.get(key).or_else(of_node);
-        exported_instance(row, proxy.copied())
+        exported_instance(row, proxy.copied(), is_behind_gateway)
     });
     v1::PeerService {
         instances: instances.collect(),
@@ -113,13 +118,17 @@ fn sidecars<'a>(state: &'a CatalogState, name: &FoldedName) -> BTreeMap<NamePair
     by_instance.collect()
 }
 
-fn exported_instance(row: &InstanceRow, proxy: Option<&InstanceRow>) -> v1::PeerInstance {
+fn exported_instance(
+    row: &InstanceRow,
+    proxy: Option<&InstanceRow>,
+    is_behind_gateway: bool,
+) -> v1::PeerInstance {
     let node = v1::Node {
         create_index: 0,
         modify_index: 0,
         ..v1::Node::clone(&row.node)
     };
-    let is_in_mesh = proxy.is_some() || row.offers.is_some();
+    let is_in_mesh = proxy.is_some() || row.offers.is_some() || is_behind_gateway;
     let mut service = v1::Service {
         // Callers may use the mesh for instances that offer their service to it.
         connect_json: match is_in_mesh {

@@ -6,6 +6,7 @@
 
 use regex::Regex;
 
+use crate::config_entry::authorization::HeaderNameMatch;
 use crate::config_entry::routing::{HeaderMatch, HttpMatch, QueryMatch};
 
 /// The parts of a request that conditions can test.
@@ -264,6 +265,45 @@ pub fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 /// Compiles a pattern that must match the whole value.
 fn full_match_regex(pattern: &str) -> Option<Regex> {
     crate::re2::full_match_builder(pattern).build().ok()
+}
+
+/// Compiled conditions on the name of a header, of which one must match.
+#[derive(Clone, Debug, Default)]
+pub struct HeaderNameMatcher(Vec<(HeaderNameMatch, Option<Regex>)>);
+
+impl HeaderNameMatcher {
+    /// Compiles the conditions of a config entry.
+    #[must_use]
+    pub fn new(conditions: &[HeaderNameMatch]) -> Self {
+        let compiled = conditions.iter().map(|one| {
+            let lower = HeaderNameMatch {
+                exact: one.exact.to_ascii_lowercase(),
+                prefix: one.prefix.to_ascii_lowercase(),
+                suffix: one.suffix.to_ascii_lowercase(),
+                contains: one.contains.to_ascii_lowercase(),
+                ..HeaderNameMatch::default()
+            };
+            (
+                lower,
+                (!one.regex.is_empty())
+                    .then(|| full_match_regex(&format!("(?i){}", one.regex)))
+                    .flatten(),
+            )
+        });
+        Self(compiled.collect())
+    }
+
+    /// Whether a name in lower case matches.
+    #[must_use]
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.iter().any(|(one, regex)| {
+            name == one.exact
+                || !one.prefix.is_empty() && name.starts_with(&one.prefix)
+                || !one.suffix.is_empty() && name.ends_with(&one.suffix)
+                || !one.contains.is_empty() && name.contains(&one.contains)
+                || regex.as_ref().is_some_and(|regex| regex.is_match(name))
+        })
+    }
 }
 
 #[cfg(test)]

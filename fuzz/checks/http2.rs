@@ -56,7 +56,12 @@ async fn requests_in(frames: &[u8]) -> usize {
         let task = tokio::task::spawn_local(is_one_request(stream));
         streams.borrow_mut().push(task);
     };
-    let serving = http2::serve(near, 0, open, std::future::pending());
+    let serving = http2::serve(
+        near,
+        weft_proxy::config::HttpSettings::default(),
+        open,
+        std::future::pending(),
+    );
     let sending = async {
         let _ = client.write_all(&[http2::PREFACE, frames].concat()).await;
         // The library drops the requests that arrive together with the end of their connection.

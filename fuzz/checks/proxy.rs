@@ -350,6 +350,7 @@ pub fn header_variables(bytes: &[u8]) {
         },
     };
     let variables = HeaderVariables {
+        certificate: Default::default(),
         request: &request,
         protocol: "HTTP/1.1",
         client: Some(client()),

@@ -29,8 +29,10 @@ use weft_catalog::intention::{
 use weft_catalog::request_conditions::RequestAttributes;
 
 use crate::balance::{Endpoint, EndpointBalancer};
+pub use crate::concurrency::{ConcurrencyLimit, ConcurrencyPermit};
 use crate::control::{self, nanos, socket};
 use crate::egress::{EgressPolicy, OpenOutsideCalls};
+use crate::filter::authorize::RequestAuthorizer;
 use crate::filter::rate::RequestRateLimit;
 use crate::http::path::EscapedSlashes;
 use crate::http::path::PathNormalization;
@@ -42,6 +44,7 @@ use crate::observe::access_log::logged_value::LoggedAddress;
 use crate::observe::request_tap::ActiveTap;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::RequestTracer;
+use crate::plan::ExposedPathPlan;
 use crate::tls::ServiceIdentity;
 
 pub use self::external::{ExternalService, ExternalTls};
@@ -94,6 +97,9 @@ pub struct MeshService {
     pub captured: Option<CaptureListener>,
     /// For gateways: the ports at which they accept connections from outside the mesh.
     pub gateway_ports: Vec<Arc<GatewayPort>>,
+    /// For gateways: limits for all their requests; the first one that matches applies.
+    pub gateway_rates: Vec<RequestRateLimit>,
+    pub exposed: Vec<ExposedPathPlan>,
     /// Access log; `None`: disabled.
     pub log: Option<Arc<AccessLog>>,
     /// Tracing; `None`: disabled.
@@ -150,7 +156,7 @@ pub struct InboundListener {
     /// Limit of concurrent connections.
     pub gate: ConcurrencyLimit,
     pub intentions: DestinationIntentions,
-    /// Intentions with permissions for HTTP requests; used only if `http` is set.
+    /// The intentions, for single requests.
     pub rules: RequestRules,
     /// HTTP settings, for services with an HTTP protocol; `None`: connections are forwarded as TCP.
     pub http: Option<HttpSettings>,
@@ -164,6 +170,8 @@ pub struct InboundListener {
     pub external: Option<ExternalService>,
     /// Names of the peered clusters to which the service is exported.
     pub peers: Vec<Arc<str>>,
+    /// Services that must allow each request or connection, after the intentions.
+    pub authorizers: Vec<RequestAuthorizer>,
 }
 
 impl InboundListener {
@@ -187,9 +195,13 @@ impl InboundListener {
     /// that intentions deny may connect too.
     #[must_use]
     pub fn may_connect(&self, caller: CallingService<'_>) -> bool {
-        if !caller.peer.is_empty() && !self.is_exported_to(caller.peer) {
-            return false;
-        }
+        (caller.peer.is_empty() || self.is_exported_to(caller.peer))
+            && self.intentions_admit(caller)
+    }
+
+    /// Like [`Self::may_connect`], whether or not the service is exported.
+    #[must_use]
+    pub fn intentions_admit(&self, caller: CallingService<'_>) -> bool {
         if self.http.is_some()
             && self.intentions.index.is_some()
             && self.rules.may_allow(caller, self.intentions.default)
@@ -236,6 +248,8 @@ pub struct HttpSettings {
     pub uses_http2: bool,
     /// Maximum size of a request's head in bytes, without what proxies add; 0: 60 KiB.
     pub head_bytes_max: u32,
+    /// Maximum number of open streams on a client's HTTP/2 connection; 0: 1,024.
+    pub streams_max: u32,
 }
 
 /// Consul's `HeadersWithUnderscoresAction`.
@@ -334,69 +348,6 @@ impl DestinationIntentions {
             _ => self.exact.as_ref(),
         });
         self.audits_all || entry.is_some_and(|entry| intention::is_in_audit_mode(entry))
-    }
-}
-
-/// A limit of concurrent connections or requests, shared by all shards and kept when the configuration changes.
-#[derive(Clone, Debug)]
-pub struct ConcurrencyLimit {
-    pub max: u32,
-    /// Permits in use.
-    pub open: Arc<AtomicU32>,
-}
-
-impl ConcurrencyLimit {
-    /// An empty concurrency limit of `max`.
-    #[must_use]
-    pub fn new(max: u32) -> Self {
-        Self {
-            max,
-            open: Arc::default(),
-        }
-    }
-
-    /// Takes a permit, which is released when dropped; `None`: the limit is reached.
-    #[must_use]
-    pub fn try_acquire(&self) -> Option<ConcurrencyPermit> {
-        self.try_acquire_below(self.max)
-    }
-
-    /// Like [`ConcurrencyLimit::try_acquire`], with `max` as the limit.
-    #[must_use]
-    pub fn try_acquire_below(&self, max: u32) -> Option<ConcurrencyPermit> {
-        let permit = ConcurrencyPermit(self.open.clone());
-        let before = self.open.fetch_add(1, Relaxed);
-        (before < max).then_some(permit)
-    }
-
-    /// Takes a permit of this limit, and one of `further` if there is one; `None`: one of the limits is reached.
-    #[must_use]
-    pub fn try_acquire_with(
-        &self,
-        further: Option<&Self>,
-    ) -> Option<(ConcurrencyPermit, Option<ConcurrencyPermit>)> {
-        let own = self.try_acquire()?;
-        let further = match further {
-            Some(limit) => Some(limit.try_acquire()?),
-            None => None,
-        };
-        Some((own, further))
-    }
-
-    /// Number of permits in use.
-    #[must_use]
-    pub fn in_use(&self) -> u32 {
-        self.open.load(Relaxed)
-    }
-}
-
-/// A permit of a [`ConcurrencyLimit`].
-#[derive(Debug)]
-pub struct ConcurrencyPermit(Arc<AtomicU32>);
-
-impl Drop for ConcurrencyPermit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
     }
 }
 
@@ -572,6 +523,7 @@ impl From<HttpSettings> for control::HttpMessage {
             hides_caller: http.hides_caller,
             uses_http2: http.uses_http2,
             head_bytes_max: http.head_bytes_max,
+            streams_max: http.streams_max,
         }
     }
 }
@@ -598,6 +550,7 @@ impl From<control::HttpMessage> for HttpSettings {
             hides_caller: message.hides_caller,
             uses_http2: message.uses_http2,
             head_bytes_max: message.head_bytes_max,
+            streams_max: message.streams_max,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weft_catalog::config_entry::filters::RouteFilters;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_identity::ca::SpiffeId;
 
@@ -38,4 +39,19 @@ pub(crate) fn condition(json: &str) -> io::Result<HttpMatch> {
 
 pub(crate) fn invalid_value(what: &str, why: &dyn Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {why}"))
+}
+
+/// Empty if there is no filter.
+pub(crate) fn filters_json(filters: &RouteFilters) -> String {
+    match *filters == RouteFilters::default() {
+        true => String::new(),
+        false => filters.json(),
+    }
+}
+
+pub(crate) fn filters(json: &str) -> io::Result<RouteFilters> {
+    match json {
+        "" => Ok(RouteFilters::default()),
+        json => RouteFilters::from_json(json).map_err(|why| invalid_value("filters", &why)),
+    }
 }

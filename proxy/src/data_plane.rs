@@ -8,6 +8,7 @@ mod endpoint_states;
 mod external;
 mod gateway;
 mod passthrough;
+mod rate_states;
 mod trust;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,6 +24,7 @@ use weft_proto::clock::Clock;
 
 use self::endpoint_states::EndpointStates;
 use self::gateway::{GatewayBuilder, GatewayState};
+use self::rate_states::RateStates;
 use self::trust::{ActiveTrust, called_peers};
 use crate::balance::EndpointBalancer;
 use crate::config::{
@@ -31,8 +33,8 @@ use crate::config::{
 };
 use crate::control;
 use crate::egress::{EgressPlan, EgressPolicy, OpenOutsideCalls};
+use crate::filter::authorize::RequestAuthorizer;
 use crate::filter::rate::RequestRateLimit;
-use crate::http::route::RequestRoute;
 use crate::jwt::RequestTokenVerifier;
 use crate::observe::access_log::AccessLog;
 use crate::observe::access_log::line_queue::LineQueue;
@@ -73,6 +75,7 @@ pub struct DataPlane {
     external_authorities: ExternalAuthorities,
     kept: HashMap<String, AppliedService>,
     endpoints: EndpointStates,
+    rates: RateStates,
     generation: u64,
     /// Last configuration sent to the shards, and the [`ActiveTrust::round`] it was made with.
     given_last: Option<(u64, Arc<RunningConfig>)>,
@@ -122,6 +125,7 @@ impl DataPlane {
             external_authorities: ExternalAuthorities::default(),
             kept: HashMap::new(),
             endpoints: EndpointStates::default(),
+            rates: RateStates::default(),
             generation: 0,
             given_last: None,
             given: Vec::new(),
@@ -162,9 +166,9 @@ impl DataPlane {
         }
         let before = std::mem::take(&mut self.kept);
         let mut services = Vec::new();
-        // Mesh gateways need no certificate: `passthroughs` builds them.
+        // `passthroughs` builds mesh gateways. They are services too if they route requests.
         let plans = snapshot.services.iter();
-        for plan in plans.filter(|plan| plan.passthrough.is_none()) {
+        for plan in plans.filter(|plan| plan.passthrough.is_none() || plan.leaf.is_some()) {
             match self.serve(plan, before.get(&plan.id)) {
                 Ok(kept) => {
                     faults.extend_from_slice(&kept.gateway.faults);
@@ -196,6 +200,7 @@ impl DataPlane {
             .extend(refused.map(|one| SnapshotFault::of(&one.proxy, "proxy.listen", &one.detail)));
         self.external_authorities.release_unused();
         self.endpoints.release_unused();
+        self.rates.release_unused();
         faults
     }
 
@@ -384,6 +389,16 @@ impl DataPlane {
                 outside_calls: self.outside_calls.clone(),
             }),
             gateway_ports,
+            gateway_rates: match before.filter(|kept| kept.plan.gateway_rates == plan.gateway_rates)
+            {
+                Some(kept) => kept.service.gateway_rates.clone(),
+                None => plan
+                    .gateway_rates
+                    .iter()
+                    .map(RequestRateLimit::new)
+                    .collect(),
+            },
+            exposed: plan.exposed.clone(),
             log: plan
                 .log
                 .as_ref()
@@ -479,7 +494,11 @@ impl DataPlane {
             destination: plan.service(),
             bind: plan.bind.clone(),
             branches: branches.collect::<Result<_, _>>()?,
-            routes: plan.routes.iter().map(RequestRoute::new).collect(),
+            routes: plan
+                .routes
+                .iter()
+                .map(|route| self.rates.route(&service.id, route))
+                .collect(),
             branch_pairs: gateway::branch_pairs(service, plan),
             idle_timeout: plan.idle_timeout,
             gate,
@@ -616,19 +635,22 @@ fn inbound_of(plan: &InboundPlan, open: &ConcurrencyLimit) -> InboundListener {
             open: open.open.clone(),
         },
         intentions: plan.intentions.clone(),
-        rules: match plan.http {
-            Some(_) => {
-                let (exact, any) = (&plan.intentions.exact, &plan.intentions.any);
-                RequestRules::new(exact.as_deref(), any.as_deref())
-            }
-            None => RequestRules::default(),
-        },
+        // Also without HTTP: a caller on this node may hand over requests whatever the protocol here is.
+        rules: RequestRules::new(
+            plan.intentions.exact.as_deref(),
+            plan.intentions.any.as_deref(),
+        ),
         http: plan.http,
         rates: plan.rates.iter().map(RequestRateLimit::new).collect(),
         plaintext: plan.plaintext,
         tokens: RequestTokenVerifier::new(&plan.jwt_providers),
         external: None,
         peers: plan.peers.clone(),
+        authorizers: plan
+            .authorizers
+            .iter()
+            .map(RequestAuthorizer::new)
+            .collect(),
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod test_key;
 mod tests;
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde_json::Value;
 use weft_catalog::config_entry::intentions::JwtRequirement;
@@ -35,13 +36,17 @@ pub struct RequestTokenVerifier {
     providers: Vec<ProviderVerifier>,
 }
 
-/// Changes to the headers of a request whose tokens were verified.
+/// What follows from the verified tokens of a request, and from its authorization.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifiedTokens {
     /// Headers for the application: name and value.
     pub set: Vec<(String, String)>,
     /// Names of headers that the application does not receive.
     pub removed: Vec<String>,
+    /// The claims of the first token.
+    pub claims: Option<Arc<Value>>,
+    /// Headers that an authorization service adds to the response.
+    pub response: Vec<(String, String)>,
 }
 
 impl RequestTokenVerifier {

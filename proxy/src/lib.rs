@@ -15,6 +15,7 @@
 pub mod app_socket;
 pub mod balance;
 pub mod cluster_label;
+mod concurrency;
 pub mod config;
 mod control;
 pub mod data_plane;

@@ -162,7 +162,7 @@ fn each_setting_without_effect_is_named() {
     assert_eq!(named.len(), 11, "{named:?}");
     for expected in [
         "terminating-gateway p8: Services[0].SDS has no effect: ",
-        "service-defaults web: Expose has no effect: ",
+        "service-defaults web: Expose.Checks has no effect: ",
         "service-defaults web: ExternalSNI has no effect: ",
     ] {
         assert!(

@@ -370,6 +370,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the calls between services through this node's proxies in the last minutes: rates, failures, durations.", "weft"),
     route(GET, "/v1/agent/connect/proxies/config/", OPERATOR_READ, NONE, to!(proxies::config),
         "Shows the current and the previous configuration of a proxy, without its private key.", "weft"),
+    route(GET, "/v1/agent/connect/proxies/plan/", RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write), (AclResource::Service, AclAccess::Read)]), &["hash", "wait"], to!(proxies::plan),
+        "The configuration of a claimed proxy with its private key, for `weft connect proxy`; waits while it has this hash.", "weft"),
     route(PUT, "/v1/agent/connect/proxies/hold/", SERVICE_WRITE, NONE, to!(proxies::hold),
         "Claims a proxy for another program for a limited time; returns once this agent has released its ports.", "weft"),
     route(DELETE, "/v1/agent/connect/proxies/hold/", SERVICE_WRITE, &["holder"], to!(proxies::release),

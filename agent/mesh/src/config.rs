@@ -2,6 +2,7 @@
 //!
 //! Owns: [`MeshConfig`] and [`MeshDeps`]. Never: reads configuration files or config entries.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -43,6 +44,8 @@ pub struct MeshConfig {
     pub bind: IpAddr,
     /// Applies to connections that match no intention (`default_intention_policy`).
     pub default_policy: DefaultPolicy,
+    /// Ports of the agent's own APIs, to which config entries must not lead a proxy.
+    pub agent_ports: BTreeSet<u16>,
     /// Whether this agent runs the proxies whose registrations do not decide it (`connect.builtin_proxy`).
     pub builtin_proxy: bool,
     /// Seed of the random number generator (jitter, load balancing).

@@ -7,6 +7,7 @@
 
 mod certificate_files;
 mod certificates;
+mod filters;
 mod issued_certificates;
 mod mesh_gateway;
 mod pending_data;
@@ -132,6 +133,8 @@ pub(super) struct GatewayInputs<'a> {
     pub(super) clock: &'a dyn Clock,
     /// Keys for the tokens of requests.
     pub(super) keys: (&'a ProviderKeys, &'a KeyFetcher),
+    /// Ports of this machine that the gateway's `service-defaults` must not lead to.
+    pub(super) reserved_ports: &'a BTreeSet<u16>,
 }
 
 /// The compiled plan of a gateway.
@@ -220,6 +223,7 @@ impl GatewayCompiler {
                 }
             }
         }
+        let mut gateway_rates = filters::complete(&mut ports, service, known.reserved_ports);
         let (mut upstreams, mut problems) = (ports.upstreams, ports.problems);
         problems.extend(reader.certificate_problems());
         problems.extend(refusing_services(&known, &reader));
@@ -240,6 +244,7 @@ impl GatewayCompiler {
             let before = known.before.map(|plan| &**plan);
             upstreams = before.map_or_else(Vec::new, |plan| plan.upstreams.clone());
             gateway_ports = before.map_or_else(Vec::new, |plan| plan.gateway_ports.clone());
+            gateway_rates = before.map_or_else(Vec::new, |plan| plan.gateway_rates.clone());
         }
         problems.extend(missing_data_problem(&overdue));
         problems.sort();
@@ -252,13 +257,12 @@ impl GatewayCompiler {
                 id: service.id.clone(),
                 name: service.name.as_str().into(),
                 leaf: known.leaf,
-                inbound: None,
                 upstreams,
-                captured: None,
                 gateway_ports,
-                passthrough: None,
+                gateway_rates,
                 log,
                 tracing,
+                ..ServicePlan::default()
             },
             problems,
         }

@@ -56,9 +56,10 @@ pub use self::observe::server_clock::ServerClock;
 pub use self::observe::status::{ProxyStatus, UpstreamStatus};
 pub use self::observe::traffic_steps::has_all_traffic;
 pub use self::problem::{ProblemSeverity, ProxyProblem};
-pub use self::runtime::envoy::{ENVOY_REJECTED, EnvoyPlan, EnvoyPlans, SUPPORTED_ENVOYS};
+pub use self::runtime::envoy::{ENVOY_REJECTED, ExternalPlan, ExternalPlans, SUPPORTED_ENVOYS};
 pub use self::runtime::envoy_connection::EnvoyConnection;
 pub use self::runtime::proxy_process::{ProcessConfig, ProxyProcess};
+pub use self::runtime::visible_plan::{ProxyRights, visible_plan};
 use self::state::{NodeMeshState, ReconciledIndex};
 
 /// Longest time that [`NodeMesh::claim_proxy`] waits for this agent to release the proxy's ports.
@@ -191,6 +192,15 @@ impl NodeMesh {
         let connection = EnvoyConnection::new(self.state.clone(), id.to_owned());
         self.ports_released(id, rounds).await;
         Ok(connection)
+    }
+
+    /// The plans of external proxies, to wait for changes. From now on they include that of `id` while it is claimed.
+    #[must_use]
+    pub fn follow_plan(&self, id: &str) -> watch::Receiver<Arc<ExternalPlans>> {
+        if self.state.requests.claims.request_plan(id) {
+            self.state.requests.changed.notify_one();
+        }
+        self.state.envoys.plans.subscribe()
     }
 
     /// Reconciles the proxies, and waits until the ports of a claimed one are released.

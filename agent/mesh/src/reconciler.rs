@@ -7,6 +7,7 @@
 mod gateways;
 mod other_clusters;
 mod problem_log;
+mod sidecar;
 mod terminating;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_local::{LocalService, LocalState};
@@ -36,14 +37,11 @@ use super::problem::ProxyProblem;
 use super::state::{NodeMeshState, ProxyRequests};
 use crate::chain::locality::located;
 use crate::compile::compiled_mesh::CompiledMesh;
-use crate::compile::proxy::ProxyInputs;
-use crate::compile::{jwt_providers, proxy, settings};
+use crate::compile::settings;
 use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
 use crate::inputs::hostnames::HostnameFollower;
 use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
 use crate::observe::{access_log, history, status};
-use crate::runtime::envoy::EnvoyPlan;
-use crate::runtime::external_proxy::ExternalProxy;
 use crate::runtime::proxy_process::{ProcessConfig, ProxyProcessManager, SnapshotMetadata};
 use crate::runtime::proxy_runtime::ProxyRuntime;
 use crate::runtime::registration_fingerprint;
@@ -195,6 +193,8 @@ struct MeshReconciler {
     /// Proxies whose plans were made by an earlier agent, with the fingerprints of their registrations. Such a plan may
     /// be newer than this agent's data, so it stays in force until a server has confirmed that data.
     inherited: BTreeMap<String, u64>,
+    /// Name of a mesh gateway that routes the requests of peers, for which it needs a certificate.
+    routing_gateway: Option<String>,
 }
 
 impl MeshReconciler {
@@ -235,6 +235,7 @@ impl MeshReconciler {
             topics_moved: false,
             applied: None,
             inherited: BTreeMap::new(),
+            routing_gateway: None,
         }
     }
 
@@ -341,7 +342,7 @@ impl MeshReconciler {
         observed.store_plans(&made);
         let faults = self.runtime.apply(&made.snapshot, beside).await;
         // An Envoy can listen only after this agent has released the ports.
-        state.envoys.publish(&made.envoy_plans);
+        state.envoys.publish(&made.external_plans);
         let faults = gateway::name_listen_faults(faults, &made.snapshot);
         observed.process.store(self.runtime.process().map(Arc::new));
         let took = self.clock.monotonic().saturating_sub(began);
@@ -414,7 +415,13 @@ impl MeshReconciler {
             links.map(move |link| (link.name.clone(), gateway.service.name.clone()))
         });
         // A service that has a proxy of its own here uses the token of its own registration.
-        let followed = linked.chain(names.map(|name| (name.clone(), name)));
+        let routing = self
+            .routing_gateway
+            .clone()
+            .map(|name| (ROUTING_GATEWAY.to_owned(), name));
+        let followed = linked
+            .chain(routing)
+            .chain(names.map(|name| (name.clone(), name)));
         self.leaf_follower.follow_services(&followed.collect());
         let seen = self.inputs.read_catalog(&read, proxies);
         made.snapshot.index = seen.index;
@@ -461,24 +468,10 @@ impl MeshReconciler {
                 made.snapshot.index = made.snapshot.index.max(before.index);
                 problems.clear();
             }
-            let is_external = made.external_proxies.contains_key(&service.id);
-            if is_external {
-                problems.extend(self.state.envoys.problems(&service.id));
-            }
             if !problems.is_empty() {
                 made.problems.insert(service.id.clone(), problems);
             }
-            if is_external {
-                let envoy = EnvoyPlan {
-                    plan,
-                    trust: made.snapshot.trust.clone(),
-                    peers: Vec::new(),
-                    is_confirmed: !is_doubtful,
-                };
-                made.envoy_plans.insert(service.id.clone(), envoy);
-            } else {
-                made.snapshot.services.push(plan);
-            }
+            made.add_plans(&service.id, vec![plan], !is_doubtful);
         }
         self.keep_previous_plans(proxies, &mut made);
         self.compile_mesh_gateways(services, requests, &seen, &mut made);
@@ -493,6 +486,7 @@ impl MeshReconciler {
             self.compile_terminating((registered, gateway), &seen, &mut made);
         }
         self.trust_peers(&seen, &mut made);
+        self.add_envoy_problems(&mut made);
         made
     }
 
@@ -508,9 +502,10 @@ impl MeshReconciler {
         let mut doubtful = BTreeSet::new();
         proxies.retain(|id, service| {
             self.inputs.catalog.take_unconfirmed();
-            let merged = self
-                .inputs
-                .with_requested_upstreams(service, &requests.virtual_addresses);
+            let merged = self.inputs.with_requested_upstreams(
+                service,
+                (!requests.claims.needs_plan(id)).then_some(&*requests.virtual_addresses),
+            );
             let is_doubtful = self.inputs.catalog.take_unconfirmed();
             match ProxyRegistration::from_service(&merged) {
                 Ok(registration) => {
@@ -520,8 +515,7 @@ impl MeshReconciler {
                             .claims
                             .external_proxy(id, &registration.config, default);
                     if let Some(elsewhere) = elsewhere {
-                        // Only an Envoy that this agent configures needs a plan.
-                        let has_plan = matches!(elsewhere, ExternalProxy::Envoy(_));
+                        let has_plan = elsewhere.needs_plan();
                         let other = (registration.destination_name.clone(), elsewhere);
                         made.external_proxies.insert((*id).to_owned(), other);
                         if !has_plan {
@@ -557,7 +551,7 @@ impl MeshReconciler {
         }
     }
 
-    /// Registrations of the gateways of some kinds that this agent runs, merged with config entries.
+    /// Registrations of the gateways of some kinds that this agent runs or configures, merged with config entries.
     fn merged_gateways(
         &self,
         services: &BTreeMap<String, Arc<LocalService>>,
@@ -577,6 +571,7 @@ impl MeshReconciler {
                 .external_proxy(&service.id, &config, default)
             {
                 Some(elsewhere) => {
+                    gateways.extend(elsewhere.needs_plan().then_some(merged));
                     let other = (service.name.clone(), elsewhere);
                     made.external_proxies.insert(service.id.clone(), other);
                 }
@@ -600,7 +595,9 @@ impl MeshReconciler {
         let signed = self.leaf_follower.latest(&registered.name);
         let signed = signed.and_then(Result::ok);
         self.inputs.catalog.take_unconfirmed();
+        let reserved_ports = &self.reserved_ports(&registered.name);
         let compiled = self.gateways.compile(GatewayInputs {
+            reserved_ports,
             service: merged,
             leaf,
             signed: signed.as_deref(),
@@ -623,57 +620,6 @@ impl MeshReconciler {
         made.snapshot.index = made.snapshot.index.max(compiled.index);
         let plan = (compiled.plan, problems);
         self.add_gateway((registered, before), plan, seen, made);
-    }
-
-    /// Compiles the plan of a proxy. `ports`: the named ports of its application.
-    fn plan(
-        &self,
-        (service, registration, ports): (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
-        seen: &CatalogInputs,
-        index: &mut u64,
-    ) -> (Arc<ServicePlan>, Vec<ProxyProblem>) {
-        let name = registration.destination_name.as_str();
-        let intentions = self.inputs.intentions(name);
-        *index = (*index).max(intentions.index.unwrap_or_default());
-        let (leaf, late) = self.leaf_follower.leaf_plan(name);
-        let defaults = self.inputs.entry(Kind::ServiceDefaults, name);
-        let defaults = defaults.and_then(|(_, entry)| entry);
-        let rates = match defaults.as_ref().map(|entry| &entry.body) {
-            Some(ConfigEntryBody::ServiceDefaults(defaults)) => defaults.rate_limits.as_ref(),
-            _ => None,
-        };
-        let known = ProxyInputs {
-            service,
-            registration,
-            leaf,
-            intentions,
-            rates,
-            chains: &seen.chains,
-            endpoints: &seen.endpoints,
-        };
-        let of_intentions = [&known.intentions.exact, &known.intentions.any].map(Clone::clone);
-        let (mut plan, mut problems) = proxy::plan(known, &seen.node);
-        problems.extend(self.inputs.refused_views(registration));
-        self.add_other_clusters(&mut plan, seen);
-        if let Some(inbound) = &mut plan.inbound {
-            inbound.ports = proxy::named_ports(registration, ports);
-            let keys = (&*self.state.requests.token_keys, &self.key_fetcher);
-            inbound.jwt_providers =
-                jwt_providers::plans(inbound, &self.inputs, keys, &mut problems);
-        }
-        problems.extend(seen.problems.iter().cloned());
-        for entry in of_intentions.iter().chain([&defaults]).flatten() {
-            problems.extend(settings::entry_problems(entry));
-        }
-        problems.extend(late);
-        // Keep the previous `Arc` if the plan is unchanged.
-        let before = self.applied.as_ref().and_then(|(was, _)| {
-            was.snapshot
-                .services
-                .iter()
-                .find(|before| ***before == plan)
-        });
-        (before.cloned().unwrap_or_else(|| Arc::new(plan)), problems)
     }
 
     /// Whether an earlier agent's plan stays in force: the registration is unchanged, and this agent's data may be

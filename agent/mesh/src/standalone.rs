@@ -1,4 +1,5 @@
-//! A proxy that runs outside an agent (`weft connect proxy`): builds its configuration from an agent's HTTP API.
+//! A proxy that runs outside an agent (`weft connect proxy`). An agent of weft sends a registered one its plan. Any other
+//! builds its configuration here, from Consul's HTTP API, and without config entries.
 //!
 //! Owns: the conversion of Consul's JSON responses to a [`ProxySnapshot`]; the compiler is the agent's own (`compile`).
 //! Never: sends requests, waits or listens. Data that has not arrived yet counts as unknown, and unknown means deny.
@@ -8,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
 use weft_catalog::InstanceHealth;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::{ANY_SERVICE, DefaultPolicy};
@@ -20,6 +24,7 @@ use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proxy::config::{DestinationIntentions, HttpSettings};
+use weft_proxy::observe::access_log::line_queue::LineQueue;
 
 use weft_proxy::plan::{LeafPlan, MeshTrust, ProxySnapshot};
 
@@ -31,6 +36,9 @@ use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget, NamedPorts};
 use crate::compile::jwt_providers;
 use crate::compile::proxy;
 use crate::compile::proxy::{DiscoveryChains, NodeContext, ProxyInputs, TargetEndpoints};
+use crate::observe::access_log::{AllowedLogPaths, ProxyRecordReceivers, process_records};
+use crate::runtime::visible_plan::{ProxyRights, visible_plan};
+use crate::token_keys::keys::ProviderKeys;
 
 /// Bind address when neither the registration nor the agent sets one; the default of Consul's own proxy.
 const BIND: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -418,6 +426,77 @@ impl StandaloneProxy {
         };
         let problems = problems.into_iter().map(|p| (p.reason, p.detail));
         (snapshot, problems.collect())
+    }
+}
+
+/// What an agent answers to a proxy with these rights, and a hash of it.
+#[must_use]
+pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (String, String) {
+    let (snapshot, hidden) = visible_plan(snapshot, rights);
+    let problems: Vec<Value> = hidden
+        .iter()
+        .map(|one| json!({"Reason": one.reason, "Detail": one.detail}))
+        .collect();
+    let answer =
+        json!({"Plan": STANDARD.encode(snapshot.encode()), "Problems": problems}).to_string();
+    let hash = hex::encode(&Sha256::digest(&answer)[..16]);
+    (answer, hash)
+}
+
+/// The plan that an agent of weft has compiled, and what the token's permissions leave out of it.
+///
+/// # Errors
+/// The response has no valid plan.
+pub fn compiled_plan(
+    answer: &Value,
+) -> Result<(ProxySnapshot, Vec<(&'static str, String)>), AgentResponseError> {
+    let bytes = STANDARD
+        .decode(text(answer, "Plan"))
+        .map_err(|why| AgentResponseError::form("plan", &why))?;
+    let snapshot =
+        ProxySnapshot::decode(&bytes).map_err(|why| AgentResponseError::form("plan", &why))?;
+    let problems = items(&answer["Problems"])
+        .map(|problem| ("proxy.upstream_denied", text(problem, "Detail")));
+    Ok((snapshot, problems.collect()))
+}
+
+/// Writes the access logs and sends the spans of a proxy outside an agent.
+pub struct StandaloneRecords {
+    /// For the proxy's data plane.
+    pub queue: Arc<LineQueue>,
+    paths: Arc<AllowedLogPaths>,
+}
+
+impl StandaloneRecords {
+    /// Starts a task that processes the records for as long as the runtime lasts.
+    #[must_use]
+    pub fn start() -> Self {
+        let records = Self {
+            queue: Arc::default(),
+            paths: Arc::default(),
+        };
+        let changed = Arc::<tokio::sync::Notify>::default();
+        let receivers = ProxyRecordReceivers {
+            written: Default::default(),
+            collector: Default::default(),
+            paths: records.paths.clone(),
+            wanted: Arc::default(),
+            server_names: Arc::default(),
+            observed: Arc::default(),
+            token_keys: Arc::new(ProviderKeys::new(changed.clone())),
+            changed,
+        };
+        tokio::spawn(process_records(
+            records.queue.clone(),
+            receivers,
+            Default::default(),
+        ));
+        records
+    }
+
+    /// Allows the log files that `snapshot` names.
+    pub fn follow(&self, snapshot: &ProxySnapshot) {
+        self.paths.update(snapshot);
     }
 }
 

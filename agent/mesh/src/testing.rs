@@ -46,6 +46,7 @@ pub(crate) fn input_reader(catalog: &mut Catalog, node: &str) -> CatalogInputRea
     CatalogInputReader {
         catalog: CatalogReader::new(backend, None, None),
         config: MeshConfig {
+            agent_ports: Default::default(),
             node_name: node.to_owned(),
             datacenter: "dc1".to_owned(),
             bind: IpAddr::from([0, 0, 0, 0]),

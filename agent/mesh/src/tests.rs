@@ -266,7 +266,8 @@ fn route(plan: &RoutePlan) -> String {
     let policies = [
         (!plan.split_hash.is_empty()).then(|| " sticky".to_owned()),
         (!plan.try_timeout.is_zero()).then(|| format!(" each {:?}", plan.try_timeout)),
-        plan.mirror
+        plan.mirrors
+            .first()
             .map(|mirror| format!(" copy {}%={}", percent(mirror.share), mirror.branch)),
         plan.fault.as_ref().and_then(|fault| {
             let abort = fault.abort?;

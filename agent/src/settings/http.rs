@@ -177,7 +177,7 @@ pub(crate) fn agent_info(config: &RuntimeConfig, id: &str) -> AgentInfo {
     }
 }
 
-fn places(config: &RuntimeConfig) -> weft_http::AgentPlaces {
+pub(super) fn places(config: &RuntimeConfig) -> weft_http::AgentPlaces {
     let network = &config.network;
     let mut places = weft_http::AgentPlaces {
         paths: config.data_dir.iter().cloned().collect(),

@@ -18,6 +18,7 @@ pub(crate) fn mesh_config(
         bind: config.network.bind,
         default_policy: config.default_intention_policy,
         builtin_proxy: config.builtin_proxy,
+        agent_ports: super::http::places(config).ports,
         seed,
         process,
         previous_process: left_behind,

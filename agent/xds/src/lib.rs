@@ -9,7 +9,6 @@ mod delta;
 mod listen;
 mod metrics;
 mod service;
-mod visible_plan;
 
 pub use self::listen::{GrpcAddress, GrpcTlsSource, XdsServer, XdsStartError};
 pub use self::service::XdsDependencies;

@@ -25,13 +25,14 @@ use weft_catalog::acl::Authorizer;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_local::LocalState;
 use weft_mesh::{
-    ENVOY_REJECTED, EnvoyConnection, EnvoyPlan, EnvoyPlans, NodeMesh, ProblemSeverity, ProxyProblem,
+    ENVOY_REJECTED, EnvoyConnection, ExternalPlan, ExternalPlans, NodeMesh, ProblemSeverity,
+    ProxyProblem,
 };
+use weft_mesh::{ProxyRights, visible_plan};
 
 use super::convert::envoy_resources;
 use super::delta::{DeltaSession, ResourceKind};
 use super::metrics::XdsMetrics;
-use crate::visible_plan::visible_plan;
 
 /// Metadata of the stream with the ACL token, as in Consul.
 const TOKEN: &str = "x-consul-token";
@@ -43,6 +44,9 @@ const TICK: Duration = Duration::from_secs(5);
 const RETRY_TICKS: u32 = 6;
 /// Responses that wait to be sent. Envoy acknowledges each before the next of its type.
 const RESPONSES_WAITING_MAX: usize = 8;
+
+/// Service kinds of the gateways that an Envoy can run.
+const ENVOY_GATEWAYS: [&str; 3] = ["ingress-gateway", "terminating-gateway", "mesh-gateway"];
 
 /// What the service needs from the agent.
 #[derive(Clone)]
@@ -200,9 +204,14 @@ impl EnvoyControlPlane {
     async fn authorize(&self, id: &str, token: &str) -> Result<Arc<dyn Authorizer>, Status> {
         let registered = self.deps.local.services();
         let proxy = registered.get(id);
-        let service = proxy.and_then(|proxy| weft_catalog::mesh::destination(&proxy.service));
+        let service = proxy.and_then(|proxy| match proxy.service.kind.as_str() {
+            kind if ENVOY_GATEWAYS.contains(&kind) => Some(proxy.service.name.clone()),
+            _ => weft_catalog::mesh::destination(&proxy.service).map(|name| name.to_string()),
+        });
         let Some(service) = service else {
-            let text = format!("no sidecar proxy with the id {id:?} is registered with this agent");
+            let text = format!(
+                "no sidecar proxy with the id {id:?} is registered with this agent, and no ingress, terminating or mesh gateway"
+            );
             return Err(Status::not_found(text));
         };
         let access = &self.deps.access;
@@ -229,13 +238,13 @@ struct EnvoySession<'a> {
     /// Id of the proxy's registration.
     id: &'a str,
     connection: EnvoyConnection,
-    plans: watch::Receiver<Arc<EnvoyPlans>>,
+    plans: watch::Receiver<Arc<ExternalPlans>>,
     delta: DeltaSession,
     metrics: &'a XdsMetrics,
     /// What the stream's token may do.
     rights: Arc<dyn Authorizer>,
     /// The plan that Envoy has, or is receiving.
-    plan: Option<EnvoyPlan>,
+    plan: Option<ExternalPlan>,
     /// Whether Envoy has a configuration from an earlier connection.
     had_configuration: bool,
     /// Parts of the plan that Envoy does not carry out.
@@ -271,10 +280,17 @@ impl EnvoySession<'_> {
         if may_be_older || self.plan.as_ref() == Some(&plan) {
             return Ok(());
         }
-        let trust = plan.trust.as_ref();
-        let (visible, hidden) = visible_plan(&plan.plan, &*self.rights);
-        let resources = trust.and_then(|trust| envoy_resources(&visible, trust, &plan.peers));
-        if let Some(resources) = resources {
+        let allows = |name: &str, access| {
+            self.rights
+                .allows(AclResource::Service, name.as_bytes(), access)
+                .allowed
+        };
+        let rights = ProxyRights {
+            may_read: &|name| allows(name, AclAccess::Read),
+            may_write: &|name| allows(name, AclAccess::Write),
+        };
+        let (visible, hidden) = visible_plan(&plan.snapshot, &rights);
+        if let Some(resources) = envoy_resources(&visible) {
             self.delta.set_resources(&resources);
             self.unsupported = resources.problems;
             self.unsupported.extend(hidden);

@@ -7,12 +7,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::authorization::ExtAuthz;
+use super::filters::{
+    CompressionFilter, CorsPolicy, RateLimitFilter, RedirectFilter, check_count, check_new_host,
+    check_new_path, refuse,
+};
 use super::form::{ComputedField, form};
 use super::gateway::{IngressTls, SdsCertificate, check_hostname, check_ingress_tls};
 use super::intentions::{JwtRequirement, check_jwt};
 use super::mesh::check_tls;
+use super::not_negative;
 use super::quantity::GoDuration;
 use super::routing::HeaderModifiers;
+use super::routing::RouteMirror;
 use super::service::PassiveHealthCheck;
 use super::{ConfigEntryError, one_of, regex};
 
@@ -20,7 +27,9 @@ use super::{ConfigEntryError, one_of, regex};
 pub(crate) const HIDDEN: &str = "hidden: weft keeps private keys to itself";
 /// Maximum number of host names of a route times its matches: each pair becomes a rule of the gateway.
 const ROUTE_RULES_MAX: usize = 10_000;
-const LISTENER_PROTOCOLS: [&str; 4] = ["http", "http2", "grpc", "tcp"];
+/// Protocol of a listener that forwards TLS connections by their server name, without opening them.
+pub const PASSTHROUGH: &str = "tls";
+const LISTENER_PROTOCOLS: [&str; 5] = ["http", "http2", "grpc", "tcp", PASSTHROUGH];
 /// Accepts only clients with a valid certificate.
 const VALID_CLIENTS: &str = "AllowValidOnly";
 /// Accepts clients without a valid certificate too.
@@ -138,11 +147,20 @@ impl ApiGateway {
         }
     }
 
-    /// Whether a listener accepts only connections with TLS.
+    /// Whether two listeners may have the same port although their protocols differ: the server name tells them apart.
+    pub(crate) fn differ_by_server_name(&self, one: &ApiListener, other: &ApiListener) -> bool {
+        let passes = |listener: &ApiListener| listener.protocol == PASSTHROUGH;
+        let ends_https =
+            |listener: &ApiListener| listener.protocol != "tcp" && self.has_tls(listener);
+        one.hostname != other.hostname
+            && (passes(one) && ends_https(other) || ends_https(one) && passes(other))
+    }
+
+    /// Whether a listener ends the TLS of its clients.
     #[must_use]
     pub fn has_tls(&self, listener: &ApiListener) -> bool {
         let own = !listener.tls.certificates.is_empty() || listener.tls.sds.is_some();
-        own || self.tls.enabled || self.tls.sds.is_some()
+        listener.protocol != PASSTHROUGH && (own || self.tls.enabled || self.tls.sds.is_some())
     }
 
     /// How the certificates of clients are verified at a port; `None`: they need none.
@@ -183,6 +201,9 @@ impl ApiGateway {
         first: &ApiListener,
         listener: &ApiListener,
     ) -> Result<(), ConfigEntryError> {
+        if self.differ_by_server_name(first, listener) {
+            return Ok(());
+        }
         let why = if first.protocol != listener.protocol {
             format!("has protocol {:?}", first.protocol)
         } else if first.hostname != listener.hostname
@@ -217,6 +238,13 @@ impl ApiListener {
             return refuse("a tcp listener cannot tell hosts apart: leave Hostname out".to_owned());
         }
         let tls = &self.tls;
+        if self.protocol == PASSTHROUGH
+            && (*tls != ApiTls::default()
+                || self.default.is_some()
+                || self.override_policy.is_some())
+        {
+            return refuse("a tls listener does not open connections, so it has no TLS, Default or Override: use tcp or http to end TLS here".to_owned());
+        }
         for certificate in &tls.certificates {
             check_certificate(certificate)?;
         }
@@ -335,17 +363,30 @@ form! {
         retry: Option<RetryFilter> = "RetryFilter" always,
         timeout: Option<TimeoutFilter> = "TimeoutFilter" always,
         jwt: Option<JwtRequirement> = "JWT",
+        cors: Option<CorsPolicy> = "CORS",
+        redirect: Option<RedirectFilter> = "RequestRedirect",
+        mirrors: Vec<RouteMirror> = "RequestMirrors",
+        rate_limits: Vec<RateLimitFilter> = "RateLimits",
+        authorizer: Option<ExtAuthz> = "ExtAuthz",
     }
 }
 
 form! {
     /// Modifications of responses.
-    ResponseFilters { headers: Vec<HeaderModifiers> = "Headers" always }
+    ResponseFilters {
+        headers: Vec<HeaderModifiers> = "Headers" always,
+        compression: Option<CompressionFilter> = "Compression",
+    }
 }
 
 form! {
-    /// Replaces the request's path.
-    UrlRewrite { path: String = "Path" always }
+    /// Replaces parts of the request's address.
+    UrlRewrite {
+        /// Replaces the matched prefix.
+        path: String = "Path" always,
+        full_path: String = "FullPath",
+        hostname: String = "Hostname",
+    }
 }
 
 form! {
@@ -363,6 +404,7 @@ form! {
     TimeoutFilter {
         request: GoDuration = "RequestTimeout",
         idle: GoDuration = "IdleTimeout",
+        per_try: GoDuration = "PerTryTimeout",
     }
 }
 
@@ -482,12 +524,18 @@ fn fill_weights(services: &mut [HttpService]) {
 impl HttpRule {
     fn validate(&self, place: &str) -> Result<(), ConfigEntryError> {
         check_filters(place, &self.filters)?;
+        if self.filters.redirect.is_some() && !self.services.is_empty() {
+            return refuse(
+                place,
+                "a rule with RequestRedirect calls no service: leave Services out",
+            );
+        }
         for (at, matching) in self.matches.iter().enumerate() {
             let place = format!("{place} match[{at}]");
             one_of(
                 &format!("{place} path"),
                 &matching.path.matching,
-                &["exact", "prefix", "regex"],
+                &["exact", "prefix", "regex", "segments"],
             )?;
             if matching.path.matching == "regex" {
                 regex(&format!("{place} path"), &matching.path.value)?;
@@ -520,6 +568,12 @@ impl HttpRule {
                 )));
             }
             check_filters(&place, &service.filters)?;
+            if self.services.len() > 1 && service.has_filters_of_rules() {
+                return refuse(
+                    &place,
+                    "requests are distributed after CORS, RequestRedirect, RequestMirrors, RateLimits, ExtAuthz and Compression: set them for the rule",
+                );
+            }
             check_limits(&format!("{place} Limits"), service.limits.as_ref())?;
         }
         Ok(())
@@ -544,14 +598,60 @@ fn check_text_match(
     }
 }
 
+impl HttpService {
+    fn has_filters_of_rules(&self) -> bool {
+        let own = &self.filters;
+        own.cors.is_some()
+            || own.redirect.is_some()
+            || own.authorizer.is_some()
+            || !own.mirrors.is_empty()
+            || !own.rate_limits.is_empty()
+            || self.response_filters.compression.is_some()
+    }
+}
+
 fn check_filters(place: &str, filters: &HttpFilters) -> Result<(), ConfigEntryError> {
     check_jwt(&format!("{place} JWT"), filters.jwt.as_ref())?;
-    match &filters.url_rewrite {
-        Some(rewrite) if !rewrite.path.starts_with('/') => Err(ConfigEntryError::invalid(format!(
-            "{place} URLRewrite: path doesn't start with '/': {:?}",
-            rewrite.path
-        ))),
-        _ => Ok(()),
+    if let Some(rewrite) = &filters.url_rewrite {
+        let place = format!("{place} URLRewrite");
+        let has_other = !rewrite.full_path.is_empty() || !rewrite.hostname.is_empty();
+        if !(rewrite.path.starts_with('/') || rewrite.path.is_empty() && has_other) {
+            return refuse(
+                &place,
+                &format!("path doesn't start with '/': {:?}", rewrite.path),
+            );
+        }
+        if !rewrite.full_path.is_empty() {
+            check_new_path(&place, &rewrite.path, &rewrite.full_path)?;
+        }
+        check_new_host(&place, &rewrite.hostname)?;
+    }
+    if let Some(timeout) = &filters.timeout {
+        not_negative(&format!("{place} PerTryTimeout"), timeout.per_try)?;
+    }
+    if let Some(cors) = &filters.cors {
+        cors.validate(&format!("{place} CORS"))?;
+    }
+    if let Some(redirect) = &filters.redirect {
+        redirect.validate(&format!("{place} RequestRedirect"))?;
+        if filters.url_rewrite.is_some() || !filters.mirrors.is_empty() {
+            return refuse(
+                place,
+                "with RequestRedirect no request is forwarded: leave URLRewrite and RequestMirrors out",
+            );
+        }
+    }
+    check_count(&format!("{place} RequestMirrors"), filters.mirrors.len())?;
+    for (at, mirror) in filters.mirrors.iter().enumerate() {
+        mirror.validate(&format!("{place} RequestMirrors[{at}]"))?;
+    }
+    check_count(&format!("{place} RateLimits"), filters.rate_limits.len())?;
+    for (at, limit) in filters.rate_limits.iter().enumerate() {
+        limit.validate(&format!("{place} RateLimits[{at}]"))?;
+    }
+    match &filters.authorizer {
+        Some(authorizer) => authorizer.validate(&format!("{place} ExtAuthz")),
+        None => Ok(()),
     }
 }
 
@@ -583,6 +683,8 @@ form! {
     TcpRoute {
         parents: Vec<ConfigEntryReference> = "Parents" always,
         services: Vec<TcpService> = "Services" always,
+        /// Server names, for listeners with the protocol `tls`.
+        hostnames: Vec<String> = "Hostnames",
         status: ComputedField = "Status",
         meta: BTreeMap<String, String> = "Meta",
     }
@@ -603,6 +705,10 @@ impl TcpRoute {
 
     pub(crate) fn validate(&self) -> Result<(), ConfigEntryError> {
         check_parents(&self.parents)?;
+        check_count("Hostnames", self.hostnames.len())?;
+        for hostname in &self.hostnames {
+            check_hostname("host", hostname)?;
+        }
         if self.services.len() > 1 {
             return Err(ConfigEntryError::invalid(
                 "tcp-route currently only supports one service",

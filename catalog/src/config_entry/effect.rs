@@ -24,6 +24,9 @@ const DEFAULT_NOTICE_REASON: &str = "proxy.setting";
 /// Explanation for a setting that is not in the table.
 const UNKNOWN_SETTING: &str = "weft does not know this setting";
 
+/// Explanation for the settings that take effect once an Envoy runs the proxy.
+pub const ENVOY_BOOTSTRAP_ONLY: &str = "it only applies to Envoy, through weft connect envoy";
+
 /// What happens to a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingEffect {
@@ -134,6 +137,8 @@ struct SettingRow {
     /// The condition of `when` as text for the documentation; empty: all values.
     values: &'static str,
     is_found_by_proxy: bool,
+    /// Whether the row also stands for all fields within the setting.
+    is_whole: bool,
 }
 
 impl SettingRow {
@@ -147,6 +152,7 @@ impl SettingRow {
             when: |value, _| is_set(value),
             values: "",
             is_found_by_proxy: false,
+            is_whole: false,
         }
     }
 
@@ -163,6 +169,11 @@ impl SettingRow {
     const fn when(mut self, values: &'static str, when: fn(&Value, &str) -> bool) -> Self {
         self.values = values;
         self.when = when;
+        self
+    }
+
+    const fn whole(mut self) -> Self {
+        self.is_whole = true;
         self
     }
 
@@ -233,11 +244,11 @@ impl SettingTree {
         exact.or_else(pattern).map(|(_, node)| node)
     }
 
-    /// Whether a field has a row, or is part of a structure that has no effect at all.
+    /// Whether a field has a row, or is part of a structure with one row for all its fields.
     fn covers(&self, field: &str) -> bool {
         let mut node = self;
         for name in field.split('.') {
-            if node.ignores_all() {
+            if node.has_row_for_all() {
                 return true;
             }
             match node.child(name) {
@@ -249,9 +260,11 @@ impl SettingTree {
         !node.rows.is_empty() || !node.children.is_empty()
     }
 
-    fn ignores_all(&self) -> bool {
+    fn has_row_for_all(&self) -> bool {
         let mut rows = self.rows.iter();
-        rows.any(|row| row.effect != SettingEffect::Applied && row.values.is_empty())
+        rows.any(|row| {
+            row.is_whole || row.effect != SettingEffect::Applied && row.values.is_empty()
+        })
     }
 }
 

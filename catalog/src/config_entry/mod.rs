@@ -7,9 +7,11 @@
 
 pub mod acme;
 pub mod api_gateway;
+pub mod authorization;
 pub mod canary;
 pub(crate) mod chain;
 pub mod effect;
+pub mod filters;
 pub mod form;
 pub mod gateway;
 pub mod grpc_status;

@@ -7,6 +7,7 @@
 use regex_automata::meta::Regex;
 
 use super::api_gateway::HttpRoute;
+use super::authorization::ExtAuthz;
 use super::routing::HeaderMatch;
 use super::{ConfigEntryBody, ConfigEntryError, PATTERN_BYTES_MAX};
 use crate::{filter, re2};
@@ -46,7 +47,11 @@ pub(super) fn check_total_size(body: &ConfigEntryBody) -> Result<(), ConfigEntry
 /// All patterns of an entry. Conditions without one give an empty text.
 fn patterns(body: &ConfigEntryBody) -> Vec<String> {
     let of_header = |header: &HeaderMatch| header.regex.clone();
-    let mut found = Vec::new();
+    let mut found: Vec<String> = authorizers(body)
+        .iter()
+        .flat_map(ExtAuthz::name_matches)
+        .map(|one| one.regex.clone())
+        .collect();
     match body {
         ConfigEntryBody::Router(router) => {
             let matches = router
@@ -91,6 +96,29 @@ fn route_patterns(route: &HttpRoute) -> impl Iterator<Item = String> {
     conditions
         .filter(|(kind, _)| *kind == "regex")
         .map(|(_, pattern)| pattern.clone())
+}
+
+fn authorizers(body: &ConfigEntryBody) -> Vec<ExtAuthz> {
+    let extensions = match body {
+        ConfigEntryBody::ServiceDefaults(defaults) => &defaults.envoy_extensions,
+        ConfigEntryBody::ProxyDefaults(defaults) => &defaults.envoy_extensions,
+        ConfigEntryBody::HttpRoute(route) => {
+            let filters = route.rules.iter().flat_map(|rule| {
+                rule.services
+                    .iter()
+                    .map(|service| &service.filters)
+                    .chain([&rule.filters])
+            });
+            return filters
+                .filter_map(|filters| filters.authorizer.clone())
+                .collect();
+        }
+        _ => return Vec::new(),
+    };
+    let read = extensions
+        .iter()
+        .filter_map(|one| one.authorization()?.ok());
+    read.map(|arguments| arguments.config).collect()
 }
 
 #[cfg(test)]

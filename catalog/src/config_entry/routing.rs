@@ -11,6 +11,7 @@ use weft_proto::clock::from_rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::UnixMillis;
 
+use super::filters::{CorsPolicy, RedirectFilter, check_new_host, check_new_path, refuse};
 use super::form::{form, part_from_json, part_to_json};
 use super::grpc_status::grpc_error;
 use super::quantity::{GoDuration, SplitWeight};
@@ -96,6 +97,11 @@ form! {
         service: String = "Service",
         service_subset: String = "ServiceSubset",
         prefix_rewrite: String = "PrefixRewrite",
+        /// Replaces the whole path.
+        path_rewrite: String = "PathRewrite",
+        host_rewrite: String = "HostRewrite",
+        redirect: Option<RedirectFilter> = "Redirect",
+        cors: Option<CorsPolicy> = "CORS",
         request_timeout: GoDuration = "RequestTimeout",
         idle_timeout: GoDuration = "IdleTimeout",
         per_try_timeout: GoDuration = "PerTryTimeout",
@@ -259,6 +265,7 @@ fn check_route(place: &str, route: &ServiceRoute) -> Result<(), ConfigEntryError
             "{place} cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix"
         )));
     }
+    destination.check_filters(place, rewritable)?;
     // A negative RequestTimeout or IdleTimeout turns it off.
     let (one, all) = (destination.per_try_timeout, destination.request_timeout);
     not_negative(&format!("{place} PerTryTimeout"), one)?;
@@ -284,8 +291,47 @@ fn check_route(place: &str, route: &ServiceRoute) -> Result<(), ConfigEntryError
     }
 }
 
+impl RouteDestination {
+    /// `has_prefix`: the route matches a path or its prefix.
+    fn check_filters(&self, place: &str, has_prefix: bool) -> Result<(), ConfigEntryError> {
+        if !self.path_rewrite.is_empty() {
+            check_new_path(
+                &format!("{place} PathRewrite"),
+                &self.prefix_rewrite,
+                &self.path_rewrite,
+            )?;
+        }
+        check_new_host(&format!("{place} HostRewrite"), &self.host_rewrite)?;
+        if let Some(cors) = &self.cors {
+            cors.validate(&format!("{place} CORS"))?;
+        }
+        let Some(redirect) = &self.redirect else {
+            return Ok(());
+        };
+        let only = Self {
+            redirect: self.redirect.clone(),
+            cors: self.cors.clone(),
+            response_headers: self.response_headers.clone(),
+            ..Self::default()
+        };
+        if only != *self {
+            return refuse(
+                place,
+                "with Redirect no request is forwarded: only CORS and ResponseHeaders may stand beside it",
+            );
+        }
+        if !redirect.path.is_empty() && !has_prefix {
+            return refuse(
+                place,
+                "Redirect.Path replaces what PathExact or PathPrefix has matched: set one of them, or use FullPath",
+            );
+        }
+        redirect.validate(&format!("{place} Redirect"))
+    }
+}
+
 impl RouteMirror {
-    fn validate(&self, place: &str) -> Result<(), ConfigEntryError> {
+    pub(super) fn validate(&self, place: &str) -> Result<(), ConfigEntryError> {
         if self.service.is_empty() && self.service_subset.is_empty() {
             return Err(ConfigEntryError::invalid(format!(
                 "{place}: Service or ServiceSubset is required: it gets the copies of the requests"

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use super::authorization::EXTENSION;
+use super::filters::{check_count, refuse};
 use super::form::{ComputedField, OpaqueMap, form};
 use super::quantity::GoDuration;
 use super::{ConfigEntryError, not_negative, one_of};
@@ -134,7 +136,7 @@ form! {
 }
 
 form! {
-    /// An extension for Envoy proxies. It is stored, but has no effect in weft.
+    /// An extension for Envoy proxies. Only `builtin/ext-authz` has an effect in weft.
     EnvoyExtension {
         name: String = "Name" always,
         required: bool = "Required" always,
@@ -419,6 +421,18 @@ fn common(
             return Err(ConfigEntryError::invalid(format!(
                 "{place}: a port is at most 65535"
             )));
+        }
+    }
+    check_count(
+        "EnvoyExtensions",
+        extensions
+            .iter()
+            .filter(|one| one.name == EXTENSION)
+            .count(),
+    )?;
+    for (at, extension) in extensions.iter().enumerate() {
+        if let Some(Err(why)) = extension.authorization() {
+            return refuse(&format!("invalid EnvoyExtensions[{at}]"), &why.to_string());
         }
     }
     match extensions

@@ -11,6 +11,7 @@ use super::GatewayCondition;
 use super::bind::{CertificateState, GatewayFacts};
 use super::hostname::normalise;
 use super::route::GatewayRoute;
+use super::route::RouteBody;
 use crate::config_entry::api_gateway::{
     ALL_CLIENTS, ApiGateway, ApiListener, ConfigEntryReference, NO_CLIENTS,
 };
@@ -28,6 +29,8 @@ pub(super) struct ListenerState<'a> {
     pub(super) has_tls: bool,
     /// Sorted by kind and name.
     pub(super) routes: Vec<GatewayRoute<'a>>,
+    /// HTTP routes that are not accepted. Their requests get an error: a wider rule may lack their restrictions.
+    pub(super) refused_routes: Vec<GatewayRoute<'a>>,
     /// Those that can be used.
     pub(super) certificates: Vec<(Kind, String)>,
     /// The authorities that clients need a certificate of; `None`: they need none.
@@ -72,6 +75,7 @@ impl<'a> ApiGatewayListeners<'a> {
                 hostname: normalise(&listener.hostname),
                 has_tls,
                 routes: Vec::new(),
+                refused_routes: Vec::new(),
                 certificates,
                 client_authority: authority.unwrap_or_default(),
                 certificate_problems,
@@ -95,16 +99,22 @@ impl<'a> ApiGatewayListeners<'a> {
         let name = &self.entry.name;
         let mut routes: Vec<GatewayRoute<'a>> = routes
             .filter(|route| route.parents_of(name).next().is_some())
-            .filter(|route| route.refusal(facts).is_none())
             .collect();
         routes.sort_by(|a, b| (a.entry.kind, &a.entry.name).cmp(&(b.entry.kind, &b.entry.name)));
         for route in routes {
+            let is_accepted = route.refusal(facts).is_none();
             for state in &mut self.states {
                 let sections = route.parents_of(name).map(|parent| &parent.section_name);
                 let mut sections = sections.filter(|section| is_section(section, state.listener));
                 let is_wanted = sections.next().is_some();
                 if is_wanted && route.mismatch(state.listener, &state.hostname).is_none() {
-                    state.routes.push(route);
+                    match route.body {
+                        _ if is_accepted => state.routes.push(route),
+                        RouteBody::Http(body) if body.check_size().is_ok() => {
+                            state.refused_routes.push(route)
+                        }
+                        _ => {}
+                    }
                 }
             }
         }
@@ -142,6 +152,9 @@ impl<'a> ApiGatewayListeners<'a> {
                 continue;
             };
             let is_tcp = one.listener.protocol == "tcp";
+            if self.gateway.differ_by_server_name(first, one.listener) {
+                continue;
+            }
             let conflict = if first.protocol != one.listener.protocol {
                 let (name, protocol) = (&first.name, &first.protocol);
                 format!(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::api_listeners::{ApiGatewayListeners, check_parent};
-use super::hostname::{ANY_HOST, HostOrder};
+use super::hostname::HostOrder;
 use super::http_rules::{OrderedRule, RuleSettings, ignored_parts, ordered_rules};
 use super::limits::ServiceLimits;
 use super::route::{GatewayRoute, RouteBody, is_gateway};
@@ -16,6 +16,7 @@ use super::{
     BoundGateway, BoundHost, BoundListener, BoundRule, BoundService, BoundTls, GatewayCondition,
     ingress,
 };
+use crate::config_entry::api_gateway::PASSTHROUGH;
 use crate::config_entry::api_gateway::{ApiGateway, ApiListener, ListenerPolicy, TcpRoute};
 use crate::config_entry::gateway::IngressTls;
 use crate::config_entry::intentions::JwtRequirement;
@@ -174,7 +175,7 @@ pub(super) fn wants_https(entry: &ParsedConfigEntry) -> bool {
 fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Option<BoundListener> {
     let states = || group.iter().filter_map(|at| listeners.states.get(*at));
     let first = states().next()?;
-    let is_http = first.listener.protocol != "tcp";
+    let is_http = !["tcp", PASSTHROUGH].contains(&first.listener.protocol.as_str());
     let routes = listeners.routes_of(group);
     if first.conflict.is_some() || (!is_http && routes.is_empty()) {
         return None;
@@ -206,6 +207,9 @@ fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Optio
         default_jwt: policies(|listener| &listener.default),
         override_jwt: policies(|listener| &listener.override_policy),
     };
+    let refused: Vec<_> = states()
+        .flat_map(|state| state.refused_routes.clone())
+        .collect();
     let sizes = states().filter_map(|state| state.listener.max_request_headers_kb);
     Some(BoundListener {
         name: first.listener.name.clone(),
@@ -214,7 +218,7 @@ fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Optio
         hostname: first.hostname.clone(),
         redirects_to_https: is_http && !has_tls && wants_https(listeners.entry),
         tls,
-        hosts: bound_hosts(&first.hostname, &routes, &settings),
+        hosts: bound_hosts(&first.hostname, (&routes, &refused), &settings),
         max_request_headers_kb: sizes.max().unwrap_or_default(),
     })
 }
@@ -243,29 +247,32 @@ fn tls_settings(gateway: &ApiGateway, listeners: &[&ApiListener], is_broken: boo
     }
 }
 
+/// The second routes are not accepted: their rules keep their requests, but call no service.
 fn bound_hosts(
     listener: &str,
-    routes: &[GatewayRoute<'_>],
+    (routes, refused): (&[GatewayRoute<'_>], &[GatewayRoute<'_>]),
     settings: &RuleSettings<'_>,
 ) -> Vec<BoundHost> {
     let mut hosts: BTreeMap<HostOrder, Vec<OrderedRule>> = BTreeMap::new();
-    for route in routes {
-        match route.body {
-            RouteBody::Http(body) => {
-                let rules = ordered_rules(&route.entry.name, body, settings);
-                let mut names = route.hosts_on(listener);
-                names.sort_unstable();
-                names.dedup();
-                for name in names {
-                    let all = hosts.entry(HostOrder::new(&name)).or_default();
-                    all.extend(rules.iter().cloned());
-                }
-            }
+    for (at, route) in routes.iter().chain(refused).enumerate() {
+        let name = &route.entry.name;
+        let mut rules = match route.body {
+            RouteBody::Http(body) => ordered_rules(name, body, settings),
             RouteBody::Tcp(body) => {
-                return vec![BoundHost {
-                    hostname: ANY_HOST.to_owned(),
-                    rules: vec![tcp_rule(&route.entry.name, body, &settings.defaults)],
-                }];
+                vec![OrderedRule::only(tcp_rule(name, body, &settings.defaults))]
+            }
+        };
+        if at >= routes.len() {
+            rules.iter_mut().for_each(OrderedRule::refuse);
+        }
+        let mut names = route.hosts_on(listener);
+        names.sort_unstable();
+        names.dedup();
+        for name in names {
+            let all = hosts.entry(HostOrder::new(&name)).or_default();
+            // Connections have one destination: that of the route whose name is first.
+            if matches!(route.body, RouteBody::Http(_)) || all.is_empty() {
+                all.extend(rules.iter().cloned());
             }
         }
     }

@@ -13,10 +13,13 @@ use crate::config_entry::api_gateway::{
     HttpFilters, HttpHeaderMatch, HttpQueryMatch, HttpRoute, HttpRule, HttpRuleMatch, HttpService,
     PathMatch, TimeoutFilter,
 };
+use crate::config_entry::filters::RouteFilters;
 use crate::config_entry::intentions::JwtRequirement;
 use crate::config_entry::quantity::GoDuration;
 use crate::config_entry::routing::{HeaderMatch, HttpMatch, QueryMatch};
 
+/// The match for a prefix of whole segments: `/a` stands for `/a` and `/a/b`, but not for `/ab`.
+const SEGMENTS: &str = "segments";
 /// Time until the next byte of a response, unless the route sets one.
 const IDLE_TIMEOUT: GoDuration = GoDuration {
     nanos: 300_000_000_000,
@@ -38,27 +41,52 @@ pub(super) struct OrderedRule {
     pub(super) rule: BoundRule,
 }
 
+impl OrderedRule {
+    /// A rule that competes with no other.
+    pub(super) fn only(rule: BoundRule) -> Self {
+        Self {
+            order: RuleOrder::default(),
+            rule,
+        }
+    }
+
+    /// Makes it a rule that matches the same requests, and answers them with an error.
+    pub(super) fn refuse(&mut self) {
+        self.order.serves_nothing = true;
+        self.rule = BoundRule {
+            source: self.rule.source.clone(),
+            matching: self.rule.matching.clone(),
+            ..BoundRule::default()
+        };
+    }
+}
+
 /// The most specific rule comes first; of equal ones, that of the route whose name is first. The fields are compared in
 /// this order.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RuleOrder {
     path_length: Reverse<usize>,
     path_kind: PathKind,
+    /// Consul does not rank by the method, so this counts only with `segments`, the match of the Gateway API.
+    has_method: Reverse<bool>,
     headers: Reverse<usize>,
     parameters: Reverse<usize>,
+    /// Such a rule keeps its requests from wider rules, but takes none from an equal one.
+    serves_nothing: bool,
     route: Arc<str>,
     rule: usize,
     position: usize,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum PathKind {
+    #[default]
     Exact,
     Prefix,
     Regex,
 }
 
-/// All rules of a route, each with one match. Rules without services are left out.
+/// All rules of a route, each with one match.
 pub(super) fn ordered_rules(
     name: &str,
     route: &HttpRoute,
@@ -67,12 +95,12 @@ pub(super) fn ordered_rules(
     let name: Arc<str> = name.into();
     let any_request = [HttpRuleMatch::default()];
     let mut out = Vec::new();
-    let rules = route.rules.iter().enumerate();
-    for (at, rule) in rules.filter(|(_, rule)| !rule.services.is_empty()) {
-        let bound = BoundRule {
-            source: format!("rule[{at}] of http-route {name}"),
-            ..bound_rule(rule, settings)
-        };
+    for (at, rule) in route.rules.iter().enumerate() {
+        let mut bound = bound_rule(rule, settings);
+        bound.source = format!("rule[{at}] of http-route {name}");
+        if !bound.filters.rate_limits.is_empty() {
+            bound.filters.source.clone_from(&bound.source);
+        }
         let matches = match &rule.matches[..] {
             [] => &any_request[..],
             matches => matches,
@@ -81,8 +109,12 @@ pub(super) fn ordered_rules(
             let order = RuleOrder {
                 path_length: Reverse(path_text(&matching.path).len()),
                 path_kind: path_kind(&matching.path),
+                has_method: Reverse(
+                    matching.path.matching == SEGMENTS && !matching.method.is_empty(),
+                ),
                 headers: Reverse(matching.headers.len()),
                 parameters: Reverse(matching.query.len()),
+                serves_nothing: bound.services.is_empty() && bound.redirect.is_none(),
                 route: name.clone(),
                 rule: at,
                 position,
@@ -91,8 +123,14 @@ pub(super) fn ordered_rules(
                 matching: http_match(matching),
                 ..bound.clone()
             };
-            let whole_segments = rule_for_whole_segments(&rule);
-            let rules = whole_segments.into_iter().chain([rule]);
+            let rules = match matching.path.matching.as_str() {
+                SEGMENTS => rules_for_segments(rule),
+                _ => rule_for_whole_segments(&rule)
+                    .into_iter()
+                    .chain([rule])
+                    .collect(),
+            };
+            let rules = rules.into_iter();
             out.extend(rules.map(|rule| OrderedRule {
                 order: order.clone(),
                 rule,
@@ -115,6 +153,21 @@ fn rule_for_whole_segments(rule: &BoundRule) -> Option<BoundRule> {
     })
 }
 
+/// A rule for the path itself, and one for all below it.
+fn rules_for_segments(mut below: BoundRule) -> Vec<BoundRule> {
+    let path = below.matching.path_prefix.trim_end_matches('/').to_owned();
+    let mut itself = below.clone();
+    below.matching.path_prefix = format!("{path}/");
+    if !below.prefix_rewrite.is_empty() {
+        below.prefix_rewrite = format!("{}/", below.prefix_rewrite.trim_end_matches('/'));
+    }
+    if path.is_empty() {
+        return vec![below];
+    }
+    (itself.matching.path_exact, itself.matching.path_prefix) = (path, String::new());
+    vec![itself, below]
+}
+
 /// The rule without its source and match. Filters of a single service replace those of the rule.
 fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
     let general = &rule.filters;
@@ -129,11 +182,38 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
         let mut set = timeouts.filter(|timeout| timeout.nanos != 0);
         set.next().unwrap_or(default)
     };
-    let services = rule.services.iter();
+    let rewrite = rewrite.cloned().unwrap_or_default();
+    let redirect = own.redirect.clone().or_else(|| general.redirect.clone());
+    // Restrictions of the rule and of its service add up.
+    let both = || std::iter::once(general).chain((rule.services.len() == 1).then_some(own));
+    let compression = rule
+        .services
+        .iter()
+        .map(|service| &service.response_filters)
+        .chain([&rule.response_filters]);
+    let services = rule.services.iter().filter(|_| redirect.is_none());
     BoundRule {
-        prefix_rewrite: rewrite
-            .map(|rewrite| rewrite.path.clone())
-            .unwrap_or_default(),
+        prefix_rewrite: redirect
+            .as_ref()
+            .map_or(rewrite.path, |redirect| redirect.path.clone()),
+        filters: RouteFilters {
+            host: rewrite.hostname,
+            full_path: rewrite.full_path,
+            cors: own.cors.clone().or_else(|| general.cors.clone()),
+            rate_limits: both()
+                .flat_map(|filters| filters.rate_limits.clone())
+                .collect(),
+            authorizers: both()
+                .filter_map(|filters| filters.authorizer.clone())
+                .collect(),
+            compression: compression
+                .filter_map(|filters| filters.compression.clone())
+                .next(),
+            ..RouteFilters::default()
+        },
+        redirect: redirect.clone(),
+        mirrors: both().flat_map(|filters| filters.mirrors.clone()).collect(),
+        try_timeout: timeout(|filter| filter.per_try, GoDuration::default()),
         request_headers: general.headers.clone(),
         response_headers: rule.response_filters.headers.clone(),
         // Without one, only the called service's proxy limits the time until the response begins, so that streams last.
@@ -153,8 +233,11 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
 fn required_tokens(rule: &HttpRule, settings: &RuleSettings<'_>) -> Vec<JwtRequirement> {
     let general = rule.filters.jwt.as_ref();
     let mut needed: Vec<JwtRequirement> = Vec::new();
-    for service in &rule.services {
-        let own = service.filters.jwt.as_ref();
+    let of_services = rule
+        .services
+        .iter()
+        .map(|service| service.filters.jwt.as_ref());
+    for own in of_services.chain(rule.services.is_empty().then_some(None)) {
         let by_precedence = [settings.override_jwt, own, general, settings.default_jwt];
         let mut set = by_precedence.into_iter().flatten();
         if let Some(jwt) = set.find(|jwt| !jwt.providers.is_empty())
@@ -211,6 +294,9 @@ fn path_kind(path: &PathMatch) -> PathKind {
 fn path_text(path: &PathMatch) -> &str {
     match path.value.as_str() {
         "" => "/",
+        text if path.matching == SEGMENTS && text.len() > 1 => {
+            text.strip_suffix('/').unwrap_or(text)
+        }
         text => text,
     }
 }
@@ -253,8 +339,8 @@ pub(super) fn ignored_parts(route: &HttpRoute) -> Vec<String> {
     };
     let rules = route.rules.iter().enumerate();
     let texts = rules.filter_map(|(at, rule)| match &rule.services[..] {
-        [] => Some(format!("rule[{at}] names no service and is ignored")),
-        [_] => None,
+        [] if rule.filters.redirect.is_none() => Some(format!("rule[{at}] names no service, so its requests get status 500")),
+        [] | [_] => None,
         services if services.iter().any(|service| has_own(&service.filters)) => Some(format!(
             "rule[{at}] has several services, so that URLRewrite, RetryFilter and TimeoutFilter are ignored in their Filters: set them in those of the rule"
         )),

@@ -22,8 +22,10 @@ use weft_proto::json::JsonWriter;
 pub use state::BoundApiGateway;
 
 use crate::config_entry::api_gateway::RetryFilter;
+use crate::config_entry::filters::{RedirectFilter, RouteFilters};
 use crate::config_entry::intentions::JwtRequirement;
 use crate::config_entry::quantity::GoDuration;
+use crate::config_entry::routing::RouteMirror;
 use crate::config_entry::routing::{HeaderModifiers, HttpMatch};
 use crate::config_entry::service::PassiveHealthCheck;
 use crate::config_entry::{Kind, ParsedConfigEntry};
@@ -42,7 +44,7 @@ pub struct BoundListener {
     /// Name in the config entry; for ingress gateways the port.
     pub name: String,
     pub port: u16,
-    /// `tcp`, `http`, `http2` or `grpc`.
+    /// `tcp`, `tls`, `http`, `http2` or `grpc`.
     pub protocol: String,
     /// `*`, `*.example.com` or `api.example.com`.
     pub hostname: String,
@@ -98,10 +100,16 @@ pub struct BoundRule {
     pub request_timeout: GoDuration,
     /// Zero or negative: none.
     pub idle_timeout: GoDuration,
+    /// Zero: none.
+    pub try_timeout: GoDuration,
     pub retries: Option<RetryFilter>,
+    pub filters: RouteFilters,
+    /// Answers in place of a service. Its `path` is in `prefix_rewrite`.
+    pub redirect: Option<RedirectFilter>,
+    pub mirrors: Vec<RouteMirror>,
     /// A request must satisfy all of them; empty: it needs no token.
     pub tokens: Vec<JwtRequirement>,
-    /// At least one.
+    /// Without a service or a redirect, requests get an error.
     pub services: Vec<BoundService>,
 }
 

@@ -5,7 +5,8 @@
 //! Source: Consul docs, "HTTP route", "TCP route".
 
 use super::bind::GatewayFacts;
-use super::hostname::{ANY_HOST, intersect, normalise};
+use super::hostname::{intersect, normalise};
+use crate::config_entry::api_gateway::PASSTHROUGH;
 use crate::config_entry::api_gateway::{ApiListener, ConfigEntryReference, HttpRoute, TcpRoute};
 use crate::config_entry::service::L7;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
@@ -76,7 +77,8 @@ impl<'a> GatewayRoute<'a> {
     /// elsewhere.
     pub(super) fn refusal(self, facts: &dyn GatewayFacts) -> Option<RouteRefusal> {
         let services = self.services();
-        if services.is_empty() {
+        let has_redirect = matches!(self.body, RouteBody::Http(route) if route.rules.iter().any(|rule| rule.filters.redirect.is_some()));
+        if services.is_empty() && !has_redirect {
             return Some(RouteRefusal {
                 reason: "NoUpstreamServicesTargeted",
                 message: "no rule names a service".to_owned(),
@@ -117,20 +119,29 @@ impl<'a> GatewayRoute<'a> {
 
     /// The host names for which a listener with this normalised name passes requests to the route.
     pub(super) fn hosts_on(self, listener: &str) -> Vec<String> {
-        match self.body {
-            RouteBody::Http(route) if !route.hostnames.is_empty() => {
-                let own = route.hostnames.iter().map(|own| normalise(own));
-                own.filter_map(|own| intersect(listener, &own).map(str::to_owned))
-                    .collect()
-            }
-            RouteBody::Http(_) => vec![listener.to_owned()],
-            RouteBody::Tcp(_) => vec![ANY_HOST.to_owned()],
+        let own = match self.body {
+            RouteBody::Http(route) => &route.hostnames,
+            RouteBody::Tcp(route) => &route.hostnames,
+        };
+        if own.is_empty() {
+            return vec![listener.to_owned()];
         }
+        let own = own.iter().map(|own| normalise(own));
+        own.filter_map(|own| intersect(listener, &own).map(str::to_owned))
+            .collect()
     }
 
     /// Why a listener does not accept the route; `None`: it does. `hostname` is the listener's, normalised.
     pub(super) fn mismatch(self, listener: &ApiListener, hostname: &str) -> Option<String> {
-        if !self.fits(&listener.protocol) {
+        let fits = match self.body {
+            // Only a listener that reads server names can tell hosts apart.
+            RouteBody::Tcp(route) => {
+                listener.protocol == PASSTHROUGH
+                    || listener.protocol == "tcp" && route.hostnames.is_empty()
+            }
+            RouteBody::Http(_) => self.fits(&listener.protocol),
+        };
+        if !fits {
             return Some(format!(
                 "listener {:?} has protocol {}",
                 listener.name, listener.protocol

@@ -478,6 +478,13 @@ proptest! {
         let expected = bind(&entry(&busy_gateway(false)), &entries(&good), &TestFacts);
         let mut bound = bind(&entry(&busy_gateway(true)), &entries(&all), &TestFacts);
         bound.listeners.retain(|listener| listener.name != "broken");
+        // Broken rules match any request, so they come last.
+        for listener in &mut bound.listeners {
+            for host in &mut listener.hosts {
+                while host.rules.pop_if(|rule| rule.services.is_empty()).is_some() {}
+            }
+            listener.hosts.retain(|host| !host.rules.is_empty());
+        }
         prop_assert_eq!(bound.listeners, expected.listeners);
     }
 }

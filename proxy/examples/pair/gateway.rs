@@ -54,6 +54,7 @@ pub(super) fn run(dir: &Path, listen: SocketAddr, endpoint: SocketAddr) {
         key: Secret::new(read(dir, "public.key")),
     };
     let listener = GatewayListenerPlan {
+        passes_tls: Default::default(),
         name: HOST.into(),
         hostname: HOST.to_owned(),
         tls: Some(GatewayTlsPlan {
@@ -70,6 +71,8 @@ pub(super) fn run(dir: &Path, listen: SocketAddr, endpoint: SocketAddr) {
         redirects_to_https: false,
     };
     let service = ServicePlan {
+        exposed: Default::default(),
+        gateway_rates: Default::default(),
         id: "web".to_owned(),
         name: "web".into(),
         leaf: Some(leaf(dir, "web")),

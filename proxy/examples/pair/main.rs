@@ -212,6 +212,8 @@ impl Material {
 
     fn service(&self, name: &str) -> MeshService {
         MeshService {
+            exposed: Default::default(),
+            gateway_rates: Default::default(),
             id: name.into(),
             name: name.into(),
             identity: Arc::new(self.tls.identity(&self.leaf(name), 1).unwrap()),
@@ -241,6 +243,7 @@ impl Material {
         let mut service = self.service("db");
         let access = tokens::access(&self.dir);
         service.inbound = Some(Arc::new(InboundListener {
+            authorizers: Default::default(),
             bind: listen.parse().unwrap(),
             application: TcpOrUnixAddress::Tcp(application.parse().unwrap()),
             ports: Default::default(),
@@ -345,6 +348,8 @@ fn many(dir: &str, first: SocketAddr, count: u16, endpoints: &[&str]) {
     for index in 1.. {
         let endpoint = endpoints[place].parse().unwrap();
         let service = ServicePlan {
+            exposed: Default::default(),
+            gateway_rates: Default::default(),
             id: "web".to_owned(),
             name: "web".into(),
             leaf: Some(leaf.clone()),

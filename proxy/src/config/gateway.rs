@@ -73,6 +73,8 @@ pub struct GatewayListener {
     pub first: Option<Arc<OutboundListener>>,
     /// Whether requests are redirected to HTTPS if a listener with TLS serves their host.
     pub redirects_to_https: bool,
+    /// Whether TLS connections are forwarded unopened, to the host that is their server name.
+    pub passes_tls: bool,
 }
 
 /// Why a request cannot be served on its connection.
@@ -107,10 +109,11 @@ impl GatewayListeners {
         self.all.get(self.chosen(server_name))
     }
 
-    /// The first listener serves connections with an unknown server name.
+    /// The first listener that ends TLS serves connections with an unknown server name.
     fn chosen(&self, server_name: &str) -> usize {
         let found = self.by_name.find(server_name);
-        found.copied().unwrap_or_default()
+        let first = || self.all.iter().position(|listener| !listener.passes_tls);
+        found.copied().or_else(first).unwrap_or_default()
     }
 
     /// The upstream for requests to `host` on a connection with this `server_name`.
@@ -123,13 +126,13 @@ impl GatewayListeners {
         host: &str,
     ) -> Result<&Arc<OutboundListener>, HostMismatch> {
         let at = *self.by_name.find(host).ok_or(HostMismatch::Unknown)?;
-        let upstream = self.all.get(at).and_then(|found| found.hosts.find(host));
-        let upstream = upstream.ok_or(HostMismatch::Unknown)?;
+        let listener = self.all.get(at).filter(|found| !found.passes_tls);
+        let listener = listener.ok_or(HostMismatch::Unknown)?;
         // Otherwise a client could avoid the TLS settings of the host's listener.
         if self.use_tls && host != server_name && self.chosen(server_name) != at {
             return Err(HostMismatch::OtherListener);
         }
-        Ok(upstream)
+        listener.hosts.find(host).ok_or(HostMismatch::Unknown)
     }
 
     fn redirect_to_https(&self, host: &str) -> bool {

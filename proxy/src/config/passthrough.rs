@@ -43,7 +43,7 @@ pub struct PassthroughGateway {
 /// Where the connections for a server name lead.
 #[derive(Debug)]
 pub struct PassthroughRoute {
-    plan: PassthroughRoutePlan,
+    pub plan: PassthroughRoutePlan,
     /// The called service, for metrics and logs.
     pub destination: Arc<str>,
     /// The endpoints. They are called like those of a service outside the mesh without TLS.
@@ -181,6 +181,7 @@ mod tests {
             ports: vec![([192, 0, 2, 9], 8443).into()],
             trust_domains: vec!["1.consul".to_owned()],
             routes: vec![PassthroughRoutePlan {
+                routed: Default::default(),
                 server_name: DB.into(),
                 destination: "db".into(),
                 endpoints: endpoints.collect(),

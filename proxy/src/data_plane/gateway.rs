@@ -171,6 +171,7 @@ impl<'a> GatewayBuilder<'a> {
         let plan = plans[0];
         let mut listener = GatewayListener {
             redirects_to_https: plan.redirects_to_https,
+            passes_tls: plan.passes_tls,
             ..GatewayListener::default()
         };
         for host in plans.iter().flat_map(|plan| &plan.hosts) {
@@ -184,7 +185,7 @@ impl<'a> GatewayBuilder<'a> {
             listener.first.get_or_insert_with(|| upstream.clone());
             listener.hosts.insert(&host.hostname, upstream.clone());
         }
-        if let Some(tls) = &plan.tls {
+        if let Some(tls) = plan.tls.as_ref().filter(|_| !plan.passes_tls) {
             let certificates = plans.iter().filter_map(|plan| plan.tls.as_ref());
             let certificates = certificates.flat_map(|tls| &tls.certificates);
             let certificates = certificates.filter_map(|plan| self.certificate(plan));
@@ -292,7 +293,7 @@ pub(super) fn service_gates(
 
 /// Labels for calls of the gateway `service`, by branch: the first target of each is the service that a route names.
 pub(super) fn branch_pairs(service: &ServicePlan, plan: &UpstreamPlan) -> Vec<ServicePair> {
-    if service.gateway_ports.is_empty() {
+    if !service.is_gateway() {
         return Vec::new();
     }
     let pairs = plan.branches.iter().map(|branch| ServicePair {

@@ -6,12 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_catalog::config_entry::filters::is_token;
 use weft_catalog::config_entry::routing::HeaderModifiers;
+use weft_catalog::exported_routes::PEER_CALLER;
 
 use crate::control;
 
 /// Headers that entries cannot change, because they frame a message or because the proxy sets them.
-const KEPT: [&str; 14] = [
+const KEPT: [&str; 15] = [
     "connection",
     "content-length",
     "expect",
@@ -25,6 +27,7 @@ const KEPT: [&str; 14] = [
     "x-envoy-expected-rq-timeout-ms",
     "x-envoy-original-path",
     "x-forwarded-client-cert",
+    PEER_CALLER,
     "x-weft-reason",
 ];
 
@@ -98,13 +101,7 @@ impl HeaderChanges {
 /// Whether config entries may set or remove the header with this name.
 #[must_use]
 pub fn may_change(name: &str) -> bool {
-    is_name(name) && !KEPT.contains(&name.to_ascii_lowercase().as_str())
-}
-
-/// RFC 9110 §5.6.2.
-fn is_name(name: &str) -> bool {
-    let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    !name.is_empty() && name.bytes().all(is_token)
+    is_token(name) && !KEPT.contains(&name.to_ascii_lowercase().as_str())
 }
 
 /// RFC 9110 §5.5, restricted to ASCII.

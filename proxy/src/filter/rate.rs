@@ -58,15 +58,43 @@ impl RequestRateLimit {
         if self.plan.per_second == 0 {
             return Ok(());
         }
-        let step = 1_000_000_000 / u64::from(self.plan.per_second);
-        let slack = step * u64::from(self.plan.burst.max(1) - 1);
+        let pace = RequestPace::new(
+            self.plan.per_second,
+            Duration::from_secs(1),
+            self.plan.burst,
+        );
         let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let mut early = 0;
+        let mut early = Duration::ZERO;
         let taken = self.due.fetch_update(Relaxed, Relaxed, |due| {
-            early = due.saturating_sub(now.saturating_add(slack));
-            (early == 0).then(|| due.max(now) + step)
+            pace.next_due(due, now).map_err(|time| early = time).ok()
         });
-        taken.map(|_| ()).map_err(|_| Duration::from_nanos(early))
+        taken.map(|_| ()).map_err(|_| early)
+    }
+}
+
+/// The time between two requests, and how early one may come, in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequestPace {
+    step: u64,
+    slack: u64,
+}
+
+impl RequestPace {
+    pub(super) fn new(requests: u32, period: Duration, burst: u32) -> Self {
+        let step =
+            u64::try_from(period.as_nanos()).unwrap_or(u64::MAX) / u64::from(requests.max(1));
+        Self {
+            step,
+            slack: step.saturating_mul(u64::from(burst.max(1) - 1)),
+        }
+    }
+
+    /// The theoretical arrival time after a request, or the time by which that request is too early.
+    pub(super) fn next_due(self, due: u64, now: u64) -> Result<u64, Duration> {
+        match due.saturating_sub(now.saturating_add(self.slack)) {
+            0 => Ok(due.max(now).saturating_add(self.step)),
+            early => Err(Duration::from_nanos(early)),
+        }
     }
 }
 

@@ -11,13 +11,15 @@ use crate::gateway::host_table::normalized_host;
 pub enum RouteResponse {
     /// Status 404: a gateway has no route for the request.
     NotFound,
+    /// Status 500: the rule for the request cannot serve it.
+    NoService,
     /// A redirect. Empty parts of the address stay as they are in the request.
     Redirect {
         /// 301, 302, 303, 307 or 308.
         status: u16,
         scheme: String,
         host: String,
-        /// Zero: the default port of the scheme.
+        /// Zero: that of the request, or with a scheme its default port.
         port: u16,
         path: String,
     },
@@ -61,7 +63,7 @@ impl RouteResponse {
 pub struct RedirectAddress<'a> {
     pub scheme: &'a str,
     pub host: &'a str,
-    /// Zero: the default port of the scheme.
+    /// Zero: that of the request, or with a scheme its default port.
     pub port: u16,
     pub path: &'a str,
 }
@@ -70,7 +72,13 @@ impl RedirectAddress<'_> {
     /// Value of the `Location` header. The parameters describe the request; `target`: its path and query.
     #[must_use]
     pub fn location(&self, scheme: &str, authority: &str, target: &str) -> String {
-        let stays = self.scheme.is_empty() && self.host.is_empty() && self.port == 0;
+        let own_port = authority
+            .rsplit_once(':')
+            .and_then(|(_, port)| port.parse().ok());
+        let port = match (self.scheme, self.port) {
+            ("", 0) => own_port.unwrap_or_default(),
+            (_, port) => port,
+        };
         let scheme = match self.scheme {
             "" => scheme,
             changed => changed,
@@ -78,12 +86,11 @@ impl RedirectAddress<'_> {
         // Always with a host: a path that begins with two slashes would lead to another one.
         let mut out = format!("{scheme}://");
         match self.host {
-            "" if stays => out.push_str(authority),
             "" => out.push_str(&normalized_host(authority)),
             changed => out.push_str(changed),
         }
-        if !matches!((scheme, self.port), (_, 0) | ("http", 80) | ("https", 443)) {
-            out.push_str(&format!(":{}", self.port));
+        if !matches!((scheme, port), (_, 0) | ("http", 80) | ("https", 443)) {
+            out.push_str(&format!(":{port}"));
         }
         if self.path.is_empty() {
             return out + target;
@@ -110,6 +117,10 @@ impl From<&RouteResponse> for control::RouteResponseMessage {
         match response {
             RouteResponse::NotFound => Self {
                 status: NOT_FOUND,
+                ..Self::default()
+            },
+            RouteResponse::NoService => Self {
+                status: 500,
                 ..Self::default()
             },
             RouteResponse::Redirect {
@@ -139,6 +150,7 @@ impl From<control::RouteResponseMessage> for RouteResponse {
                 port,
                 path: message.path,
             },
+            (Ok(500), _) => Self::NoService,
             // Including responses of a later version: the request must not be forwarded.
             _ => Self::NotFound,
         }
@@ -152,12 +164,15 @@ mod tests {
     #[test]
     fn a_gateway_keeps_the_parts_that_are_empty() {
         for ((scheme, host, port, path), expected) in [
-            (("", "", 0, "/new"), "http://Example.com:8080/new?a=1"),
-            (("", "", 0, "/new?b=2"), "http://Example.com:8080/new?b=2"),
+            (("", "", 0, "/new"), "http://example.com:8080/new?a=1"),
+            (("", "", 0, "/new?b=2"), "http://example.com:8080/new?b=2"),
             (("https", "", 0, ""), "https://example.com//old?a=1"),
             (("https", "", 443, ""), "https://example.com//old?a=1"),
             (("https", "", 8443, ""), "https://example.com:8443//old?a=1"),
-            (("", "example.net", 0, ""), "http://example.net//old?a=1"),
+            (
+                ("", "example.net", 0, ""),
+                "http://example.net:8080//old?a=1",
+            ),
             (("", "", 81, "/"), "http://example.com:81/?a=1"),
         ] {
             let address = RedirectAddress {

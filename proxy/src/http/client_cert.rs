@@ -1,4 +1,4 @@
-//! Tells applications the identity of the caller, in an element of `x-forwarded-client-cert`.
+//! Tells applications the identity of the caller: in an element of `x-forwarded-client-cert`, or by header variables.
 //!
 //! Owns: the format, which is Envoy's. Never: decides whether a received header is trusted.
 //! Source: Envoy docs, "HTTP header manipulation", `x-forwarded-client-cert`.
@@ -9,10 +9,46 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
+use weft_identity::CertificateFields;
 use weft_identity::ca::SpiffeId;
 
 /// Length of a line in PEM.
 const PEM_LINE: usize = 64;
+
+/// The verified certificate of a client outside the mesh, as values for headers.
+#[derive(Debug)]
+pub struct ClientCertificate {
+    /// Percent-encoded PEM.
+    pub pem: String,
+    /// SHA-256, in hexadecimal digits.
+    pub fingerprint: String,
+    /// Separated by commas, like `dns_names`.
+    pub uris: String,
+    pub dns_names: String,
+}
+
+impl ClientCertificate {
+    #[must_use]
+    pub fn new(certificate: &CertificateDer<'_>) -> Self {
+        let names =
+            CertificateFields::read(certificate).map(|fields| (fields.uris, fields.dns_names));
+        let (uris, dns_names) = names.unwrap_or_default();
+        // The owner of a certificate often chooses its names, which must not end a header or a list item.
+        let list = |mut names: Vec<String>| {
+            names.retain(|name| {
+                name.bytes()
+                    .all(|byte| byte.is_ascii_graphic() && byte != b',')
+            });
+            names.join(",")
+        };
+        Self {
+            pem: pem(std::slice::from_ref(certificate)),
+            fingerprint: hex::encode(Sha256::digest(certificate)),
+            uris: list(uris),
+            dns_names: list(dns_names),
+        }
+    }
+}
 
 /// Formats an element. `by`: the called service. `chain`: the caller's certificate chain, its own certificate first.
 #[must_use]

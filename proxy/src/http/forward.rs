@@ -177,8 +177,18 @@ pub(super) fn put_response_headers(
     sent: HeaderOverrides<'_>,
     out: &mut impl HeaderSink,
 ) {
-    let ReceivedResponse { head, bytes, .. } = answered;
+    let ReceivedResponse {
+        head,
+        bytes,
+        is_compressed,
+        ..
+    } = answered;
     for field in &head.fields {
+        if is_compressed
+            && put_for_compressed(&bytes[field.name.clone()], &bytes[field.value.clone()], out)
+        {
+            continue;
+        }
         // `Content-Length` is meaningful without a body too: in responses to HEAD, and in 304.
         let goes_on = match field.known {
             KnownHeader::Other => !sent.replaces(&bytes[field.name.clone()]),
@@ -190,7 +200,21 @@ pub(super) fn put_response_headers(
             out.put(&bytes[field.name.clone()], &bytes[field.value.clone()]);
         }
     }
+    if is_compressed {
+        out.put(b"content-encoding", b"gzip");
+    }
     sent.put(out);
+}
+
+/// Replaces a header that describes the bytes of the uncompressed body. Returns whether it is one.
+fn put_for_compressed(name: &[u8], value: &[u8], out: &mut impl HeaderSink) -> bool {
+    if name.eq_ignore_ascii_case(b"etag") && !value.starts_with(b"W/") {
+        out.put(name, &[b"W/", value].concat());
+        return true;
+    }
+    ["accept-ranges", "content-digest", "content-md5"]
+        .iter()
+        .any(|other| name.eq_ignore_ascii_case(other.as_bytes()))
 }
 
 /// A response that the proxy creates itself.
@@ -213,6 +237,8 @@ pub struct ProxyResponse<'a> {
     pub grpc_status: Option<u8>,
     /// Headers that the request's route gives to all responses, with names in lower case.
     pub headers: &'a [(String, String)],
+    /// Replaces the text. `headers` describe it, and the proxy adds none of its own but the reason.
+    pub body: Option<&'a [u8]>,
 }
 
 impl ProxyResponse<'_> {
@@ -222,6 +248,12 @@ impl ProxyResponse<'_> {
         let phrase = http::StatusCode::from_u16(self.status).ok();
         let phrase = phrase.and_then(|status| status.canonical_reason());
         let text = format!("{}\n", self.detail);
+        let text = self.body.unwrap_or(text.as_bytes());
+        let text = if matches!(self.status, 204 | 304) {
+            &[]
+        } else {
+            text
+        };
         let mut out = BytesMut::with_capacity(GROWTH + text.len());
         let first = format!(
             "HTTP/1.1 {} {}\r\n",
@@ -229,14 +261,16 @@ impl ProxyResponse<'_> {
             phrase.unwrap_or_default()
         );
         out.extend_from_slice(first.as_bytes());
-        put(&mut out, b"content-type", b"text/plain; charset=utf-8");
+        if self.body.is_none() {
+            put(&mut out, b"content-type", b"text/plain; charset=utf-8");
+        }
         put(
             &mut out,
             b"content-length",
             text.len().to_string().as_bytes(),
         );
         self.put_rest(&mut out);
-        out.extend_from_slice(text.as_bytes());
+        out.extend_from_slice(text);
         out
     }
 
@@ -251,13 +285,18 @@ impl ProxyResponse<'_> {
         put(&mut out, b"grpc-status", code.as_bytes());
         put(&mut out, b"grpc-message", escaped(self.detail).as_bytes());
         put(&mut out, b"content-length", b"0");
-        self.put_rest(&mut out);
+        Self {
+            body: None,
+            ..*self
+        }
+        .put_rest(&mut out);
         out
     }
 
     /// Whether the proxy decides about this header: a route's value is meant for the application's responses.
     fn describes_itself_by(&self, name: &str) -> bool {
         match name {
+            _ if self.body.is_some() => false,
             "content-type" | "content-encoding" | "grpc-status" | "grpc-message" => true,
             "location" => !self.location.is_empty(),
             "www-authenticate" => self.status == 401,
@@ -277,7 +316,7 @@ impl ProxyResponse<'_> {
         if !self.location.is_empty() {
             put(out, b"location", self.location.as_bytes());
         }
-        if self.status == 401 {
+        if self.status == 401 && self.body.is_none() {
             let challenge = bearer_challenge(self.reason, self.detail);
             put(out, b"www-authenticate", challenge.as_bytes());
         }
@@ -576,6 +615,7 @@ mod tests {
             let mut head = ResponseHead::default();
             head.parse(bytes.as_bytes(), summary).unwrap().unwrap();
             let answered = ReceivedResponse {
+                is_compressed: Default::default(),
                 can_go_again: false,
                 head: &head,
                 bytes: bytes.as_bytes(),
@@ -645,6 +685,7 @@ mod tests {
     #[test]
     fn a_refusal_is_an_answer_itself() {
         let own = ProxyResponse {
+            body: Default::default(),
             status: 403,
             reason: "intention.deny",
             detail: "web may not call db",

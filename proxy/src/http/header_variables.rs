@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 
 use weft_catalog::request_conditions::RequestAttributes;
 
+use super::client_cert::ClientCertificate;
 use crate::filter::headers::HeaderChanges;
 
 /// A variable, without the `%` around its name.
@@ -23,6 +24,10 @@ enum HeaderVariable<'a> {
     UpstreamPort,
     UpstreamService,
     Attempt,
+    PeerCertificate,
+    PeerFingerprint,
+    PeerUris,
+    PeerDnsNames,
     /// The first of these request headers that is present, separated by `?`, cut to a maximum length.
     Request(&'a str, Option<usize>),
 }
@@ -40,6 +45,8 @@ pub struct HeaderVariables<'a, 'r> {
     pub service: &'a str,
     /// Number of the attempt, from 1 on.
     pub attempt: u32,
+    /// `None`: the client has none, or is not at a gateway.
+    pub certificate: Option<&'a ClientCertificate>,
 }
 
 impl<'a> HeaderVariable<'a> {
@@ -48,6 +55,10 @@ impl<'a> HeaderVariable<'a> {
             "DOWNSTREAM_REMOTE_ADDRESS" => Self::RemoteAddress,
             "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT" => Self::RemoteIp,
             "PROTOCOL" => Self::Protocol,
+            "DOWNSTREAM_PEER_CERT" => Self::PeerCertificate,
+            "DOWNSTREAM_PEER_FINGERPRINT_256" => Self::PeerFingerprint,
+            "DOWNSTREAM_PEER_URI_SAN" => Self::PeerUris,
+            "DOWNSTREAM_PEER_DNS_SAN" => Self::PeerDnsNames,
             "UPSTREAM_HOST" | "UPSTREAM_REMOTE_ADDRESS" => Self::UpstreamAddress,
             "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT" => Self::UpstreamIp,
             "UPSTREAM_REMOTE_PORT" => Self::UpstreamPort,
@@ -123,6 +134,12 @@ impl HeaderVariables<'_, '_> {
         match variable {
             HeaderVariable::RemoteAddress => text(self.client.map(|at| at.to_string())),
             HeaderVariable::RemoteIp => text(self.client.map(|at| at.ip().to_string())),
+            HeaderVariable::PeerCertificate => text(self.certificate.map(|one| one.pem.clone())),
+            HeaderVariable::PeerFingerprint => {
+                text(self.certificate.map(|one| one.fingerprint.clone()))
+            }
+            HeaderVariable::PeerUris => text(self.certificate.map(|one| one.uris.clone())),
+            HeaderVariable::PeerDnsNames => text(self.certificate.map(|one| one.dns_names.clone())),
             HeaderVariable::Protocol => self.protocol.to_owned(),
             HeaderVariable::UpstreamAddress => text(self.upstream.map(|at| at.to_string())),
             HeaderVariable::UpstreamIp => text(self.upstream.map(|at| at.ip().to_string())),
@@ -206,6 +223,7 @@ mod tests {
             },
         };
         let variables = HeaderVariables {
+            certificate: Default::default(),
             request: &request,
             protocol: "HTTP/1.1",
             client: Some("192.0.2.1:4000".parse().unwrap()),

@@ -26,7 +26,7 @@ use super::head::{BodyLength, HeaderLine, KnownHeader, MessageRefusal};
 pub use client::{Http1OverHttp2, Http2Connection, MissingResponse};
 pub use forwarded::{forwarded_request, forwarded_response};
 pub use request_stream::Http2RequestStream;
-pub use server::serve;
+pub use server::{STREAMS_MAX, serve};
 
 /// First bytes of an HTTP/2 client (RFC 9113 §3.4).
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

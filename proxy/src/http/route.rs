@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
 use sha2::{Digest as _, Sha256};
+use weft_catalog::config_entry::filters::RouteFilters;
 use weft_catalog::config_entry::intentions::JwtRequirement;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher, parameter};
 
 use crate::control::{self, condition, invalid_value, nanos};
+use crate::control::{filters, filters_json};
+use crate::filter::ActiveFilters;
 use crate::filter::fault::{FaultInjector, RouteFaultPlan};
 use crate::filter::headers::HeaderChanges;
 use crate::filter::mirror::MirrorPlan;
@@ -42,8 +45,9 @@ pub struct RoutePlan {
     pub split_hash: Vec<RequestHashPolicy>,
     /// Faults for a share of the requests.
     pub fault: Option<RouteFaultPlan>,
-    /// Copies a share of the requests to another branch.
-    pub mirror: Option<MirrorPlan>,
+    /// Copy shares of the requests to other branches.
+    pub mirrors: Vec<MirrorPlan>,
+    pub filters: RouteFilters,
     /// The proxy itself answers; the splits are not used.
     pub response: Option<RouteResponse>,
     /// For gateways: the tokens that a request needs. It must satisfy all requirements.
@@ -86,7 +90,9 @@ pub struct RequestRoute {
     /// Parts of a request that select its split; empty: it is selected at random.
     pub split_hash: Vec<RequestHashPolicy>,
     pub fault: Option<FaultInjector>,
-    pub mirror: Option<MirrorPlan>,
+    pub mirrors: Vec<MirrorPlan>,
+    /// `None`: it has none.
+    pub filters: Option<Box<ActiveFilters>>,
     /// For gateways: the tokens that a request needs.
     pub tokens: Vec<JwtRequirement>,
 }
@@ -128,7 +134,8 @@ impl RequestRoute {
         Self {
             test: RouteMatcher::new(&plan.test),
             conditions: conditions_text(&plan.test),
-            rewrite: PathRewrite::new(&plan.test.path_prefix, &plan.prefix_rewrite),
+            rewrite: PathRewrite::new("", &plan.filters.full_path)
+                .or_else(|| PathRewrite::new(&plan.test.path_prefix, &plan.prefix_rewrite)),
             timeout: plan.timeout,
             idle_timeout: plan.idle_timeout,
             try_timeout: plan.try_timeout,
@@ -143,7 +150,8 @@ impl RequestRoute {
             splits,
             split_hash: plan.split_hash.clone(),
             fault: plan.fault.as_ref().map(FaultInjector::new),
-            mirror: plan.mirror,
+            mirrors: plan.mirrors.clone(),
+            filters: ActiveFilters::new(&plan.filters),
             tokens: plan.tokens.clone(),
         }
     }
@@ -340,6 +348,11 @@ impl From<&RoutePlan> for control::RouteMessage {
         });
 
         let (response, guard) = guarded_response(plan);
+        let (guard, authorized_guard) = match plan.filters.authorizers.is_empty() {
+            true => (guard, None),
+            false => (None, guard),
+        };
+        let mut mirrors = plan.mirrors.iter().copied().map(Into::into);
         plan.retries.add_to(Self {
             condition_json: plan.test.json(),
             prefix_rewrite: plan.prefix_rewrite.clone(),
@@ -358,7 +371,10 @@ impl From<&RoutePlan> for control::RouteMessage {
                 .map(control::HashPolicyMessage::from)
                 .collect(),
             fault: plan.fault.as_ref().map(control::RouteFaultMessage::from),
-            mirror: plan.mirror.map(Into::into),
+            mirror: mirrors.next(),
+            more_mirrors: mirrors.collect(),
+            filters_json: filters_json(&plan.filters),
+            authorized_guard,
         })
     }
 }
@@ -376,7 +392,7 @@ impl TryFrom<control::RouteMessage> for RoutePlan {
             label: split.label,
         });
 
-        let (response, tokens) = match message.guard {
+        let (response, tokens) = match message.authorized_guard.or(message.guard) {
             None => (message.response, Vec::new()),
             Some(guard) => {
                 let tokens = guard.tokens_json.iter().map(|json| {
@@ -402,7 +418,13 @@ impl TryFrom<control::RouteMessage> for RoutePlan {
                 .map(RequestHashPolicy::from)
                 .collect(),
             fault: message.fault.map(RouteFaultPlan::try_from).transpose()?,
-            mirror: message.mirror.map(Into::into),
+            mirrors: message
+                .mirror
+                .into_iter()
+                .chain(message.more_mirrors)
+                .map(Into::into)
+                .collect(),
+            filters: filters(&message.filters_json)?,
         })
     }
 }
@@ -461,7 +483,7 @@ fn guarded_response(
         .response
         .as_ref()
         .map(control::RouteResponseMessage::from);
-    if plan.tokens.is_empty() {
+    if plan.tokens.is_empty() && plan.filters.authorizers.is_empty() {
         return (response, None);
     }
     let guard = control::GuardedRouteMessage {

@@ -66,9 +66,13 @@ impl ProviderVerifier {
             let detail = format!("the request needs a token of {}", self.plan.name);
             return Err(TokenRefusal::new("jwt.missing", detail));
         }
+        let mut first = None;
         for (_, token) in &found {
-            accepts(&*self.check(token, cache, now)?)?;
+            let claims = self.check(token, cache, now)?;
+            accepts(&claims)?;
+            first.get_or_insert(claims);
         }
+        verified.claims = verified.claims.take().or(first);
         if let (Some(forwarding), Some((_, token))) = (&self.plan.forwarding, found.first()) {
             let payload = token.split('.').nth(1).unwrap_or_default();
             let padding = match forwarding.is_padded {

@@ -45,6 +45,8 @@ pub struct GatewayListenerPlan {
     pub hosts: Vec<GatewayHostPlan>,
     /// Requests are redirected to HTTPS (status 308) if a listener with TLS serves their host.
     pub redirects_to_https: bool,
+    /// TLS connections are forwarded unopened, to the host that is their server name. `tls` has no certificate.
+    pub passes_tls: bool,
 }
 
 /// The upstream for the requests to a host.
@@ -57,7 +59,7 @@ pub struct GatewayHostPlan {
 }
 
 /// TLS settings of a listener.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GatewayTlsPlan {
     /// The server name selects one: an exact name, then the longest wildcard, then the first certificate.
     pub certificates: Vec<GatewayCertificatePlan>,
@@ -167,6 +169,7 @@ impl From<&GatewayListenerPlan> for control::GatewayListenerMessage {
             tls: plan.tls.as_ref().map(control::GatewayTlsMessage::from),
             hosts: hosts.collect(),
             redirects_to_https: plan.redirects_to_https,
+            passes_tls: plan.passes_tls,
         }
     }
 }
@@ -183,6 +186,7 @@ impl From<control::GatewayListenerMessage> for GatewayListenerPlan {
             tls: message.tls.map(GatewayTlsPlan::from),
             hosts: hosts.collect(),
             redirects_to_https: message.redirects_to_https,
+            passes_tls: message.passes_tls,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Owns: its shape. [`data_plane`](crate::data_plane) builds the running [`config`](crate::config) from it.
 //! Never: holds sockets, TLS state or counters. It can be sent to another process.
 
+mod exposed;
 pub mod external;
 pub mod gateway;
 pub mod passthrough;
@@ -14,7 +15,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message as _;
 use weft_catalog::config_entry::ParsedConfigEntry;
+use weft_catalog::config_entry::authorization::ExtAuthz;
+use weft_catalog::config_entry::filters::RouteFilters;
 use weft_catalog::intention::DefaultPolicy;
 use weft_identity::Secret;
 use weft_identity::ca::{SpiffeId, TrustDomain};
@@ -25,6 +29,7 @@ use self::external::{list_authorities, listed_authorities, set_authorities};
 use crate::config::address;
 use crate::config::{DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress};
 use crate::control::{self, invalid_value, nanos, socket, spiffe};
+use crate::control::{filters, filters_json};
 use crate::egress::EgressPlan;
 use crate::filter::rate::RateLimitPlan;
 use crate::jwt::JwtProviderPlan;
@@ -34,6 +39,7 @@ use crate::plan::external::ExternalServicePlan;
 use crate::plan::gateway::GatewayPortPlan;
 use crate::plan::passthrough::PassthroughPlan;
 
+pub use self::exposed::ExposedPathPlan;
 pub use self::upstream::{
     BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,
 };
@@ -57,6 +63,24 @@ pub struct ProxySnapshot {
     pub peers: Vec<Arc<PeerTrustPlan>>,
 }
 
+impl ProxySnapshot {
+    /// The snapshot for another process. It has private keys.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        control::SnapshotMessage::from(self).encode_to_vec()
+    }
+
+    /// The inverse of [`Self::encode`].
+    ///
+    /// # Errors
+    /// The bytes are no snapshot, or one of its values is invalid.
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        control::SnapshotMessage::decode(bytes)
+            .map_err(io::Error::other)?
+            .try_into()
+    }
+}
+
 /// Certificates that a peered cluster may vouch for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerTrustPlan {
@@ -78,7 +102,7 @@ pub struct MeshTrust {
 }
 
 /// A service of this node with its proxy.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServicePlan {
     /// Id of the proxy's registration.
     pub id: String,
@@ -95,7 +119,10 @@ pub struct ServicePlan {
     pub captured: Option<SocketAddr>,
     /// For gateways: the ports at which they accept connections from outside the mesh.
     pub gateway_ports: Vec<GatewayPortPlan>,
-    /// The listener of a mesh gateway, which needs no leaf certificate and has nothing but this.
+    /// For gateways: limits for all their requests; the first one that matches applies.
+    pub gateway_rates: Vec<RateLimitPlan>,
+    pub exposed: Vec<ExposedPathPlan>,
+    /// The listener of a mesh gateway. It needs a leaf certificate and upstreams only to route the requests of peers.
     pub passthrough: Option<PassthroughPlan>,
     /// Access log; `None`: disabled.
     pub log: Option<AccessLogPlan>,
@@ -162,6 +189,8 @@ pub struct InboundPlan {
     pub external: Option<ExternalServicePlan>,
     /// Names of the peered clusters that may call: the service is exported to them.
     pub peers: Vec<Arc<str>>,
+    /// Services that must allow each request or connection, after the intentions.
+    pub authorizers: Vec<ExtAuthz>,
 }
 
 impl From<&MeshTrust> for control::TrustMessage {
@@ -241,6 +270,8 @@ impl From<&ServicePlan> for control::ServiceMessage {
                 .iter()
                 .map(control::GatewayPortMessage::from)
                 .collect(),
+            gateway_rates: plan.gateway_rates.iter().map(Into::into).collect(),
+            exposed: plan.exposed.iter().map(Into::into).collect(),
             passthrough: plan
                 .passthrough
                 .as_ref()
@@ -279,6 +310,16 @@ impl TryFrom<control::ServiceMessage> for ServicePlan {
                 .into_iter()
                 .map(GatewayPortPlan::try_from)
                 .collect::<io::Result<_>>()?,
+            gateway_rates: message
+                .gateway_rates
+                .into_iter()
+                .map(TryInto::try_into)
+                .collect::<io::Result<_>>()?,
+            exposed: message
+                .exposed
+                .into_iter()
+                .map(TryInto::try_into)
+                .collect::<io::Result<_>>()?,
             passthrough: message
                 .passthrough
                 .map(PassthroughPlan::try_from)
@@ -291,6 +332,17 @@ impl From<&InboundPlan> for control::InboundMessage {
     fn from(plan: &InboundPlan) -> Self {
         let entry =
             |entry: &Option<Arc<ParsedConfigEntry>>| entry.as_ref().map(|entry| entry.row());
+        let intentions = Some(control::IntentionsMessage {
+            exact: entry(&plan.intentions.exact),
+            any: entry(&plan.intentions.any),
+            allow_by_default: plan.intentions.default == DefaultPolicy::Allow,
+            index: plan.intentions.index,
+            audits_all: plan.intentions.audits_all,
+        });
+        let (intentions, guarded_intentions) = match plan.authorizers.is_empty() {
+            true => (intentions, None),
+            false => (None, intentions),
+        };
         Self {
             bind: plan.bind.to_string(),
             application: Some((&plan.application).into()),
@@ -298,12 +350,11 @@ impl From<&InboundPlan> for control::InboundMessage {
             handshake_timeout_nanos: nanos(plan.handshake_timeout),
             idle_timeout_nanos: nanos(plan.idle_timeout),
             max_connections: plan.max_connections,
-            intentions: Some(control::IntentionsMessage {
-                exact: entry(&plan.intentions.exact),
-                any: entry(&plan.intentions.any),
-                allow_by_default: plan.intentions.default == DefaultPolicy::Allow,
-                index: plan.intentions.index,
-                audits_all: plan.intentions.audits_all,
+            intentions,
+            guarded_intentions,
+            filters_json: filters_json(&RouteFilters {
+                authorizers: plan.authorizers.clone(),
+                ..RouteFilters::default()
             }),
             http: plan.http.map(control::HttpMessage::from),
             rates: plan
@@ -339,7 +390,10 @@ impl TryFrom<control::InboundMessage> for InboundPlan {
     type Error = io::Error;
 
     fn try_from(message: control::InboundMessage) -> io::Result<Self> {
-        let intentions = message.intentions.unwrap_or_default();
+        let intentions = message
+            .guarded_intentions
+            .or(message.intentions)
+            .unwrap_or_default();
         Ok(Self {
             bind: socket(&message.bind)?,
             application: address(message.application)?,
@@ -383,6 +437,7 @@ impl TryFrom<control::InboundMessage> for InboundPlan {
                 .map(ExternalServicePlan::try_from)
                 .transpose()?,
             peers: message.peers.into_iter().map(Arc::from).collect(),
+            authorizers: filters(&message.filters_json)?.authorizers,
         })
     }
 }

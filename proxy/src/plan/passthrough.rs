@@ -35,6 +35,17 @@ pub struct PassthroughRoutePlan {
     pub destination: Arc<str>,
     /// Empty: connections are closed.
     pub endpoints: Vec<PassthroughEndpointPlan>,
+    /// `None`: connections are never opened.
+    pub routed: Option<RoutedExportPlan>,
+}
+
+/// An exported service whose requests the gateway routes. It ends the TLS of callers that select no instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoutedExportPlan {
+    /// Name of one of the gateway's upstreams.
+    pub upstream: Arc<str>,
+    /// The only cluster whose services may call.
+    pub peer: Arc<str>,
 }
 
 /// An address to which a mesh gateway forwards connections.
@@ -101,6 +112,16 @@ impl From<&PassthroughRoutePlan> for control::PassthroughRouteMessage {
         Self {
             server_name: plan.server_name.to_string(),
             destination: plan.destination.to_string(),
+            routed_upstream: plan
+                .routed
+                .as_ref()
+                .map(|one| one.upstream.to_string())
+                .unwrap_or_default(),
+            routed_peer: plan
+                .routed
+                .as_ref()
+                .map(|one| one.peer.to_string())
+                .unwrap_or_default(),
             endpoints: endpoints.collect(),
         }
     }
@@ -120,6 +141,10 @@ impl TryFrom<control::PassthroughRouteMessage> for PassthroughRoutePlan {
         Ok(Self {
             server_name: message.server_name.into(),
             destination: message.destination.into(),
+            routed: (!message.routed_upstream.is_empty()).then(|| RoutedExportPlan {
+                upstream: message.routed_upstream.into(),
+                peer: message.routed_peer.into(),
+            }),
             endpoints: endpoints.collect::<io::Result<_>>()?,
         })
     }
@@ -157,6 +182,10 @@ mod tests {
             routes: vec![PassthroughRoutePlan {
                 server_name: "db.default.dc1.internal.1.consul".into(),
                 destination: "db".into(),
+                routed: Some(RoutedExportPlan {
+                    upstream: "db#2".into(),
+                    peer: "west".into(),
+                }),
                 endpoints: vec![PassthroughEndpointPlan {
                     address: "10.0.0.1:21000".parse().unwrap(),
                     weight: 2,

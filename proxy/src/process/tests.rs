@@ -60,6 +60,8 @@ fn snapshot() -> ProxySnapshot {
     let mut entry = ParsedConfigEntry::parse(&serde_json::from_str(json).unwrap()).unwrap();
     (entry.create_index, entry.modify_index) = (3, 9);
     let service = ServicePlan {
+        exposed: Default::default(),
+        gateway_rates: Default::default(),
         captured: None,
         gateway_ports: Vec::new(),
         passthrough: None,
@@ -72,6 +74,7 @@ fn snapshot() -> ProxySnapshot {
             key: Secret::new("KEY".to_owned()),
         }),
         inbound: Some(InboundPlan {
+            authorizers: Default::default(),
             bind: "10.0.0.1:21000".parse().unwrap(),
             application: TcpOrUnixAddress::Unix("/run/db.sock".into(), None),
             ports: [(
@@ -130,14 +133,10 @@ fn snapshot() -> ProxySnapshot {
     let bare = ServicePlan {
         id: "web".to_owned(),
         name: "web".into(),
-        leaf: None,
-        inbound: None,
-        upstreams: vec![],
-        log: None,
-        tracing: None,
         captured: Some("127.0.0.1:15001".parse().unwrap()),
         gateway_ports: vec![gateway_port()],
         passthrough: Some(Default::default()),
+        ..ServicePlan::default()
     };
     let trust = Arc::new(MeshTrust {
         domain,
@@ -248,6 +247,35 @@ fn a_snapshot_of_a_released_version_is_read_whole() {
         ProxySnapshot::try_from(released.unwrap()).unwrap(),
         snapshot()
     );
+}
+
+/// The file of the released version has none of these.
+#[test]
+fn filters_and_exposed_paths_arrive_as_they_were() {
+    let filters =
+        r#"{"Host":"a","CORS":{"AllowOrigins":["*"]},"RateLimits":[{"RequestsPerSecond":7}]}"#;
+    let filters = weft_catalog::config_entry::filters::RouteFilters::from_json(filters).unwrap();
+    assert!(filters.cors.is_some() && filters.rate_limits.len() == 1);
+    let mut sent = snapshot();
+    let service = Arc::make_mut(&mut sent.services[0]);
+    let inbound = service.inbound.as_mut().unwrap();
+    inbound.authorizers.push(Default::default());
+    inbound.http.as_mut().unwrap().streams_max = 7;
+    service.gateway_rates.clone_from(&inbound.rates);
+    service.exposed.push(crate::plan::ExposedPathPlan {
+        bind: inbound.bind,
+        path: "/metrics".to_owned(),
+        application: "127.0.0.1:9".parse().unwrap(),
+        uses_http2: true,
+    });
+    let route = &mut service.upstreams[0].routes[0];
+    route.filters = filters;
+    route.mirrors.extend(route.mirrors.clone());
+    route.response = Some(crate::plan::RouteResponse::NoService);
+    Arc::make_mut(&mut sent.services[1]).gateway_ports[0].listeners[0].passes_tls = true;
+    let arrived = ProxySnapshot::decode(&sent.encode()).unwrap();
+    assert_eq!(arrived.services[0], sent.services[0]);
+    assert!(arrived.services[1].gateway_ports[0].listeners[0].passes_tls);
 }
 
 #[test]

@@ -32,7 +32,8 @@ pub(super) async fn answer(port: &GatewayPort, host: &str, stream: TcpStream, re
     let Some(config) = answer.and_then(|answer| server_config(host, answer)) else {
         return;
     };
-    if let Ok(mut stream) = handshake::accept_public(Arc::new(config), stream, received).await {
+    if let Ok((mut stream, _)) = handshake::accept_public(Arc::new(config), stream, received).await
+    {
         // The authority may have closed the connection already.
         let _ = stream.shutdown().await;
     }

@@ -24,6 +24,7 @@ use crate::app_socket::AppSocket;
 use crate::config::{GatewayPort, MeshService};
 use crate::gateway::host_table::normalized_host;
 use crate::gateway::proxy_protocol;
+use crate::http::client_cert::ClientCertificate;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::tls::handshake;
 
@@ -35,6 +36,7 @@ pub(super) struct OutsideClient {
     pub(super) address: SocketAddr,
     /// Server name of the TLS handshake, in the form of [`normalized_host`]; empty: there was none.
     pub(super) server_name: Box<str>,
+    pub(super) certificate: Option<Rc<ClientCertificate>>,
 }
 
 /// An accepted connection: the client, the connection, and bytes that were read from it but not consumed.
@@ -65,13 +67,17 @@ impl ProxyShard {
             Ok(accepted) => accepted,
             Err(cause) => return self.recorder.turn_client_away(&service.name, &cause),
         };
-        if port.http.is_some() {
+        let listener = port.listeners.of_connection(&client.server_name);
+        let passes_tls = listener.is_some_and(|listener| listener.passes_tls);
+        if port.http.is_some() && !passes_tls {
             return self
                 .serve_outside_requests(service, port, client, (local, received))
                 .await;
         }
-        let listener = port.listeners.of_connection(&client.server_name);
-        let upstream = listener.and_then(|listener| listener.first.as_ref());
+        let upstream = listener.and_then(|listener| match passes_tls {
+            true => listener.hosts.find(&client.server_name),
+            false => listener.first.as_ref(),
+        });
         let ends = ConnectionAddresses {
             remote: Some(&client.address),
             local: Some(&port.bind),
@@ -126,6 +132,7 @@ async fn accept(
         let client = OutsideClient {
             address,
             server_name: Box::default(),
+            certificate: None,
         };
         return Ok((client, AppSocket::Tcp(stream), received));
     }
@@ -135,19 +142,32 @@ async fn accept(
         (name, acme_check::is_check(hello))
     });
     let (server_name, is_check): (Box<str>, bool) = name.await.map_err(closed)?;
+    let listener = port.listeners.of_connection(&server_name);
+    // Also the checks of certificate authorities: the application has the certificate.
+    if listener.is_some_and(|listener| listener.passes_tls) {
+        return Ok((
+            OutsideClient {
+                address,
+                server_name,
+                certificate: None,
+            },
+            stream.into(),
+            received,
+        ));
+    }
     if is_check {
         acme_check::answer(port, &server_name, stream, received).await;
         // There is no client behind this connection.
         return Err(RefusalCause::new(CLOSED_WITHOUT_HELLO));
     }
-    let listener = port.listeners.of_connection(&server_name);
     let tls = listener.and_then(|listener| listener.tls.clone());
     let tls = tls.ok_or(RefusalCause::new("gateway.tls"))?;
     let stream = handshake::accept_public(tls, stream, received).await;
-    let stream = stream.map_err(|error| RefusalCause::of_tls(&error))?;
+    let (stream, certificate) = stream.map_err(|error| RefusalCause::of_tls(&error))?;
     let client = OutsideClient {
         address,
         server_name,
+        certificate: certificate.map(|der| Rc::new(ClientCertificate::new(&der))),
     };
     Ok((client, stream.into(), BytesMut::new()))
 }

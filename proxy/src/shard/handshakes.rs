@@ -76,7 +76,23 @@ impl CallerHandshakes {
         &self,
         service: &MeshService,
         stream: TcpStream,
+        hello: (BytesMut, bool),
+    ) -> Result<AuthenticatedConnection, RefusalCause> {
+        let inbound = service.inbound.as_ref();
+        let is_admitted = |peer: Option<&str>| {
+            peer.is_none_or(|peer| inbound.is_some_and(|inbound| inbound.is_exported_to(peer)))
+        };
+        self.handshake_with(service, stream, hello, &is_admitted)
+            .await
+    }
+
+    /// Like [`Self::complete_handshake`]. `is_admitted`: whether services of a peer, or with `None` of this cluster, may call.
+    pub(super) async fn handshake_with(
+        &self,
+        service: &MeshService,
+        stream: TcpStream,
         (received, knows_tunnel): (BytesMut, bool),
+        is_admitted: &dyn Fn(Option<&str>) -> bool,
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let config = match knows_tunnel {
             true => &service.identity.tunnel_server,
@@ -89,12 +105,10 @@ impl CallerHandshakes {
             .verifier
             .verify_peer(&chain, PeerRole::Client, proven)
             .map_err(|refusal| RefusalCause::with(refusal.reason.id(), &refusal))?;
-        if let Some(name) = peer.peer.as_deref() {
-            let inbound = service.inbound.as_ref();
-            if !inbound.is_some_and(|inbound| inbound.is_exported_to(name)) {
-                let detail = format!("{} is not exported to peer {name}", service.name);
-                return Err(RefusalCause::with(NOT_EXPORTED, &detail));
-            }
+        if !is_admitted(peer.peer.as_deref()) {
+            let name = peer.peer.as_deref().unwrap_or("of this caller");
+            let detail = format!("{} is not exported to peer {name}", service.name);
+            return Err(RefusalCause::with(NOT_EXPORTED, &detail));
         }
         let caller = AuthenticatedCaller {
             forwarded: forwarded(service, &chain, &peer.id),
@@ -104,6 +118,7 @@ impl CallerHandshakes {
             proven,
             not_after: peer.not_after,
             address: None,
+            is_routed: false,
         };
         Ok((caller, stream))
     }

@@ -7,6 +7,8 @@
 //! Never: parses messages; [`crate::http`] does.
 
 mod application;
+mod authorization;
+mod exposed;
 mod forwarded_headers;
 mod gateway;
 #[cfg(test)]
@@ -22,7 +24,9 @@ mod protocol_tests;
 mod record_tests;
 mod request_attempt;
 mod request_copy;
+mod request_filters;
 mod request_retries;
+mod request_routing;
 mod request_tokens;
 mod resend;
 #[cfg(test)]
@@ -64,6 +68,8 @@ use crate::http::{connection_timer, forward};
 use crate::observe::access_log::LoggedRequest;
 use crate::relay::RelayStream;
 
+pub(super) use authorization::{QUESTIONS_MAX, authorize_connection};
+pub(super) use exposed::serve_exposed_paths;
 pub(super) use request_copy::COPIES_MAX;
 pub(super) use request_tokens::RequestTokens;
 pub(super) use transport::HttpTransport;
@@ -129,6 +135,8 @@ struct ErrorResponse {
     grpc_status: Option<u8>,
     /// Headers that the request's route sets or adds.
     headers: Vec<(String, String)>,
+    /// Replaces `detail` for the client.
+    body: Option<Vec<u8>>,
 }
 
 impl ErrorResponse {
@@ -142,6 +150,7 @@ impl ErrorResponse {
             is_failure: true,
             grpc_status: None,
             headers: Vec::new(),
+            body: None,
         }
     }
 
@@ -151,6 +160,18 @@ impl ErrorResponse {
             location,
             is_failure: false,
             ..Self::new(status, "gateway.redirect", "moved")
+        }
+    }
+
+    /// The response for a request above a rate limit, which would be accepted after this time.
+    fn too_many(name: &str, again_in: Duration) -> Self {
+        Self {
+            again_in,
+            ..Self::new(
+                429,
+                "proxy.rate",
+                format!("{name} has reached its rate limit"),
+            )
         }
     }
 
@@ -582,6 +603,7 @@ where
         is_1_0: request.is_some_and(|request| !request.head.is_1_1),
         grpc_status: refused.grpc_status,
         headers: &refused.headers,
+        body: refused.body.as_deref(),
     };
     let mut answer = match request.is_some_and(ParsedRequest::is_grpc) {
         true => own.grpc(),

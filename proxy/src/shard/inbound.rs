@@ -17,6 +17,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use super::handshakes::{AuthenticatedConnection, CLOSED_WITHOUT_HELLO};
+use super::http::authorize_connection;
 use super::open_connections::OutgoingHandle;
 use super::recorder::ConnectionAddresses;
 use super::{
@@ -269,7 +270,7 @@ impl ProxyShard {
     /// Authorizes a caller and connects to the application's `port`, or to an instance outside the mesh.
     async fn admit(
         &self,
-        (service, inbound): (&MeshService, &InboundListener),
+        (service, inbound): (&Arc<MeshService>, &InboundListener),
         port: Option<&str>,
         caller: &AuthenticatedCaller,
     ) -> Result<(AdmissionPermits, AppSocket), RefusalCause> {
@@ -284,6 +285,9 @@ impl ProxyShard {
                 .audit_connection(&pair(service, caller), &decision);
         } else if !decision.allowed {
             return Err(RefusalCause::denied(decision));
+        }
+        if !inbound.authorizers.is_empty() {
+            Box::pin(authorize_connection(self, service, inbound, caller)).await?;
         }
         let application = inbound.application_at(port);
         let application = application.ok_or_else(|| RefusalCause::no_port(port))?;

@@ -2,6 +2,7 @@
 //! touched.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -16,6 +17,7 @@ use rustix::io::Errno;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::AbortHandle;
 
+use super::http::serve_exposed_paths;
 use super::ports::{PortShare, SharedPorts};
 use super::{PassedListener, ProxyShard};
 use crate::app_socket::AppSocket;
@@ -53,6 +55,8 @@ enum ListenerRole {
     Terminating(Arc<str>),
     /// Port of a mesh gateway. The value is the id of the gateway's registration.
     Passthrough(Arc<str>),
+    /// Port for exposed paths: the id of the proxy's registration, and the address.
+    Exposed(Arc<str>, SocketAddr),
 }
 
 impl ListenerRole {
@@ -65,6 +69,7 @@ impl ListenerRole {
             | Self::Outbound(id, _)
             | Self::Captured(id)
             | Self::Egress(id)
+            | Self::Exposed(id, _)
             | Self::Gateway(id, _) => id,
         }
     }
@@ -341,6 +346,13 @@ impl ProxyShard {
                     drop(open);
                 });
             }
+            ListenerRole::Exposed(id, bind) => {
+                let port = (id.clone(), *bind);
+                spawn_boxed(async move {
+                    serve_exposed_paths(shard, port, local).await;
+                    drop(open);
+                });
+            }
             ListenerRole::Gateway(id, bind) => {
                 let Some(service) = config.service(id).cloned() else {
                     return;
@@ -408,6 +420,18 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
             let role = ListenerRole::Captured(service.id.clone());
             let address = TcpOrUnixAddress::Tcp(captured.bind);
             claims.entry(address).or_default().push(role);
+        }
+        for bind in service
+            .exposed
+            .iter()
+            .map(|path| path.bind)
+            .collect::<BTreeSet<_>>()
+        {
+            let role = ListenerRole::Exposed(service.id.clone(), bind);
+            claims
+                .entry(TcpOrUnixAddress::Tcp(bind))
+                .or_default()
+                .push(role);
         }
         for port in &service.gateway_ports {
             let role = ListenerRole::Gateway(service.id.clone(), port.bind);

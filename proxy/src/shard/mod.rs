@@ -36,6 +36,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{mpsc, oneshot};
+use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::intention::{CallingService, IntentionDecision};
 use weft_identity::ca::SpiffeId;
 use weft_proto::clock::Clock;
@@ -52,6 +53,7 @@ use self::picker::EndpointPicker;
 use self::pools::ConnectionPools;
 pub(crate) use self::ports::SharedPorts;
 use self::recorder::ShardRecorder;
+use crate::config::MeshService;
 use crate::config::{ConcurrencyLimit, NO_INTENTIONS, RunningConfig, TcpOrUnixAddress};
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::telemetry::ProxyMetrics;
@@ -184,6 +186,8 @@ struct AuthenticatedCaller {
     forwarded: Option<String>,
     /// Address of the caller's proxy; `None`: the caller is a service of this node.
     address: Option<SocketAddr>,
+    /// Whether a mesh gateway has authenticated it, and has checked that it called an exported service.
+    is_routed: bool,
 }
 
 impl AuthenticatedCaller {
@@ -196,7 +200,16 @@ impl AuthenticatedCaller {
             not_after: i64::MAX,
             forwarded: None,
             address: None,
+            is_routed: false,
         }
+    }
+
+    /// Whether it is a mesh gateway in the datacenter of `service`, which may name a peer's service as the caller.
+    fn is_routing_gateway(&self, service: &MeshService) -> bool {
+        self.peer.is_none()
+            && self.id.service_name() == Some(ROUTING_GATEWAY)
+            && matches!((&self.id, &service.identity.spiffe),
+                (SpiffeId::Service { datacenter, .. }, SpiffeId::Service { datacenter: own, .. }) if datacenter == own)
     }
 
     /// The caller as intentions name it. Agents and gateways have no name, and an empty one is denied.
@@ -225,6 +238,8 @@ struct ProxyShard {
     unrouted: PendingLookups,
     /// Limit of requests that are copied to another service.
     copies: ConcurrencyLimit,
+    /// Limit of questions to authorization services.
+    questions: ConcurrencyLimit,
 }
 
 impl ShardHandle {
@@ -278,6 +293,7 @@ impl ShardHandle {
                 captured: PendingLookups::default(),
                 unrouted: PendingLookups::default(),
                 copies: ConcurrencyLimit::new(http::COPIES_MAX),
+                questions: ConcurrencyLimit::new(http::QUESTIONS_MAX),
                 context,
             });
             let running = shard.clone().run(number == 0, (ports, given), inbox);

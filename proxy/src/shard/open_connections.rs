@@ -338,6 +338,13 @@ impl OpenConnections {
             return Some(ResetReason::Identity);
         }
         let inbound = service.inbound.as_ref()?;
+        if inbound.http.is_some() && caller.is_routing_gateway(service) {
+            // Each of its requests has a caller of its own.
+            return None;
+        }
+        if caller.is_routed {
+            return (!inbound.intentions_admit(caller.service())).then_some(ResetReason::Denied);
+        }
         let mut peer = caller.peer.iter();
         if peer.any(|peer| !inbound.is_exported_to(peer)) {
             // The whole tunnel has to end: only handshakes check exports, and new streams would be accepted.

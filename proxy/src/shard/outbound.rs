@@ -34,7 +34,9 @@ impl ProxyShard {
         local: AppSocket,
     ) {
         if let Some(http) = outbound.http {
-            return self.call_requests(service, outbound, http, local).await;
+            return self
+                .call_requests((service, outbound), http, local, None)
+                .await;
         }
         let pair = ServicePair {
             direction: TrafficDirection::Outbound,

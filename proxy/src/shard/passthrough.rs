@@ -1,7 +1,8 @@
 //! Connections to a mesh gateway.
 //!
 //! Owns: the choice of an endpoint by server name (SNI). From then on bytes are copied.
-//! Never: decrypts a connection, or authorizes its caller: the proxies at the two ends authenticate each other.
+//! Only for an exported service with routes it ends TLS, and passes on who has called (ADR 49).
+//! Never: authorizes a caller; the called proxy does.
 
 use std::io::Write as _;
 use std::rc::Rc;
@@ -22,7 +23,9 @@ use crate::observe::access_log::line_queue::LineDestination;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::plan::passthrough::split_instance;
 use crate::relay::{ConnectionRelay, RelayHandle};
+use crate::tls::OutsideTlsStream;
 use crate::tls::handshake;
+use crate::tls::handshake::AuthenticatedStream;
 use crate::wire::ResetReason;
 
 /// Time for the caller to send its ClientHello.
@@ -37,7 +40,7 @@ const UNKNOWN_NAME: &str = "gateway.unknown_name";
 impl ProxyShard {
     /// Serves one connection to a mesh gateway until it ends.
     pub(super) async fn pass_through(
-        &self,
+        self: &Rc<Self>,
         gateway: Arc<PassthroughGateway>,
         mut stream: TcpStream,
     ) {
@@ -69,6 +72,11 @@ impl ProxyShard {
         };
         let (instance, name) = split_instance(&server_name);
         match self.passthrough_route(&gateway, name).await {
+            Ok(route) if instance.is_none() && route.plan.routed.is_some() => {
+                if let Err(cause) = route_requests(self, &gateway, &route, stream, received).await {
+                    self.recorder.turn_client_away(&gateway.name, &cause);
+                }
+            }
             Ok(route) => {
                 let first = instance.and_then(|label| route.instance(label)).cloned();
                 let caller = AppSocket::from(stream).replay(received);
@@ -112,7 +120,7 @@ impl ProxyShard {
         if route.take_report_due(self.context.clock.monotonic()) {
             report_use();
         }
-        match route.targets.balancer.endpoints().is_empty() {
+        match route.targets.balancer.endpoints().is_empty() && route.plan.routed.is_none() {
             true => Err(unknown()),
             false => Ok(route),
         }
@@ -159,4 +167,47 @@ impl ProxyShard {
         let reason = outcome.reset.map_or("", ResetReason::id);
         tracing::debug!(service.source = %pair.source, service.destination = %pair.destination, peer.addr = %instance, duration_seconds = took.as_secs_f64(), reason, "connection closed");
     }
+}
+
+/// Serves a peer's connection to an exported service with routes. `received`: the bytes of its ClientHello.
+async fn route_requests(
+    shard: &Rc<ProxyShard>,
+    gateway: &PassthroughGateway,
+    route: &PassthroughRoute,
+    stream: TcpStream,
+    received: BytesMut,
+) -> Result<(), RefusalCause> {
+    let service = shard.context.config().service(&gateway.id).cloned();
+    let found = service
+        .zip(route.plan.routed.as_ref())
+        .and_then(|(service, routed)| {
+            let outbound = service
+                .outbounds
+                .iter()
+                .find(|one| one.name == routed.upstream)?
+                .clone();
+            Some((outbound.http?, outbound, service, &routed.peer))
+        });
+    let Some((http, outbound, service, peer)) = found else {
+        let detail = format!(
+            "the gateway has no certificate or no routes for {} yet",
+            route.destination
+        );
+        return Err(RefusalCause::with("gateway.routes", &detail));
+    };
+    let _ = stream.set_nodelay(true);
+    let is_admitted = |name: Option<&str>| name.is_some_and(|name| name.eq_ignore_ascii_case(peer));
+    let handshake =
+        shard
+            .handshakes
+            .handshake_with(&service, stream, (received, false), &is_admitted);
+    let (caller, stream) = shard.handshakes.in_time(HELLO_TIMEOUT, handshake).await?;
+    let AuthenticatedStream::Plain(stream) = stream else {
+        return Err(RefusalCause::new("tls.handshake"));
+    };
+    let socket = OutsideTlsStream::Rustls(stream).into();
+    shard
+        .call_requests((service, outbound), http, socket, Some(Rc::new(caller)))
+        .await;
+    Ok(())
 }

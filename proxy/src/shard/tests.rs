@@ -488,6 +488,7 @@ async fn limited(
     let (mut service, _) = far.service(mesh, "db");
     let bind = free().await;
     let mut inbound = InboundListener {
+        authorizers: Default::default(),
         bind,
         application: TcpOrUnixAddress::Tcp(application("db:").await),
         ports: Default::default(),

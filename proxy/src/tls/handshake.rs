@@ -137,20 +137,24 @@ pub(crate) async fn accept_public<Io: AsyncRead + AsyncWrite + Unpin>(
     config: Arc<ServerConfig>,
     mut io: Io,
     mut received: BytesMut,
-) -> io::Result<OutsideTlsStream<Io>> {
+) -> io::Result<(OutsideTlsStream<Io>, Option<CertificateDer<'static>>)> {
     let connection = UnbufferedServerConnection::new(config).map_err(invalid)?;
     let mut connection = RustlsConnection::Server(connection);
     connection
         .complete_handshake(&mut io, &mut received)
         .await?;
+    let certificate = connection
+        .common()
+        .peer_certificates()
+        .and_then(|chain| chain.first().cloned());
     if connection.common().protocol_version() != Some(ProtocolVersion::TLSv1_3) {
         let stream = DirectTlsStream::new(io, connection, received);
-        return Ok(OutsideTlsStream::Rustls(Box::new(stream)));
+        return Ok((OutsideTlsStream::Rustls(Box::new(stream)), certificate));
     }
     let records = connection.into_records(io, received)?;
-    Ok(OutsideTlsStream::Records(
-        Box::new(records),
-        BytesMut::new(),
+    Ok((
+        OutsideTlsStream::Records(Box::new(records), BytesMut::new()),
+        certificate,
     ))
 }
 

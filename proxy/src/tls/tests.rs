@@ -187,7 +187,7 @@ fn clients_outside_the_mesh_use_either_version() {
                 let hello = handshake::inspect_client_hello(&mut called, &mut received, |_| ());
                 hello.await.unwrap();
                 let stream = handshake::accept_public(server.clone(), called, received).await;
-                let stream = stream.unwrap();
+                let (stream, _) = stream.unwrap();
                 let is_own = matches!(stream, OutsideTlsStream::Records(..));
                 assert_eq!(is_own, has_own_records);
                 // Less than a record at once, as HTTP/2 reads.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 use weft_catalog::CatalogState;
+use weft_catalog::exported_routes::leave_routes_to_gateways;
 use weft_catalog::peering::{exported_service, exported_services, service_hash};
 use weft_proto::v1;
 
@@ -28,6 +29,8 @@ pub(super) struct PeerExports {
     removed: Vec<String>,
     /// The services that the peer gets, as of the last comparison.
     exported: BTreeSet<std::sync::Arc<str>>,
+    /// Earlier versions apply routes themselves.
+    needs_routes: bool,
 }
 
 impl PeerExports {
@@ -36,6 +39,7 @@ impl PeerExports {
         Self {
             round: imported.round,
             peer_has: imported.hashes,
+            needs_routes: !imported.leaves_routes_to_gateways,
             ..Self::default()
         }
     }
@@ -65,7 +69,10 @@ impl PeerExports {
         }
         let mut bytes = 0;
         while let Some(name) = self.changed.pop() {
-            let service = exported_service(state, &name, &self.exported);
+            let mut service = exported_service(state, &name, &self.exported);
+            if !self.needs_routes {
+                leave_routes_to_gateways(state, &mut service);
+            }
             let hash = service_hash(&service);
             if self.peer_has.get(&name) == Some(&hash) {
                 continue;

@@ -54,6 +54,7 @@ impl PeerImports {
         v1::PeerImported {
             round: self.round,
             hashes: self.expected.clone(),
+            leaves_routes_to_gateways: true,
         }
     }
 

@@ -30,6 +30,8 @@ const UPDATES_WAITING_MAX: usize = 64;
 /// Data that the proxy needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FeedTopic {
+    /// The whole plan of this proxy, which only agents of weft have.
+    Plan(String),
     /// Registration of this proxy.
     Registration(String),
     /// Root certificates of the mesh.
@@ -149,7 +151,10 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                     last_error = text;
                 }
                 // The agent may have been restarted with a different state.
-                (at, last) = (FeedPosition::Start, None);
+                // With the hash of its plan, the proxy gets no older one.
+                if !matches!(topic, FeedTopic::Plan(_)) {
+                    (at, last) = (FeedPosition::Start, None);
+                }
                 tokio::time::sleep(backoff.fail()).await;
             }
         }
@@ -242,6 +247,7 @@ impl FeedTopic {
     fn request(&self) -> (String, Vec<(&str, &str)>) {
         match self {
             Self::Registration(id) => (format!("/v1/agent/service/{id}"), vec![]),
+            Self::Plan(id) => (plan_path(id), vec![]),
             Self::Roots => ("/v1/agent/connect/ca/roots".to_owned(), vec![]),
             Self::Leaf(service) => (format!("/v1/agent/connect/ca/leaf/{service}"), vec![]),
             Self::Intentions(service) => (
@@ -257,4 +263,8 @@ impl FeedTopic {
             Self::Chain(service) => (format!("/v1/discovery-chain/{service}"), vec![]),
         }
     }
+}
+
+pub(super) fn plan_path(id: &str) -> String {
+    format!("/v1/agent/connect/proxies/plan/{id}")
 }

@@ -14,12 +14,14 @@ use std::process::Command;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use rustix::fs::{MemfdFlags, memfd_create};
+use serde_json::Map;
 use serde_json::{Value, json};
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, field_text};
 
 use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget};
+use super::envoy_settings;
 use super::proxy::{self, ConnectProxyArgs};
 
 /// Address of Envoy's own API by default, as in Consul.
@@ -35,9 +37,9 @@ const HOT_RESTART: [&str; 4] = [
     "--parent-shutdown-time-s",
 ];
 
-/// Flags for an Envoy as the sidecar of a service.
+/// Flags for an Envoy.
 #[derive(clap::Args)]
-#[command(next_help_heading = "Envoy as a sidecar")]
+#[command(next_help_heading = "Envoy")]
 pub(super) struct EnvoySidecarArgs {
     /// Id of the service instance whose registered sidecar proxy runs [env: CONNECT_SIDECAR_FOR]
     #[arg(long, value_name = "ID", conflicts_with = "gateway")]
@@ -63,11 +65,22 @@ pub(super) struct EnvoySidecarArgs {
     /// Directory with such files [env: CONSUL_GRPC_CAPATH]
     #[arg(long, value_name = "DIRECTORY")]
     grpc_ca_path: Option<PathBuf>,
+    /// Port at which Envoy answers /ready
+    #[arg(long, value_name = "PORT")]
+    envoy_ready_bind_port: Option<u16>,
+    /// Address of that port; default: 127.0.0.1
+    #[arg(long, value_name = "ADDRESS")]
+    envoy_ready_bind_address: Option<IpAddr>,
 }
 
 impl EnvoySidecarArgs {
+    /// Whether the command is about an Envoy, not about weft's own proxy.
+    pub(super) const fn has_envoy(&self) -> bool {
+        self.bootstrap || self.envoy_binary.is_some()
+    }
+
     /// Names of the flags that concern only Envoy, with whether they were given.
-    pub(super) fn given(&self) -> [(&'static str, bool); 6] {
+    pub(super) fn given(&self) -> [(&'static str, bool); 8] {
         [
             ("-envoy-binary", self.envoy_binary.is_some()),
             ("-admin-bind", self.admin_bind.is_some()),
@@ -78,6 +91,14 @@ impl EnvoySidecarArgs {
             ("-grpc-addr", self.grpc_addr.is_some()),
             ("-grpc-ca-file", self.grpc_ca_file.is_some()),
             ("-grpc-ca-path", self.grpc_ca_path.is_some()),
+            (
+                "-envoy-ready-bind-port",
+                self.envoy_ready_bind_port.is_some(),
+            ),
+            (
+                "-envoy-ready-bind-address",
+                self.envoy_ready_bind_address.is_some(),
+            ),
         ]
     }
 }
@@ -89,8 +110,7 @@ pub(super) fn run(
     arguments: &[String],
     client: ClientArgs,
 ) -> CliResult {
-    let has_envoy = args.bootstrap || args.envoy_binary.is_some();
-    if !has_envoy {
+    if !args.has_envoy() {
         let given = args.given().into_iter().filter(|(_, is_given)| *is_given);
         let names: Vec<&str> = given.map(|(name, _)| name).collect();
         if !names.is_empty() {
@@ -103,40 +123,98 @@ pub(super) fn run(
         return proxy::run(ConnectProxyArgs::registered(proxy_id, sidecar_for, client));
     }
     weft_cli::with_client(&client, |client| async move {
-        let configuration = configuration(&client, args, proxy_id).await?;
-        match &args.envoy_binary {
-            Some(program) if !args.bootstrap => Err(start(program, &configuration, arguments)),
-            _ => output::json(&configuration),
-        }
+        let id = proxy::registered_proxy(&client, proxy_id, args.sidecar_for.clone()).await?;
+        run_envoy(&client, args, &id, arguments).await
     })
+}
+
+/// Prints the configuration of an Envoy for the registered proxy or gateway `id`, or replaces this process by that Envoy.
+pub(super) async fn run_envoy(
+    client: &AgentHttpClient,
+    args: &EnvoySidecarArgs,
+    id: &str,
+    arguments: &[String],
+) -> CliResult {
+    let configuration = configuration(client, args, id).await?;
+    match &args.envoy_binary {
+        Some(program) if !args.bootstrap => Err(start(program, &configuration, arguments)),
+        _ => output::json(&configuration),
+    }
 }
 
 async fn configuration(
     client: &AgentHttpClient,
     args: &EnvoySidecarArgs,
-    proxy_id: Option<String>,
+    id: &str,
 ) -> Result<Value, CliFailure> {
-    let id = proxy::registered_proxy(client, proxy_id, args.sidecar_for.clone()).await?;
     let path = format!("/v1/agent/service/{id}");
     let registration = client.get(&path, &[]).await?;
-    if registration["Kind"] != "connect-proxy" {
-        let text = format!("{id:?} is not the sidecar proxy of a service");
-        return Err(CliFailure::usage(text));
-    }
+    let service = match registration["Kind"].as_str().unwrap_or_default() {
+        "connect-proxy" => field_text(&registration["Proxy"], "DestinationServiceName"),
+        "ingress-gateway" | "terminating-gateway" | "mesh-gateway" => {
+            field_text(&registration, "Service")
+        }
+        _ => {
+            let text = format!(
+                "{id:?} is not the sidecar proxy of a service, and no ingress, terminating or mesh gateway"
+            );
+            return Err(CliFailure::usage(text));
+        }
+    };
     let agent = agent_address(client, args).await?;
     let admin = args
         .admin_bind
         .as_deref()
         .map_or(Ok(ADMIN), admin_address)?;
     let bootstrap = EnvoyBootstrap {
-        proxy_id: &id,
-        service: &field_text(&registration["Proxy"], "DestinationServiceName"),
+        proxy_id: id,
+        service: &service,
         agent: &agent,
         token: client.token().unwrap_or_default(),
         admin,
         admin_log: args.admin_access_log_path.as_deref(),
     };
-    Ok(bootstrap.json())
+    let mut json = bootstrap.json();
+    let mut config = central_config(client).await?;
+    config.extend(
+        registration["Proxy"]["Config"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default(),
+    );
+    if let Some(port) = args.envoy_ready_bind_port {
+        let address = SocketAddr::new(
+            args.envoy_ready_bind_address
+                .unwrap_or(Ipv4Addr::LOCALHOST.into()),
+            port,
+        );
+        config.insert(
+            "envoy_ready_bind_addr".to_owned(),
+            address.to_string().into(),
+        );
+    }
+    envoy_settings::apply(&mut json, &config, &service)?;
+    Ok(json)
+}
+
+/// `Config` of `proxy-defaults`, which every token may read.
+async fn central_config(client: &AgentHttpClient) -> Result<Map<String, Value>, CliFailure> {
+    let answer = client
+        .send(
+            Method::GET,
+            "/v1/config/proxy-defaults/global",
+            &[("stale", "")],
+            Bytes::new(),
+        )
+        .await?;
+    match answer.status {
+        StatusCode::NOT_FOUND => Ok(Map::new()),
+        status if status.is_success() => Ok(answer.json()?["Config"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default()),
+        _ => Err(answer.failure_of_status()),
+    }
 }
 
 /// Where Envoy reaches the agent: as configured, or at the port that the agent reports.

@@ -2,7 +2,7 @@
 //! of services are in [`super::envoy`].
 //!
 //! Owns: the flags, which are Consul's, and messages about where the gateway listens.
-//! Never: runs a proxy. The agent does for each registered gateway, so settings of Envoy have no effect.
+//! Never: runs a proxy. The agent does for each registered gateway, unless an Envoy connects for it.
 //! Source: Consul docs, "Commands: Connect Envoy".
 
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Method;
 use serde_json::{Map, Value, json};
 use weft_cli::child::ForwardedSignals;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
@@ -27,9 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Run the sidecar of a service or a gateway, until Ctrl-C
 ///
-/// weft has a proxy of its own. For the sidecar of a service, -bootstrap prints the configuration of an Envoy instead, and
-/// -envoy-binary runs one. The agent runs gateways without Envoy. The ports of API and ingress gateways come from their
-/// config entries, and that of a terminating or mesh gateway from -address.
+/// weft has a proxy of its own. -bootstrap prints the configuration of an Envoy instead, and -envoy-binary runs one, except
+/// for API gateways. The ports of API and ingress gateways come from their config entries, and that of a terminating or mesh
+/// gateway from -address.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft connect envoy -gateway=api -register -service edge -address 10.0.0.9:8443\n  \
@@ -82,10 +83,6 @@ struct EnvoyOnlyArgs {
     envoy_version: Option<String>,
 
     #[arg(long, hide = true)]
-    envoy_ready_bind_address: Option<String>,
-    #[arg(long, hide = true)]
-    envoy_ready_bind_port: Option<String>,
-    #[arg(long, hide = true)]
     prometheus_backend_port: Option<String>,
     #[arg(long, hide = true)]
     prometheus_scrape_path: Option<String>,
@@ -114,8 +111,6 @@ impl EnvoyOnlyArgs {
     fn given(&self, others: &[(&'static str, bool)]) -> Vec<&'static str> {
         let texts = [
             ("-envoy-version", &self.envoy_version),
-            ("-envoy-ready-bind-address", &self.envoy_ready_bind_address),
-            ("-envoy-ready-bind-port", &self.envoy_ready_bind_port),
             ("-prometheus-backend-port", &self.prometheus_backend_port),
             ("-prometheus-scrape-path", &self.prometheus_scrape_path),
             ("-prometheus-ca-file", &self.prometheus_ca_file),
@@ -148,6 +143,9 @@ pub(crate) fn run(args: ConnectEnvoyArgs) -> CliResult {
     let kind = args.kind()?;
     if args.address.is_some() && !args.register {
         return Err(CliFailure::usage("-address needs -register"));
+    }
+    if args.sidecar.has_envoy() {
+        return weft_cli::with_client(&args.client, |client| run_with_envoy(client, &args, kind));
     }
     let ignored = args.ignored.given(&args.sidecar.given());
     if !ignored.is_empty() {
@@ -196,6 +194,41 @@ async fn run_gateway(
     ended
 }
 
+/// Registers the gateway if that is wanted, and continues as for a sidecar. The registration outlasts the command, as in Consul.
+async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: &str) -> CliResult {
+    let id = if args.register {
+        let mut registration = args.registration(kind)?;
+        registration["Proxy"]["Config"]["builtin_proxy"] = false.into();
+        // An ingress gateway listens only at the ports of its config entry.
+        if kind != "ingress-gateway" {
+            let host = field_text(&registration, "Address");
+            let ip = host.parse().unwrap_or(IpAddr::from([127, 0, 0, 1]));
+            let port = registration["Port"]
+                .as_u64()
+                .and_then(|port| u16::try_from(port).ok())
+                .unwrap_or(DEFAULT_PORT);
+            registration["Check"] = json!({
+                "Name": format!("{kind} listening"),
+                "TCP": SocketAddr::new(ip, port).to_string(),
+                "Interval": "2s",
+                "DeregisterCriticalServiceAfter": args.deregister_after_critical,
+            });
+        }
+        client
+            .call(
+                Method::PUT,
+                "/v1/agent/service/register",
+                &[],
+                registration.to_string().into(),
+            )
+            .await?;
+        field_text(&registration, "ID")
+    } else {
+        args.registered(&client, kind).await?
+    };
+    envoy::run_envoy(&client, &args.sidecar, &id, &args.ignored.envoy_arguments).await
+}
+
 /// Prints where the gateway listens, and its problems, whenever they change.
 async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
     let (mut last, mut known) = (String::new(), BTreeSet::new());
@@ -231,9 +264,10 @@ async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
 impl ConnectEnvoyArgs {
     /// The service kind of the gateway.
     fn kind(&self) -> Result<&'static str, CliFailure> {
-        if self.sidecar.bootstrap {
-            let text = "weft has its own proxy for gateways and does not configure Envoy for them";
-            let hint = "without -bootstrap, the command runs the gateway with weft's proxy";
+        if self.sidecar.has_envoy() && self.gateway.as_deref() == Some("api") {
+            let text =
+                "weft has its own proxy for API gateways and does not configure Envoy for them";
+            let hint = "without -bootstrap and -envoy-binary, the command runs the gateway with weft's proxy";
             return Err(CliFailure::usage(text).hint(hint));
         }
         if self.expose_servers && self.gateway.as_deref() != Some("mesh") {

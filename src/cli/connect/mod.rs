@@ -3,6 +3,7 @@
 mod agent_feed;
 mod envoy;
 mod envoy_bootstrap;
+mod envoy_settings;
 mod flags;
 mod gateway;
 mod proxy;

@@ -17,10 +17,12 @@ use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_config::runtime::{LogConfig, MinimumLogLevel};
 use weft_mesh::standalone::StandaloneProxy;
+use weft_mesh::standalone::{StandaloneRecords, compiled_plan};
 use weft_proto::clock::SystemClock;
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
 use weft_proxy::plan::ProxySnapshot;
 
+use super::agent_feed::plan_path;
 use super::agent_feed::{AgentFeed, FeedTopic, FeedUpdate};
 use super::flags::{DescribedProxy, UpstreamFlag};
 use super::proxy_claim::{AgentProxyClaim, ClaimState};
@@ -133,6 +135,9 @@ struct ForegroundProxy {
     problems: Vec<(&'static str, String)>,
     /// Intentions that wait for the default policy.
     pending_intentions: Option<Value>,
+    /// The last plan that the agent has compiled, and its problems; `None`: `proxy` builds it from Consul's API.
+    compiled: Option<(ProxySnapshot, Vec<(&'static str, String)>)>,
+    records: StandaloneRecords,
 }
 
 impl ForegroundProxy {
@@ -160,7 +165,8 @@ impl ForegroundProxy {
         let hold = id
             .as_ref()
             .map(|id| AgentProxyClaim::new(client.clone(), id));
-        if let Some(hold) = &hold {
+        let mut compiled = None;
+        if let (Some(hold), Some(id)) = (&hold, &id) {
             let standing = hold.claim().await;
             tracing::debug!(?standing, "claimed the proxy at the agent");
             if let ClaimState::Claimed(agent) = standing {
@@ -168,16 +174,21 @@ impl ForegroundProxy {
                     proxy.set_default_bind(address);
                 }
                 proxy.set_node_locality(&agent.locality);
+                compiled = has_plans(&client, id).await.then(Default::default);
             }
         }
         tracing::info!(proxy.id = id.as_deref().unwrap_or_default(), service.name = %proxy.service(), "proxy starts");
+        let records = StandaloneRecords::start();
         Ok(Self {
             client,
             proxy,
             id,
             claim: hold,
             registered,
-            plane: DataPlane::new(clock, u64::from(std::process::id())),
+            plane: DataPlane::new(clock, u64::from(std::process::id()))
+                .with_line_queue(records.queue.clone()),
+            compiled,
+            records,
             applied: None,
             problems: Vec::new(),
             pending_intentions: None,
@@ -240,6 +251,9 @@ impl ForegroundProxy {
     }
 
     fn topics(&self) -> Vec<FeedTopic> {
+        if let (Some(id), Some(_)) = (&self.id, &self.compiled) {
+            return vec![FeedTopic::Plan(id.clone())];
+        }
         let service = self.proxy.service().to_owned();
         let mut topics = vec![
             FeedTopic::Roots,
@@ -265,6 +279,9 @@ impl ForegroundProxy {
         }
         let heeded = match &update.topic {
             FeedTopic::Registration(_) => self.proxy.registration(&update.answer),
+            FeedTopic::Plan(_) => {
+                compiled_plan(&update.answer).map(|plan| self.compiled = Some(plan))
+            }
             FeedTopic::Roots => self.proxy.roots(&update.answer),
             FeedTopic::Leaf(_) => self.proxy.leaf(&update.answer),
             FeedTopic::Intentions(_) => {
@@ -333,7 +350,14 @@ impl ForegroundProxy {
     }
 
     async fn apply(&mut self) {
-        let (snapshot, problems) = self.proxy.snapshot();
+        let (snapshot, problems) = self
+            .compiled
+            .clone()
+            .unwrap_or_else(|| self.proxy.snapshot());
+        if snapshot.services.is_empty() {
+            return;
+        }
+        self.records.follow(&snapshot);
         for (reason, detail) in &problems {
             let is_early = matches!(*reason, "proxy.roots_unknown" | "proxy.endpoints_unknown");
             if !is_early && !self.problems.contains(&(*reason, detail.clone())) {
@@ -361,6 +385,14 @@ impl ForegroundProxy {
         }
         self.applied = Some((snapshot, faults));
     }
+}
+
+/// Whether the agent compiles the plans of claimed proxies. Earlier versions do not know the path.
+async fn has_plans(client: &AgentHttpClient, id: &str) -> bool {
+    let answer = client
+        .send(Method::GET, &plan_path(id), &[], Bytes::new())
+        .await;
+    answer.is_ok_and(|answer| answer.status.is_success() || answer.status.is_server_error())
 }
 
 impl ConnectProxyArgs {

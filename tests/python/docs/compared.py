@@ -16,6 +16,8 @@ def is_test(file, function):
     """Whether the file has a test function of this name. Other attributes may stand between `#[test]` and the function."""
     path = ROOT / file
     pattern = rf"#\[(?:tokio::)?test\b[^\n]*\n(?:\s*#\[[^\n]*\n)*\s*(?:async )?fn {function}\("
+    if path.suffix == ".py":
+        pattern = rf"\ndef {function}\(part\b"
     return path.is_file() and re.search(pattern, path.read_text()) is not None
 
 

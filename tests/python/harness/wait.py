@@ -1,12 +1,13 @@
 """Waits for a result. `wanted` is that result, or a function that recognizes it; by default any true value."""
 
 import asyncio
+import os
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-SOON = 60
-"""Seconds that a change may take on a slow machine; it takes milliseconds."""
+SOON = int(os.environ.get("WEFT_SOON", "60"))
+"""Seconds that a change may take on a slow machine; it takes milliseconds. `WEFT_SOON` makes a failing test end sooner."""
 INTERVAL = 0.1
 
 

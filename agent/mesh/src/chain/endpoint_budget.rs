@@ -47,7 +47,7 @@ pub(crate) fn read_rule_endpoints(
     let mut has_refused = false;
     for (route, rule) in chain.routes.iter_mut().zip(rules) {
         let splits = route.splits.iter().map(|split| split.branch);
-        let mirror = route.mirror.iter().map(|mirror| mirror.branch);
+        let mirror = route.mirrors.iter().map(|mirror| mirror.branch);
         let own: BTreeSet<usize> = splits.chain(mirror).collect();
         let branches = own.iter().filter_map(|index| chain.branches.get(*index));
         if read_within_limit(branches.flat_map(|branch| &branch.targets), known, read) {
@@ -56,7 +56,7 @@ pub(crate) fn read_rule_endpoints(
         }
         has_refused = true;
         chain.problems.push(too_many_endpoints(&rule.source));
-        (route.mirror, route.split_hash) = (None, Vec::new());
+        (route.mirrors, route.split_hash) = (Vec::new(), Vec::new());
         route.splits = vec![SplitPlan {
             weight: ALL_REQUESTS,
             branch: nowhere,

@@ -57,6 +57,8 @@ pub(crate) struct KnownEndpoints {
     pub(crate) gateways: ClusterGateways,
     /// Why some or all calls fail.
     pub(crate) faults: Vec<ProxyProblem>,
+    /// Whether the peer's mesh gateways route the requests, and answer in place of an instance.
+    pub(crate) is_routed: bool,
 }
 
 impl KnownEndpoints {

@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 
+use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::registration::RegisteredUpstream;
 use weft_identity::ca::{SpiffeError, SpiffeId};
 use weft_proxy::plan::EndpointPlan;
@@ -36,8 +37,8 @@ pub(crate) fn unreachable_chain(problem: ProxyProblem) -> DiscoveryChain {
 
 /// How a target is called.
 pub(crate) struct TargetIdentity {
-    /// SPIFFE id that its instances must prove.
-    pub(crate) expected: SpiffeId,
+    /// SPIFFE ids of which its endpoints must prove one.
+    pub(crate) expected: Vec<SpiffeId>,
     /// SNI of the TLS handshake.
     pub(crate) server_name: String,
 }
@@ -60,7 +61,11 @@ impl TargetIdentity {
                 // Peers have no names for subsets; the instances are chosen here.
                 let (name_there, domain) = (&peer.name_there, &peer.domain);
                 return Ok(Some(Self {
-                    expected: SpiffeId::service(domain, &peer.datacenter, service)?,
+                    // A gateway of an earlier version passes the connection on to an instance.
+                    expected: std::iter::once(service)
+                        .chain(known.is_routed.then_some(ROUTING_GATEWAY))
+                        .map(|name| SpiffeId::service(domain, &peer.datacenter, name))
+                        .collect::<Result<_, _>>()?,
                     server_name: format!(
                         "{service}.default.default.{name_there}.external.{domain}"
                     ),
@@ -71,7 +76,7 @@ impl TargetIdentity {
             return Ok(None);
         };
         Ok(Some(Self {
-            expected: SpiffeId::service(domain, datacenter, service)?,
+            expected: vec![SpiffeId::service(domain, datacenter, service)?],
             server_name: server_name(target, datacenter, domain),
         }))
     }

@@ -5,6 +5,7 @@
 //! Never: handles instances. Settings that cannot take effect are reported as problems.
 //! Source: Consul docs, "Discovery chain", "Service router", "Service splitter", "Service resolver".
 
+mod filters;
 mod gateway;
 
 use std::collections::BTreeMap;
@@ -12,13 +13,12 @@ use std::time::Duration;
 
 use weft_catalog::config_entry::resolver::{HashPolicy, LoadBalancer, ServiceResolver};
 use weft_catalog::config_entry::routing::{
-    HeaderModifiers, HttpMatch, RouteDestination, RouteMirror, ServiceRoute,
+    HeaderModifiers, HttpMatch, RouteDestination, ServiceRoute,
 };
 use weft_catalog::config_entry::service::PrioritizeByLocality;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::filter::headers::HeaderChanges;
-use weft_proxy::filter::mirror::MirrorPlan;
 use weft_proxy::filter::retry::{RetryCondition, RouteRetryPolicy};
 use weft_proxy::filter::rewrite::is_rewrite;
 use weft_proxy::http::header_variables::unknown_variables;
@@ -31,9 +31,8 @@ use super::cluster_place::ClusterPlace;
 use super::entries::{
     ALL_REQUESTS, ChainEntryReader, FAILOVER_TARGETS_MAX, FollowedTarget, LINKS_MAX,
     PROXY_DEFAULTS_ENTRY, SHARES_MAX, TargetFault, TargetLocation, follow, is_http, nested_weight,
-    service_protocol,
 };
-use crate::compile::route_fault::{fault_plan, share, time};
+use crate::compile::route_fault::{fault_plan, time};
 use crate::problem::ProxyProblem;
 
 /// The named ports of a service's instances, and whether each is the default port of one of them.
@@ -51,6 +50,8 @@ pub(crate) struct DiscoveryTarget {
     pub(crate) only_passing: bool,
     /// The cluster of the instances.
     pub(crate) place: ClusterPlace,
+    /// Service id or node of the only instance to call; empty: any.
+    pub(crate) instance: String,
 }
 
 /// The discovery chain of a service.
@@ -279,7 +280,10 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             &place,
             (&destination.request_headers, &destination.response_headers),
         );
-        let shares = self.shares(to, &destination.service_subset, &mut Vec::new());
+        let shares = match destination.redirect {
+            Some(_) => self.no_destination(),
+            None => self.shares(to, &destination.service_subset, &mut Vec::new()),
+        };
         let TrafficShares { mut splits, hash } = shares;
         self.change_headers(&mut splits, &request, &response);
         let mirror = destination.mirror.as_ref();
@@ -287,7 +291,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         let matching = route.matching.as_ref().and_then(|m| m.http.clone());
         let shares = TrafficShares { splits, hash };
         RoutePlan {
-            mirror,
+            mirrors: mirror.into_iter().collect(),
             ..self.route_plan(&place, matching.unwrap_or_default(), &destination, shares)
         }
     }
@@ -299,7 +303,10 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         destination: &RouteDestination,
         shares: TrafficShares,
     ) -> RoutePlan {
-        let rewrite = &destination.prefix_rewrite;
+        let rewrite = destination
+            .redirect
+            .as_ref()
+            .map_or(&destination.prefix_rewrite, |redirect| &redirect.path);
         if !rewrite.is_empty() && !is_rewrite(rewrite) {
             let why = format!(
                 "{place}: PrefixRewrite {rewrite:?} is not a valid path: it must begin with / and contain no ?, # or space"
@@ -316,31 +323,11 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             splits: shares.splits,
             split_hash: shares.hash,
             fault: destination.fault.as_ref().and_then(fault_plan),
-            mirror: None,
-            response: None,
+            mirrors: Vec::new(),
+            filters: self.router_filters(destination),
+            response: destination.redirect.as_ref().map(filters::redirect),
             tokens: Vec::new(),
         }
-    }
-
-    /// Where a route's requests are copied to. `own`: its destination.
-    fn mirror(&mut self, place: &str, own: &str, mirror: &RouteMirror) -> Option<MirrorPlan> {
-        let to = match mirror.service.as_str() {
-            "" => own,
-            other => other,
-        };
-        if let Some(protocol) =
-            service_protocol(to, self.fetch).filter(|protocol| !is_http(protocol))
-        {
-            let why = format!(
-                "{place}: Mirror has no effect, because the protocol of {to} is {protocol} and not http, http2 or grpc"
-            );
-            self.report("proxy.mirror", why);
-            return None;
-        }
-        Some(MirrorPlan {
-            branch: self.branch(to, &mirror.service_subset),
-            share: mirror.percent.map_or(ALL_REQUESTS, share),
-        })
     }
 
     fn retries(&mut self, place: &str, destination: &RouteDestination) -> RouteRetryPolicy {
@@ -614,6 +601,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             filter: subset.filter,
             only_passing: subset.only_passing,
             place: ClusterPlace::new(&at.peer, &at.datacenter, self.datacenter),
+            instance: String::new(),
         };
         let texts =
             chain_target.service.len() + chain_target.subset.len() + chain_target.filter.len();

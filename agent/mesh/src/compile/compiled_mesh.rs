@@ -9,7 +9,8 @@ use std::sync::Arc;
 use weft_proxy::plan::{ProxySnapshot, ServicePlan};
 
 use crate::problem::ProxyProblem;
-use crate::runtime::envoy::EnvoyPlans;
+use crate::runtime::envoy::ExternalPlan;
+use crate::runtime::envoy::ExternalPlans;
 use crate::runtime::external_proxy::ExternalProxy;
 
 /// A compiled snapshot and the problems found, by proxy id.
@@ -19,8 +20,8 @@ pub(crate) struct CompiledMesh {
     pub(crate) problems: BTreeMap<String, Vec<ProxyProblem>>,
     /// Proxies registered here that an external program runs, with their service.
     pub(crate) external_proxies: BTreeMap<String, (String, ExternalProxy)>,
-    /// Plans of the external proxies that are Envoys configured by this agent.
-    pub(crate) envoy_plans: EnvoyPlans,
+    /// Plans of the external proxies that this agent configures.
+    pub(crate) external_plans: ExternalPlans,
     /// Ids of the gateways that this agent runs.
     pub(crate) gateway_ids: BTreeSet<String>,
     /// Terminating gateways that this agent runs, by id. Their services have plans of their own.
@@ -41,7 +42,31 @@ pub(crate) struct RunningTerminatingGateway {
 impl CompiledMesh {
     /// The plans of all proxies that this agent runs or configures.
     pub(crate) fn plans(&self) -> impl Iterator<Item = &Arc<ServicePlan>> {
-        let of_envoys = self.envoy_plans.values().map(|envoy| &envoy.plan);
-        self.snapshot.services.iter().chain(of_envoys)
+        let external = self
+            .external_plans
+            .values()
+            .flat_map(|plan| &plan.snapshot.services);
+        self.snapshot.services.iter().chain(external)
+    }
+
+    /// Adds the plans of the registration `id`: to the snapshot, or for the external program that runs it.
+    pub(crate) fn add_plans(&mut self, id: &str, plans: Vec<Arc<ServicePlan>>, is_confirmed: bool) {
+        if !self.external_proxies.contains_key(id) {
+            return self.snapshot.services.extend(plans);
+        }
+        let is_transparent = plans.iter().any(|plan| plan.captured.is_some());
+        let snapshot = ProxySnapshot {
+            services: plans,
+            trust: self.snapshot.trust.clone(),
+            egress: self.snapshot.egress.clone().filter(|_| is_transparent),
+            ..ProxySnapshot::default()
+        };
+        self.external_plans.insert(
+            id.to_owned(),
+            ExternalPlan {
+                snapshot,
+                is_confirmed,
+            },
+        );
     }
 }

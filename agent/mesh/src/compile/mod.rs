@@ -1,8 +1,11 @@
 //! Pure functions from registrations and catalog data to the plans of proxies.
 
+pub(crate) mod authorizers;
 pub(crate) mod compiled_mesh;
 pub(crate) mod egress;
+mod exposed;
 pub(crate) mod jwt_providers;
+mod opaque_settings;
 pub(crate) mod path_normalization;
 pub(crate) mod plan_json;
 pub(crate) mod proxy;

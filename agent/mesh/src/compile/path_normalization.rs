@@ -40,6 +40,7 @@ pub(crate) fn http_settings(entry: Option<&ParsedConfigEntry>) -> HttpSettings {
         timeout: Duration::ZERO,
         uses_http2: false,
         head_bytes_max: 0,
+        streams_max: 0,
     }
 }
 

@@ -5,6 +5,8 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
+use weft_catalog::config_entry::filters::RouteFilters;
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
 use weft_proxy::balance::BalancingPolicy;
@@ -12,9 +14,13 @@ use weft_proxy::config::{HttpSettings, PlaintextPolicy};
 use weft_proxy::egress::observed_port;
 use weft_proxy::filter::fault::RouteFaultPlan;
 use weft_proxy::filter::headers::HeaderChanges;
+use weft_proxy::filter::rate::RateLimitPlan;
 use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
 use weft_proxy::jwt::JwtProviderPlan;
+use weft_proxy::jwt::TokenLocation;
+use weft_proxy::observe::access_log::LogFormatPlan;
 use weft_proxy::observe::access_log::line_queue::LineDestination;
+use weft_proxy::plan::ExposedPathPlan;
 use weft_proxy::plan::external::ExternalServicePlan;
 use weft_proxy::plan::gateway::GatewayPortPlan;
 use weft_proxy::plan::passthrough::PassthroughPlan;
@@ -39,9 +45,17 @@ pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
         "Captured": plan.captured.map(|at| at.to_string()),
         "Observed": plan.captured.map(|at| observed_port(at).to_string()),
         "GatewayPorts": plan.gateway_ports.iter().map(gateway_port).collect::<Vec<_>>(),
+        "GatewayRateLimits": plan.gateway_rates.iter().map(rate).collect::<Vec<_>>(),
+        "Exposed": plan.exposed.iter().map(exposed).collect::<Vec<_>>(),
         "Passthrough": plan.passthrough.as_ref().map(passthrough),
         "Upstreams": plan.upstreams.iter().map(upstream).collect::<Vec<_>>(),
         "AccessLog": log,
+        "AccessLogFormat": plan.log.as_ref().and_then(|log| match &log.form {
+            LogFormatPlan::Usual => None,
+            LogFormatPlan::Json(format) | LogFormatPlan::Text(format) => Some(format),
+        }),
+        "AccessLogPercent": plan.log.as_ref().map(|log| percent(log.share)),
+        "TracingPercent": plan.tracing.as_ref().map(|tracing| percent(tracing.share)),
         "Tracing": plan.tracing.as_ref().map(|tracing| &tracing.endpoint),
     })
 }
@@ -50,9 +64,10 @@ fn inbound(plan: &InboundPlan) -> Value {
     let intentions = &plan.intentions;
     let entries = [&intentions.exact, &intentions.any];
     let entries = entries.into_iter().flatten();
-    let rates = plan.rates.iter().map(|rate| {
-        json!({"Match": test(&rate.test.json()), "RequestsPerSecond": rate.per_second, "Burst": rate.burst})
-    });
+    let filters = RouteFilters {
+        authorizers: plan.authorizers.clone(),
+        ..RouteFilters::default()
+    };
     json!({
         "Listen": plan.bind.to_string(),
         "Application": match plan.external {
@@ -62,21 +77,32 @@ fn inbound(plan: &InboundPlan) -> Value {
         "External": plan.external.as_ref().map(external),
         "Ports": plan.ports.iter().map(|(name, at)| (name.clone(), at.to_string().into())).collect::<Map<_, _>>(),
         "Protocol": protocol(plan.http),
+        "HTTP": plan.http.map(http),
         "ConnectTimeout": time(plan.connect_timeout),
         "RequestTimeout": plan.http.map(|http| time(http.timeout)),
         "IdleTimeout": time(plan.idle_timeout),
+        "HandshakeTimeout": time(plan.handshake_timeout),
         "MaxConnections": plan.max_connections,
         "Unproven": match plan.plaintext {
             PlaintextPolicy::NotCaptured => Value::Null,
             PlaintextPolicy::Reject => "refused".into(),
             PlaintextPolicy::Accept => "served".into(),
         },
-        "RateLimits": rates.collect::<Vec<_>>(),
+        "RateLimits": plan.rates.iter().map(rate).collect::<Vec<_>>(),
+        "Filters": test(&filters.json()),
         "IntentionsIndex": intentions.index,
         "IntentionsDefault": format!("{:?}", intentions.default).to_lowercase(),
         "Intentions": entries.map(|entry| test(&entry.row().json)).collect::<Vec<_>>(),
         "JWTProviders": plan.jwt_providers.iter().map(jwt_provider).collect::<Vec<_>>(),
     })
+}
+
+fn rate(plan: &RateLimitPlan) -> Value {
+    json!({"Match": test(&plan.test.json()), "RequestsPerSecond": plan.per_second, "Burst": plan.burst})
+}
+
+fn exposed(plan: &ExposedPathPlan) -> Value {
+    json!({"Listen": plan.bind.to_string(), "Path": plan.path, "Application": plan.application.to_string(), "HTTP2": plan.uses_http2})
 }
 
 fn external(plan: &ExternalServicePlan) -> Value {
@@ -93,9 +119,13 @@ fn external(plan: &ExternalServicePlan) -> Value {
         "TLS": plan.tls.as_ref().map(|tls| json!({
             "ServerName": tls.server_name,
             "HasClientCertificate": tls.certificate.is_some(),
+            "ClientCertificateSHA256": tls.certificate.as_ref().map(|own| digest(&own.chain)),
+            "AuthoritiesSHA256": digest(&tls.authorities),
         })),
         "RewritesHost": plan.rewrites_host,
         "Subset": plan.subset,
+        "Balancer": balancer(plan.policy),
+        "Listen": plan.ports.iter().map(ToString::to_string).collect::<Vec<_>>(),
     })
 }
 
@@ -107,6 +137,11 @@ fn jwt_provider(plan: &JwtProviderPlan) -> Value {
         "Audiences": plan.audiences,
         "Locations": plan.locations.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "PayloadHeader": plan.forwarding.as_ref().map(|forwarding| &forwarding.header),
+        "PadsPayload": plan.forwarding.as_ref().map(|forwarding| forwarding.is_padded),
+        "ForwardedHeaders": plan.locations.iter().filter_map(|location| match location {
+            TokenLocation::Header { name, forwards: true, .. } => Some(name),
+            _ => None,
+        }).collect::<Vec<_>>(),
         "ClockSkew": time(Duration::from_secs(plan.clock_skew_seconds.into())),
         "KeySource": keys.source,
         "Keys": keys.key_set.as_deref().map(test),
@@ -130,13 +165,17 @@ fn gateway_port(plan: &GatewayPortPlan) -> Value {
             "Hostname": listener.hostname,
             "Certificates": certificates,
             "ClientAuthority": authority.map(|authority| &authority.source),
+            "TLS": tls.map(|tls| json!({"TLSv1_2": tls.accepts_tls12, "TLSv1_3": tls.accepts_tls13, "CipherSuites": tls.cipher_suites})),
             "RedirectsToHTTPS": listener.redirects_to_https,
+            "PassesTLS": listener.passes_tls,
             "Hosts": hosts.collect::<Vec<_>>(),
         })
     });
     json!({
         "Listen": plan.bind.to_string(),
         "Protocol": protocol(plan.http),
+        "HTTP": plan.http.map(http),
+        "MaxHeaderBytes": plan.head_bytes_max,
         "TrustedProxies": plan.client_addresses.trusted_proxies,
         "ProxyProtocol": plan.client_addresses.has_proxy_protocol,
         "JWTProviders": plan.jwt_providers.iter().map(jwt_provider).collect::<Vec<_>>(),
@@ -153,7 +192,8 @@ fn passthrough(plan: &PassthroughPlan) -> Value {
                 "Instance": &*endpoint.instance,
             })
         });
-        json!({"ServerName": &*route.server_name, "Endpoints": endpoints.collect::<Vec<_>>()})
+        let routed = route.routed.as_ref().map(|routed| &*routed.upstream);
+json!({"ServerName": &*route.server_name, "Endpoints": endpoints.collect::<Vec<_>>(), "RoutedBy": routed})
     });
     json!({
         "Listen": plan.ports.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -167,6 +207,7 @@ fn upstream(plan: &UpstreamPlan) -> Value {
         "Name": &*plan.name,
         "Listen": plan.bind.to_string(),
         "Protocol": protocol(plan.http),
+        "HTTP": plan.http.map(http),
         "IdleTimeout": time(plan.idle_timeout),
         "MaxConnections": plan.max_connections,
         "MaxPendingRequests": plan.max_pending,
@@ -180,12 +221,17 @@ fn route(plan: &RoutePlan) -> Value {
     let on = retries.on.iter().map(|condition| condition.word());
     let splits = plan.splits.iter().map(|split| {
         json!({
-            "Weight": f64::from(split.weight) / 100.0,
+            "Weight": percent(split.weight),
             "Branch": split.branch,
             "RequestHeaders": changes(&split.request),
             "ResponseHeaders": changes(&split.response),
         })
     });
+    let mirrors: Vec<Value> = plan
+        .mirrors
+        .iter()
+        .map(|mirror| json!({"Branch": mirror.branch, "Percent": percent(mirror.share)}))
+        .collect();
     json!({
         "Match": test(&plan.test.json()),
         "PrefixRewrite": plan.prefix_rewrite,
@@ -196,18 +242,18 @@ fn route(plan: &RoutePlan) -> Value {
         "RetryOn": on.collect::<Vec<_>>(),
         "RetryOnStatusCodes": retries.statuses,
         "Splits": splits.collect::<Vec<_>>(),
-        "Mirror": plan.mirror.map(|mirror| {
-            json!({"Branch": mirror.branch, "Percent": f64::from(mirror.share) / 100.0})
-        }),
+        "Mirror": mirrors.first(),
+        "Mirrors": mirrors,
+        "Filters": test(&plan.filters.json()),
         "Fault": plan.fault.as_ref().map(fault),
         "Response": plan.response.as_ref().map(response),
+        "Redirect": plan.response.as_ref().and_then(redirect),
         "JWT": plan.tokens.iter().map(|jwt| test(&jwt.json())).collect::<Vec<_>>(),
         "SplitOn": plan.split_hash.iter().map(hashed).collect::<Vec<_>>(),
     })
 }
 
 fn fault(plan: &RouteFaultPlan) -> Value {
-    let percent = |share| f64::from(share) / 100.0;
     json!({
         "Until": rfc3339(plan.until),
         "Header": test(&plan.test.json())["Header"],
@@ -223,6 +269,7 @@ fn fault(plan: &RouteFaultPlan) -> Value {
 fn response(response: &RouteResponse) -> String {
     match response {
         RouteResponse::NotFound => "404".to_owned(),
+        RouteResponse::NoService => "500".to_owned(),
         RouteResponse::Redirect { status, .. } => format!("{status} redirect"),
     }
 }
@@ -249,12 +296,21 @@ fn branch(plan: &BranchPlan) -> Value {
 }
 
 fn hashed(on: &RequestHashPolicy) -> String {
-    match &on.part {
+    let part = match &on.part {
         HashedPart::Header(name) => format!("header {name}"),
         HashedPart::Query(name) => format!("query parameter {name}"),
-        HashedPart::Cookie { name, .. } => format!("cookie {name}"),
+        HashedPart::Cookie { name, made: None } => format!("cookie {name}"),
+        HashedPart::Cookie {
+            name,
+            made: Some(made),
+        } => format!(
+            "cookie {name} (set with path {:?}, lifetime {})",
+            made.path,
+            time(made.ttl)
+        ),
         HashedPart::Source => "source address".to_owned(),
-    }
+    };
+    part + if on.is_last { ", terminal" } else { "" }
 }
 
 fn target(plan: &TargetPlan) -> Value {
@@ -272,19 +328,62 @@ fn target(plan: &TargetPlan) -> Value {
         "Peer": plan.peer.as_deref(),
         "ServerName": plan.server_name,
         "Identities": plan.expected.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "Balancer": match plan.policy {
-            BalancingPolicy::LeastLoad => "least_load",
-            BalancingPolicy::RoundRobin => "round_robin",
-            BalancingPolicy::LeastConnections => "least_request",
-            BalancingPolicy::Random => "random",
-            BalancingPolicy::Hash => "hash",
-        },
+        "Balancer": balancer(plan.policy),
         "MaxFailures": plan.outlier.max_failures,
         "EnforcedPercent": plan.outlier.enforced_percent,
         "MaxGatewayFailures": plan.outlier.max_gateway_failures,
         "EnforcedGatewayPercent": plan.outlier.enforced_gateway_percent,
+        "EjectionInterval": time(plan.outlier.interval),
+        "BaseEjectionTime": time(plan.outlier.base_ejection),
+        "MaxEjectionPercent": plan.outlier.max_percent,
         "Endpoints": endpoints.collect::<Vec<_>>(),
     })
+}
+
+const fn balancer(policy: BalancingPolicy) -> &'static str {
+    match policy {
+        BalancingPolicy::LeastLoad => "least_load",
+        BalancingPolicy::RoundRobin => "round_robin",
+        BalancingPolicy::LeastConnections => "least_request",
+        BalancingPolicy::Random => "random",
+        BalancingPolicy::Hash => "hash",
+    }
+}
+
+fn redirect(response: &RouteResponse) -> Option<Value> {
+    let RouteResponse::Redirect {
+        scheme,
+        host,
+        port,
+        path,
+        ..
+    } = response
+    else {
+        return None;
+    };
+    Some(json!({"Scheme": scheme, "Hostname": host, "Port": port, "Path": path}))
+}
+
+fn http(settings: HttpSettings) -> Value {
+    json!({
+        "MaxHeaderBytes": settings.head_bytes_max,
+        "MaxStreams": settings.streams_max,
+        "NormalizesPaths": !settings.paths.as_sent,
+        "MergesSlashes": settings.paths.merge_slashes,
+        "EscapedSlashes": format!("{:?}", settings.paths.escaped_slashes),
+        "HeadersWithUnderscores": format!("{:?}", settings.underscores),
+        "HidesCaller": settings.hides_caller,
+    })
+}
+
+/// Converts hundredths of a percent.
+fn percent(share: u32) -> f64 {
+    f64::from(share) / 100.0
+}
+
+/// Tells files apart, as `sha256sum` does.
+fn digest(text: &str) -> String {
+    hex::encode(Sha256::digest(text))
 }
 
 fn protocol(http: Option<HttpSettings>) -> &'static str {

@@ -10,9 +10,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
 use weft_catalog::InstanceHealth;
-use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::config_entry::service::{REQUEST_HEADERS_KB_MAX, RateLimits};
 use weft_catalog::filter;
@@ -30,6 +28,8 @@ use weft_proxy::plan::{
     UpstreamPlan, is_server_name,
 };
 
+use super::exposed;
+pub(crate) use super::opaque_settings::OpaqueSettings;
 use super::settings;
 use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
 use crate::chain::locality::{
@@ -57,8 +57,6 @@ pub(crate) const CONNECTIONS_MAX: u32 = 16_384;
 const CAPTURED_PORT: u16 = 15_001;
 /// Ports that sidecar registrations get by default (`SIDECAR_PORTS` in `agent/config`).
 const SIDECAR_PORTS: RangeInclusive<u16> = 21_000..=21_255;
-/// Longest duration that a setting can have: 7 days.
-const TIME_MAX_MILLIS: u64 = 7 * 24 * 3_600 * 1_000;
 
 /// Endpoints by discovery target; `None` if not known yet.
 pub(crate) type TargetEndpoints = BTreeMap<DiscoveryTarget, Option<KnownEndpoints>>;
@@ -74,6 +72,8 @@ pub(crate) struct ChainKey {
     pub(crate) protocol: String,
     /// The named port to call; empty for the default port.
     pub(crate) port: String,
+    /// Service id or node of the only instance to call; empty: any.
+    pub(crate) instance: String,
     pub(crate) place: ClusterPlace,
 }
 
@@ -154,6 +154,7 @@ pub(crate) fn plan(
             Err(problem) => problems.push(problem),
         }
     }
+    let exposed = exposed::plans(known.service, inbound.as_ref(), &mut problems);
     let log = access_log::plan(known.service, &mut problems);
     let tracing = traces::plan(known.service, &mut problems);
     let plan = ServicePlan {
@@ -168,10 +169,10 @@ pub(crate) fn plan(
                 captured_port(known.service, registration),
             )
         }),
-        gateway_ports: Vec::new(),
-        passthrough: None,
+        exposed,
         log,
         tracing,
+        ..ServicePlan::default()
     };
     (plan, problems)
 }
@@ -239,6 +240,7 @@ fn inbound(
                 .time("local_request_timeout_ms")
                 .unwrap_or(REQUEST_TIMEOUT),
             head_bytes_max: head_bytes_max(settings),
+            streams_max: streams_max(settings),
             ..http
         }),
         rates: known.rates.map(rates).unwrap_or_default(),
@@ -250,6 +252,7 @@ fn inbound(
         jwt_providers: Vec::new(),
         external: None,
         peers: Vec::new(),
+        authorizers: Vec::new(),
     })
 }
 
@@ -295,7 +298,7 @@ fn captured_port(service: &v1::Service, registration: &ProxyRegistration) -> u16
 }
 
 /// Limits of single paths come first: the first match decides.
-fn rates(limits: &RateLimits) -> Vec<RateLimitPlan> {
+pub(crate) fn rates(limits: &RateLimits) -> Vec<RateLimitPlan> {
     let plan = |test, per_second: u32, burst: u32| RateLimitPlan {
         test,
         per_second,
@@ -329,6 +332,10 @@ pub(crate) fn chain_key(upstream: &RegisteredUpstream, datacenter: &str) -> Chai
         service: upstream.name.to_ascii_lowercase(),
         protocol: protocol.unwrap_or("tcp").to_ascii_lowercase(),
         port: upstream.port.clone(),
+        instance: OpaqueSettings(&upstream.config)
+            .text("instance")
+            .unwrap_or_default()
+            .to_owned(),
         place: ClusterPlace::of_upstream(upstream, datacenter),
     }
 }
@@ -415,6 +422,7 @@ fn upstream(
     let http = http(settings, place).map(|http| HttpSettings {
         // A setting of the calling proxy, not of the upstream.
         head_bytes_max: head_bytes_max(OpaqueSettings(&known.registration.config)),
+        streams_max: streams_max(OpaqueSettings(&known.registration.config)),
         ..upstream_http(http)
     });
     let limits = settings.member("limits").map(OpaqueSettings);
@@ -498,7 +506,7 @@ pub(crate) fn branch_of(
             service: target.service.as_str().into(),
             port: port.map(str::to_owned),
             server_name: identity.server_name.clone(),
-            expected: vec![identity.expected.clone()],
+            expected: identity.expected.clone(),
             endpoints,
             policy,
             outlier: outlier(settings),
@@ -554,6 +562,11 @@ pub(crate) fn head_bytes_max(settings: OpaqueSettings<'_>) -> u32 {
             .min(u64::from(REQUEST_HEADERS_KB_MAX))
             * 1_024,
     )
+}
+
+/// Maximum number of open streams on a client's HTTP/2 connection (`http2_max_streams`); 0: the default.
+pub(crate) fn streams_max(settings: OpaqueSettings<'_>) -> u32 {
+    clamped(settings.number("http2_max_streams").unwrap_or_default()).min(CONNECTIONS_MAX)
 }
 
 /// Server name (SNI) for the TLS handshake, in Consul's format.
@@ -630,8 +643,8 @@ pub(crate) fn endpoints(
     let is_in_subset = subset_filter(&target.filter, target.only_passing);
     let is_meant = |row: &&InstanceHealth<'_>| match is_gateway(row) {
         // The gateway selects the instances of the subset.
-        true => !is_in_mesh,
-        false => is_in_subset(row),
+        true => !is_in_mesh && target.instance.is_empty(),
+        false => is_in_subset(row) && is_instance(row, &target.instance),
     };
     let mut found: Vec<LocatedEndpoint> = rows
         .iter()
@@ -641,6 +654,18 @@ pub(crate) fn endpoints(
     found.sort_by_key(|endpoint| endpoint.plan.address);
     found.dedup_by_key(|endpoint| endpoint.plan.address);
     found
+}
+
+/// Whether a proxy, or an application that needs none, is the instance with this service id or node. Empty: any is.
+fn is_instance(row: &InstanceHealth<'_>, name: &str) -> bool {
+    name.is_empty()
+        || [
+            &row.node.name,
+            &row.service.id,
+            &weft_catalog::mesh::destination_id(row.service).to_string(),
+        ]
+        .iter()
+        .any(|own| own.eq_ignore_ascii_case(name))
 }
 
 /// Whether an instance belongs to the subset with this filter expression, which is empty for all.
@@ -704,56 +729,6 @@ fn endpoint(
         plan,
         locality: of_instance(service, row.node),
     })
-}
-
-/// Free-form settings of a registration. A value of the wrong type counts as absent.
-#[derive(Clone, Copy)]
-pub(crate) struct OpaqueSettings<'a>(pub(crate) &'a Map<String, Value>);
-
-impl<'a> OpaqueSettings<'a> {
-    /// Finds a setting in any spelling: config entries use `MaxFailures`, registrations `max_failures`.
-    pub(crate) fn find(self, name: &str) -> Option<&'a Value> {
-        let any_spelling = || self.0.iter().find(|(key, _)| same_name(key, name));
-        let exact = self.0.get(name);
-        exact.or_else(|| any_spelling().map(|(_, value)| value))
-    }
-
-    pub(crate) fn member(self, name: &str) -> Option<&'a Map<String, Value>> {
-        self.find(name)?.as_object()
-    }
-
-    pub(crate) fn text(self, name: &str) -> Option<&'a str> {
-        self.find(name)?.as_str()
-    }
-
-    /// Accepts a number in quotes too: HCL sometimes produces one.
-    fn number(self, name: &str) -> Option<u64> {
-        match self.find(name)? {
-            Value::String(text) => text.parse().ok(),
-            Value::Number(number) => number
-                .as_u64()
-                .or_else(|| number.as_f64().filter(|n| *n >= 0.0).map(|n| n as u64)),
-            _ => None,
-        }
-    }
-
-    fn port(self, name: &str) -> Option<u16> {
-        self.number(name)
-            .and_then(|number| u16::try_from(number).ok())
-    }
-
-    fn time(self, name: &str) -> Option<Duration> {
-        let millis = self.number(name)?;
-        Some(Duration::from_millis(millis.min(TIME_MAX_MILLIS)))
-    }
-
-    /// Accepts nanoseconds or Go's duration format.
-    fn time_or_duration(self, name: &str) -> Option<Duration> {
-        match self.text(name) {
-            Some(text) => weft_proto::duration::parse(text).ok(),
-            None => self.number(name).map(Duration::from_nanos),
-        }
-    }
 }
 
 fn clamped(number: u64) -> u32 {

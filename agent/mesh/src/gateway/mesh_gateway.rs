@@ -1,7 +1,7 @@
 //! Compiles where the mesh gateways of this node lead, by the server names (SNI) that callers have sent.
 //!
 //! Owns: what a server name stands for: instances of a service here, the gateways of another cluster, or servers.
-//! Never: authorizes a caller. The proxies of the two services do, through a connection that the gateway cannot read.
+//! Never: authorizes a caller; the called proxy does.
 //! Source: Consul docs, "Mesh gateways", "Cluster peering".
 
 use std::cell::{Cell, RefCell};
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
+use weft_catalog::exported_routes::is_routed;
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::peering::instance_label;
@@ -18,12 +19,14 @@ use weft_catalog::view::ViewTopic;
 use weft_catalog::{InstanceHealth, ServiceInstance};
 use weft_proto::v1;
 use weft_proxy::plan::ServicePlan;
+use weft_proxy::plan::passthrough::RoutedExportPlan;
 use weft_proxy::plan::passthrough::{
     PassthroughEndpointPlan, PassthroughPlan, PassthroughRoutePlan,
 };
 
 use super::pending_data::PendingData;
 use crate::chain::cluster_place::ClusterPlace;
+use crate::chain::entries::service_protocol;
 use crate::chain::resolver::DiscoveryTarget;
 use crate::compile::proxy;
 use crate::compile::proxy::{NodeContext, is_gateway};
@@ -44,6 +47,9 @@ const WAN: &str = "wan";
 /// Maximum number of exported services that are looked up before the first call.
 const PREPARED_MAX: usize = 256;
 
+/// Maximum number of services in the plan of a gateway that an external proxy runs.
+const ADVANCE_SERVICES_MAX: usize = 1_024;
+
 /// Compiles the mesh gateways of a node.
 pub(crate) struct MeshGatewayCompiler {
     /// For gateways of other clusters that are registered with a host name.
@@ -55,8 +61,8 @@ pub(crate) struct MeshGatewayCompiler {
 pub(crate) struct MeshGatewayInputs<'a> {
     /// The registration, merged with config entries.
     pub(crate) service: &'a v1::Service,
-    /// Server names that callers have sent.
-    pub(crate) names: &'a BTreeSet<String>,
+    /// Server names that callers have sent; `None`: an external proxy runs the gateway, which needs all in advance.
+    pub(crate) names: Option<&'a BTreeSet<String>>,
     /// The plan in force; `None`: there is none yet.
     pub(crate) before: Option<&'a ServicePlan>,
     pub(crate) catalog: &'a CatalogInputReader,
@@ -92,8 +98,11 @@ impl MeshGatewayCompiler {
             let mut routes = before.routes.iter();
             routes.find(|route| *route.server_name == *name).cloned()
         };
-        let exported = reader.exported_names();
-        let routes = known.names.union(&exported);
+        let (exported, all) = (
+            reader.exported_names(),
+            known.names.map_or_else(|| reader.all_names(), Clone::clone),
+        );
+        let routes = all.union(&exported);
         let routes = routes.filter_map(|name| reader.route(name).or_else(|| in_force(name)));
         let passthrough = PassthroughPlan {
             routes: routes.collect(),
@@ -107,14 +116,8 @@ impl MeshGatewayCompiler {
             plan: ServicePlan {
                 id: service.id.clone(),
                 name: service.name.as_str().into(),
-                leaf: None,
-                inbound: None,
-                upstreams: Vec::new(),
-                captured: None,
-                gateway_ports: Vec::new(),
                 passthrough: Some(passthrough),
-                log: None,
-                tracing: None,
+                ..ServicePlan::default()
             },
             problems,
             index,
@@ -176,6 +179,8 @@ impl<'a> CalledTarget<'a> {
 /// A peered cluster.
 struct KnownPeer {
     name: String,
+    /// What it calls this cluster.
+    name_there: String,
     trust_domain: String,
     gateways: Vec<String>,
     servers: Vec<String>,
@@ -220,6 +225,7 @@ impl<'a> ServerNameReader<'a> {
                 });
                 let peers = current.map(|peering| KnownPeer {
                     name: peering.name.clone(),
+                    name_there: peering.name_there.to_ascii_lowercase(),
                     trust_domain: peering.trust_domain.to_ascii_lowercase(),
                     gateways: peering.gateways.clone(),
                     servers: peering.server_addresses.clone(),
@@ -266,6 +272,80 @@ impl<'a> ServerNameReader<'a> {
         names.take(PREPARED_MAX).collect()
     }
 
+    /// All server names that lead somewhere. Those of other clusters begin with a wildcard.
+    fn all_names(&self) -> BTreeSet<String> {
+        let (Some(domain), here) = (&self.domain, &self.catalog.config.datacenter) else {
+            return BTreeSet::new();
+        };
+        let services = self.catalog.catalog.read(&ViewTopic::Services, |reader| {
+            [reader.mesh_services().rows, reader.outside_services().rows].concat()
+        });
+        if services.is_none() {
+            self.note_unknown("the list of services".to_owned());
+        }
+        let mut names = BTreeSet::from([format!("server.{here}.peering.{domain}")]);
+        for service in services.iter().flatten().take(ADVANCE_SERVICES_MAX) {
+            names.insert(format!("{service}.default.{here}.internal.{domain}"));
+            if let Some(ConfigEntryBody::Resolver(resolver)) = self
+                .entry(Kind::ServiceResolver, service)
+                .flatten()
+                .as_deref()
+                .map(|entry| &entry.body)
+            {
+                names.extend(
+                    resolver.subsets.keys().map(|subset| {
+                        format!("{subset}.{service}.default.{here}.internal.{domain}")
+                    }),
+                );
+            }
+            let peers = self.catalog.exported_to(service).unwrap_or_default();
+            names.extend(
+                peers
+                    .iter()
+                    .map(|peer| format!("{service}.default.default.{peer}.external.{domain}")),
+            );
+        }
+        let others = self
+            .catalog
+            .catalog
+            .datacenters()
+            .into_iter()
+            .filter(|name| !name.eq_ignore_ascii_case(here));
+        names.extend(others.map(|name| format!("*.default.{name}.internal.{domain}")));
+        for KnownPeer {
+            name_there,
+            trust_domain,
+            ..
+        } in self.peers.iter().flatten()
+        {
+            names.insert(format!(
+                "*.default.default.{name_there}.external.{trust_domain}"
+            ));
+        }
+        names.iter().map(|name| name.to_ascii_lowercase()).collect()
+    }
+
+    /// How the gateway routes the requests of `peer` to `service`; inner `None`: it does not. Outer `None`: not known yet.
+    fn routed_export(&self, service: &str, peer: &str) -> Option<Option<RoutedExportPlan>> {
+        let mut consumers = self.catalog.exported_to(service)?.into_iter();
+        let Some(peer) = consumers.find(|consumer| consumer.eq_ignore_ascii_case(peer)) else {
+            return Some(None);
+        };
+        let protocol = service_protocol(service, &mut |kind, name| self.entry(kind, name))?;
+        let mut is_known = true;
+        let is_routed = is_routed(service, &protocol, &mut |kind, name| {
+            let entry = self.entry(kind, name);
+            is_known &= entry.is_some();
+            entry.flatten()
+        });
+        is_known.then(|| {
+            is_routed.then(|| RoutedExportPlan {
+                upstream: format!("{service} for {peer}").into(),
+                peer,
+            })
+        })
+    }
+
     /// The route for a server name; `None`: not known yet.
     fn route(&self, server_name: &str) -> Option<PassthroughRoutePlan> {
         let of_peers = self.peers.iter().flatten();
@@ -295,7 +375,12 @@ impl<'a> ServerNameReader<'a> {
                 None => (server_name.into(), Some(Vec::new())),
             },
         };
+        let routed = match called.and_then(CalledTarget::parse) {
+            Some(CalledTarget::Exported { service, peer }) => self.routed_export(service, peer)?,
+            _ => None,
+        };
         Some(PassthroughRoutePlan {
+            routed,
             server_name: server_name.into(),
             destination,
             endpoints: endpoints?,

@@ -10,8 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::config_entry::Kind;
+use weft_catalog::config_entry::api_gateway::PASSTHROUGH;
 use weft_catalog::config_entry::quantity::GoDuration;
 use weft_catalog::config_entry::service::{PassiveHealthCheck, REQUEST_HEADERS_KB_MAX};
+use weft_catalog::gateway::BoundRule;
+use weft_catalog::gateway::bind::GatewayFacts as _;
 use weft_catalog::gateway::{BoundHost, BoundLimits, BoundListener, BoundService, BoundTls};
 use weft_identity::CertificateFields;
 use weft_proxy::balance::OutlierDetection;
@@ -27,6 +30,7 @@ use super::certificates::CertificateUse;
 use super::reader::GatewayReader;
 use super::settings::GatewaySettings;
 use crate::chain::entries::is_http;
+use crate::chain::resolver::DiscoveryChain;
 use crate::compile::proxy;
 use crate::compile::proxy::{CONNECTIONS_MAX, IDLE_TIMEOUT, NodeContext, OpaqueSettings};
 use crate::problem::{ProblemSeverity, ProxyProblem};
@@ -61,14 +65,23 @@ impl GatewayPortCompiler<'_> {
         let mut ports = Vec::new();
         for (port, listeners) in by_port {
             let head_bytes_max = self.head_bytes_max(&listeners);
-            let http = proxy::http_of_protocol(&listeners[0].protocol, self.node);
+            // Listeners that pass TLS on may stand beside any others.
+            let first = listeners
+                .iter()
+                .find(|one| one.protocol != PASSTHROUGH)
+                .unwrap_or(&listeners[0]);
+            let streams_max = proxy::streams_max(OpaqueSettings(&self.settings.config));
+            let http = proxy::http_of_protocol(&first.protocol, self.node);
             let http = http.map(|http| HttpSettings {
                 head_bytes_max,
+                streams_max,
                 ..http
             });
             let mut plans = Vec::new();
             for listener in &listeners {
-                if self.may_share_port(listeners[0], listener) {
+                if listener.protocol == PASSTHROUGH {
+                    plans.extend(self.listener(listener, None));
+                } else if self.may_share_port(first, listener) {
                     plans.extend(self.listener(listener, http));
                 }
             }
@@ -116,7 +129,9 @@ impl GatewayPortCompiler<'_> {
         listener: &BoundListener,
         http: Option<HttpSettings>,
     ) -> Option<GatewayListenerPlan> {
+        let passes_tls = listener.protocol == PASSTHROUGH;
         let tls = match &listener.tls {
+            _ if passes_tls => Some(GatewayTlsPlan::default()),
             Some(tls) => Some(self.tls(listener, tls)?),
             None => None,
         };
@@ -129,6 +144,7 @@ impl GatewayPortCompiler<'_> {
             hostname: listener.hostname.clone(),
             hosts: hosts.collect(),
             redirects_to_https: listener.redirects_to_https,
+            passes_tls,
             tls,
         })
     }
@@ -200,32 +216,10 @@ impl GatewayPortCompiler<'_> {
     ) -> Arc<str> {
         // Listeners differ in their names, and their hosts in theirs.
         let name: Arc<str> = format!("{}/{}", listener.name, host.hostname).into();
-        let chain = self
+        let mut chain = self
             .reader
             .host_chain(self.kind, &listener.protocol, &host.rules);
-        let endpoints = self.reader.endpoints();
-        let mut problems = chain.problems;
-        let mut report = |reason, why: String| {
-            // Missing data is reported for the gateway as a whole.
-            if reason != "proxy.endpoints_unknown" {
-                problems.push(ProxyProblem::new(reason, why));
-            }
-        };
-        let settings = OpaqueSettings(&self.settings.config);
-        let locality = self.settings.locality.as_ref();
-        let branches = chain.branches.iter().map(|branch| {
-            let branch = (branch, None, self.settings.mesh_gateways);
-            proxy::branch_of(
-                branch,
-                settings,
-                &endpoints,
-                locality,
-                self.node,
-                &mut report,
-            )
-        });
-        let mut branches: Vec<BranchPlan> = branches.collect();
-        self.problems.extend(problems);
+        let mut branches = self.branches(&mut chain);
         self.apply_service_settings(host, &mut branches);
         let mut routes = chain.routes;
         if http.is_some() {
@@ -254,6 +248,60 @@ impl GatewayPortCompiler<'_> {
             http: http.map(proxy::upstream_http),
         });
         name
+    }
+
+    /// Adds an upstream that the gateway itself calls, such as an authorization service.
+    pub(super) fn own_upstream(&mut self, service: &str) {
+        let protocol = self.reader.protocol(service);
+        let rule = BoundRule {
+            services: vec![BoundService {
+                name: service.to_owned(),
+                weight: 1,
+                ..BoundService::default()
+            }],
+            ..BoundRule::default()
+        };
+        let mut chain = self
+            .reader
+            .host_chain(Kind::IngressGateway, &protocol, &[rule]);
+        let branches = self.branches(&mut chain);
+        self.upstreams.push(UpstreamPlan {
+            name: service.into(),
+            bind: TcpOrUnixAddress::Tcp(NO_LISTENER),
+            branches,
+            routes: chain.routes,
+            idle_timeout: IDLE_TIMEOUT,
+            max_connections: CONNECTIONS_MAX,
+            max_pending: CONNECTIONS_MAX,
+            http: proxy::http_of_protocol(&protocol, self.node).map(proxy::upstream_http),
+        });
+    }
+
+    /// The branches of a chain with their endpoints. Takes over its problems.
+    fn branches(&mut self, chain: &mut DiscoveryChain) -> Vec<BranchPlan> {
+        let (endpoints, problems) = (self.reader.endpoints(), &mut self.problems);
+        problems.append(&mut chain.problems);
+        let mut report = |reason, why: String| {
+            // Missing data is reported for the gateway as a whole.
+            if reason != "proxy.endpoints_unknown" {
+                problems.push(ProxyProblem::new(reason, why));
+            }
+        };
+        let (settings, locality) = (
+            OpaqueSettings(&self.settings.config),
+            self.settings.locality.as_ref(),
+        );
+        let branches = chain.branches.iter().map(|branch| {
+            proxy::branch_of(
+                (branch, None, self.settings.mesh_gateways),
+                settings,
+                &endpoints,
+                locality,
+                self.node,
+                &mut report,
+            )
+        });
+        branches.collect()
     }
 
     /// Applies what the entries set for single services to the branches that lead to them.

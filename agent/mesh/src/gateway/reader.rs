@@ -220,6 +220,25 @@ impl<'a> GatewayReader<'a> {
         problems.collect()
     }
 
+    /// Number of the gateway's instances whose checks are not critical.
+    pub(super) fn instance_count(&self, gateway: &str) -> u32 {
+        let found = self
+            .inputs
+            .catalog
+            .read(&ViewTopic::service(gateway), |reader| {
+                let rows = reader.health_service(gateway).rows;
+                rows.iter()
+                    .filter(|row| row.checks.iter().all(|check| check.status != "critical"))
+                    .count()
+            });
+        if found.is_none() {
+            self.note_unknown(format!("the instances of {gateway}"));
+        }
+        u32::try_from(found.unwrap_or_default())
+            .unwrap_or(u32::MAX)
+            .max(1)
+    }
+
     /// A config entry, if it exists; `None`: not known yet.
     pub(super) fn entry(&self, kind: Kind, name: &str) -> Option<Option<Arc<ParsedConfigEntry>>> {
         let found = self.inputs.entry(kind, name);

@@ -135,6 +135,7 @@ impl TestCluster {
             clock: Arc::new(SystemClock::new()),
         };
         let compiled = self.compiler.compile(GatewayInputs {
+            reserved_ports: &Default::default(),
             service: &service,
             leaf: None,
             signed: self.signed.as_ref(),

@@ -215,6 +215,14 @@ impl CatalogReader {
         all.is_some_and(|all| all.views(datacenter).is_some() || !all.is_listed())
     }
 
+    /// Names of the other datacenters.
+    pub(crate) fn datacenters(&self) -> Vec<String> {
+        self.datacenters
+            .as_ref()
+            .map(RemoteDatacenters::names)
+            .unwrap_or_default()
+    }
+
     fn datacenter(&self, name: &str) -> Option<CatalogViews> {
         self.datacenters.as_ref()?.views(name)
     }

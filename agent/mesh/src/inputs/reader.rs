@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
+use weft_catalog::config_entry::authorization::{ExtAuthz, SIDECARS};
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::intention::{ANY_SERVICE, is_in_audit_mode};
@@ -27,6 +28,7 @@ use weft_proxy::egress::EgressPlan;
 use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
+use super::virtual_upstreams::ADDRESSES_MAX;
 use super::virtual_upstreams::RequestedVirtualAddresses;
 use crate::central_config::CentralConfig;
 use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
@@ -35,6 +37,7 @@ use crate::chain::entries::{ChainEntryReader, PROXY_DEFAULTS_ENTRY};
 use crate::chain::locality::KnownEndpoints;
 use crate::chain::resolver;
 use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget, NamedPorts};
+use crate::compile::authorizers::{self, NO_LISTENER};
 use crate::compile::proxy::{ChainKey, DiscoveryChains, NodeContext, TargetEndpoints};
 use crate::compile::{path_normalization, proxy, settings};
 use crate::config::MeshConfig;
@@ -43,8 +46,9 @@ use crate::problem::ProxyProblem;
 /// Name of the `mesh` config entry; there is only one.
 const MESH_ENTRY: &str = "mesh";
 /// Settings of a terminating gateway's registration that apply to each of its services, as a sidecar's do to its own.
-const LINKED_SERVICE_SETTINGS: [&str; 6] = [
+const LINKED_SERVICE_SETTINGS: [&str; 7] = [
     "handshake_timeout_ms",
+    "http2_max_streams",
     "local_connect_timeout_ms",
     "local_idle_timeout_ms",
     "local_request_timeout_ms",
@@ -77,16 +81,19 @@ pub(crate) struct CatalogInputReader {
 
 impl CatalogInputReader {
     /// The registration merged with config entries. A transparent proxy also gets an upstream for each virtual address
-    /// that its application has called.
+    /// that its application has called. An external proxy cannot report these, and gets all (`wanted` is `None`).
     pub(crate) fn with_requested_upstreams(
         &self,
         service: &v1::Service,
-        wanted: &RequestedVirtualAddresses,
+        wanted: Option<&RequestedVirtualAddresses>,
     ) -> v1::Service {
         let merged = self.with_central(service);
         if !is_transparent(&merged) {
             return merged;
         }
+        let Some(wanted) = wanted else {
+            return self.with_central(&with_upstreams(service, self.all_virtual_upstreams()));
+        };
         let mut more = Vec::new();
         for (address, name) in wanted.addresses(&service.id) {
             let found = match &name {
@@ -109,19 +116,69 @@ impl CatalogInputReader {
         if more.is_empty() {
             return merged;
         }
-        let mut proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
-        match &mut proxy["Upstreams"] {
-            Value::Array(upstreams) => upstreams.extend(more),
-            none => *none = Value::Array(more),
-        }
-        self.with_central(&v1::Service {
-            proxy_json: proxy.to_string(),
-            ..service.clone()
-        })
+        self.with_central(&with_upstreams(service, more))
     }
 
-    /// The registration merged with config entries.
+    /// An upstream for each service with a virtual address.
+    fn all_virtual_upstreams(&self) -> Vec<Value> {
+        let names = self.catalog.read(&ViewTopic::Services, |reader| {
+            [reader.mesh_services().rows, reader.outside_services().rows].concat()
+        });
+        let upstreams = names
+            .into_iter()
+            .flatten()
+            .take(ADDRESSES_MAX)
+            .filter_map(|name| {
+                let address = self.catalog.read(&ViewTopic::connect(&name), |reader| {
+                    reader.virtual_address(&name).rows
+                })??;
+                Some(json!({"DestinationName": name, "LocalBindAddress": IpAddr::from(address)}))
+            });
+        upstreams.collect()
+    }
+
+    /// The services that must allow the requests to `service`; `None`: not known yet.
+    pub(crate) fn authorizers(
+        &self,
+        service: &str,
+        problems: &mut Vec<ProxyProblem>,
+    ) -> Option<Vec<ExtAuthz>> {
+        authorizers::of_service(
+            service,
+            SIDECARS,
+            &mut |kind, name| Some(self.entry(kind, name)?.1),
+            problems,
+        )
+    }
+
+    /// The registration that a sidecar would have in order to call `services` for a mesh gateway.
+    pub(crate) fn routing_gateway(
+        &self,
+        gateway: &v1::Service,
+        services: &BTreeSet<String>,
+    ) -> v1::Service {
+        let proxy = json!({"DestinationServiceName": gateway.name, "Mode": "direct", "Config": crate::gateway::config(gateway), "Upstreams": own_upstreams(services)});
+        let service = v1::Service {
+            kind: CONNECT_PROXY.to_owned(),
+            proxy_json: proxy.to_string(),
+            port: 0,
+            ..gateway.clone()
+        };
+        self.merged(&service)
+    }
+
+    /// The registration merged with config entries, with upstreams for the services that authorize its requests.
     fn with_central(&self, service: &v1::Service) -> v1::Service {
+        let name = weft_catalog::mesh::destination(service).unwrap_or_default();
+        let deciding =
+            authorizers::services(&self.authorizers(&name, &mut Vec::new()).unwrap_or_default());
+        match deciding.is_empty() {
+            true => self.merged(service),
+            false => self.merged(&with_upstreams(service, own_upstreams(&deciding))),
+        }
+    }
+
+    fn merged(&self, service: &v1::Service) -> v1::Service {
         let mut fetch = |kind: Kind, name: &str| self.entry(kind, name).unwrap_or_default();
         let service = without_operator_settings(service);
         let central = CentralConfig::read(std::iter::once(&*service), &mut fetch);
@@ -135,7 +192,7 @@ impl CatalogInputReader {
         let mut proxy: Map<String, Value> = proxy.unwrap_or_default();
         let name = json!(gateway.name);
         proxy.insert("DestinationServiceName".to_owned(), name);
-        let merged = self.with_central(&v1::Service {
+        let merged = self.merged(&v1::Service {
             kind: CONNECT_PROXY.to_owned(),
             proxy_json: Value::Object(proxy).to_string(),
             ..gateway.clone()
@@ -164,8 +221,7 @@ impl CatalogInputReader {
             "DestinationServiceName": service,
             // The service has instances in place of an application; any port will do.
             "LocalServicePort": 1,
-            "Mode": "direct",
-        });
+            "Mode": "direct", });
         self.with_central(&v1::Service {
             id: format!("{}/{service}", gateway.id),
             name: gateway.name.clone(),
@@ -272,6 +328,14 @@ impl CatalogInputReader {
     fn chain(&self, service: &str, key: &ChainKey, index: &mut u64) -> DiscoveryChain {
         if key.place != ClusterPlace::Local {
             return self.remote_chain(service, key, index);
+        }
+        if !key.instance.is_empty() {
+            // Routes, subsets and failover would lead to other instances.
+            let mut chain = resolver::direct_chain(service);
+            chain.branches[0].targets[0]
+                .instance
+                .clone_from(&key.instance);
+            return chain;
         }
         if !key.port.is_empty() {
             // Until the named ports are known, route nothing: taking a named port for the default one would send
@@ -394,6 +458,26 @@ impl CatalogInputReader {
         let mesh = mesh.and_then(|(_, entry)| entry);
         mesh.is_some_and(|entry| is_in_audit_mode(&entry))
     }
+}
+
+fn with_upstreams(service: &v1::Service, more: Vec<Value>) -> v1::Service {
+    let mut proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
+    match &mut proxy["Upstreams"] {
+        Value::Array(upstreams) => upstreams.extend(more),
+        none => *none = Value::Array(more),
+    }
+    v1::Service {
+        proxy_json: proxy.to_string(),
+        ..service.clone()
+    }
+}
+
+/// Upstreams that only the proxy itself calls.
+fn own_upstreams(services: &BTreeSet<String>) -> Vec<Value> {
+    services
+        .iter()
+        .map(|name| json!({"DestinationName": name, "LocalBindAddress": NO_LISTENER}))
+        .collect()
 }
 
 /// Runs `resolve`, and adds the problems of the config entries that it has read to the chain.

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 
 /// Maximum number of addresses for one proxy.
-const ADDRESSES_MAX: usize = 1_024;
+pub(super) const ADDRESSES_MAX: usize = 1_024;
 
 /// Virtual addresses with the names of their services; `None`: still to be looked up.
 type AddressServices = BTreeMap<IpAddr, Option<String>>;

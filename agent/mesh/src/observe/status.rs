@@ -276,6 +276,8 @@ mod tests {
     fn a_proxy_with_a_fault_keeps_its_applied_index() {
         let mut made = CompiledMesh::default();
         made.snapshot.services.push(Arc::new(ServicePlan {
+            exposed: Default::default(),
+            gateway_rates: Default::default(),
             id: "web-proxy".to_owned(),
             name: "web".into(),
             leaf: None,

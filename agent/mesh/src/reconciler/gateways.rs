@@ -4,14 +4,18 @@
 //! Never: finds out where a gateway leads ([`crate::gateway`] does).
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_catalog::exported_routes::ROUTING_GATEWAY;
+use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_local::LocalService;
 use weft_proto::v1;
 use weft_proxy::plan::ServicePlan;
 
 use super::{MeshReconciler, inherited_plan};
 use crate::compile::compiled_mesh::CompiledMesh;
+use crate::compile::proxy::{self, ProxyInputs};
 use crate::compile::settings;
 use crate::gateway::{self, MeshGatewayInputs};
 use crate::inputs::reader::CatalogInputs;
@@ -27,23 +31,26 @@ impl MeshReconciler {
         seen: &CatalogInputs,
         made: &mut CompiledMesh,
     ) {
+        let was_routing = self.routing_gateway.take();
         for service in self.merged_gateways(services, requests, made, gateway::is_mesh_gateway) {
             let id = service.id.as_str();
             let registered = services.get(id);
             let registered = registered.map_or(&service, |local| &local.service);
             let (before, now) = (self.plan_in_force(id), self.clock.monotonic());
             self.inputs.catalog.take_unconfirmed();
-            let compiled = self.mesh_gateways.compile(&MeshGatewayInputs {
+            let names = requests.server_names.names(id, now);
+            let mut compiled = self.mesh_gateways.compile(&MeshGatewayInputs {
                 service: &service,
-                names: &requests.server_names.names(id, now),
+                names: (!requests.claims.needs_plan(id)).then_some(&names),
                 before: before.as_deref(),
                 catalog: &self.inputs,
                 node: &seen.node,
                 now,
             });
+            self.add_routed_exports(&service, &mut compiled.plan, &mut compiled.problems);
             let listener = compiled.plan.passthrough.as_ref();
             for route in listener.into_iter().flat_map(|listener| &listener.routes) {
-                let leads_nowhere = route.endpoints.is_empty();
+                let leads_nowhere = route.endpoints.is_empty() && route.routed.is_none();
                 let names = &requests.server_names;
                 names.set_result(id, &route.server_name, leads_nowhere);
             }
@@ -51,13 +58,91 @@ impl MeshReconciler {
             let plan = (compiled.plan, compiled.problems);
             self.add_gateway((registered, before), plan, seen, made);
         }
+        if self.routing_gateway != was_routing {
+            // The next reconciliation requests its certificate.
+            requests.changed.notify_one();
+        }
+    }
+
+    /// Gives a mesh gateway a certificate and upstreams, if it routes the requests of peers.
+    fn add_routed_exports(
+        &mut self,
+        gateway: &v1::Service,
+        plan: &mut ServicePlan,
+        problems: &mut Vec<ProxyProblem>,
+    ) {
+        let Some(routes) = plan
+            .passthrough
+            .as_mut()
+            .map(|listener| &mut listener.routes)
+        else {
+            return;
+        };
+        let routed = routes.iter().filter(|route| route.routed.is_some());
+        let services: BTreeSet<String> =
+            routed.map(|route| route.destination.to_string()).collect();
+        if services.is_empty() {
+            return;
+        }
+        self.routing_gateway = Some(gateway.name.clone());
+        let (leaf, refusal) = self.leaf_follower.leaf_plan(ROUTING_GATEWAY);
+        plan.leaf = leaf.or_else(|| self.plan_in_force(&gateway.id)?.leaf.clone());
+        problems.extend(refusal.clone().map(|problem| ProxyProblem {
+            detail: format!("to route the requests of peers, the gateway's token needs service:write for {ROUTING_GATEWAY}: {}", problem.detail),
+            ..problem
+        }));
+        let service = self.inputs.routing_gateway(gateway, &services);
+        let Ok(registration) = ProxyRegistration::from_service(&service) else {
+            return;
+        };
+        let read = [(service, registration)];
+        let seen = self.inputs.read_catalog(&read, &BTreeMap::new());
+        let known = ProxyInputs {
+            service: &read[0].0,
+            registration: &read[0].1,
+            leaf: None,
+            intentions: self.inputs.intentions(&gateway.name),
+            rates: None,
+            chains: &seen.chains,
+            endpoints: &seen.endpoints,
+        };
+        let (sidecar, found) = proxy::plan(known, &seen.node);
+        problems.extend(
+            found
+                .into_iter()
+                .filter(|problem| problem.reason != "proxy.endpoints_unknown"),
+        );
+        (plan.log, plan.tracing) = (sidecar.log, sidecar.tracing);
+        // Only proxies of this datacenter believe what the gateway says about the caller.
+        let here = format!(".default.{}.internal.", seen.node.datacenter);
+        let has_leaf = plan.leaf.is_some();
+        routes.retain(|route| {
+            let Some(routed) = &route.routed else {
+                return true;
+            };
+            let upstream = sidecar
+                .upstreams
+                .iter()
+                .find(|upstream| upstream.name == route.destination);
+            if let Some(mut upstream) = upstream.filter(|_| has_leaf).cloned() {
+                upstream.name = routed.upstream.clone();
+                for branch in &mut upstream.branches {
+                    branch.targets.retain(|target| {
+                        target.peer.is_none() && target.server_name.contains(&here)
+                    });
+                }
+                plan.upstreams.push(upstream);
+                return true;
+            }
+            // Without a route, callers wait for what is missing.
+            refusal.is_some()
+        });
     }
 
     /// The plan of the proxy `id` in the last snapshot.
     pub(super) fn plan_in_force(&self, id: &str) -> Option<Arc<ServicePlan>> {
         let (was, _) = self.applied.as_ref()?;
-        let mut plans = was.snapshot.services.iter();
-        plans.find(|plan| plan.id == id).cloned()
+        was.plans().find(|plan| plan.id == id).cloned()
     }
 
     /// Adds the plan of a gateway to the snapshot, with the problems found. `before`: the plan in force.
@@ -83,7 +168,9 @@ impl MeshReconciler {
         if !problems.is_empty() {
             made.problems.insert(id.clone(), problems);
         }
-        made.gateway_ids.insert(id.clone());
-        made.snapshot.services.push(plan);
+        if !made.external_proxies.contains_key(id) {
+            made.gateway_ids.insert(id.clone());
+        }
+        made.add_plans(id, vec![plan], !is_doubtful);
     }
 }

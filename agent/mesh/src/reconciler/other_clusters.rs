@@ -11,6 +11,7 @@ use super::{CatalogInputs, CompiledMesh, MeshReconciler};
 use crate::chain::cluster_place::ClusterPlace;
 use crate::compile::proxy::server_name;
 use crate::problem::ProxyProblem;
+use crate::runtime::external_proxy::ExternalProxy;
 
 impl MeshReconciler {
     /// Adds the peers that may call a service. While they or the endpoints in another datacenter are not known, those in
@@ -53,17 +54,23 @@ impl MeshReconciler {
         let is_known = known.is_some();
         let before = || {
             let applied = self.applied.as_ref().map(|(was, _)| was);
-            let of_envoys = applied.iter().flat_map(|was| was.envoy_plans.values());
+            let of_envoys = applied.iter().flat_map(|was| was.external_plans.values());
             let own = applied.iter().flat_map(|was| &was.snapshot.peers);
-            let all = own.chain(of_envoys.flat_map(|envoy| &envoy.peers));
+            let all = own.chain(of_envoys.flat_map(|envoy| &envoy.snapshot.peers));
             let by_name: BTreeMap<_, _> = all.map(|peer| (&peer.name, peer.clone())).collect();
             by_name.into_values().collect()
         };
         let known: Vec<Arc<PeerTrustPlan>> = known.unwrap_or_else(before);
         made.snapshot.peers = named_peers(&known, &made.snapshot.services);
-        for (id, envoy) in &mut made.envoy_plans {
-            envoy.peers = named_peers(&known, std::slice::from_ref(&envoy.plan));
+        for (id, envoy) in &mut made.external_plans {
+            envoy.snapshot.peers = named_peers(&known, &envoy.snapshot.services);
             envoy.is_confirmed &= is_known;
+            if !matches!(
+                made.external_proxies.get(id),
+                Some((_, ExternalProxy::Envoy(_)))
+            ) {
+                continue;
+            }
             let subsets = seen
                 .endpoints
                 .keys()
@@ -71,7 +78,11 @@ impl MeshReconciler {
             let mut subsets = subsets.filter(|subset| {
                 let peer = subset.place.peer();
                 peer.is_some()
-                    && targets(&envoy.plan)
+                    && envoy
+                        .snapshot
+                        .services
+                        .iter()
+                        .flat_map(|plan| targets(plan))
                         .any(|called| called.peer == peer && *called.service == *subset.service)
             });
             if let Some(subset) = subsets.next() {
@@ -95,6 +106,8 @@ fn named_peers(
     for plan in plans {
         named.extend(plan.inbound.iter().flat_map(|inbound| &inbound.peers));
         named.extend(targets(plan).filter_map(|target| target.peer.as_ref()));
+        let routes = plan.passthrough.iter().flat_map(|gateway| &gateway.routes);
+        named.extend(routes.filter_map(|route| Some(&route.routed.as_ref()?.peer)));
     }
     known
         .iter()

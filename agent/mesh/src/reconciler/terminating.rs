@@ -65,10 +65,7 @@ impl MeshReconciler {
         made: &mut CompiledMesh,
     ) {
         let id = gateway.service.id.as_str();
-        let before = self
-            .applied
-            .iter()
-            .flat_map(|(was, _)| &was.snapshot.services);
+        let before = self.applied.iter().flat_map(|(was, _)| was.plans());
         let before = before.filter(|plan| plan.registration() == id && plan.id != id);
         let before: Vec<Arc<ServicePlan>> = before.cloned().collect();
         self.inputs.catalog.take_unconfirmed();
@@ -118,8 +115,10 @@ impl MeshReconciler {
                 false => gateway.ports.clone(),
             },
         };
-        made.terminating.insert(id.to_owned(), running);
-        made.snapshot.services.extend(plans);
+        if !made.external_proxies.contains_key(id) {
+            made.terminating.insert(id.to_owned(), running);
+        }
+        made.add_plans(id, plans, !is_doubtful);
     }
 
     /// The plans of a linked service: one for all its instances, and one for each subset. There is none if the gateway cannot
@@ -199,7 +198,16 @@ impl MeshReconciler {
                 problems.push(ProxyProblem::new("proxy.registration", what));
             })
             .ok()?;
-        let (plan, found) = self.plan((&service, &registration, &[]), seen, index);
+        // Its only upstreams are the services that authorize its callers.
+        let own = (!registration.upstreams.is_empty()).then(|| {
+            self.inputs
+                .read_catalog(&[(service.clone(), registration.clone())], &BTreeMap::new())
+        });
+        let (plan, found) = self.plan(
+            (&service, &registration, &[]),
+            own.as_ref().unwrap_or(seen),
+            index,
+        );
         problems.extend(found);
         let mut plan = ServicePlan::clone(&plan);
         // After a restart of the agent, the certificate in use is valid until the agent has one again.
@@ -215,6 +223,7 @@ impl MeshReconciler {
             http.hides_caller = true;
         }
         plan.captured = None;
+        plan.exposed.clear();
         Some(plan)
     }
 }

@@ -1,4 +1,4 @@
-//! Proxies of this node that an external Envoy runs with this agent as its control plane.
+//! Proxies of this node that an Envoy or `weft connect proxy` runs, with this agent as its control plane.
 //!
 //! Owns: the plans of these proxies, and the problems that Envoy has with them.
 //! Never: speaks Envoy's protocol; `weft_xds` does.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use weft_proxy::plan::{MeshTrust, PeerTrustPlan, ServicePlan};
+use weft_proxy::plan::ProxySnapshot;
 
 use crate::problem::ProxyProblem;
 
@@ -18,17 +18,14 @@ pub const SUPPORTED_ENVOYS: &[&str] = &["1.40.0"];
 pub const ENVOY_REJECTED: &str = "envoy.rejected";
 
 /// Plans by proxy id.
-pub type EnvoyPlans = BTreeMap<String, EnvoyPlan>;
+pub type ExternalPlans = BTreeMap<String, ExternalPlan>;
 
-/// The plan of a proxy that an external Envoy runs.
-#[derive(Clone, Debug, PartialEq)]
-pub struct EnvoyPlan {
-    pub plan: Arc<ServicePlan>,
-    /// `None`: not known yet.
-    pub trust: Option<Arc<MeshTrust>>,
-    /// The peered clusters that the plan names.
-    pub peers: Vec<Arc<PeerTrustPlan>>,
-    /// Whether a server has confirmed the data since this agent started. Otherwise an Envoy that was connected before may
+/// The plan of a proxy that another program runs.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ExternalPlan {
+    /// Only what this proxy needs. A terminating gateway has a plan for each of its services, all others have one.
+    pub snapshot: ProxySnapshot,
+    /// Whether a server has confirmed the data since this agent started. Otherwise a program that was connected before may
     /// have a newer configuration.
     pub is_confirmed: bool,
 }
@@ -36,7 +33,7 @@ pub struct EnvoyPlan {
 /// The plans for external Envoys, and what these have reported.
 #[derive(Debug)]
 pub(crate) struct EnvoyProxies {
-    pub(crate) plans: watch::Sender<Arc<EnvoyPlans>>,
+    pub(crate) plans: watch::Sender<Arc<ExternalPlans>>,
     problems: Mutex<BTreeMap<String, BTreeSet<ProxyProblem>>>,
 }
 
@@ -49,7 +46,7 @@ impl EnvoyProxies {
     }
 
     /// Publishes the plans if they have changed.
-    pub(crate) fn publish(&self, plans: &EnvoyPlans) {
+    pub(crate) fn publish(&self, plans: &ExternalPlans) {
         self.plans.send_if_modified(|known| {
             let is_new = **known != *plans;
             if is_new {

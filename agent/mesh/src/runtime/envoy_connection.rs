@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::envoy::EnvoyPlans;
+use super::envoy::ExternalPlans;
 use crate::problem::ProxyProblem;
 use crate::state::NodeMeshState;
 
@@ -26,7 +26,7 @@ impl EnvoyConnection {
     /// The plans of all external Envoys, to wait for changes. The proxy has none if it is not registered any more, or if
     /// another program runs it now.
     #[must_use]
-    pub fn plans(&self) -> watch::Receiver<Arc<EnvoyPlans>> {
+    pub fn plans(&self) -> watch::Receiver<Arc<ExternalPlans>> {
         self.state.envoys.plans.subscribe()
     }
 

@@ -32,6 +32,8 @@ pub(crate) enum ExternalProxy {
     Settings,
     /// The program has made a claim, with this name.
     Holder(String),
+    /// The program has made a claim, with this name, and gets its plan from this agent.
+    Follower(String),
     /// An Envoy, with this name, which this agent configures.
     Envoy(String),
 }
@@ -41,8 +43,13 @@ impl ExternalProxy {
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Settings => format!("another program ({BUILTIN_PROXY} = false)"),
-            Self::Holder(name) | Self::Envoy(name) => name.clone(),
+            Self::Holder(name) | Self::Follower(name) | Self::Envoy(name) => name.clone(),
         }
+    }
+
+    /// Whether this agent compiles the proxy's plan.
+    pub(crate) const fn needs_plan(&self) -> bool {
+        matches!(self, Self::Follower(_) | Self::Envoy(_))
     }
 }
 
@@ -56,6 +63,8 @@ struct ProxyClaim {
     ports_released: bool,
     /// Number of connected Envoys. During a restart, the old and the new one are connected. `None`: another program.
     envoys: Option<u32>,
+    /// Whether the program has asked for its plan.
+    needs_plan: bool,
 }
 
 /// Claims of external programs on this node, by proxy id.
@@ -85,9 +94,23 @@ impl ProxyClaims {
             expires_at: None,
             ports_released: before.is_some_and(|hold| hold.ports_released),
             envoys: None,
+            needs_plan: before.is_some_and(|hold| hold.needs_plan && renews),
         };
         holds.insert(id.to_owned(), hold);
         Ok(())
+    }
+
+    /// Notes that the holder of a claim wants the plan. Returns whether that is new.
+    pub(crate) fn request_plan(&self, id: &str) -> bool {
+        self.0
+            .lock()
+            .get_mut(id)
+            .is_some_and(|hold| !std::mem::replace(&mut hold.needs_plan, true))
+    }
+
+    /// Whether an external program gets the plan of the proxy from this agent.
+    pub(crate) fn needs_plan(&self, id: &str) -> bool {
+        self.0.lock().get(id).is_some_and(|hold| hold.needs_plan)
     }
 
     /// Lets an Envoy run the proxy `id` while it is connected. Fails with the name of another program that has a claim.
@@ -105,6 +128,7 @@ impl ProxyClaims {
             expires_at: None,
             ports_released: before.is_some_and(|hold| hold.ports_released),
             envoys: Some(envoys + 1),
+            needs_plan: true,
         };
         holds.insert(id.to_owned(), hold);
         Ok(())
@@ -179,6 +203,7 @@ impl ProxyClaims {
             let name = hold.holder.clone();
             return Some(match hold.envoys {
                 Some(_) => ExternalProxy::Envoy(name),
+                None if hold.needs_plan => ExternalProxy::Follower(name),
                 None => ExternalProxy::Holder(name),
             });
         }

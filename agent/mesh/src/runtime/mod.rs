@@ -6,3 +6,4 @@ pub(crate) mod external_proxy;
 pub(crate) mod proxy_process;
 pub(crate) mod proxy_runtime;
 pub(crate) mod registration_fingerprint;
+pub(crate) mod visible_plan;

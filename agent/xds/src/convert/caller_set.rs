@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
+use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_identity::ca::TrustDomain;
 
 use super::short_forms::regex_matcher;
@@ -14,20 +15,21 @@ use super::short_forms::regex_matcher;
 pub(super) struct CallerSet(StringMatcher);
 
 impl CallerSet {
-    pub(super) fn one(domain: &TrustDomain, name: &str) -> Self {
-        Self::matching(domain, &regex::escape(name))
-    }
-
-    /// All services but those with these names, which are in lower case. Agents and gateways are no services.
-    pub(super) fn all_but(domain: &TrustDomain, names: &BTreeSet<String>) -> Self {
-        let names = names.iter().map(String::as_str).chain([""]).collect();
-        Self::matching(domain, &text_but(&names))
-    }
-
-    fn matching(domain: &TrustDomain, names: &str) -> Self {
+    /// The services whose names match the pattern `names`.
+    pub(super) fn matching(domain: &TrustDomain, names: &str) -> Self {
         let domain = regex::escape(domain.as_str());
         Self(regex_matcher(format!(
             "(?i)spiffe://{domain}/ns/default/dc/[^/]+/svc/{names}"
+        )))
+    }
+
+    /// The mesh gateways of a datacenter.
+    pub(super) fn routing_gateway((datacenter, domain): (&str, &str)) -> Self {
+        Self(regex_matcher(format!(
+            "(?i){}",
+            regex::escape(&format!(
+                "spiffe://{domain}/ns/default/dc/{datacenter}/svc/{ROUTING_GATEWAY}"
+            ))
         )))
     }
 
@@ -35,6 +37,11 @@ impl CallerSet {
     pub(super) fn into_matcher(self) -> StringMatcher {
         self.0
     }
+}
+
+/// A pattern for all names but these, which are in lower case. Agents and gateways have no name.
+pub(super) fn all_but(names: &BTreeSet<String>) -> String {
+    text_but(&names.iter().map(String::as_str).chain([""]).collect())
 }
 
 /// A pattern for all texts but these. Envoy's patterns have no negation.

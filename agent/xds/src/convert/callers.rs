@@ -17,14 +17,16 @@ use envoy_types::pb::envoy::r#type::matcher::v3::{PathMatcher, StringMatcher};
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::config_entry::intentions::{HttpPermission, IntentionPermission};
 use weft_catalog::config_entry::routing::HeaderMatch;
+use weft_catalog::exported_routes::PEER_CALLER;
 use weft_catalog::intention::{
     ANY_SERVICE, DefaultPolicy, IntentionAction, IntentionRule, intentions, is_in_audit_mode, rules,
 };
 use weft_proxy::http::path::EscapedSlashes;
-use weft_proxy::plan::{InboundPlan, MeshTrust};
+use weft_proxy::plan::InboundPlan;
 
 use super::EnvoyResources;
 use super::caller_set::CallerSet;
+use super::caller_set::all_but;
 use super::route_match::{method_matcher, presence_matcher, value_matcher, wanted_value};
 use super::short_forms::{regex_matcher, text_matcher};
 use super::tls::TlsMaterial;
@@ -49,28 +51,83 @@ impl CallerAccess {
         let entries = [known.exact.as_deref(), known.any.as_deref()];
         report_audit_mode(known.audits_all, entries, out);
         let mut access = Self::default();
-        for cluster in tls.calling_clusters(plan) {
-            access.add_cluster(plan, cluster, out);
+        let gateway = CallerSet::routing_gateway(tls.place());
+        let is_routed = all_of(vec![
+            authenticated(gateway.clone()),
+            header_condition(presence_matcher(PEER_CALLER)),
+        ]);
+        for (peer, trust) in tls.calling_clusters(plan) {
+            // Services with revoked certificates are denied in any case.
+            let revoked = trust
+                .cut_offs
+                .iter()
+                .filter_map(|(id, _)| id.service_name());
+            let own = Vec::from_iter(
+                (plan.http.is_some() && peer.is_empty()).then(|| not(is_routed.clone())),
+            );
+            let callers = |names: &str| (CallerSet::matching(&trust.domain, names), own.clone());
+            access.add_cluster(
+                plan,
+                (peer, revoked.map(str::to_ascii_lowercase).collect()),
+                &callers,
+                out,
+            );
+        }
+        if plan.http.is_some() {
+            access.add_routed_callers(plan, &gateway, out);
         }
         access
     }
 
-    /// Adds the allowed callers of a cluster. `peer`: its name; empty for this one.
+    /// Adds the services of peers for which a mesh gateway routes requests. It names them in a header.
+    fn add_routed_callers(
+        &mut self,
+        plan: &InboundPlan,
+        gateway: &CallerSet,
+        out: &mut EnvoyResources,
+    ) {
+        let rules = rules(
+            plan.intentions.exact.as_deref(),
+            plan.intentions.any.as_deref(),
+        );
+        let peers = rules
+            .into_iter()
+            .map(|rule| rule.source.peer.to_ascii_lowercase());
+        let peers: BTreeSet<String> = peers.filter(|peer| !peer.is_empty()).collect();
+        let named = peers
+            .iter()
+            .map(|peer| (peer.as_str(), regex::escape(peer)));
+        // No peer has a space in its name, so no intention is about this one.
+        for (peer, pattern) in named.chain([(
+            " ",
+            all_but(&peers)
+                .replace(".*", "[^ ]*")
+                .replace(".+", "[^ ]+"),
+        )]) {
+            let callers = |names: &str| {
+                let caller = regex_matcher(format!(
+                    "(?i){pattern} spiffe://[^/]+/ns/default/dc/[^/]+/svc/{names}"
+                ));
+                let several = text_matcher(MatchPattern::Contains(",".to_owned()), false);
+                let value = |value| header_condition(value_matcher(PEER_CALLER, value));
+                (gateway.clone(), vec![value(caller), not(value(several))])
+            };
+            self.add_cluster(plan, (peer, BTreeSet::new()), &callers, out);
+        }
+    }
+
+    /// Adds the allowed callers of a cluster. `peer`: its name; empty for this one. `decided`: names that are denied.
+    /// `callers`: how to recognize the services whose names match a pattern.
     fn add_cluster(
         &mut self,
         plan: &InboundPlan,
-        (peer, trust): (&str, &MeshTrust),
+        (peer, mut decided): (&str, BTreeSet<String>),
+        callers: &dyn Fn(&str) -> (CallerSet, Conjunction),
         out: &mut EnvoyResources,
     ) {
         let known = &plan.intentions;
         let entries = [known.exact.as_deref(), known.any.as_deref()];
         let allows_by_default = known.default == DefaultPolicy::Allow;
-        // Names that are decided about. Services with revoked certificates are denied in any case.
-        let revoked = trust
-            .cut_offs
-            .iter()
-            .filter_map(|(id, _)| id.service_name());
-        let mut decided: BTreeSet<String> = revoked.map(str::to_ascii_lowercase).collect();
         for rule in rules(entries[0], entries[1]) {
             let name = rule.source.name.to_ascii_lowercase();
             // A rule with a higher precedence hides this one.
@@ -78,13 +135,15 @@ impl CallerAccess {
                 continue;
             }
             let is_wildcard = name == ANY_SERVICE;
-            let callers = match is_wildcard {
-                true => CallerSet::all_but(&trust.domain, &decided),
-                false => CallerSet::one(&trust.domain, &name),
-            };
+            let (callers, conditions) = callers(&if is_wildcard {
+                all_but(&decided)
+            } else {
+                regex::escape(&name)
+            });
             let requests = allowed_requests(&rule, plan, allows_by_default, out).into_iter();
-            self.0
-                .extend(requests.map(|request| (callers.clone(), request)));
+            self.0.extend(
+                requests.map(|request| (callers.clone(), [conditions.clone(), request].concat())),
+            );
             if is_wildcard {
                 return;
             }
@@ -93,8 +152,7 @@ impl CallerAccess {
         if allows_by_default && entries.into_iter().flatten().any(requires_token) {
             out.deny_token(ANY_SERVICE);
         } else if allows_by_default {
-            self.0
-                .push((CallerSet::all_but(&trust.domain, &decided), Vec::new()));
+            self.0.push(callers(&all_but(&decided)));
         }
     }
 
@@ -108,10 +166,7 @@ impl CallerAccess {
 
     pub(super) fn rules(self) -> Rbac {
         let principals = self.0.into_iter().map(|(callers, mut request)| {
-            let caller = Identifier::Authenticated(Authenticated {
-                principal_name: Some(callers.into_matcher()),
-            });
-            request.insert(0, identifier(caller));
+            request.insert(0, authenticated(callers));
             all_of(request)
         });
         let policy = Policy {
@@ -300,6 +355,12 @@ fn any_value_pattern(header: &HeaderMatch) -> String {
     let after = if is_open_after { ".*" } else { r"(?:\s*,.*)?" };
     let flag = if header.ignore_case { "(?i)" } else { "" };
     format!("{flag}{before}(?:{wanted}){after}")
+}
+
+fn authenticated(callers: CallerSet) -> Principal {
+    identifier(Identifier::Authenticated(Authenticated {
+        principal_name: Some(callers.into_matcher()),
+    }))
 }
 
 fn header_condition(header: HeaderMatcher) -> Principal {

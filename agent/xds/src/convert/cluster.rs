@@ -5,8 +5,11 @@
 //! Source: Envoy docs, "Cluster", "Priority levels", "Transport socket matches".
 
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use weft_proxy::plan::passthrough::PassthroughEndpointPlan;
+use weft_proxy::plan::external::ExternalServicePlan;
 use envoy_types::pb::envoy::config::cluster::v3::circuit_breakers::Thresholds;
 use envoy_types::pb::envoy::config::cluster::v3::circuit_breakers::thresholds::RetryBudget;
 use envoy_types::pb::envoy::config::cluster::v3::cluster::{
@@ -50,25 +53,128 @@ const RETRY_BUDGET: (f64, u32) = (20.0, 3);
 /// Envoy refuses a connect timeout of zero.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Limit of connections where the plan has none, as in weft's proxy. Envoy's own is 1,024.
+const CONNECTIONS_MAX: u32 = 16_384;
+
 /// The application behind the public listener.
 pub(super) fn application_cluster(plan: &InboundPlan) -> Cluster {
     let endpoint = lb_endpoint(address(&plan.application), 1, None);
-    let assignment = ClusterLoadAssignment {
-        cluster_name: APPLICATION.to_owned(),
+    Cluster {
+        connect_timeout: time(nonzero(plan.connect_timeout)),
+        circuit_breakers: limits(plan.max_connections, plan.max_connections),
+        typed_extension_protocol_options: protocol(plan.http),
+        ..static_cluster(APPLICATION, vec![endpoint])
+    }
+}
+
+/// The instances of a service outside the mesh.
+pub(super) fn external_cluster(
+    name: &str,
+    plan: &InboundPlan,
+    external: &ExternalServicePlan,
+) -> Cluster {
+    let endpoints = external
+        .instances
+        .iter()
+        .filter(|instance| instance.weight > 0)
+        .map(|instance| {
+            let endpoint = Endpoint {
+                address: socket_address(instance.address),
+                hostname: instance.hostname.clone(),
+                ..Endpoint::default()
+            };
+            LbEndpoint {
+                host_identifier: Some(HostIdentifier::Endpoint(endpoint)),
+                ..lb_endpoint(None, instance.weight, None)
+            }
+        });
+    let (lb_policy, lb_config) = balancing(external.policy, Duration::ZERO);
+    Cluster {
+        name: name.to_owned(),
+        load_assignment: Some(assignment(name, endpoints.collect())),
+        lb_policy: lb_policy.into(),
+        lb_config,
+        transport_socket: external
+            .tls
+            .as_ref()
+            .and_then(|settings| super::tls::external(settings, external)),
+        ..application_cluster(plan)
+    }
+}
+
+/// A port of this machine.
+pub(super) fn port_cluster(address: SocketAddr, uses_http2: bool) -> Cluster {
+    let name = format!(
+        "local~{}~{}",
+        address.port(),
+        if uses_http2 { "http2" } else { "http" }
+    );
+    Cluster {
+        typed_extension_protocol_options: protocol(Some(HttpSettings {
+            uses_http2,
+            ..HttpSettings::default()
+        })),
+        ..static_cluster(&name, vec![lb_endpoint(socket_address(address), 1, None)])
+    }
+}
+
+/// Leads each connection to the address that the application has called.
+pub(super) fn original_destination() -> Cluster {
+    Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(
+            DiscoveryType::OriginalDst.into(),
+        )),
+        lb_policy: LbPolicy::ClusterProvided.into(),
+        load_assignment: None,
+        ..static_cluster("original-destination", Vec::new())
+    }
+}
+
+/// Endpoints that get bytes as they arrive. They are sent separately, because they change often.
+pub(super) fn plain_cluster(
+    name: &str,
+    endpoints: &[PassthroughEndpointPlan],
+) -> (Cluster, ClusterLoadAssignment) {
+    let cluster = Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into())),
+        eds_cluster_config: Some(EdsClusterConfig {
+            eds_config: same_stream(),
+            service_name: name.to_owned(),
+        }),
+        load_assignment: None,
+        ..static_cluster(name, Vec::new())
+    };
+    let endpoints = endpoints.iter().filter(|one| one.weight > 0);
+    (
+        cluster,
+        assignment(
+            name,
+            endpoints
+                .map(|one| lb_endpoint(socket_address(one.address), one.weight, None))
+                .collect(),
+        ),
+    )
+}
+
+pub(super) fn static_cluster(name: &str, endpoints: Vec<LbEndpoint>) -> Cluster {
+    Cluster {
+        name: name.to_owned(),
+        connect_timeout: time(CONNECT_TIMEOUT),
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
+        load_assignment: Some(assignment(name, endpoints)),
+        circuit_breakers: limits(CONNECTIONS_MAX, CONNECTIONS_MAX),
+        ..Cluster::default()
+    }
+}
+
+fn assignment(name: &str, lb_endpoints: Vec<LbEndpoint>) -> ClusterLoadAssignment {
+    ClusterLoadAssignment {
+        cluster_name: name.to_owned(),
         endpoints: vec![LocalityLbEndpoints {
-            lb_endpoints: vec![endpoint],
+            lb_endpoints,
             ..LocalityLbEndpoints::default()
         }],
         ..ClusterLoadAssignment::default()
-    };
-    Cluster {
-        name: APPLICATION.to_owned(),
-        connect_timeout: time(nonzero(plan.connect_timeout)),
-        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
-        load_assignment: Some(assignment),
-        circuit_breakers: limits(plan.max_connections, plan.max_connections),
-        typed_extension_protocol_options: protocol(plan.http),
-        ..Cluster::default()
     }
 }
 
@@ -127,7 +233,10 @@ pub(super) fn branch_cluster(
         }),
         lb_policy: lb_policy.into(),
         lb_config,
-        circuit_breakers: limits(upstream.max_connections, upstream.max_pending),
+        circuit_breakers: limits(
+            own_limit(branch.limits.max_requests, upstream.max_connections),
+            own_limit(branch.limits.max_pending, upstream.max_pending),
+        ),
         outlier_detection: first.map(|target| outlier_detection(&target.outlier)),
         transport_socket: first.and_then(|target| tls.outbound(target)),
         transport_socket_matches: other_sockets
@@ -307,6 +416,11 @@ fn protocol(http: Option<HttpSettings>) -> HashMap<String, Any> {
     };
     let name = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
     HashMap::from([(name.to_owned(), pack_any(options))])
+}
+
+/// The limit of a branch if it has one, else that of its upstream.
+const fn own_limit(own: u32, general: u32) -> u32 {
+    if own == 0 { general } else { own }
 }
 
 fn nonzero(timeout: Duration) -> Duration {

@@ -6,6 +6,12 @@
 
 use std::time::Duration;
 
+use weft_proxy::plan::ServicePlan;
+use envoy_types::pb::envoy::r#type::v3::Percent;
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::Tracing;
+use envoy_types::pb::envoy::extensions::filters::http::cors::v3::Cors;
+use envoy_types::pb::envoy::config::listener::v3::{ListenerFilter, listener_filter};
+use envoy_types::pb::envoy::config::core::v3::Http2ProtocolOptions;
 use envoy_types::pb::envoy::config::core::v3::http_protocol_options::HeadersWithUnderscoresAction;
 use envoy_types::pb::envoy::config::core::v3::{HttpProtocolOptions, TrafficDirection};
 use envoy_types::pb::envoy::config::listener::v3::filter::ConfigType;
@@ -29,9 +35,10 @@ use weft_proxy::config::{HttpSettings, TcpOrUnixAddress, UnderscoreHeaders};
 use weft_proxy::http::path::EscapedSlashes;
 use weft_proxy::plan::{InboundPlan, UpstreamPlan};
 
+use super::access_log::access_logs;
 use super::callers::{CallerAccess, no_access};
-use super::cluster::APPLICATION;
 use super::route::RATE_LIMIT_FILTER;
+use super::route_filters::CORS_FILTER;
 use super::short_forms::{address, boolean, number, same_stream, time};
 use super::tls::TlsMaterial;
 
@@ -42,24 +49,30 @@ pub(super) const PUBLIC: &str = "public_listener";
 /// Endpoints that are tried for a TCP connection.
 const CONNECT_ATTEMPTS: u32 = 3;
 
-/// The listener for callers in the mesh. `access`: the callers of a service without HTTP; otherwise the routes decide about
-/// each request.
-pub(super) fn public_listener(
-    plan: &InboundPlan,
-    access: Option<CallerAccess>,
+/// What serves callers in the mesh. `access`: the callers of a service without HTTP; otherwise the routes decide about each
+/// request. `authorizers`: settings of Envoy's filter for each authorization service.
+pub(super) fn inbound_chain(
+    (service, plan): (&ServicePlan, &InboundPlan),
+    (name, cluster): (&str, &str),
+    (access, authorizers): (Option<CallerAccess>, Vec<Any>),
     tls: &TlsMaterial<'_>,
-) -> Listener {
+) -> FilterChain {
     // The filter for connections decides when the caller sends something. Some applications send first.
     let callers = access.as_ref().map(CallerAccess::names);
     let filters = match (plan.http, access) {
         (Some(http), _) => {
-            let base = connection_manager(PUBLIC, http, plan.idle_timeout);
+            let base = connection_manager(service, name, http, plan.idle_timeout);
             let forwards = match http.hides_caller {
                 true => ForwardClientCertDetails::Sanitize,
                 false => ForwardClientCertDetails::SanitizeSet,
             };
             let manager = HttpConnectionManager {
-                http_filters: vec![access_filter(), rate_limit_filter(), router()],
+                http_filters: [
+                    vec![access_filter(), rate_limit_filter()],
+                    authorizer_filters(authorizers),
+                    vec![router()],
+                ]
+                .concat(),
                 forward_client_cert_details: forwards.into(),
                 set_current_client_cert_details: Some(SetCurrentClientCertDetails {
                     subject: boolean(true),
@@ -79,20 +92,25 @@ pub(super) fn public_listener(
                 stat_prefix: "intentions".to_owned(),
                 ..NetworkRbac::default()
             };
-            vec![
-                network_filter("envoy.filters.network.rbac", pack_any(access)),
-                tcp_filter(PUBLIC, APPLICATION, plan.idle_timeout),
-            ]
+            let mut filters = vec![network_filter(
+                "envoy.filters.network.rbac",
+                pack_any(access),
+            )];
+            filters.extend(
+                authorizers
+                    .into_iter()
+                    .map(|config| network_filter("envoy.filters.network.ext_authz", config)),
+            );
+            filters.push(tcp_filter(service, name, cluster, plan.idle_timeout));
+            filters
         }
     };
-    let chain = FilterChain {
+    FilterChain {
         filters,
         transport_socket: tls.inbound(plan, callers),
         transport_socket_connect_timeout: time(plan.handshake_timeout),
         ..FilterChain::default()
-    };
-    let bind = TcpOrUnixAddress::Tcp(plan.bind);
-    listener(PUBLIC, &bind, TrafficDirection::Inbound, chain)
+    }
 }
 
 /// Name of the routes of an upstream. A service can have the name of the public listener.
@@ -103,35 +121,61 @@ pub(super) fn route_name(upstream: &UpstreamPlan) -> String {
     }
 }
 
-/// The listener at which the application reaches an upstream. `cluster`: for services without HTTP.
-pub(super) fn upstream_listener(upstream: &UpstreamPlan, cluster: &str) -> Listener {
-    let name = &upstream.name;
-    let filter = match upstream.http {
+/// What serves the connections to an upstream. `cluster`: for services without HTTP.
+pub(super) fn upstream_chain(
+    service: &ServicePlan,
+    upstream: &UpstreamPlan,
+    cluster: &str,
+) -> FilterChain {
+    chain_of(match upstream.http {
         Some(http) => request_manager(HttpConnectionManager {
-            http_filters: vec![router()],
-            ..connection_manager(&route_name(upstream), http, upstream.idle_timeout)
+            http_filters: vec![cors_filter(), router()],
+            ..connection_manager(service, &route_name(upstream), http, upstream.idle_timeout)
         }),
-        None => tcp_filter(name, cluster, upstream.idle_timeout),
-    };
-    let chain = FilterChain {
-        filters: vec![filter],
-        ..FilterChain::default()
-    };
-    listener(name, &upstream.bind, TrafficDirection::Outbound, chain)
+        None => tcp_filter(service, &upstream.name, cluster, upstream.idle_timeout),
+    })
 }
 
-fn listener(
+pub(super) fn chain_of(filter: Filter) -> FilterChain {
+    FilterChain {
+        filters: vec![filter],
+        ..FilterChain::default()
+    }
+}
+
+/// Lets routes have CORS policies.
+pub(super) fn cors_filter() -> HttpFilter {
+    request_filter(CORS_FILTER, pack_any(Cors::default()))
+}
+
+pub(super) fn authorizer_filters(settings: Vec<Any>) -> Vec<HttpFilter> {
+    settings
+        .into_iter()
+        .map(|config| request_filter("envoy.filters.http.ext_authz", config))
+        .collect()
+}
+
+/// A filter that looks at a connection before its filter chain is selected.
+pub(super) fn listener_filter(name: &str, config: Any) -> ListenerFilter {
+    ListenerFilter {
+        name: name.to_owned(),
+        config_type: Some(listener_filter::ConfigType::TypedConfig(config)),
+        ..ListenerFilter::default()
+    }
+}
+
+pub(super) fn listener(
     name: &str,
     bind: &TcpOrUnixAddress,
     direction: TrafficDirection,
-    chain: FilterChain,
+    chains: Vec<FilterChain>,
 ) -> Listener {
     let is_tcp = matches!(bind, TcpOrUnixAddress::Tcp(_));
     Listener {
         name: format!("{name}:{bind}"),
         address: address(bind),
         traffic_direction: direction.into(),
-        filter_chains: vec![chain],
+        filter_chains: chains,
         // Otherwise Envoy and a proxy of the agent could listen at one port, and the kernel would distribute the
         // connections over both.
         enable_reuse_port: is_tcp.then(|| boolean(false)).flatten(),
@@ -140,7 +184,8 @@ fn listener(
 }
 
 /// `name`: of the routes, and in Envoy's statistics.
-fn connection_manager(
+pub(super) fn connection_manager(
+    service: &ServicePlan,
     name: &str,
     http: HttpSettings,
     idle_timeout: Duration,
@@ -168,6 +213,16 @@ fn connection_manager(
             ..HttpProtocolOptions::default()
         }),
         stream_idle_timeout: time(idle_timeout),
+        http2_protocol_options: (http.streams_max > 0).then(|| Http2ProtocolOptions {
+            max_concurrent_streams: number(http.streams_max),
+            ..Http2ProtocolOptions::default()
+        }),
+        access_log: access_logs(service),
+        // As in Consul: the tracer of the bootstrap configuration continues traces, and begins none.
+        tracing: Some(Tracing {
+            random_sampling: Some(Percent { value: 0.0 }),
+            ..Tracing::default()
+        }),
         max_request_headers_kb: number(head_kib).filter(|_| head_kib > 0),
         normalize_path: boolean(!http.paths.as_sent),
         merge_slashes: http.paths.merge_slashes && !http.paths.as_sent,
@@ -190,7 +245,7 @@ fn access_filter() -> HttpFilter {
     request_filter(ACCESS_FILTER, pack_any(rules))
 }
 
-fn rate_limit_filter() -> HttpFilter {
+pub(super) fn rate_limit_filter() -> HttpFilter {
     let limit = LocalRateLimit {
         stat_prefix: "rate_limit".to_owned(),
         ..LocalRateLimit::default()
@@ -198,11 +253,11 @@ fn rate_limit_filter() -> HttpFilter {
     request_filter(RATE_LIMIT_FILTER, pack_any(limit))
 }
 
-fn router() -> HttpFilter {
+pub(super) fn router() -> HttpFilter {
     request_filter("envoy.filters.http.router", pack_any(Router::default()))
 }
 
-fn request_filter(name: &str, config: Any) -> HttpFilter {
+pub(super) fn request_filter(name: &str, config: Any) -> HttpFilter {
     HttpFilter {
         name: name.to_owned(),
         config_type: Some(http_filter::ConfigType::TypedConfig(config)),
@@ -210,17 +265,23 @@ fn request_filter(name: &str, config: Any) -> HttpFilter {
     }
 }
 
-fn request_manager(manager: HttpConnectionManager) -> Filter {
+pub(super) fn request_manager(manager: HttpConnectionManager) -> Filter {
     let name = "envoy.filters.network.http_connection_manager";
     network_filter(name, pack_any(manager))
 }
 
-fn tcp_filter(name: &str, cluster: &str, idle_timeout: Duration) -> Filter {
+pub(super) fn tcp_filter(
+    service: &ServicePlan,
+    name: &str,
+    cluster: &str,
+    idle_timeout: Duration,
+) -> Filter {
     let proxy = TcpProxy {
         stat_prefix: name.to_owned(),
         cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
         idle_timeout: time(idle_timeout),
         max_connect_attempts: number(CONNECT_ATTEMPTS),
+        access_log: access_logs(service),
         ..TcpProxy::default()
     };
     network_filter("envoy.filters.network.tcp_proxy", pack_any(proxy))

@@ -4,11 +4,16 @@
 //! restricts access denies it.
 //! Never: reads the catalog. Weft's own proxy runs with the same plan.
 
+mod access_log;
+mod authorizers;
 mod caller_set;
 mod callers;
 mod cluster;
+mod gateways;
 mod listener;
+mod other_listeners;
 mod route;
+mod route_filters;
 mod route_match;
 mod short_forms;
 #[cfg(test)]
@@ -16,15 +21,19 @@ mod tests;
 mod tls;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 
+use envoy_types::pb::envoy::config::cluster::v3::Cluster;
+use envoy_types::pb::envoy::config::core::v3::TrafficDirection;
+use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener};
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac as HttpRbac, RbacPerRoute};
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
 use weft_mesh::{ProblemSeverity, ProxyProblem};
 use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
-use weft_proxy::plan::{InboundPlan, MeshTrust, PeerTrustPlan, ServicePlan, UpstreamPlan};
+use weft_proxy::egress::EgressPlan;
+use weft_proxy::plan::ProxySnapshot;
+use weft_proxy::plan::{InboundPlan, ServicePlan, UpstreamPlan};
 
 use self::callers::CallerAccess;
 use self::tls::TlsMaterial;
@@ -44,51 +53,84 @@ pub struct EnvoyResources {
     pub problems: BTreeSet<ProxyProblem>,
 }
 
-/// The resources for a plan; `None`: the service has no certificate yet.
+/// The resources for the plans of one proxy; `None`: it has no certificate yet.
 #[must_use]
-pub fn envoy_resources(
-    plan: &ServicePlan,
-    trust: &MeshTrust,
-    peers: &[Arc<PeerTrustPlan>],
-) -> Option<EnvoyResources> {
-    let tls = TlsMaterial::new(plan.leaf.as_ref()?, trust, peers);
+pub fn envoy_resources(snapshot: &ProxySnapshot) -> Option<EnvoyResources> {
+    let trust = snapshot.trust.as_deref()?;
     let mut out = EnvoyResources::default();
-    if let Some(inbound) = &plan.inbound {
-        out.add_inbound(inbound, &tls);
-    }
-    for upstream in &plan.upstreams {
-        // Without a port of its own, an upstream belongs to the port for redirected connections.
-        let has_listener = !matches!(&upstream.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
-        if has_listener {
-            out.add_upstream(upstream, &tls);
+    let mut linked = Vec::new();
+    for plan in &snapshot.services {
+        let tls = plan
+            .leaf
+            .as_ref()
+            .map(|leaf| TlsMaterial::new(leaf, trust, &snapshot.peers));
+        match (&plan.passthrough, tls) {
+            (Some(gateway), tls) => out.add_mesh_gateway(plan, gateway, tls.as_ref()),
+            (None, Some(tls)) => {
+                linked.extend(out.add_service(plan, &tls, snapshot.egress.as_deref()))
+            }
+            // A terminating gateway serves its other services meanwhile.
+            (None, None) if plan.id.contains('/') => {}
+            (None, None) => return None,
+        }
+        if plan.tracing.is_some() {
+            out.ignore("tracing_endpoint: set envoy_tracing_json");
         }
     }
-    if plan.captured.is_some() {
-        out.ignore(
-            "Mode transparent: the application has to call the local ports of its upstreams",
-        );
-    }
-    if plan.log.is_some() {
-        out.ignore("AccessLogs");
-    }
-    if plan.tracing.is_some() {
-        out.ignore("tracing");
-    }
-    for id in tls.revoked() {
-        let text = format!(
-            "{id} has revoked certificates: Envoy refuses also its new ones until the revoked ones have expired"
-        );
-        out.report("envoy.denied", text, ProblemSeverity::Warning);
-    }
+    out.add_terminating_gateway(snapshot, linked);
     Some(out)
 }
 
 impl EnvoyResources {
-    fn add_inbound(&mut self, plan: &InboundPlan, tls: &TlsMaterial<'_>) {
-        let access = CallerAccess::new(plan, tls, self);
-        let application = cluster::application_cluster(plan);
-        let name = application.name.clone();
-        self.clusters.insert(name, pack_any(application));
+    /// Adds a sidecar or an ingress gateway. For a service of a terminating gateway, returns its part of the listeners.
+    fn add_service(
+        &mut self,
+        plan: &ServicePlan,
+        tls: &TlsMaterial<'_>,
+        egress: Option<&EgressPlan>,
+    ) -> Option<FilterChain> {
+        for id in tls.revoked() {
+            let text = format!(
+                "{id} has revoked certificates: Envoy refuses also its new ones until the revoked ones have expired"
+            );
+            self.report("envoy.denied", text, ProblemSeverity::Warning);
+        }
+        self.add_ingress_gateway(plan, tls);
+        self.add_upstreams(plan, tls, egress);
+        self.add_exposed_paths(plan);
+        let inbound = plan.inbound.as_ref()?;
+        if let Some(external) = &inbound.external {
+            return Some(self.linked_service(plan, (inbound, external), tls));
+        }
+        self.add_cluster(cluster::application_cluster(inbound));
+        let chain = self.inbound_chain(
+            (plan, inbound),
+            (listener::PUBLIC, cluster::APPLICATION),
+            tls,
+        );
+        let bind = TcpOrUnixAddress::Tcp(inbound.bind);
+        self.add_listener(listener::listener(
+            listener::PUBLIC,
+            &bind,
+            TrafficDirection::Inbound,
+            vec![chain],
+        ));
+        None
+    }
+
+    /// What serves the callers of a service. `names`: that of its routes, and of the cluster with its application.
+    fn inbound_chain(
+        &mut self,
+        (service, plan): (&ServicePlan, &InboundPlan),
+        names: (&str, &str),
+        tls: &TlsMaterial<'_>,
+    ) -> FilterChain {
+        let authorizers = self.authorizers(service, &plan.authorizers, plan.http.is_some());
+        // Without its authorization services, nobody may call.
+        let access = match authorizers {
+            Some(_) => CallerAccess::new(plan, tls, self),
+            None => CallerAccess::default(),
+        };
         let access = match plan.http {
             None => Some(access),
             Some(_) => {
@@ -98,16 +140,16 @@ impl EnvoyResources {
                         ..HttpRbac::default()
                     }),
                 };
-                let settings = (listener::ACCESS_FILTER.to_owned(), pack_any(rules));
-                let (name, routes) = (listener::PUBLIC, route::inbound_routes(plan));
-                let settings = HashMap::from([settings]);
-                self.add_routes(route::route_configuration(name, routes, settings));
+                let settings =
+                    HashMap::from([(listener::ACCESS_FILTER.to_owned(), pack_any(rules))]);
+                self.add_routes(route::route_configuration(
+                    names.0,
+                    route::inbound_routes(plan, names.1),
+                    settings,
+                ));
                 None
             }
         };
-        let listener = listener::public_listener(plan, access, tls);
-        self.listeners
-            .insert(listener.name.clone(), pack_any(listener));
         if plan.plaintext == PlaintextPolicy::Accept {
             let text = "MutualTLSMode permissive: Envoy refuses callers without a certificate";
             self.report("envoy.denied", text.to_owned(), ProblemSeverity::Warning);
@@ -115,9 +157,16 @@ impl EnvoyResources {
         if plan.ports.values().any(|port| *port != plan.application) {
             self.ignore("named ports: callers reach only the default port of the service");
         }
+        listener::inbound_chain(
+            (service, plan),
+            names,
+            (access, authorizers.unwrap_or_default()),
+            tls,
+        )
     }
 
-    fn add_upstream(&mut self, upstream: &UpstreamPlan, tls: &TlsMaterial<'_>) {
+    /// Adds the clusters of an upstream, and returns their names by index of the branch.
+    fn add_clusters(&mut self, upstream: &UpstreamPlan, tls: &TlsMaterial<'_>) -> Vec<String> {
         let names = cluster::cluster_names(upstream);
         for (name, branch) in names.iter().zip(&upstream.branches) {
             let cluster = cluster::branch_cluster(name, upstream, branch, tls);
@@ -133,16 +182,41 @@ impl EnvoyResources {
             );
             self.report("envoy.setting", text, ProblemSeverity::Critical);
         }
-        if upstream.http.is_some() {
-            if upstream.routes.iter().any(|route| route.fault.is_some()) {
-                self.ignore("Fault");
-            }
-            let routes = route::upstream_routes(upstream, &names);
-            let name = listener::route_name(upstream);
-            self.add_routes(route::route_configuration(&name, routes, HashMap::new()));
+        if upstream.routes.iter().any(|route| route.fault.is_some()) {
+            self.ignore("Fault");
         }
-        let first = names.first().map_or(&*upstream.name, String::as_str);
-        let listener = listener::upstream_listener(upstream, first);
+        names
+    }
+
+    /// Adds the clusters and routes of an upstream, and returns what serves its connections.
+    fn upstream_chain(
+        &mut self,
+        service: &ServicePlan,
+        upstream: &UpstreamPlan,
+        tls: &TlsMaterial<'_>,
+    ) -> FilterChain {
+        let names = self.add_clusters(upstream, tls);
+        if upstream.http.is_some() {
+            let routes = route::upstream_routes(upstream, &names);
+            self.add_routes(route::route_configuration(
+                &listener::route_name(upstream),
+                routes,
+                HashMap::new(),
+            ));
+        }
+        listener::upstream_chain(
+            service,
+            upstream,
+            names.first().map_or(&*upstream.name, String::as_str),
+        )
+    }
+
+    fn add_cluster(&mut self, cluster: Cluster) {
+        self.clusters
+            .insert(cluster.name.clone(), pack_any(cluster));
+    }
+
+    fn add_listener(&mut self, listener: Listener) {
         self.listeners
             .insert(listener.name.clone(), pack_any(listener));
     }

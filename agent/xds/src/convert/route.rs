@@ -11,6 +11,7 @@ use envoy_types::pb::envoy::config::core::v3::{HeaderValue, HeaderValueOption};
 use envoy_types::pb::envoy::config::route::v3::retry_policy::RetryHostPredicate;
 use envoy_types::pb::envoy::config::route::v3::retry_policy::retry_host_predicate::ConfigType;
 use envoy_types::pb::envoy::config::route::v3::route::Action;
+use envoy_types::pb::envoy::config::route::v3::route_action::HostRewriteSpecifier;
 use envoy_types::pb::envoy::config::route::v3::route_action::hash_policy::{
     ConnectionProperties, Cookie, Header, PolicySpecifier, QueryParameter,
 };
@@ -30,6 +31,7 @@ use envoy_types::pb::envoy::r#type::v3::TokenBucket;
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
 use weft_catalog::config_entry::routing::HttpMatch;
+use weft_catalog::exported_routes::PEER_CALLER;
 use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::filter::rate::RateLimitPlan;
 use weft_proxy::filter::retry::RouteRetryPolicy;
@@ -37,7 +39,7 @@ use weft_proxy::filter::rewrite::is_rewrite;
 use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
 use weft_proxy::plan::{InboundPlan, RoutePlan, SplitPlan, UpstreamPlan};
 
-use super::cluster::APPLICATION;
+use super::route_filters;
 use super::route_match::{any_path, route_match};
 use super::short_forms::{boolean, number, share, time};
 
@@ -87,18 +89,17 @@ pub(super) fn route_configuration(
 }
 
 /// Routes to the application, one for each rate limit.
-pub(super) fn inbound_routes(plan: &InboundPlan) -> Vec<Route> {
+pub(super) fn inbound_routes(plan: &InboundPlan, cluster: &str) -> Vec<Route> {
     let timeout = plan.http.map(|http| http.timeout).unwrap_or_default();
-    let action = RouteAction {
-        cluster_specifier: Some(ClusterSpecifier::Cluster(APPLICATION.to_owned())),
-        timeout: time(timeout),
-        ..RouteAction::default()
-    };
-    let route = |test: &HttpMatch, limit: Option<&RateLimitPlan>| Route {
-        r#match: Some(route_match(test)),
-        action: Some(Action::Route(action.clone())),
-        typed_per_filter_config: limit.map(rate_limit).into_iter().collect(),
-        ..Route::default()
+    let route = |test: &HttpMatch, limit: Option<&RateLimitPlan>| {
+        let mut route = route_to(test, cluster, timeout);
+        route.typed_per_filter_config.extend(limit.map(rate_limit));
+        if let (Some(Action::Route(action)), Some(external)) = (&mut route.action, &plan.external) {
+            action.host_rewrite_specifier =
+                boolean(external.rewrites_host).map(HostRewriteSpecifier::AutoHostRewrite);
+        }
+        route.request_headers_to_remove.push(PEER_CALLER.to_owned());
+        route
     };
     let limited = plan.rates.iter().filter(|rate| rate.per_second > 0);
     let limited = limited.map(|rate| route(&rate.test, Some(rate)));
@@ -107,7 +108,33 @@ pub(super) fn inbound_routes(plan: &InboundPlan) -> Vec<Route> {
         .collect()
 }
 
-fn rate_limit(plan: &RateLimitPlan) -> (String, Any) {
+pub(super) fn route_to(test: &HttpMatch, cluster: &str, timeout: Duration) -> Route {
+    let action = RouteAction {
+        cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
+        timeout: time(timeout),
+        ..RouteAction::default()
+    };
+    Route {
+        r#match: Some(route_match(test)),
+        action: Some(Action::Route(action)),
+        ..Route::default()
+    }
+}
+
+/// Replaces a header by a value that may have any of Envoy's variables.
+pub(super) fn set_header(name: &str, value: String) -> HeaderValueOption {
+    HeaderValueOption {
+        header: Some(HeaderValue {
+            key: name.to_owned(),
+            value,
+            ..HeaderValue::default()
+        }),
+        append_action: HeaderAppendAction::OverwriteIfExistsOrAdd.into(),
+        ..HeaderValueOption::default()
+    }
+}
+
+pub(super) fn rate_limit(plan: &RateLimitPlan) -> (String, Any) {
     let tokens = (plan.per_second / REFILLS_PER_SECOND_MAX).max(1);
     let interval = Duration::from_secs(1) * tokens / plan.per_second.max(1);
     let limit = LocalRateLimit {
@@ -148,12 +175,22 @@ fn upstream_route(plan: &RoutePlan, upstream: &UpstreamPlan, clusters: &[String]
         })
     };
     let action = match (&plan.response, destination(plan, clusters)) {
-        (Some(_), _) => answer(404),
+        (Some(response), _) => match response.redirect() {
+            Some((status, address)) => Action::Redirect(route_filters::redirect(
+                status,
+                address,
+                &plan.prefix_rewrite,
+            )),
+            None => answer(404),
+        },
         // The instances are not known yet.
         (None, None) => answer(503),
         (None, Some(destination)) => Action::Route(RouteAction {
             cluster_specifier: Some(destination),
             prefix_rewrite: rewrite.cloned().unwrap_or_default(),
+            regex_rewrite: route_filters::whole_path(&plan.filters.full_path),
+            host_rewrite_specifier: (!plan.filters.host.is_empty())
+                .then(|| HostRewriteSpecifier::HostRewriteLiteral(plan.filters.host.clone())),
             timeout: time(plan.timeout),
             idle_timeout: time(plan.idle_timeout),
             retry_policy: Some(retry_policy(&plan.retries, plan.try_timeout)),
@@ -162,9 +199,15 @@ fn upstream_route(plan: &RoutePlan, upstream: &UpstreamPlan, clusters: &[String]
             ..RouteAction::default()
         }),
     };
+    // Other routes have them in their clusters.
+    let own_response = plan.splits.first().filter(|_| plan.response.is_some());
     Route {
         r#match: Some(test),
         action: Some(action),
+        response_headers_to_add: own_response
+            .map(|split| added_headers(&split.response))
+            .unwrap_or_default(),
+        typed_per_filter_config: plan.filters.cors.iter().map(route_filters::cors).collect(),
         ..Route::default()
     }
 }
@@ -210,14 +253,14 @@ fn destination(plan: &RoutePlan, clusters: &[String]) -> Option<ClusterSpecifier
 }
 
 fn mirrors(plan: &RoutePlan, clusters: &[String]) -> Vec<RequestMirrorPolicy> {
-    let mirror = plan.mirror.and_then(|mirror| {
+    let mirrors = plan.mirrors.iter().filter_map(|mirror| {
         Some(RequestMirrorPolicy {
             cluster: clusters.get(mirror.branch)?.clone(),
             runtime_fraction: Some(share(mirror.share)),
             ..RequestMirrorPolicy::default()
         })
     });
-    mirror.into_iter().collect()
+    mirrors.collect()
 }
 
 fn retry_policy(plan: &RouteRetryPolicy, try_timeout: Duration) -> RetryPolicy {

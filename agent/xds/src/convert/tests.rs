@@ -28,20 +28,33 @@ use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::{DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress};
+use weft_proxy::plan::ProxySnapshot;
 use weft_proxy::plan::{
     BranchPlan, EndpointPlan, InboundPlan, LeafPlan, MeshTrust, PeerTrustPlan, RoutePlan,
     ServicePlan, SplitPlan, TargetPlan, UpstreamPlan,
 };
 
+use super::EnvoyResources;
 use super::callers::CallerAccess;
 use super::route::header_format;
 use super::tls::TlsMaterial;
-use super::{EnvoyResources, envoy_resources};
 
 const DOMAIN: &str = "11111111-2222-3333-4444-555555555555.consul";
 
 fn spiffe(service: &str) -> SpiffeId {
     SpiffeId::service(&TrustDomain::parse(DOMAIN).unwrap(), "dc1", service).unwrap()
+}
+
+fn snapshot_of(plan: &ServicePlan, trust: &MeshTrust) -> ProxySnapshot {
+    ProxySnapshot {
+        services: vec![plan.clone().into()],
+        trust: Some(trust.clone().into()),
+        ..ProxySnapshot::default()
+    }
+}
+
+fn envoy_resources(plan: &ServicePlan, trust: &MeshTrust) -> Option<EnvoyResources> {
+    super::envoy_resources(&snapshot_of(plan, trust))
 }
 
 fn trust() -> MeshTrust {
@@ -67,6 +80,7 @@ fn inbound(
     default: DefaultPolicy,
 ) -> InboundPlan {
     InboundPlan {
+        authorizers: Default::default(),
         bind: "10.0.0.1:21000".parse().unwrap(),
         application: TcpOrUnixAddress::Tcp("127.0.0.1:80".parse().unwrap()),
         ports: [].into(),
@@ -147,6 +161,8 @@ fn branch(targets: Vec<TargetPlan>) -> BranchPlan {
 
 fn service(inbound: Option<InboundPlan>, upstreams: Vec<UpstreamPlan>) -> ServicePlan {
     ServicePlan {
+        exposed: Default::default(),
+        gateway_rates: Default::default(),
         id: "web-sidecar-proxy".to_owned(),
         name: "web".into(),
         leaf: Some(leaf()),
@@ -183,7 +199,7 @@ fn a_plan_becomes_resources_of_all_kinds() {
             ),
         ],
     );
-    let made = envoy_resources(&plan, &trust(), &[]).unwrap();
+    let made = envoy_resources(&plan, &trust()).unwrap();
     assert_eq!(made.problems, BTreeSet::new());
     assert_eq!(
         names(&made.clusters),
@@ -215,7 +231,7 @@ fn a_plan_becomes_resources_of_all_kinds() {
     assert!(public.filter_chains[0].transport_socket.is_some());
 
     let without_leaf = ServicePlan { leaf: None, ..plan };
-    assert_eq!(envoy_resources(&without_leaf, &trust(), &[]), None);
+    assert_eq!(envoy_resources(&without_leaf, &trust()), None);
 }
 
 #[test]
@@ -233,7 +249,7 @@ fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
         cut_offs: vec![(spiffe("old"), UnixMillis(1))],
         ..trust()
     };
-    let made = envoy_resources(&plan, &revoked, &[]).unwrap();
+    let made = envoy_resources(&plan, &revoked).unwrap();
     let reasons: Vec<&str> = made.problems.iter().map(|problem| problem.reason).collect();
     // Tokens of two kinds of callers, and the revoked certificate; the named port.
     assert_eq!(
@@ -309,7 +325,7 @@ proptest! {
             })
             .collect();
         let plan = service(Some(inbound(Some(HttpSettings::default()), None, DefaultPolicy::Deny)), built);
-        let made = envoy_resources(&plan, &trust(), &[]).unwrap();
+        let made = envoy_resources(&plan, &trust()).unwrap();
         prop_assert_eq!(made.listeners.len(), plan.upstreams.len() + 1);
         let branches: usize = plan.upstreams.iter().map(|upstream| upstream.branches.len()).sum();
         prop_assert_eq!(made.clusters.len(), branches + 1);
@@ -507,7 +523,21 @@ fn envoy_gets_no_upstream_that_leads_to_a_service_that_its_token_may_not_read() 
         vec![to("db", "db"), to("api", "vault"), to("vault", "vault")],
     );
 
-    let (visible, problems) = crate::visible_plan::visible_plan(&plan, &rights);
+    let may_read = |name: &str| {
+        weft_catalog::acl::Authorizer::allows(
+            &rights,
+            weft_catalog::acl::AclResource::Service,
+            name.as_bytes(),
+            weft_catalog::acl::AclAccess::Read,
+        )
+        .allowed
+    };
+    let rights = weft_mesh::ProxyRights {
+        may_read: &may_read,
+        may_write: &|_| true,
+    };
+    let (visible, problems) = weft_mesh::visible_plan(&snapshot_of(&plan, &trust()), &rights);
+    let visible = &visible.services[0];
 
     assert_eq!(visible.upstreams, plan.upstreams[..1]);
     assert!(

@@ -20,8 +20,11 @@ use envoy_types::pb::envoy::r#type::matcher::v3::StringMatcher;
 use envoy_types::pb::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use envoy_types::util::pack_any;
 use weft_identity::ca::SpiffeId;
+use weft_proxy::plan::external::{ExternalServicePlan, ExternalTlsPlan};
+use weft_proxy::plan::gateway::GatewayTlsPlan;
 use weft_proxy::plan::{InboundPlan, LeafPlan, MeshTrust, PeerTrustPlan, TargetPlan};
 
+use super::caller_set::{CallerSet, all_but};
 use super::short_forms::{boolean, inline, text_matcher, tls_socket};
 
 /// The certificate of a service, and the roots that it trusts.
@@ -72,6 +75,31 @@ impl<'a> TlsMaterial<'a> {
             .collect()
     }
 
+    /// The datacenter and the trust domain of the service.
+    pub(super) fn place(&self) -> (&str, &str) {
+        let datacenter = match &self.leaf.spiffe {
+            SpiffeId::Service { datacenter, .. } => datacenter,
+            _ => "",
+        };
+        (datacenter, self.trust.domain.as_str())
+    }
+
+    /// TLS for the services of one peer; `None`: its roots are not known.
+    pub(super) fn for_peer(&self, name: &str) -> Option<TransportSocket> {
+        let trust = &self.peers.iter().find(|peer| *peer.name == *name)?.trust;
+        let revoked = trust
+            .cut_offs
+            .iter()
+            .filter_map(|(id, _)| id.service_name());
+        let names = all_but(&revoked.map(str::to_ascii_lowercase).collect());
+        self.mutual(
+            by_roots(trust),
+            name_matchers(vec![
+                CallerSet::matching(&trust.domain, &names).into_matcher(),
+            ]),
+        )
+    }
+
     /// TLS for callers, which need a certificate with one of these names; `None`: any certificate of the mesh.
     pub(super) fn inbound(
         &self,
@@ -83,6 +111,14 @@ impl<'a> TlsMaterial<'a> {
             [_] => by_roots(self.trust),
             several => by_trust_domain(several),
         };
+        self.mutual(validation, names)
+    }
+
+    fn mutual(
+        &self,
+        validation: CertificateValidationContext,
+        names: Vec<SubjectAltNameMatcher>,
+    ) -> Option<TransportSocket> {
         tls_socket(pack_any(DownstreamTlsContext {
             common_tls_context: Some(self.common(validation, names)),
             require_client_certificate: boolean(true),
@@ -127,11 +163,6 @@ impl<'a> TlsMaterial<'a> {
         validation: CertificateValidationContext,
         names: Vec<SubjectAltNameMatcher>,
     ) -> CommonTlsContext {
-        let certificate = TlsCertificate {
-            certificate_chain: inline(&self.leaf.chain),
-            private_key: inline(self.leaf.key.reveal()),
-            ..TlsCertificate::default()
-        };
         let validation = CertificateValidationContext {
             match_typed_subject_alt_names: names,
             ..validation
@@ -141,10 +172,106 @@ impl<'a> TlsMaterial<'a> {
                 tls_minimum_protocol_version: TlsProtocol::TlSv12.into(),
                 ..TlsParameters::default()
             }),
-            tls_certificates: vec![certificate],
+            tls_certificates: vec![certificate(&self.leaf.chain, self.leaf.key.reveal())],
             validation_context_type: Some(ValidationContextType::ValidationContext(validation)),
             ..CommonTlsContext::default()
         }
+    }
+}
+
+/// TLS for the clients of a gateway.
+pub(super) fn public(plan: &GatewayTlsPlan, offers_http: bool) -> Option<TransportSocket> {
+    let version = |is_13| {
+        if is_13 {
+            TlsProtocol::TlSv13
+        } else {
+            TlsProtocol::TlSv12
+        }
+    };
+    let common = CommonTlsContext {
+        tls_params: Some(TlsParameters {
+            tls_minimum_protocol_version: version(!plan.accepts_tls12).into(),
+            tls_maximum_protocol_version: version(plan.accepts_tls13).into(),
+            // BoringSSL knows the suites by their standard names too, which Consul shortens for ChaCha20.
+            cipher_suites: plan
+                .cipher_suites
+                .iter()
+                .map(|name| {
+                    name.replace("POLY1305_SHA256", "POLY1305")
+                        .replace("POLY1305", "POLY1305_SHA256")
+                })
+                .collect(),
+            ..TlsParameters::default()
+        }),
+        tls_certificates: plan
+            .certificates
+            .iter()
+            .map(|one| certificate(&one.chain, one.key.reveal()))
+            .collect(),
+        alpn_protocols: ["h2", "http/1.1"]
+            .into_iter()
+            .filter(|_| offers_http)
+            .map(str::to_owned)
+            .collect(),
+        ..CommonTlsContext::default()
+    };
+    tls_socket(pack_any(DownstreamTlsContext {
+        common_tls_context: Some(common),
+        ..DownstreamTlsContext::default()
+    }))
+}
+
+/// TLS from a terminating gateway to the instances of a service.
+pub(super) fn external(
+    plan: &ExternalTlsPlan,
+    service: &ExternalServicePlan,
+) -> Option<TransportSocket> {
+    let names = service.instances.iter().map(|instance| {
+        match (plan.server_name.as_str(), instance.hostname.as_str()) {
+            ("", "") => (SanType::IpAddress, instance.address.ip().to_string()),
+            ("", name) | (name, _) => (SanType::Dns, name.to_owned()),
+        }
+    });
+    let names: BTreeSet<(SanType, String)> = names.collect();
+    let sni = names
+        .iter()
+        .find(|(kind, _)| *kind == SanType::Dns)
+        .map(|(_, name)| name.clone());
+    let matchers = names.into_iter().map(|(kind, name)| SubjectAltNameMatcher {
+        san_type: kind.into(),
+        matcher: Some(exact_name(name)),
+        ..SubjectAltNameMatcher::default()
+    });
+    let validation = CertificateValidationContext {
+        trusted_ca: inline(&plan.authorities),
+        match_typed_subject_alt_names: matchers.collect(),
+        ..CertificateValidationContext::default()
+    };
+    let common = CommonTlsContext {
+        tls_params: Some(TlsParameters {
+            tls_maximum_protocol_version: TlsProtocol::TlSv13.into(),
+            ..TlsParameters::default()
+        }),
+        tls_certificates: plan
+            .certificate
+            .iter()
+            .map(|own| certificate(&own.chain, own.key.reveal()))
+            .collect(),
+        validation_context_type: Some(ValidationContextType::ValidationContext(validation)),
+        ..CommonTlsContext::default()
+    };
+    tls_socket(pack_any(UpstreamTlsContext {
+        common_tls_context: Some(common),
+        sni: sni.unwrap_or_default(),
+        ..UpstreamTlsContext::default()
+    }))
+}
+
+fn certificate(chain: &str, key: &str) -> TlsCertificate {
+    TlsCertificate {
+        certificate_chain: inline(chain),
+        private_key: inline(key),
+        ..TlsCertificate::default()
     }
 }
 

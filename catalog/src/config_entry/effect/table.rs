@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::{SettingEffect, SettingRow};
 use crate::config_entry::Kind;
+use crate::config_entry::authorization::EXTENSION;
 use crate::config_entry::form::same_name;
 use crate::config_entry::service::PROTOCOLS;
 
@@ -21,10 +22,10 @@ const FAILOVER_ORDER: &str = "targets are used in the order in which they are li
 const FETCHES: &str =
     "the agent fetches keys ahead of requests, and repeats a failed fetch until one succeeds";
 const ENVOY: &str = "it only applies to Envoy";
-const EXTENSIONS: &str = "proxies run no Envoy extensions";
-const GUARDS: &str = "proxies run no Envoy extensions, and requests would be served without the checks of this one: use intentions to control access";
+const EXTENSIONS: &str = "proxies run only the extension builtin/ext-authz";
+const GUARDS: &str = "proxies run only the extension builtin/ext-authz, from service-defaults or proxy-defaults, and requests would be served without this one";
 const EXPOSE: &str =
-    "clients without a certificate are rejected, for every path and every health check";
+    "the agent runs checks against their own addresses: list their paths in Expose.Paths";
 const DIALED: &str = "instances are called by their service's virtual address";
 const BALANCE: &str = "the operating system distributes connections over the threads of a proxy";
 const PROTOCOL: &str = "it is not tcp, http, http2 or grpc, and tcp is used instead";
@@ -142,17 +143,19 @@ const SERVICE_DEFAULTS: &[SettingRow] = &[
     applied("PathExact PathPrefix PathRegex RequestsPerSecond RequestsMaxBurst")
         .within("RateLimits.InstanceLevel.Routes"),
     ignored("TransparentProxy.DialedDirectly", DIALED).reason("proxy.dialed_directly"),
-    ignored("Expose", EXPOSE).reason("proxy.expose"),
+    ignored("Expose.Checks", EXPOSE).reason("proxy.expose"),
+    EXPOSED_PATHS.within("Expose.Paths"),
     ignored(
         "ExternalSNI",
         "terminating gateways use SNI of their own config entry",
     ),
     applied("Addresses Port").within("Destination"),
     ignored("BalanceInboundConnections", BALANCE),
+    AUTHORIZATION_EXTENSION,
     refused(
         "EnvoyExtensions",
         GUARDS,
-        "with Required, or for authorization",
+        "others with Required",
         is_required_extension,
     ),
     ignored("EnvoyExtensions", EXTENSIONS),
@@ -171,6 +174,17 @@ const SERVICE_DEFAULTS: &[SettingRow] = &[
     ),
 ];
 
+const EXPOSED_PATHS: SettingRow =
+    applied("ListenerPort Path LocalPathPort Protocol ParsedFromCheck");
+
+const AUTHORIZATION_EXTENSION: SettingRow =
+    applied("EnvoyExtensions").when("builtin/ext-authz", |value, _| value["Name"] == EXTENSION);
+
+const CORS: SettingRow =
+    applied("AllowOrigins AllowMethods AllowHeaders ExposeHeaders AllowCredentials MaxAge");
+
+const REDIRECT: SettingRow = applied("Scheme Hostname Port Path FullPath StatusCode");
+
 const PASSIVE: SettingRow = applied(
     "Interval MaxFailures Consecutive5xx EnforcingConsecutive5xx ConsecutiveGatewayFailure EnforcingConsecutiveGatewayFailure MaxEjectionPercent BaseEjectionTime",
 );
@@ -185,20 +199,23 @@ const PROXY_DEFAULTS: &[SettingRow] = &[
     PROXY_CONFIG.within("Config"),
     GATEWAY_CONFIG.within("Config"),
     PROXY_BALANCE.within("Config"),
+    ENVOY_BOOTSTRAP.within("Config"),
     PROXY_ENVOY.within("Config"),
     applied("Mode MutualTLSMode MeshGateway.Mode TransparentProxy.OutboundListenerPort"),
     applied("Status Meta"),
     ignored("TransparentProxy.DialedDirectly", DIALED).reason("proxy.dialed_directly"),
-    ignored("Expose", EXPOSE).reason("proxy.expose"),
+    ignored("Expose.Checks", EXPOSE).reason("proxy.expose"),
+    EXPOSED_PATHS.within("Expose.Paths"),
     applied("Enabled Type Path JSONFormat TextFormat").within("AccessLogs"),
     ignored(
         "AccessLogs.DisableListenerLogs",
         "refused connections are logged too",
     ),
+    AUTHORIZATION_EXTENSION,
     refused(
         "EnvoyExtensions",
         GUARDS,
-        "with Required, or for authorization",
+        "others with Required",
         is_required_extension,
     ),
     ignored("EnvoyExtensions", EXTENSIONS),
@@ -210,14 +227,23 @@ const PROXY_DEFAULTS: &[SettingRow] = &[
 
 /// Keys of a proxy's `Config`. Keys without a row are reported as unknown.
 const PROXY_CONFIG: SettingRow = applied(
-    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms handshake_timeout_ms max_request_headers_kb builtin_proxy access_log_percent tracing_endpoint tracing_percent",
+    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy access_log_percent tracing_endpoint tracing_percent",
 );
 /// Settings of gateways for clients outside the mesh.
 const GATEWAY_CONFIG: SettingRow = applied(
     "trusted_proxies proxy_protocol envoy_gateway_bind_addresses envoy_gateway_bind_tagged_addresses envoy_gateway_no_default_bind",
 );
+/// Settings in the bootstrap configuration of an Envoy. weft's own proxy has metrics and traces without them.
+const ENVOY_BOOTSTRAP: SettingRow = ignored(
+    "envoy_statsd_url envoy_dogstatsd_url envoy_stats_tags envoy_stats_flush_interval envoy_prometheus_bind_addr envoy_stats_bind_addr envoy_ready_bind_addr envoy_tracing_json envoy_stats_config_json envoy_extra_stats_sinks_json envoy_extra_static_clusters_json envoy_extra_static_listeners_json",
+    super::ENVOY_BOOTSTRAP_ONLY).reason("proxy.envoy_setting");
+
 const PROXY_BALANCE: SettingRow = ignored("balance_inbound_connections", BALANCE);
-const PROXY_ENVOY: SettingRow = ignored("envoy_*", ENVOY).reason("proxy.envoy_setting");
+const PROXY_ENVOY: SettingRow = ignored(
+    "envoy_*",
+    "weft neither applies it nor passes it on to Envoy",
+)
+.reason("proxy.envoy_setting");
 
 const FAILOVER_MODE: SettingRow = ignored("Mode", FAILOVER_ORDER)
     .when("other than sequential", |value, _| {
@@ -231,7 +257,7 @@ const ROUTER: &[SettingRow] = &[
     applied("Name Present Exact Prefix Suffix Contains Regex Invert IgnoreCase")
         .within("Routes.Match.HTTP.Header"),
     applied("Name Present Exact Regex").within("Routes.Match.HTTP.QueryParam"),
-    applied("Service ServiceSubset PrefixRewrite RequestTimeout IdleTimeout PerTryTimeout NumRetries RetryOnConnectFailure RetryOn RetryOnStatusCodes")
+    applied("Service ServiceSubset PrefixRewrite PathRewrite HostRewrite RequestTimeout IdleTimeout PerTryTimeout NumRetries RetryOnConnectFailure RetryOn RetryOnStatusCodes")
         .within("Routes.Destination"),
     applied("Add Set Remove")
         .within("Routes.Destination.RequestHeaders Routes.Destination.ResponseHeaders"),
@@ -240,6 +266,8 @@ const ROUTER: &[SettingRow] = &[
     applied("Name Present Exact Prefix Suffix Contains Regex Invert IgnoreCase")
         .within("Routes.Destination.Fault.Header"),
     applied("Service ServiceSubset Percent").within("Routes.Destination.Mirror"),
+CORS.within("Routes.Destination.CORS"),
+REDIRECT.within("Routes.Destination.Redirect"),
 ];
 
 const SPLITTER: &[SettingRow] = &[
@@ -359,8 +387,15 @@ const HTTP_ROUTE: &[SettingRow] = &[
     ignored("URLRewrite RetryFilter TimeoutFilter", SEVERAL_SERVICES)
         .within("Rules.Services.Filters")
         .when("in a rule with several services", |_, _| false),
-    applied("URLRewrite.Path TimeoutFilter.RequestTimeout TimeoutFilter.IdleTimeout")
+    applied("URLRewrite.Path URLRewrite.FullPath URLRewrite.Hostname TimeoutFilter.RequestTimeout TimeoutFilter.IdleTimeout TimeoutFilter.PerTryTimeout")
         .within("Rules.Filters Rules.Services.Filters"),
+    CORS.within("Rules.Filters.CORS Rules.Services.Filters.CORS"),
+    REDIRECT.within("Rules.Filters.RequestRedirect Rules.Services.Filters.RequestRedirect"),
+    applied("Service ServiceSubset Percent").within("Rules.Filters.RequestMirrors Rules.Services.Filters.RequestMirrors"),
+    applied("RequestsPerSecond RequestsPerMinute RequestsMaxBurst ByClientAddress ByHeader ByClaim Shared")
+        .within("Rules.Filters.RateLimits Rules.Services.Filters.RateLimits"),
+    applied("ExtAuthz").whole().within("Rules.Filters Rules.Services.Filters"),
+    applied("MinLength ContentTypes").within("Rules.ResponseFilters.Compression Rules.Services.ResponseFilters.Compression"),
     applied("NumRetries RetryOn RetryOnStatusCodes RetryOnConnectFailure")
         .within("Rules.Filters.RetryFilter Rules.Services.Filters.RetryFilter"),
     applied("Filters.Headers.Add Filters.Headers.Set Filters.Headers.Remove")
@@ -376,7 +411,7 @@ const HTTP_ROUTE: &[SettingRow] = &[
 ];
 
 const TCP_ROUTE: &[SettingRow] = &[
-    applied("Status Meta"),
+    applied("Hostnames Status Meta"),
     applied("Kind Name SectionName").within("Parents"),
     applied("Name").within("Services"),
     SERVICE_LIMITS.within("Services.Limits"),
@@ -403,7 +438,8 @@ pub(super) const REGISTRATION: &[SettingRow] = &[
     applied("DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort LocalServiceSocketPath Mode MeshGateway.Mode TransparentProxy.OutboundListenerPort")
         .within("Proxy"),
     ignored("Proxy.TransparentProxy.DialedDirectly", DIALED).reason("proxy.dialed_directly"),
-    ignored("Proxy.Expose", EXPOSE).reason("proxy.expose"),
+    ignored("Proxy.Expose.Checks", EXPOSE).reason("proxy.expose"),
+EXPOSED_PATHS.within("Proxy.Expose.Paths"),
     ignored("Proxy.MutualTLSMode Proxy.AccessLogs", CENTRAL),
     refused(
         "Proxy.EnvoyExtensions",
@@ -417,7 +453,8 @@ pub(super) const REGISTRATION: &[SettingRow] = &[
     PROXY_CONFIG.within("Proxy.Config"),
     GATEWAY_CONFIG.within("Proxy.Config"),
     PROXY_BALANCE.within("Proxy.Config"),
-    PROXY_ENVOY.within("Proxy.Config"),
+    ENVOY_BOOTSTRAP.within("Proxy.Config"),
+PROXY_ENVOY.within("Proxy.Config"),
     ignored("DestinationType", "only services can be called")
         .within("Proxy.Upstreams")
         .when("other than service", |value, _| is_other(value, &["", "service"]))
@@ -430,7 +467,7 @@ pub(super) const REGISTRATION: &[SettingRow] = &[
     ignored("protocol", PROTOCOL)
         .within("Proxy.Upstreams.Config")
         .when("other than tcp, http, http2, grpc", unknown_protocol),
-    applied("protocol connect_timeout_ms idle_timeout_ms load_balancer limits.max_connections limits.max_pending_requests limits.max_concurrent_requests")
+    applied("protocol instance connect_timeout_ms idle_timeout_ms load_balancer limits.max_connections limits.max_pending_requests limits.max_concurrent_requests")
         .within("Proxy.Upstreams.Config"),
     ignored("balance_outbound_connections", BALANCE).within("Proxy.Upstreams.Config"),
     PROXY_ENVOY.within("Proxy.Upstreams.Config"),
@@ -442,7 +479,7 @@ fn is_required_extension(extension: &Value, _: &str) -> bool {
     let mut members = extension.as_object().into_iter().flatten();
     members.any(|(key, value)| {
         let is_required = same_name(key, "Required") && (*value == true || *value == "true");
-        is_required || (same_name(key, "Name") && *value == "builtin/ext-authz")
+        is_required || (same_name(key, "Name") && *value == EXTENSION)
     })
 }
 

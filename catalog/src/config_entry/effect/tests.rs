@@ -73,7 +73,7 @@ fn a_setting_without_effect_is_reported_with_its_path() {
             json!({"Kind": "service-defaults", "Protocol": "htpp", "ExternalSNI": "a",
                 "Expose": {"Checks": true}, "Destination": {"Addresses": ["a"], "Port": 1}}),
             &[
-                "proxy.expose Expose",
+                "proxy.expose Expose.Checks",
                 "proxy.setting ExternalSNI",
                 "proxy.setting Protocol",
             ],
@@ -153,7 +153,7 @@ fn an_entry_is_read_from_an_answer() {
             0,
         ),
         (
-            json!({"Kind": "service-defaults", "Name": "web", "EnvoyExtensions": [{"Name": "builtin/ext-authz"}]}),
+            json!({"Kind": "service-defaults", "Name": "web", "EnvoyExtensions": [{"Name": "builtin/lua", "Required": true}]}),
             1,
         ),
     ] {
@@ -167,7 +167,6 @@ fn an_entry_is_read_from_an_answer() {
 fn an_extension_that_guards_is_refused_and_what_is_stored_is_named() {
     for (extension, is_refused) in [
         (json!({"Name": "builtin/lua", "Required": true}), true),
-        (json!({"Name": "builtin/ext-authz"}), true),
         (json!({"Name": "builtin/lua"}), false),
     ] {
         for kind in ["service-defaults", "proxy-defaults"] {
@@ -188,6 +187,22 @@ fn an_extension_that_guards_is_refused_and_what_is_stored_is_named() {
             assert_eq!(notices(&entry), expected);
         }
     }
+}
+
+#[test]
+fn authorization_takes_effect_in_entries_and_is_refused_in_a_registration() {
+    let service = json!({"GrpcService": {"Target": {"URI": "localhost:9191"}}});
+    let extensions = json!([{"Name": "builtin/ext-authz", "Arguments": {"Config": service}}]);
+    let entry = json!({"Kind": "service-defaults", "Name": "x", "EnvoyExtensions": extensions});
+    assert_eq!(ParsedConfigEntry::parse(&entry).unwrap().notices(), []);
+    let registration = json!({"Name": "x", "Proxy": {"EnvoyExtensions": extensions}});
+    assert!(registration_notices(&registration, "dc1")[0].is_refused);
+    let empty = json!({"Kind": "service-defaults", "Name": "x", "EnvoyExtensions": [{"Name": "builtin/ext-authz"}]});
+    let why = ParsedConfigEntry::parse(&empty).unwrap_err().to_string();
+    assert!(
+        why.contains("exactly one of GrpcService or HttpService"),
+        "{why}"
+    );
 }
 
 #[test]
@@ -256,7 +271,9 @@ fn page() -> String {
             writeln!(out, "| {names} | {effect}{dot}{values} | {why} |").unwrap();
         }
         for row in applied {
-            writeln!(out, "| {} | takes effect | |", names(row)).unwrap();
+            let dot = if row.values.is_empty() { "" } else { ": " };
+            let (names, values) = (names(row), row.values);
+            writeln!(out, "| {names} | takes effect{dot}{values} | |").unwrap();
         }
     }
     out
@@ -268,7 +285,7 @@ What happens to each setting of a [config entry](../how-to/config-entries.md) an
 stored, but has no effect yet. The response to the write reports it in the header `X-Weft-Warnings`, which the command line
 prints. `weft proxy status` and `weft check` report it too, for every config entry and for the registration of every proxy of
 the agent. *Refused*: a write with it fails, because ignoring it would be unsafe; if it is already stored, it is reported.
-`*` stands for any name.
+`*` stands for any name. [The last table](#where-a-setting-does-not-apply) says with which proxies a setting does not apply.
 
 This page is generated from the table that the program uses.
 ";
@@ -280,8 +297,12 @@ fn the_guide_has_the_table() {
         env!("CARGO_MANIFEST_DIR"),
         "/../docs/src/reference/settings.md"
     );
+    let stored = std::fs::read_to_string(path).unwrap();
+    // The test of the matrix generates the rest.
+    let (table, limits) = stored.split_at(stored.find("\n## Where a setting").unwrap());
     if std::env::var_os("WEFT_WRITE_PAGE").is_some() {
-        std::fs::write(path, page()).unwrap();
+        std::fs::write(path, page() + limits).unwrap();
+    } else {
+        assert_eq!(table, page());
     }
-    assert_eq!(std::fs::read_to_string(path).unwrap_or_default(), page());
 }

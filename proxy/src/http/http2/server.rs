@@ -5,31 +5,35 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::request_stream::Http2RequestStream;
 use super::{CONNECTION_WINDOW, STREAM_WINDOW};
+use crate::config::HttpSettings;
 use crate::http::head::RequestHead;
 
-/// Maximum number of concurrent streams per connection.
-const STREAMS_MAX: u32 = 1_024;
+/// Maximum number of concurrent streams per connection, unless the settings have another.
+pub const STREAMS_MAX: u32 = 1_024;
 /// Maximum number of streams that are reset before they were accepted; protects from rapid resets (CVE-2023-44487).
 const UNSEEN_RESETS_MAX: usize = 20;
 
 /// Serves an HTTP/2 connection of an application. Each request is converted to HTTP/1 on a connection of its own, which
 /// is passed to `open`. When `leaves` completes, the application is asked to close the connection (GOAWAY).
-/// `head_bytes_max`: see [`RequestHead::bytes_max`].
 pub async fn serve<Io>(
     io: Io,
-    head_bytes_max: u32,
+    http: HttpSettings,
     open: impl Fn(Http2RequestStream),
     leaves: impl Future<Output = ()>,
 ) where
     Io: AsyncRead + AsyncWrite + Unpin,
 {
     let limit = RequestHead {
-        bytes_max: head_bytes_max,
+        bytes_max: http.head_bytes_max,
         ..RequestHead::default()
     };
     let limit = u32::try_from(limit.size_limit()).unwrap_or(u32::MAX);
     let handshake = h2::server::Builder::new()
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(if http.streams_max == 0 {
+            STREAMS_MAX
+        } else {
+            http.streams_max
+        })
         .max_header_list_size(limit)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

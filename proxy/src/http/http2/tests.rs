@@ -34,7 +34,12 @@ fn serve_for_ever(
     near: tokio::io::DuplexStream,
     open: impl Fn(Http2RequestStream) + 'static,
 ) -> impl Future<Output = ()> {
-    serve(near, 0, open, std::future::pending())
+    serve(
+        near,
+        crate::config::HttpSettings::default(),
+        open,
+        std::future::pending(),
+    )
 }
 
 /// A client and an application that both use HTTP/2, with an HTTP/1 connection in between.

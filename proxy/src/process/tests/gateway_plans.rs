@@ -27,6 +27,7 @@ pub(super) fn gateway_port() -> GatewayPortPlan {
         cipher_suites: vec!["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256".to_owned()],
     };
     let listener = |tls| GatewayListenerPlan {
+        passes_tls: Default::default(),
         name: "web".into(),
         hostname: "*.example".to_owned(),
         redirects_to_https: true,

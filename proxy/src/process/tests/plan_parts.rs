@@ -4,6 +4,7 @@ use super::*;
 
 pub(super) fn http(escaped_slashes: EscapedSlashes) -> HttpSettings {
     HttpSettings {
+        streams_max: Default::default(),
         paths: PathNormalization {
             escaped_slashes,
             merge_slashes: true,
@@ -55,6 +56,7 @@ pub(super) fn route() -> RoutePlan {
         remove: vec![name.to_owned()],
     };
     RoutePlan {
+        filters: Default::default(),
         test: test(),
         prefix_rewrite: "/".to_owned(),
         timeout: Duration::from_millis(5),
@@ -73,10 +75,10 @@ pub(super) fn route() -> RoutePlan {
             label: "db/v2".to_owned(),
         }],
         split_hash: hashes(),
-        mirror: Some(MirrorPlan {
+        mirrors: vec![MirrorPlan {
             branch: 1,
             share: 9,
-        }),
+        }],
         fault: Some(RouteFaultPlan {
             until: UnixMillis(9),
             test: test(),

@@ -3,13 +3,27 @@
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::BytesMut;
 use tokio::time::timeout;
 
 use super::HttpTransport;
+use super::inbound::dropped;
+use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
+use super::{ErrorReasons, ErrorResponse, ExchangeFailure, ParsedRequest, REASON};
+use crate::app_socket::AppSocket;
 use crate::balance::ActiveConnection;
 use crate::config::{ExternalService, InboundListener, MeshService, TcpOrUnixAddress};
+use crate::filter::retry::AttemptFailure;
+use crate::http::exchange::{
+    ExchangeOutcome, HttpConnection, MessageTransfer, ReceivedResponse, ResponseTimeouts, exchange,
+};
+use crate::http::forward::{self, HeaderOverrides};
+use crate::http::http2;
 use crate::http::http2::Http2Connection;
+use crate::http::parsed_heads::ForwardedResponse;
+use crate::relay::RelayStream;
 use crate::shard::external::tls_key;
 use crate::shard::inbound::dial;
 use crate::shard::pools::tunnels::TunnelKey;
@@ -57,54 +71,152 @@ impl ProxyShard {
             inbound.connect_timeout,
             inbound.http.is_some_and(|http| http.uses_http2),
         );
-        let (socket, instance) = if let Some(external) = &inbound.external {
-            let called = (&service.name, external);
-            let first = self.picker.pick_instance(called, &[]);
-            if let Some(first) = &first {
-                let instance = CalledInstance::new(external, first.address, first.state.begin());
-                if let Some(open) = self
-                    .pools
-                    .take(instance.pool_key(), needs_new, uses_http2)
-                    .await
-                {
-                    return Ok((open, Some(instance)));
-                }
-            }
-            // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
-            let connected = Box::pin(self.dial_external(called, first, limit)).await?;
-            (
-                connected.socket,
-                Some(CalledInstance::new(
-                    external,
-                    connected.instance,
-                    connected.active,
-                )),
-            )
-        } else {
+        let Some(external) = &inbound.external else {
+            return Ok((
+                connect_local(self, address, limit, (uses_http2, needs_new)).await?,
+                None,
+            ));
+        };
+        let called = (&service.name, external);
+        let first = self.picker.pick_instance(called, &[]);
+        if let Some(first) = &first {
+            let instance = CalledInstance::new(external, first.address, first.state.begin());
             if let Some(open) = self
                 .pools
-                .take(PoolKey::Application(address), needs_new, uses_http2)
+                .take(instance.pool_key(), needs_new, uses_http2)
                 .await
             {
-                return Ok((open, None));
+                return Ok((open, Some(instance)));
             }
-            (dial(address, limit).await?, None)
-        };
-        if !uses_http2 {
-            return Ok((HttpTransport::Local(socket).into(), instance));
         }
-        let address = instance
-            .as_ref()
-            .map_or(address, |instance| &instance.address);
-        let failed =
-            |why: &dyn Display| RefusalCause::unreachable("proxy.no_application", address, why);
-        let handshake = timeout(limit, Box::pin(Http2Connection::new(socket))).await;
-        let open = handshake
-            .map_err(|_| failed(&"no HTTP/2 handshake in time"))?
-            .map_err(|cause| failed(&cause))?;
-        let key = instance
-            .as_ref()
-            .map_or(PoolKey::Application(address), CalledInstance::pool_key);
-        Ok((self.pools.share_http2(key, open), instance))
+        // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
+        let connected = Box::pin(self.dial_external(called, first, limit)).await?;
+        let instance = CalledInstance::new(external, connected.instance, connected.active);
+        let open = match uses_http2 {
+            true => {
+                start_http2(
+                    self,
+                    connected.socket,
+                    (&instance.address, instance.pool_key()),
+                    limit,
+                )
+                .await?
+            }
+            false => HttpTransport::Local(connected.socket).into(),
+        };
+        Ok((open, Some(instance)))
     }
+}
+
+/// Sends a request to a port of this machine that is not the application's own, and its response to `downstream`.
+pub(super) async fn forward_to_port<A: RelayStream>(
+    shard: &ProxyShard,
+    (address, uses_http2): (SocketAddr, bool),
+    (request, is_repeatable): (&ParsedRequest, bool),
+    downstream: &mut HttpConnection<A>,
+    limit: Duration,
+) -> Result<ExchangeOutcome, ExchangeFailure> {
+    let (name, address) = (address.to_string(), TcpOrUnixAddress::Tcp(address));
+    let (summary, timeouts) = (
+        request.summary(),
+        ResponseTimeouts {
+            beginning: limit,
+            ..ResponseTimeouts::default()
+        },
+    );
+    let mut flow = MessageTransfer::new(BytesMut::new(), request.head.length);
+    let mut attempts = ConnectionAttempts::default();
+    // The application believes the header with the caller's identity.
+    let headers = HeaderOverrides {
+        removed: dropped(None),
+        ..HeaderOverrides::default()
+    };
+    loop {
+        let mut open = connect_local(shard, &address, limit, (uses_http2, attempts.needs_new))
+            .await
+            .map_err(|cause| {
+                ExchangeFailure::Refused(
+                    ErrorResponse::new(503, cause.reason, cause.detail),
+                    AttemptFailure::Connect,
+                )
+            })?;
+        flow.restart(forward::request(
+            &request.head,
+            &request.bytes,
+            request.target(),
+            headers,
+        ));
+        flow.keep(true);
+        let answer = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
+            let headers = HeaderOverrides {
+                removed: &[REASON],
+                ..HeaderOverrides::default()
+            };
+            http2::forwarded_response(
+                response.on(request.head.keeps_alive),
+                summary.chunks,
+                headers,
+                out,
+            );
+            true
+        };
+        let error = match exchange(
+            downstream,
+            &mut open.connection,
+            &mut flow,
+            summary,
+            timeouts,
+            answer,
+        )
+        .await
+        {
+            Ok(done) => {
+                if done.upstream_reusable && !done.upgraded {
+                    shard
+                        .pools
+                        .keep(PoolKey::Application(&address), open.connection);
+                }
+                return Ok(done);
+            }
+            Err(error) => error,
+        };
+        if !matches!(
+            attempts.classify(FailedExchange::of(&error, &open, &flow, is_repeatable)),
+            ExchangeVerdict::Resend
+        ) {
+            return Err(ErrorReasons::APPLICATION.evaluate(error, &name));
+        }
+    }
+}
+
+async fn connect_local(
+    shard: &ProxyShard,
+    address: &TcpOrUnixAddress,
+    limit: Duration,
+    (uses_http2, needs_new): (bool, bool),
+) -> Result<PooledConnection, RefusalCause> {
+    let key = PoolKey::Application(address);
+    if let Some(open) = shard.pools.take(key, needs_new, uses_http2).await {
+        return Ok(open);
+    }
+    let socket = dial(address, limit).await?;
+    match uses_http2 {
+        true => start_http2(shard, socket, (address, key), limit).await,
+        false => Ok(HttpTransport::Local(socket).into()),
+    }
+}
+
+async fn start_http2(
+    shard: &ProxyShard,
+    socket: AppSocket,
+    (address, key): (&TcpOrUnixAddress, PoolKey<'_>),
+    limit: Duration,
+) -> Result<PooledConnection, RefusalCause> {
+    let failed =
+        |why: &dyn Display| RefusalCause::unreachable("proxy.no_application", address, why);
+    let handshake = timeout(limit, Box::pin(Http2Connection::new(socket))).await;
+    let open = handshake
+        .map_err(|_| failed(&"no HTTP/2 handshake in time"))?
+        .map_err(|cause| failed(&cause))?;
+    Ok(shard.pools.share_http2(key, open))
 }

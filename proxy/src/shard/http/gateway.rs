@@ -1,7 +1,7 @@
 //! Requests from outside the mesh.
 //!
 //! Owns: the choice of an upstream by host, redirects to HTTPS, and responses to requests that belong to no upstream.
-//! Never: routes a request within its upstream; [`super::outbound_request`] does, as for a local application.
+//! Never: routes a request within its upstream; [`super::request_routing`] does, as for a local application.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -78,6 +78,8 @@ impl ProxyShard {
                 address: Some(client.address),
                 protocol: "HTTP/1.1",
                 gateway: Some(port.bind),
+                certificate: client.certificate,
+                peer_caller: None,
             },
             first: (service, port),
             peer: client.address,
@@ -118,7 +120,7 @@ impl ProxyShard {
             });
         };
         let (service, port) = &connection.first;
-        let head_bytes_max = port.http.map_or(0, |http| http.head_bytes_max);
+
         let departure = async {
             tokio::select! {
                 () = self.connections.drain_requested(|config| served(config, &service.id, port.bind).is_some()) => {}
@@ -126,7 +128,7 @@ impl ProxyShard {
             }
         };
         tokio::select! {
-            () = http2::serve(downstream, head_bytes_max, open, departure) => {}
+            () = http2::serve(downstream, port.http.unwrap_or_default(), open, departure) => {}
             () = until_idle(&self.context.tick, &connection, IDLE_TIMEOUT + CLOSE_TIMEOUT) => {}
         }
     }
@@ -288,14 +290,22 @@ fn no_route(what: &str) -> ErrorResponse {
 }
 
 impl ErrorResponse {
-    /// The response of a route that is not forwarded.
-    pub(super) fn of_route(response: &RouteResponse, request: &ParsedRequest) -> Self {
-        let target = request.target();
+    /// The response of a route that is not forwarded. `target`: path and query after the route's rewrite.
+    pub(super) fn of_route(
+        response: &RouteResponse,
+        request: &ParsedRequest,
+        target: &str,
+    ) -> Self {
         match response.redirect() {
             Some((status, address)) => {
                 let location = address.location(request.scheme(), request.authority(), target);
                 Self::redirect(status, location)
             }
+            None if *response == RouteResponse::NoService => Self::new(
+                500,
+                "gateway.no_service",
+                "the rule for this request has no service, or its route is not accepted",
+            ),
             None => {
                 let path = target.split('?').next().unwrap_or_default();
                 no_route(&format!("for {} {path}", request.method()))

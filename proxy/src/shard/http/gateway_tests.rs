@@ -115,6 +115,8 @@ impl TestGateway {
                 ..ProxySnapshot::default()
             },
             plan: ServicePlan {
+                exposed: Default::default(),
+                gateway_rates: Default::default(),
                 id: "edge-1".to_owned(),
                 name: "edge".into(),
                 leaf: Some(mesh.leaf_plan("edge")),
@@ -167,6 +169,7 @@ impl TestGateway {
 
 fn plain(hostname: &str) -> GatewayListenerPlan {
     GatewayListenerPlan {
+        passes_tls: Default::default(),
         name: hostname.into(),
         hostname: hostname.to_owned(),
         tls: None,

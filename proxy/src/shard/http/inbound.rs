@@ -10,11 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use weft_catalog::exported_routes::PEER_CALLER;
+use weft_identity::ca::SpiffeId;
 use weft_proto::clock::Clock;
 
 use super::super::inbound::pair;
 use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause};
 use super::application::CalledInstance;
+use super::authorization::{RequestSender, authorize_request};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{
     ConnectionReuse, DRAINED, EXPECTED, ErrorReasons, ErrorResponse, ExchangeFailure,
@@ -24,6 +27,7 @@ use crate::config::{
     AUDITED, ConcurrencyPermit, HttpSettings, InboundListener, MeshService, RunningConfig,
 };
 use crate::filter::retry::AttemptFailure;
+use crate::http::client_cert;
 use crate::http::exchange::{
     ExchangeError, ExchangeOutcome, HttpConnection, MessageTransfer, ReceivedResponse,
     ResponseTimeouts, exchange,
@@ -132,7 +136,7 @@ impl InboundRequest<'_> {
         &mut self,
         downstream: &mut HttpConnection<A>,
         application: &mut PooledConnection,
-        headers: HeaderOverrides<'_>,
+        (headers, returned): (HeaderOverrides<'_>, &[(String, String)]),
         clock: &dyn Clock,
     ) -> (Result<ExchangeOutcome, ExchangeError>, ResponseStart) {
         let request = self.request;
@@ -161,8 +165,13 @@ impl InboundRequest<'_> {
             if (self.declines)(&response) {
                 return false;
             }
+            let returned = returned
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_str()));
+            let add: Vec<_> = self.back.add.iter().copied().chain(returned).collect();
             let headers = HeaderOverrides {
                 removed: &[REASON],
+                add: &add,
                 ..self.back
             };
             http2::forwarded_response(response.on(head.keeps_alive), summary.chunks, headers, out);
@@ -242,8 +251,7 @@ impl ProxyShard {
                 .connections
                 .drain_requested(|config| http_of(config, &service.id).is_some());
             let http = service.inbound.as_ref().and_then(|inbound| inbound.http);
-            let head_bytes_max = http.map_or(0, |http| http.head_bytes_max);
-            http2::serve(downstream, head_bytes_max, open, departure).await;
+            http2::serve(downstream, http.unwrap_or_default(), open, departure).await;
         });
         tokio::select! {
             biased;
@@ -330,6 +338,15 @@ impl ProxyShard {
         let _under_way = self.connections.count_request();
         let began = self.context.clock.monotonic();
         let request = passing.request;
+        let routed = match routed_caller(service, caller, request) {
+            Ok(routed) => routed.map(|caller| (self::pair(service, &caller), caller)),
+            Err(refused) => {
+                return InboundOutcome::Refused(refused, AttemptFailure::Status(403, None));
+            }
+        };
+        let (pair, caller) = routed
+            .as_ref()
+            .map_or((pair, caller), |(pair, caller)| (pair, caller));
         let trace = self.recorder.trace_context(service, request);
         let notes = self.recorder.notes(pair, request);
         let call = InboundCall {
@@ -427,11 +444,7 @@ impl ProxyShard {
         let Some(inbound) = &service.inbound else {
             return ApplicationOutcome::ResponseTruncated;
         };
-        let admitted = self.authorize_request(call, inbound, request).await;
-        let admitted = admitted.and_then(|tokens| {
-            let permit = apply_limits(self.context.clock.monotonic(), service, inbound, request)?;
-            Ok((tokens, permit))
-        });
+        let admitted = self.admit_request(call, inbound, request, downstream).await;
         let (tokens, _permit) = match admitted {
             Ok(admitted) => admitted,
             Err(refused) => return ApplicationOutcome::not_admitted(refused),
@@ -480,7 +493,12 @@ impl ProxyShard {
             let sent_at =
                 (!application.was_idle && !is_http2).then(|| self.context.clock.monotonic());
             let (outcome, response) = passing
-                .send(downstream, &mut application, headers, &*self.context.clock)
+                .send(
+                    downstream,
+                    &mut application,
+                    (headers, &tokens.response),
+                    &*self.context.clock,
+                )
                 .await;
             let error = match outcome {
                 Ok(done) => {
@@ -535,8 +553,45 @@ impl ProxyShard {
         }
     }
 
+    /// Applies intentions, limits and authorization services. The permit is for the duration of the request.
+    async fn admit_request<A: RelayStream>(
+        &self,
+        call: &InboundCall<'_>,
+        inbound: &InboundListener,
+        request: &ParsedRequest,
+        downstream: &mut HttpConnection<A>,
+    ) -> Result<(VerifiedTokens, ConcurrencyPermit), ErrorResponse> {
+        let mut tokens = self.apply_intentions(call, inbound, request).await?;
+        let permit = apply_limits(
+            self.context.clock.monotonic(),
+            call.service,
+            inbound,
+            request,
+        )?;
+        if !inbound.authorizers.is_empty() {
+            tokens
+                .removed
+                .extend(inbound.tokens.payload_headers().map(str::to_owned));
+            let source = RequestSender {
+                address: call.caller.address,
+                caller: Some(call.caller),
+                protocol: protocol(call.service),
+            };
+            let services = (call.service, &inbound.authorizers[..]);
+            Box::pin(authorize_request(
+                self,
+                services,
+                (request, source),
+                downstream,
+                &mut tokens,
+            ))
+            .await?;
+        }
+        Ok((tokens, permit))
+    }
+
     /// Applies the intentions. Returns what follows from the tokens that they require.
-    async fn authorize_request(
+    async fn apply_intentions(
         &self,
         call: &InboundCall<'_>,
         inbound: &InboundListener,
@@ -599,6 +654,38 @@ impl ProxyShard {
     }
 }
 
+/// The peer's service for which a mesh gateway has routed the request; `None`: `caller` sends it for itself.
+fn routed_caller(
+    service: &MeshService,
+    caller: &AuthenticatedCaller,
+    request: &ParsedRequest,
+) -> Result<Option<Rc<AuthenticatedCaller>>, ErrorResponse> {
+    if !caller.is_routing_gateway(service) {
+        return Ok(None);
+    }
+    let Some(named) = request.joined_values(PEER_CALLER) else {
+        return Ok(None);
+    };
+    let named = std::str::from_utf8(&named)
+        .ok()
+        .and_then(|text| text.split_once(' '));
+    let Some((peer, Ok(id))) = named.map(|(peer, id)| (peer, SpiffeId::parse(id))) else {
+        return Err(ErrorResponse::new(
+            403,
+            "proxy.identity",
+            "the mesh gateway has named an invalid caller",
+        ));
+    };
+    Ok(Some(Rc::new(AuthenticatedCaller {
+        peer: Some(peer.into()),
+        not_after: caller.not_after,
+        forwarded: Some(client_cert::element(&service.identity.spiffe, &[], &id)),
+        address: caller.address,
+        is_routed: true,
+        ..AuthenticatedCaller::here(id)
+    })))
+}
+
 /// The service with the proxy registration `id`, if it uses HTTP.
 fn http_of(config: &RunningConfig, id: &str) -> Option<(Arc<MeshService>, HttpSettings)> {
     let service = config.service(id)?;
@@ -610,8 +697,8 @@ fn http_of(config: &RunningConfig, id: &str) -> Option<(Arc<MeshService>, HttpSe
 /// another trace is meaningless.
 pub(super) fn dropped(trace: Option<TraceContext>) -> &'static [&'static str] {
     match trace {
-        Some(trace) if !trace.keeps_state() => &[CLIENT_CERT, TRACESTATE],
-        _ => &[CLIENT_CERT],
+        Some(trace) if !trace.keeps_state() => &[CLIENT_CERT, PEER_CALLER, TRACESTATE],
+        _ => &[CLIENT_CERT, PEER_CALLER],
     }
 }
 
@@ -690,10 +777,7 @@ fn apply_limits(
     let mut rates = inbound.rates.iter();
     let rate = rates.find(|rate| request.with_view(|seen| rate.applies_to(seen)));
     if let Some(Err(early)) = rate.map(|rate| rate.take(now)) {
-        let detail = format!("{} has reached its rate limit", service.name);
-        let mut refused = ErrorResponse::new(429, "proxy.rate", detail);
-        refused.again_in = early;
-        return Err(refused);
+        return Err(ErrorResponse::too_many(&service.name, early));
     }
     inbound.gate.try_acquire().ok_or_else(|| {
         let detail = format!(

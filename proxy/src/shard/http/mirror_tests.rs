@@ -46,10 +46,10 @@ async fn recorder(status: Option<u16>) -> (SocketAddr, mpsc::UnboundedReceiver<S
 async fn mirrored(mesh: &TestMesh, shadow: SocketAddr) -> (SocketAddr, [Node; 3]) {
     let (mut near, one, two) = (node(mesh), node(mesh), node(mesh));
     let mut copied = route("{}", 0);
-    copied.mirror = Some(MirrorPlan {
+    copied.mirrors = vec![MirrorPlan {
         branch: 1,
         share: 10_000,
-    });
+    }];
     near.routes = vec![copied];
     let app = application("one").await;
     let db = one.called(mesh, "db", app, ALLOW_WEB).await;

@@ -8,11 +8,13 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::super::AuthenticatedCaller;
 use super::super::ProxyShard;
 use super::inbound::note_refusal;
 use super::{ConnectionReuse, ErrorResponse, ParsedRequest, finish, is_http2, refuse};
 use crate::app_socket::AppSocket;
 use crate::config::{HttpSettings, MeshService, OutboundListener, RunningConfig};
+use crate::http::client_cert::ClientCertificate;
 use crate::http::exchange::HttpConnection;
 use crate::http::http2;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
@@ -31,16 +33,39 @@ pub(super) struct DownstreamClient {
     pub(super) protocol: &'static str,
     /// The gateway's port, if the client is outside the mesh.
     pub(super) gateway: Option<SocketAddr>,
+    /// The certificate of a client outside the mesh.
+    pub(super) certificate: Option<Rc<ClientCertificate>>,
+    /// The peer's service for which a mesh gateway routes requests.
+    pub(super) peer_caller: Option<Rc<AuthenticatedCaller>>,
+}
+
+impl DownstreamClient {
+    /// A client on this machine, without an address.
+    pub(super) fn local(service: &MeshService, outbound: &OutboundListener) -> Self {
+        Self {
+            pair: ServicePair {
+                direction: TrafficDirection::Outbound,
+                source: service.name.clone(),
+                destination: outbound.destination.clone(),
+                instance: service.id.clone(),
+            },
+            address: None,
+            protocol: "HTTP/1.1",
+            gateway: None,
+            certificate: None,
+            peer_caller: None,
+        }
+    }
 }
 
 impl ProxyShard {
     /// Forwards the HTTP/1 or HTTP/2 requests of one connection.
     pub(in super::super) async fn call_requests(
         self: &Rc<Self>,
-        service: Arc<MeshService>,
-        outbound: Arc<OutboundListener>,
+        (service, outbound): (Arc<MeshService>, Arc<OutboundListener>),
         http: HttpSettings,
         mut local: AppSocket,
+        peer_caller: Option<Rc<AuthenticatedCaller>>,
     ) {
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         let requests = OutgoingHandle::Requests(Rc::downgrade(&relay_handle));
@@ -48,7 +73,8 @@ impl ProxyShard {
             .watch_call(&service, Some(&outbound), requests);
         {
             // Pinned first, because `select!` would copy this large future.
-            let calling = pin!(self.call_one_by_one(service, outbound, http, &mut local));
+            let calling =
+                pin!(self.call_one_by_one(service, outbound, http, &mut local, peer_caller));
             tokio::select! {
                 biased;
                 () = calling => return,
@@ -67,17 +93,12 @@ impl ProxyShard {
         outbound: Arc<OutboundListener>,
         http: HttpSettings,
         local: &mut AppSocket,
+        peer_caller: Option<Rc<AuthenticatedCaller>>,
     ) {
         let mut client = DownstreamClient {
-            pair: ServicePair {
-                direction: TrafficDirection::Outbound,
-                source: service.name.clone(),
-                destination: outbound.destination.clone(),
-                instance: service.id.clone(),
-            },
             address: local.peer(),
-            protocol: "HTTP/1.1",
-            gateway: None,
+            peer_caller,
+            ..DownstreamClient::local(&service, &outbound)
         };
         let mut downstream = HttpConnection::new(local);
         if !is_http2(&mut downstream, outbound.idle_timeout).await {
@@ -99,7 +120,7 @@ impl ProxyShard {
         let departure = self
             .connections
             .drain_requested(|config| upstream(config, id, name).is_some());
-        http2::serve(downstream, http.head_bytes_max, open, departure).await;
+        http2::serve(downstream, http, open, departure).await;
     }
 
     async fn call_in_turn<A: RelayStream>(
@@ -132,6 +153,19 @@ impl ProxyShard {
             }
             // Use the current configuration, not that of the connection's beginning.
             let now = upstream(&self.context.config(), &service.id, &outbound.name);
+            let wall =
+                || i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
+            if let Some(caller) = &client.peer_caller
+                && (now.is_none()
+                    || wall() > caller.not_after
+                    || self.connections.is_cut_off(caller))
+            {
+                let detail = "the service is not exported with routes any more, or the caller's certificate is not valid any more";
+                let refused = ErrorResponse::new(403, "proxy.identity", detail);
+                note_refusal(&self.recorder, &service, &client.pair, &refused);
+                refuse(&mut downstream, &refused, None).await;
+                break;
+            }
             // If the upstream was removed or another process takes over, the client has to open a new connection for
             // further requests.
             request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();

@@ -12,9 +12,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::timeout;
+use weft_catalog::exported_routes::PEER_CALLER;
 
 use super::super::inbound::pair;
 use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause};
+use super::authorization::DENIED;
 use super::inbound::{InboundOutcome, InboundRequest, dropped};
 use super::request_retries::{AttemptOutcome, RequestOutcome, RoutedRequest};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
@@ -126,7 +128,7 @@ impl ProxyShard {
         // The response goes directly to the client, which may use HTTP/1.0.
         request.head.is_1_1 = call.request.head.is_1_1;
         request.head.keeps_alive = call.request.head.keeps_alive;
-        let (cookies, changes) = (call.cookies(), call.fill(&call.split.response));
+        let (cookies, changes) = (call.cookies(), call.response_changes());
         let passing = InboundRequest {
             request: &request,
             port,
@@ -205,8 +207,11 @@ impl ProxyShard {
                 let is_declined =
                     unprocessed.is_some() && response.can_go_again || declines(&response, reason);
                 // A client outside the mesh gets no text of another proxy.
-                let hidden = reason.filter(|_| {
-                    !is_declined && call.is_from_outside && response.head.status >= 400
+                let hidden = reason.filter(|reason| {
+                    *reason != DENIED
+                        && !is_declined
+                        && call.is_from_outside
+                        && response.head.status >= 400
                 });
                 if is_declined || hidden.is_some() {
                     withheld = match (unprocessed, hidden) {
@@ -372,7 +377,7 @@ impl RoutedRequest<'_> {
         chunks: bool,
         out: &mut ForwardedResponse,
     ) {
-        let (cookies, changes) = (self.cookies(), self.fill(&self.split.response));
+        let (cookies, changes) = (self.cookies(), self.response_changes());
         let removed: &[&str] = match (is_proxy, is_refusal && self.is_from_outside) {
             (false, _) => &[REASON],
             // gRPC clients receive the other proxy's text in this header.
@@ -453,11 +458,15 @@ impl RoutedRequest<'_> {
         let grpc = left.filter(|_| request.has(deadline::GRPC_TIMEOUT));
         let grpc = grpc.map(deadline::text);
         let original = matches!(self.target, Cow::Owned(_)).then(|| request.target());
+        let peer_caller = self
+            .peer_caller
+            .map(|caller| format!("{} {}", caller.service().peer, caller.id));
         let fields = [
             ("x-request-id", self.id.as_deref()),
             (EXPECTED, millis),
             (deadline::GRPC_TIMEOUT, grpc.as_deref()),
             (ORIGINAL_PATH, original),
+            (PEER_CALLER, peer_caller.as_deref()),
         ];
         let traced = self.trace.map(|trace| trace.fields()).unwrap_or_default();
         let traced = traced.iter().map(|(name, value)| (*name, value.as_str()));
@@ -480,7 +489,11 @@ impl RoutedRequest<'_> {
             add: &[],
             removed: &removed,
             changes: &changes,
-            host: None,
+            host: self
+                .route
+                .filters
+                .as_ref()
+                .and_then(|filters| filters.host.as_deref()),
             is_for_proxy,
         };
         forward::request(&request.head, &request.bytes, &self.target, fields)

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -19,8 +20,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
+use super::super::AuthenticatedCaller;
 use super::super::ProxyShard;
 use super::ParsedRequest;
+use super::REASON;
+use super::outbound::DownstreamClient;
 use super::request_retries::{DEFAULT_ROUTE, RoutedRequest};
 use crate::config::ConcurrencyLimit;
 use crate::config::{ConcurrencyPermit, HttpSettings, MeshService};
@@ -70,6 +74,7 @@ struct RequestCopy {
     /// Status of the original.
     status: u16,
     pair: ServicePair,
+    peer_caller: Option<Rc<AuthenticatedCaller>>,
     permit: ConcurrencyPermit,
 }
 
@@ -95,7 +100,13 @@ impl MirrorPermit {
 
 impl ProxyShard {
     /// Starts sending the copy of a request that has ended with `status`.
-    pub(super) fn send_copy(&self, call: &RoutedRequest<'_>, mirror: MirrorPermit, status: u16) {
+    pub(super) fn send_copy(
+        &self,
+        call: &RoutedRequest<'_>,
+        client: &DownstreamClient,
+        mirror: MirrorPermit,
+        status: u16,
+    ) {
         let body = match mirror.body.into_inner() {
             MirroredBody::Unsent => return,
             MirroredBody::Missing => None,
@@ -119,6 +130,7 @@ impl ProxyShard {
             hashed: call.hashed,
             status,
             pair: call.pair.clone(),
+            peer_caller: client.peer_caller.clone(),
             permit: mirror.permit,
         };
         spawn_local(async move { shard.compare_copy(copy).await });
@@ -153,7 +165,9 @@ impl ProxyShard {
             began: self.context.clock.monotonic(),
             limit: COPY_TIMEOUT,
             fault: InjectedFault::default(),
-            mirror: None,
+            mirrors: Vec::new(),
+            certificate: None,
+            peer_caller: copy.peer_caller.as_deref(),
             is_from_outside: false,
             is_copy: true,
             trace: None,
@@ -161,7 +175,7 @@ impl ProxyShard {
             response_began: Cell::new(None),
             notes: RequestNotes::default(),
         };
-        let mut downstream = HttpConnection::with_input(DiscardedResponse, copy.body);
+        let mut downstream = HttpConnection::with_input(ResponseBuffer(None), copy.body);
         let outcome = timeout(COPY_TIMEOUT, self.try_endpoints(&call, &mut downstream)).await;
         let status = outcome.map_or(0, |outcome| outcome.result().0);
         let mut telemetry = self.recorder.metrics();
@@ -174,10 +188,32 @@ impl ProxyShard {
     }
 }
 
-/// The downstream of a copy: the request has arrived already, and the response is discarded.
-struct DiscardedResponse;
+/// The downstream of a request that the proxy makes itself. It has the response with the maximum of its size; `None`: the
+/// response is discarded.
+pub(super) struct ResponseBuffer(Option<(Vec<u8>, usize)>);
 
-impl AsyncRead for DiscardedResponse {
+impl ResponseBuffer {
+    pub(super) const fn keeping(bytes_max: usize) -> Self {
+        Self(Some((Vec::new(), bytes_max)))
+    }
+
+    /// The reason id if another proxy has made the response.
+    pub(super) fn proxy_reason(&self) -> Option<String> {
+        let (bytes, _) = self.0.as_ref()?;
+        let mut head = bytes
+            .split(|byte| *byte == b'\n')
+            .take_while(|line| *line != b"\r");
+        let reason =
+            head.find_map(|line| line.strip_prefix(REASON.as_bytes())?.strip_prefix(b":"))?;
+        Some(String::from_utf8_lossy(reason.trim_ascii()).into_owned())
+    }
+
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.0.unwrap_or_default().0
+    }
+}
+
+impl AsyncRead for ResponseBuffer {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -187,12 +223,18 @@ impl AsyncRead for DiscardedResponse {
     }
 }
 
-impl AsyncWrite for DiscardedResponse {
+impl AsyncWrite for ResponseBuffer {
     fn poll_write(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        if let Some((kept, bytes_max)) = &mut self.get_mut().0 {
+            if kept.len() + bytes.len() > *bytes_max {
+                return Poll::Ready(Err(io::ErrorKind::FileTooLarge.into()));
+            }
+            kept.extend_from_slice(bytes);
+        }
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -205,6 +247,6 @@ impl AsyncWrite for DiscardedResponse {
     }
 }
 
-impl RelayStream for DiscardedResponse {
+impl RelayStream for ResponseBuffer {
     fn abort(&self) {}
 }

@@ -1,4 +1,4 @@
-//! Routes one request of a local application, and retries it if necessary.
+//! Forwards one request of a local application, and retries it if necessary.
 //!
 //! There are two reasons to send a request to another endpoint:
 //!
@@ -9,7 +9,7 @@
 //! In both cases the body is sent again from its beginning. [`MessageTransfer`] keeps up to 64 KiB of it for that; once
 //! more was sent, the request is not retried.
 //!
-//! Owns: the choice of a route and of the endpoints, the retries, and the metrics of the request.
+//! Owns: the choice of the endpoints, the retries, and the metrics of the request.
 //! Never: sends it; [`super::request_attempt`] does.
 
 use std::borrow::Cow;
@@ -20,15 +20,16 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use rand::RngExt as _;
-use rand::rngs::SmallRng;
-use weft_proto::ids;
 
+use super::super::AuthenticatedCaller;
 use super::super::outbound::NO_GATEWAY;
 use super::super::{ProxyShard, RefusalCause};
+use super::authorization::DENIED;
 use super::injected_fault::inject_fault;
 use super::outbound::DownstreamClient;
 use super::request_copy::{MirrorPermit, MirroredBody};
+use super::request_filters::admit;
+use super::request_routing::route;
 use super::{ConnectionReuse, ErrorResponse, HttpTransport, ParsedRequest, refuse};
 use crate::balance::{Endpoint, EndpointFailure, EndpointKey};
 use crate::config::{
@@ -38,9 +39,10 @@ use crate::config::{
 use crate::filter::fault::{FAULT_DELAY, InjectedFault};
 use crate::filter::headers::HeaderChanges;
 use crate::filter::retry::{AttemptFailure, RouteRetryPolicy};
+use crate::http::client_cert::ClientCertificate;
 use crate::http::exchange::{ExchangeOutcome, HttpConnection, MessageTransfer, ResponseTimeouts};
 use crate::http::header_variables::HeaderVariables;
-use crate::http::route::{self, NewCookie, RequestHashPolicy, RequestRoute, TrafficSplit};
+use crate::http::route::{NewCookie, RequestRoute, TrafficSplit};
 use crate::http::{deadline, forward};
 use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
@@ -55,9 +57,6 @@ use crate::shard::recorder::records::{FinishedRequest, RequestNotes};
 
 /// Maximum number of endpoints tried for a request that none of them has received.
 const TRIES: usize = 3;
-
-/// Weight of a split with all requests, in hundredths of a percent.
-const WHOLE: u32 = 10_000;
 
 /// Defaults for upstreams without routes.
 pub(super) static DEFAULT_ROUTE: LazyLock<(RequestRoute, TrafficSplit, UpstreamBranch)> =
@@ -95,8 +94,11 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) limit: Duration,
     /// Faults that the route injects.
     pub(super) fault: InjectedFault,
-    /// `None`: the request is not mirrored.
-    pub(super) mirror: Option<MirrorPermit>,
+    pub(super) mirrors: Vec<MirrorPermit>,
+    /// The client's certificate at a gateway.
+    pub(super) certificate: Option<&'a ClientCertificate>,
+    /// The peer's service for which a mesh gateway routes the request.
+    pub(super) peer_caller: Option<&'a AuthenticatedCaller>,
     /// Whether this is the copy of a mirrored request.
     pub(super) is_copy: bool,
     /// `None`: tracing is disabled.
@@ -187,37 +189,6 @@ fn retry_cause(attempt: &AttemptOutcome) -> String {
     }
 }
 
-/// Adds the choice of a route, by its index, and of a split to the trail of a request.
-fn note_route(
-    notes: &RequestNotes,
-    outbound: &OutboundListener,
-    route: Option<usize>,
-    split: &TrafficSplit,
-) {
-    if let Some(at) = route
-        && let Some(route) = outbound.routes.get(at)
-        && !route.conditions.is_empty()
-    {
-        notes.note(|| {
-            let (number, service) = (at + 1, &outbound.destination);
-            let owner = match outbound.branch_pairs.is_empty() {
-                true => format!("service-router {service}"),
-                false => "the gateway".to_owned(),
-            };
-            format!("route {number} of {owner}: {}", route.conditions)
-        });
-    }
-    let branch = outbound.branches.get(split.branch);
-    if (1..WHOLE).contains(&split.weight)
-        && let Some(target) = branch.and_then(|branch| branch.targets.first())
-    {
-        notes.note(|| {
-            let percent = f64::from(split.weight) / f64::from(WHOLE / 100);
-            format!("split: {percent} % to {}", target.label())
-        });
-    }
-}
-
 /// Adds an attempt to the trail of a request. `tries`: number of earlier ones. `cause`: why the last one is repeated.
 fn note_attempt(
     call: &RoutedRequest<'_>,
@@ -250,19 +221,10 @@ impl ProxyShard {
     ) -> ConnectionReuse {
         let _under_way = self.connections.count_request();
         let began = self.context.clock.monotonic();
-        let mut call = self.route((service, outbound), http, client, request, began);
+        let mut call = route(self, (service, outbound), http, client, request, began);
         let pair = call.pair;
-        let refusal = match self.tokens.verify_route_tokens(&call, client).await {
-            Ok(tokens) => {
-                call.tokens = tokens;
-                None
-            }
-            Err(refusal) => Some(refusal),
-        };
-        let answer = if let Some(refusal) = refusal {
-            RequestOutcome::Refused(refusal.into())
-        } else if let Some(response) = &call.route.response {
-            RequestOutcome::Refused(ErrorResponse::of_route(response, request))
+        let answer = if let Err(response) = admit(self, &mut call, client, downstream).await {
+            RequestOutcome::Refused(response)
         } else if let Some(_permits) = outbound.gate.try_acquire_with(call.branch.gate.as_ref()) {
             let injected = if call.fault == InjectedFault::default() {
                 None
@@ -318,8 +280,11 @@ impl ProxyShard {
             (status, reason),
             took,
         );
-        if let Some(mirror) = call.mirror.take().filter(|_| status != 0) {
-            self.send_copy(&call, mirror, status);
+        for mirror in std::mem::take(&mut call.mirrors)
+            .into_iter()
+            .filter(|_| status != 0)
+        {
+            self.send_copy(&call, client, mirror, status);
         }
         match answer {
             RequestOutcome::Forwarded(after, ..) => after,
@@ -327,8 +292,9 @@ impl ProxyShard {
             RequestOutcome::Done(_) => ConnectionReuse::End,
             RequestOutcome::Refused(refused) => {
                 // Requests without a route or a valid token are usual at a gateway.
-                let is_usual = call.route.response.is_some()
-                    || client.gateway.is_some() && refused.status == 401;
+                let is_usual = refused.status == 404 && call.route.response.is_some()
+                    || client.gateway.is_some()
+                        && (refused.status == 401 || refused.reason == DENIED);
                 if refused.is_failure && !is_usual {
                     self.recorder
                         .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
@@ -338,93 +304,16 @@ impl ProxyShard {
                     None => refused,
                 };
                 // Without the route's CORS headers, for example, a browser hides the status from the page.
-                let changes = call.fill(&call.split.response).into_owned();
-                refused.headers = [changes.set, changes.add].concat();
+                let changes = call.response_changes().into_owned();
+                refused.headers.retain(|(name, _)| !changes.replaces(name));
+                refused
+                    .headers
+                    .extend(changes.set.into_iter().chain(changes.add));
                 refuse(downstream, &refused, Some(request)).await
             }
             RequestOutcome::ResponseTruncated
             | RequestOutcome::Upgraded(_)
             | RequestOutcome::ClientClosed => ConnectionReuse::Abort,
-        }
-    }
-
-    fn route<'a>(
-        &self,
-        (service, outbound): (&'a Arc<MeshService>, &'a OutboundListener),
-        http: HttpSettings,
-        client: &'a DownstreamClient,
-        request: &'a ParsedRequest,
-        began: Duration,
-    ) -> RoutedRequest<'a> {
-        let source = client.address.map(|address| address.ip());
-        let trace = self.recorder.trace_context(service, request);
-        let mut rng = self.context.rng.borrow_mut();
-        let (straight, all, nowhere) = &*DEFAULT_ROUTE;
-        let routes = &outbound.routes;
-        let found = match routes.is_empty() {
-            true => None,
-            false => request.with_view(|seen| routes.iter().position(|route| route.takes(seen))),
-        };
-        let route = found.map_or(straight, |at| &routes[at]);
-        let mut new_cookies = Vec::new();
-        let mut hash = |on: &[RequestHashPolicy], rng: &mut SmallRng| match on {
-            [] => None,
-            on => request
-                .with_view(|seen| route::hash_request(on, seen, source, &mut new_cookies, rng)),
-        };
-        let split = route.share(hash(&route.split_hash, &mut rng), &mut *rng);
-        let split = split.unwrap_or(all);
-        let pair = match route.response {
-            Some(_) => None,
-            None => outbound.branch_pairs.get(split.branch),
-        };
-        let pair = pair.unwrap_or(&client.pair);
-        let notes = self.recorder.notes(pair, request);
-        if notes.may_be_tapped() {
-            note_route(&notes, outbound, found, split);
-        }
-        let branch = outbound.branches.get(split.branch).unwrap_or(nowhere);
-        let hashed = hash(&branch.hash, &mut rng);
-        let fault = route.fault.as_ref();
-        let fault = fault.map(|fault| {
-            request.with_view(|seen| fault.draw(seen, self.context.clock.wall(), &mut *rng))
-        });
-        let mirror = route
-            .mirror
-            .as_ref()
-            .filter(|plan| !request.head.upgrades && rng.random_range(0..WHOLE) < plan.share);
-        let target = request.target();
-        let client_timeout = request.value(deadline::GRPC_TIMEOUT);
-        let client_timeout = client_timeout.and_then(deadline::parse);
-        RoutedRequest {
-            service,
-            pair,
-            is_from_outside: client.gateway.is_some(),
-            outbound,
-            http,
-            request,
-            client: client.address,
-            protocol: client.protocol,
-            route,
-            split,
-            branch,
-            hashed,
-            new_cookies,
-            tokens: VerifiedTokens::default(),
-            id: (!request.has("x-request-id")).then(|| ids::uuid_from_random_bits(rng.random())),
-            target: route
-                .rewritten(target)
-                .map_or(Cow::Borrowed(target), Cow::Owned),
-            began,
-            limit: deadline::sooner(route.timeout, client_timeout.unwrap_or_default()),
-            fault: fault.unwrap_or_default(),
-            mirror: mirror
-                .and_then(|plan| MirrorPermit::acquire(&self.copies, &self.recorder, pair, plan)),
-            is_copy: false,
-            trace,
-            last_attempt: Cell::new((None, 0)),
-            response_began: Cell::new(None),
-            notes,
         }
     }
 
@@ -435,15 +324,17 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
     ) -> RequestOutcome {
         let mut flow = MessageTransfer::new(BytesMut::new(), call.request.head.length);
-        let Some(mirror) = &call.mirror else {
-            return self.try_in_turn(call, downstream, &mut flow).await;
-        };
-        flow.copy_body();
+        if !call.mirrors.is_empty() {
+            flow.copy_body();
+        }
         let outcome = self.try_in_turn(call, downstream, &mut flow).await;
-        mirror.body.replace(match flow.take_copy() {
-            Some(body) => MirroredBody::Copied(body),
-            None => MirroredBody::Missing,
-        });
+        let body = flow.take_copy();
+        for mirror in &call.mirrors {
+            mirror.body.replace(
+                body.clone()
+                    .map_or(MirroredBody::Missing, MirroredBody::Copied),
+            );
+        }
         outcome
     }
 
@@ -627,6 +518,7 @@ impl RoutedRequest<'_> {
                 upstream,
                 service: &self.outbound.destination,
                 attempt,
+                certificate: self.certificate,
             };
             variables.fill(changes)
         })
@@ -644,7 +536,7 @@ impl RoutedRequest<'_> {
     pub(super) fn late_failure(&self, now: Duration) -> AttemptFailure {
         match self.route.try_timeout.is_zero() || self.is_late(now) {
             true => AttemptFailure::Late,
-            false => AttemptFailure::NoResponse,
+            false => AttemptFailure::AttemptLate,
         }
     }
 

@@ -17,6 +17,7 @@ use crate::http::path::PathNormalization;
 use crate::testing::run;
 
 pub(super) const HTTP: HttpSettings = HttpSettings {
+    streams_max: 0,
     paths: PathNormalization {
         escaped_slashes: crate::http::path::EscapedSlashes::Keep,
         merge_slashes: false,

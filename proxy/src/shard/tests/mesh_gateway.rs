@@ -20,6 +20,7 @@ fn gateway(
             instance: (*instance).into(),
         });
         PassthroughRoutePlan {
+            routed: Default::default(),
             server_name: (*server_name).into(),
             destination: "db".into(),
             endpoints: endpoints.collect(),
@@ -31,6 +32,8 @@ fn gateway(
         routes: routes.collect(),
     };
     let service = ServicePlan {
+        exposed: Default::default(),
+        gateway_rates: Default::default(),
         id: "gateway-1".to_owned(),
         name: "mesh-gateway".into(),
         leaf: None,

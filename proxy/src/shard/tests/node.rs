@@ -146,6 +146,8 @@ impl Node {
             server.alpn_protocols = vec![crate::wire::ALPN.to_vec()];
         }
         let service = MeshService {
+            exposed: Default::default(),
+            gateway_rates: Default::default(),
             id: format!("{name}-proxy").into(),
             name: name.into(),
             identity: Arc::new(identity),
@@ -182,6 +184,7 @@ impl Node {
     ) {
         let (mut service, _) = self.service(mesh, name);
         service.inbound = Some(Arc::new(InboundListener {
+            authorizers: Default::default(),
             bind,
             application: TcpOrUnixAddress::Tcp(app),
             ports: self.ports.clone(),

@@ -69,10 +69,13 @@ fn linked(
         policy: Default::default(),
     };
     Arc::new(ServicePlan {
+        exposed: Default::default(),
+        gateway_rates: Default::default(),
         id,
         name: name.into(),
         leaf: Some(mesh.leaf_plan(name)),
         inbound: Some(InboundPlan {
+            authorizers: Default::default(),
             bind: port,
             application: TcpOrUnixAddress::Tcp("0.0.0.0:0".parse().unwrap()),
             ports: Default::default(),

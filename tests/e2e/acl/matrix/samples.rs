@@ -204,6 +204,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("GET", "/v1/agent/connect/edges", "", "", OPERATOR_READ),
     deny("GET", "/v1/agent/connect/proxies/config/", "none", "", OPERATOR_READ),
     deny("PUT", "/v1/agent/connect/proxies/hold/", "{proxy}", "", WEB_WRITE),
+    deny("GET", "/v1/agent/connect/proxies/plan/", "{proxy}", "", WEB_WRITE),
     deny("DELETE", "/v1/agent/connect/proxies/hold/", "{proxy}", "", WEB_WRITE),
     deny("POST", "/v1/agent/connect/authorize", "", r#"{"Target":"web","ClientCertURI":"spiffe://11111111-2222-3333-4444-555555555555.consul/ns/default/dc/dc1/svc/api"}"#, WEB_WRITE),
     hide("/v1/connect/intentions", "", INTENTIONS_READ, "{intention}"),

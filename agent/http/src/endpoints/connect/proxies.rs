@@ -2,12 +2,16 @@
 //!
 //! Owns: the parameters and the JSON. Never: starts or changes a proxy.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use http::{HeaderName, HeaderValue};
 use serde_json::Value;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::mesh::CONNECT_PROXY;
+use weft_mesh::standalone::plan_answer;
+use weft_mesh::{ExternalPlans, ProxyRights};
 use weft_mesh::{ProxyProcess, ProxyStatus, UpstreamStatus};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
@@ -16,6 +20,7 @@ use weft_proto::locality::of_node;
 
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::options;
 use crate::request::reply::ApiReply;
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -42,6 +47,59 @@ pub(crate) async fn config(call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     let answer = serde_json::json!({"Config": now, "Before": before});
     Ok(ApiReply::json(answer.to_string()))
+}
+
+/// Time in which a proxy that has just been claimed gets its plan.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// `GET /v1/agent/connect/proxies/plan/:id`: the plan of a claimed proxy, as far as the token may have it.
+pub(crate) async fn plan(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let known = call.query.get("hash").unwrap_or_default();
+    let id = claimable_proxy_id(&call)?;
+    let _slot = call.api.blocking_queries.enter(&call.api.limits(), None)?;
+    let mut plans = call.api.deps.mesh.follow_plan(&id);
+    let current = |plans: &ExternalPlans| {
+        // An agent that has just started may know less than the one before, from which the proxy has its plan.
+        let plan = plans
+            .get(&id)
+            .filter(|plan| plan.is_confirmed || known.is_empty())?;
+        let allows = |name: &str, access| {
+            call.guard
+                .allows(AclResource::Service, name.as_bytes(), access)
+        };
+        let rights = ProxyRights {
+            may_read: &|name| allows(name, AclAccess::Read),
+            may_write: &|name| allows(name, AclAccess::Write),
+        };
+        Some(plan_answer(&plan.snapshot, &rights))
+    };
+    let is_new = |plans: &Arc<ExternalPlans>| current(plans).is_some_and(|(_, hash)| hash != known);
+    let wait = if known.is_empty() {
+        PLAN_TIMEOUT
+    } else {
+        call.api.wait_time(options::wait(&call.query)?)
+    };
+    tokio::select! {
+        // The claim may have been lost, or the agent restarted, since the plan was requested.
+        () = async { loop { tokio::time::sleep(PLAN_TIMEOUT / 8).await; drop(call.api.deps.mesh.follow_plan(&id)); } } => {}
+        () = async { drop(plans.wait_for(is_new).await) } => {}
+        () = tokio::time::sleep(wait) => {}
+        () = call.api.stopping.cancelled() => {}
+    }
+    call.renew_permissions().await?;
+    claimable_proxy_id(&call)?;
+    let Some((answer, hash)) = current(&plans.borrow()) else {
+        let text = format!(
+            "proxy {id:?} has no plan now: it is not claimed, or no server has confirmed this agent's data"
+        );
+        return Err(ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "proxy.no_plan",
+            text,
+        ));
+    };
+    let hash = HeaderValue::from_str(&hash).unwrap_or(HeaderValue::from_static(""));
+    Ok(ApiReply::json(answer).with(HeaderName::from_static("x-consul-contenthash"), hash))
 }
 
 /// Default duration of a claim.

@@ -3,6 +3,7 @@
 use weft_catalog::config_entry::routing::{HeaderModifiers, RouteDestination};
 use weft_catalog::gateway::BoundRule;
 use weft_proxy::filter::headers::HeaderChanges;
+use weft_proxy::plan::RouteResponse;
 use weft_proxy::plan::{RoutePlan, SplitPlan};
 
 use super::{ChainResolver, DiscoveryBranch, DiscoveryChain, TrafficShares, merged};
@@ -31,6 +32,7 @@ pub(crate) fn resolve_rules(
             walk.chain.problems.truncate(problems);
             walk.chain.problems.push(too_large(&rule.source));
             (route.splits, route.split_hash) = (vec![walk.nowhere()], Vec::new());
+            route.mirrors.clear();
         }
         walk.chain.routes.push(route);
     }
@@ -104,18 +106,36 @@ impl ChainResolver<'_, '_> {
         }
         let mut splits = merged(splits);
         splits.truncate(SHARES_MAX);
-        if splits.is_empty() {
+        let has_no_service = splits.is_empty() && rule.redirect.is_none();
+        if has_no_service {
+            let why = match rule.services.is_empty() {
+                true => "it has no service, or its route is not accepted",
+                false => "no service has a weight",
+            };
             self.report(
                 "gateway.no_service",
-                format!("{place}: no service has a weight, so its requests are refused"),
+                format!("{place}: {why}, so its requests are refused"),
             );
-            splits.push(self.nowhere());
         }
+        if splits.is_empty() {
+            splits.push(SplitPlan {
+                response,
+                ..self.nowhere()
+            });
+        }
+        let own = rule.services.first().map_or("", |service| &service.name);
+        let mirrors = rule
+            .mirrors
+            .iter()
+            .filter_map(|mirror| self.mirror(place, own, mirror))
+            .collect();
         let retries = rule.retries.clone().unwrap_or_default();
         let destination = RouteDestination {
             prefix_rewrite: rule.prefix_rewrite.clone(),
             request_timeout: rule.request_timeout,
             idle_timeout: rule.idle_timeout,
+            per_try_timeout: rule.try_timeout,
+            redirect: rule.redirect.clone(),
             num_retries: retries.num_retries,
             retry_on: retries.retry_on,
             retry_on_status_codes: retries.retry_on_status_codes,
@@ -123,9 +143,19 @@ impl ChainResolver<'_, '_> {
             ..RouteDestination::default()
         };
         let shares = TrafficShares { splits, hash };
+        let mut route = self.route_plan(place, rule.matching.clone(), &destination, shares);
+        // A match of whole segments has adapted it.
+        route.prefix_rewrite.clone_from(&rule.prefix_rewrite);
         RoutePlan {
             tokens: rule.tokens.clone(),
-            ..self.route_plan(place, rule.matching.clone(), &destination, shares)
+            filters: rule.filters.clone(),
+            mirrors,
+            response: if has_no_service && rule.services.is_empty() {
+                Some(RouteResponse::NoService)
+            } else {
+                route.response
+            },
+            ..route
         }
     }
 

@@ -88,7 +88,7 @@ async fn a_server_name_leads_to_instances_or_to_another_cluster() {
     let mut compiler = MeshGatewayCompiler::new(follower);
     let compiled = compiler.compile(&MeshGatewayInputs {
         service: &service,
-        names: &names.collect(),
+        names: Some(&names.collect()),
         before: None,
         catalog: &catalog,
         node: &node,

@@ -5,11 +5,13 @@
 //! [`crate::chain::remote_cluster`] does.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde_json::Value;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::exported_routes::{is_routed_service_available, resolver_targets};
 use weft_catalog::intention::ANY_SERVICE;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::peering::instance_label;
@@ -17,10 +19,12 @@ use weft_catalog::view::ViewTopic;
 use weft_catalog::{InstanceHealth, ServiceInstance, StateReader};
 use weft_identity::ca::TrustDomain;
 use weft_proto::v1::{self, PeeringStage};
+use weft_proxy::plan::EndpointPlan;
 use weft_proxy::plan::{MeshTrust, PeerTrustPlan};
 
 use super::{CatalogInputReader, cut_offs, with_entry_problems};
 use crate::chain::cluster_place::{CalledPeer, ClusterGateways, ClusterPlace, GatewayMode};
+use crate::chain::entries::{is_http, service_protocol};
 use crate::chain::locality::{KnownEndpoints, LocatedEndpoint};
 use crate::chain::peer::{follow_into_peers, resolve_in_peer};
 use crate::chain::remote_cluster::unreachable_chain;
@@ -93,11 +97,15 @@ impl CatalogInputReader {
         if peerings.is_empty() || service.eq_ignore_ascii_case(SERVERS) {
             return Some(Vec::new());
         }
+        let leading = self.services_leading_to(service);
         let topic = ViewTopic::config_kind(Kind::ExportedServices);
+        let is_meant = |name: &str| {
+            name == ANY_SERVICE
+                || name.eq_ignore_ascii_case(service)
+                || leading.contains(&name.to_ascii_lowercase())
+        };
         let read = |reader: StateReader<'_>| {
-            let services = reader
-                .exported_services()
-                .filter(|one| one.name == ANY_SERVICE || one.name.eq_ignore_ascii_case(service));
+            let services = reader.exported_services().filter(|one| is_meant(&one.name));
             let consumers = services.flat_map(|one| &one.consumers);
             let names = consumers.map(|consumer| consumer.peer.to_ascii_lowercase());
             names.collect::<BTreeSet<_>>()
@@ -108,6 +116,35 @@ impl CatalogInputReader {
         let names = peerings.iter().map(|row| row.name.as_str());
         let names = names.filter(|name| consumers.contains(&name.to_ascii_lowercase()));
         Some(names.map(Arc::from).collect())
+    }
+
+    /// The TCP services whose redirects or failover lead to `service`, in lower case. Their peers follow these themselves.
+    fn services_leading_to(&self, service: &str) -> BTreeSet<String> {
+        let read = |reader: StateReader<'_>| {
+            let entry = &mut |kind, name: &str| reader.config_entry(kind, name).rows.cloned();
+            let names = reader
+                .config_entries(Kind::ServiceResolver)
+                .rows
+                .into_iter()
+                .map(|entry| entry.name.to_ascii_lowercase());
+            let leads = |name: &String| {
+                resolver_targets(name, entry)
+                    .iter()
+                    .any(|target| target.eq_ignore_ascii_case(service))
+            };
+            names.filter(leads).collect::<BTreeSet<_>>()
+        };
+        let topic = ViewTopic::config_kind(Kind::ServiceResolver);
+        let leading = self
+            .catalog
+            .optionally(|catalog| catalog.read(&topic, read))
+            .unwrap_or_default();
+        let protocol =
+            || service_protocol(service, &mut |kind, name| Some(self.entry(kind, name)?.1));
+        match !leading.is_empty() && protocol().is_some_and(|protocol| !is_http(&protocol)) {
+            true => leading,
+            false => BTreeSet::new(),
+        }
     }
 
     /// The services that are exported by name, each with a peer that may call it, in lower case; `None`: not known yet.
@@ -147,6 +184,13 @@ impl CatalogInputReader {
         };
         if let Some(problem) = key.place.unknown_problem().filter(|_| !is_known) {
             return unreachable_chain(problem);
+        }
+        if !key.instance.is_empty() {
+            let what = format!(
+                "the instance {:?} cannot be selected in another cluster",
+                key.instance
+            );
+            return unreachable_chain(ProxyProblem::new("proxy.upstream_instance", what));
         }
         if !key.port.is_empty() {
             let what = format!(
@@ -288,6 +332,29 @@ impl CatalogInputReader {
             return Some((0, known));
         };
         let name = row.name.as_str();
+        let topic = ViewTopic::config_entry(Kind::ServiceDefaults, service);
+        let defaults = self.catalog.read_in(&target.place, topic, |reader| {
+            reader
+                .config_entry(Kind::ServiceDefaults, service)
+                .rows
+                .cloned()
+        })?;
+        if let Some(is_available) = defaults
+            .and_then(|entry| is_routed_service_available(&entry, !known.endpoints.is_empty()))
+        {
+            known.is_routed = true;
+            // The gateways take the place of this instance without a label.
+            let plan = EndpointPlan {
+                address: (Ipv4Addr::UNSPECIFIED, 0).into(),
+                weight: 1,
+                local_proxy_id: None,
+                instance: None,
+            };
+            known.endpoints = Vec::from_iter(is_available.then_some(LocatedEndpoint {
+                plan,
+                locality: None,
+            }));
+        }
         if known.endpoints.is_empty() && self.protocol_in_peer(name, service).is_none() {
             let what = format!(
                 "peer {name} does not export {service} to this cluster: add it to its exported-services entry there"

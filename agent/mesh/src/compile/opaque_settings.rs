@@ -1,0 +1,59 @@
+//! Reads the `Config` objects of registrations, whose keys and types nobody has checked.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+use weft_catalog::config_entry::form::same_name;
+
+/// Longest duration that a setting can have: 7 days.
+const TIME_MAX_MILLIS: u64 = 7 * 24 * 3_600 * 1_000;
+
+/// Free-form settings of a registration. A value of the wrong type counts as absent.
+#[derive(Clone, Copy)]
+pub(crate) struct OpaqueSettings<'a>(pub(crate) &'a Map<String, Value>);
+
+impl<'a> OpaqueSettings<'a> {
+    /// Finds a setting in any spelling: config entries use `MaxFailures`, registrations `max_failures`.
+    pub(crate) fn find(self, name: &str) -> Option<&'a Value> {
+        let any_spelling = || self.0.iter().find(|(key, _)| same_name(key, name));
+        let exact = self.0.get(name);
+        exact.or_else(|| any_spelling().map(|(_, value)| value))
+    }
+
+    pub(crate) fn member(self, name: &str) -> Option<&'a Map<String, Value>> {
+        self.find(name)?.as_object()
+    }
+
+    pub(crate) fn text(self, name: &str) -> Option<&'a str> {
+        self.find(name)?.as_str()
+    }
+
+    /// Accepts a number in quotes too: HCL sometimes produces one.
+    pub(super) fn number(self, name: &str) -> Option<u64> {
+        match self.find(name)? {
+            Value::String(text) => text.parse().ok(),
+            Value::Number(number) => number
+                .as_u64()
+                .or_else(|| number.as_f64().filter(|n| *n >= 0.0).map(|n| n as u64)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn port(self, name: &str) -> Option<u16> {
+        self.number(name)
+            .and_then(|number| u16::try_from(number).ok())
+    }
+
+    pub(super) fn time(self, name: &str) -> Option<Duration> {
+        let millis = self.number(name)?;
+        Some(Duration::from_millis(millis.min(TIME_MAX_MILLIS)))
+    }
+
+    /// Accepts nanoseconds or Go's duration format.
+    pub(super) fn time_or_duration(self, name: &str) -> Option<Duration> {
+        match self.text(name) {
+            Some(text) => weft_proto::duration::parse(text).ok(),
+            None => self.number(name).map(Duration::from_nanos),
+        }
+    }
+}

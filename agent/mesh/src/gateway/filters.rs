@@ -1,0 +1,77 @@
+//! What the filters of a gateway need beyond their routes: the gateway's own `service-defaults`, the number of its
+//! instances, and upstreams for authorization services.
+
+use std::collections::BTreeSet;
+
+use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::gateway::bind::GatewayFacts as _;
+use weft_proto::v1;
+use weft_proxy::filter::rate::RateLimitPlan;
+
+use super::ports::GatewayPortCompiler;
+use crate::chain::entries::is_http;
+use crate::compile::{authorizers, proxy};
+use crate::problem::{ProblemSeverity, ProxyProblem};
+
+/// Completes the routes of `ports`, and returns the limits for all requests of the gateway. `reserved`: see
+/// [`authorizers::refuse_ports`].
+pub(super) fn complete(
+    ports: &mut GatewayPortCompiler<'_>,
+    gateway: &v1::Service,
+    reserved: &BTreeSet<u16>,
+) -> Vec<RateLimitPlan> {
+    let reader = ports.reader;
+    let general = authorizers::of_service(
+        &gateway.name,
+        &gateway.kind,
+        &mut |kind, name| reader.entry(kind, name),
+        &mut ports.problems,
+    );
+    // While they are not known, the gateway does not change.
+    let mut general = general.unwrap_or_else(|| vec![Default::default()]);
+    authorizers::refuse_ports(&mut general, reserved, &mut ports.problems);
+    let rates = match reader
+        .entry(Kind::ServiceDefaults, &gateway.name)
+        .flatten()
+        .as_deref()
+        .map(|entry| &entry.body)
+    {
+        Some(ConfigEntryBody::ServiceDefaults(defaults)) => {
+            defaults.rate_limits.as_ref().map(proxy::rates)
+        }
+        _ => None,
+    };
+    let rates = rates.unwrap_or_default();
+    if !(general.is_empty() && rates.is_empty())
+        && ports
+            .upstreams
+            .iter()
+            .any(|upstream| upstream.http.is_none())
+    {
+        let what = "RateLimits and builtin/ext-authz apply to requests: the tcp and tls listeners of the gateway are served without them";
+        ports.problems.push(ProxyProblem {
+            severity: ProblemSeverity::Warning,
+            ..ProxyProblem::new("gateway.setting", what)
+        });
+    }
+    let mut deciding = BTreeSet::new();
+    for filters in ports
+        .upstreams
+        .iter_mut()
+        .flat_map(|upstream| &mut upstream.routes)
+        .map(|route| &mut route.filters)
+    {
+        filters.authorizers.splice(..0, general.iter().cloned());
+        deciding.extend(authorizers::services(&filters.authorizers));
+        if filters.rate_limits.iter().any(|limit| limit.shared) {
+            filters.instances = reader.instance_count(&gateway.name);
+        }
+    }
+    for service in deciding {
+        if !is_http(&reader.protocol(&service)) {
+            ports.problems.push(authorizers::protocol_problem(&service));
+        }
+        ports.own_upstream(&service);
+    }
+    rates
+}

@@ -1,0 +1,154 @@
+//! The plan of a sidecar in a reconciliation.
+//!
+//! Owns: which catalog data goes into it, and the ports of this machine to which config entries must not lead a proxy.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use weft_catalog::config_entry::effect::ENVOY_BOOTSTRAP_ONLY;
+use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::mesh;
+use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_proto::v1;
+use weft_proxy::plan::ServicePlan;
+
+use super::MeshReconciler;
+use crate::compile::compiled_mesh::CompiledMesh;
+use crate::compile::proxy::{self, ProxyInputs};
+use crate::compile::{authorizers, jwt_providers, settings};
+use crate::inputs::reader::CatalogInputs;
+use crate::problem::ProxyProblem;
+use crate::runtime::external_proxy::ExternalProxy;
+
+impl MeshReconciler {
+    /// Compiles the plan of a proxy. `ports`: the named ports of its application.
+    pub(super) fn plan(
+        &self,
+        (service, registration, ports): (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
+        seen: &CatalogInputs,
+        index: &mut u64,
+    ) -> (Arc<ServicePlan>, Vec<ProxyProblem>) {
+        let name = registration.destination_name.as_str();
+        let intentions = self.inputs.intentions(name);
+        *index = (*index).max(intentions.index.unwrap_or_default());
+        let (leaf, late) = self.leaf_follower.leaf_plan(name);
+        let defaults = self.inputs.entry(Kind::ServiceDefaults, name);
+        let defaults = defaults.and_then(|(_, entry)| entry);
+        let rates = match defaults.as_ref().map(|entry| &entry.body) {
+            Some(ConfigEntryBody::ServiceDefaults(defaults)) => defaults.rate_limits.as_ref(),
+            _ => None,
+        };
+        let known = ProxyInputs {
+            service,
+            registration,
+            leaf,
+            intentions,
+            rates,
+            chains: &seen.chains,
+            endpoints: &seen.endpoints,
+        };
+        let of_intentions = [&known.intentions.exact, &known.intentions.any].map(Clone::clone);
+        let (mut plan, mut problems) = proxy::plan(known, &seen.node);
+        problems.extend(self.inputs.refused_views(registration));
+        self.add_other_clusters(&mut plan, seen);
+        self.apply_local_rules(&mut plan, &mut problems);
+        if let Some(inbound) = &mut plan.inbound {
+            inbound.ports = proxy::named_ports(registration, ports);
+            let keys = (&*self.state.requests.token_keys, &self.key_fetcher);
+            inbound.jwt_providers =
+                jwt_providers::plans(inbound, &self.inputs, keys, &mut problems);
+        }
+        problems.extend(seen.problems.iter().cloned());
+        for entry in of_intentions.iter().chain([&defaults]).flatten() {
+            problems.extend(settings::entry_problems(entry));
+        }
+        problems.extend(late);
+        // Keep the previous `Arc` if the plan is unchanged.
+        let before = self.applied.as_ref().and_then(|(was, _)| {
+            was.snapshot
+                .services
+                .iter()
+                .find(|before| ***before == plan)
+        });
+        (before.cloned().unwrap_or_else(|| Arc::new(plan)), problems)
+    }
+
+    /// Adds the services that authorize callers, and leaves out what config entries must not make a proxy connect to.
+    fn apply_local_rules(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
+        let Some(inbound) = &mut plan.inbound else {
+            return;
+        };
+        match self.inputs.authorizers(&plan.name, problems) {
+            Some(found) => inbound.authorizers = found,
+            // The intentions alone might allow too much.
+            None => inbound.intentions.index = None,
+        }
+        if inbound.authorizers.is_empty() && plan.exposed.is_empty() {
+            return;
+        }
+        let reserved = self.reserved_ports(&plan.name);
+        authorizers::refuse_ports(&mut inbound.authorizers, &reserved, problems);
+        if inbound.http.is_none() && inbound.authorizers.iter().any(|one| one.http.is_some()) {
+            let what = "all connections are refused: the HttpService of builtin/ext-authz needs a service with an HTTP protocol";
+            problems.push(ProxyProblem::new("authz.settings", what));
+        }
+        for name in authorizers::services(&inbound.authorizers) {
+            if plan
+                .upstreams
+                .iter()
+                .any(|one| *one.service() == name && one.http.is_none())
+            {
+                problems.push(authorizers::protocol_problem(&name));
+            }
+        }
+        // The paths of a registration were checked against its token.
+        let own = self.local.service(&plan.id).and_then(|(local, _)| {
+            serde_json::from_str::<serde_json::Value>(&local.service.proxy_json).ok()
+        });
+        if own.is_none_or(|own| own["Expose"]["Paths"][0].is_null()) {
+            for path in plan
+                .exposed
+                .extract_if(.., |path| reserved.contains(&path.application.port()))
+            {
+                let what = format!(
+                    "{} is not exposed: port {} belongs to the agent or to another service of the mesh",
+                    path.path,
+                    path.application.port()
+                );
+                problems.push(ProxyProblem::new("proxy.expose", what));
+            }
+        }
+    }
+
+    /// The ports of the agent, and of the applications with a sidecar here other than `service`.
+    pub(super) fn reserved_ports(&self, service: &str) -> BTreeSet<u16> {
+        let registered = self.local.services();
+        let all = || registered.values().map(|local| &local.service);
+        let has_sidecar = |name: &str| {
+            all().any(|proxy| {
+                mesh::destination(proxy).is_some_and(|to| to.eq_ignore_ascii_case(name))
+            })
+        };
+        let others = all().filter(|one| {
+            one.kind.is_empty() && !one.name.eq_ignore_ascii_case(service) && has_sidecar(&one.name)
+        });
+        let ports =
+            others.flat_map(|one| one.ports.iter().map(|named| named.port).chain([one.port]));
+        ports
+            .filter_map(|port| u16::try_from(port).ok())
+            .chain(self.inputs.config.agent_ports.iter().copied())
+            .collect()
+    }
+
+    /// Adds what Envoys have reported, and removes the warnings about settings that only they apply.
+    pub(super) fn add_envoy_problems(&self, made: &mut CompiledMesh) {
+        for (id, (_, program)) in &made.external_proxies {
+            if matches!(program, ExternalProxy::Envoy(_)) {
+                let problems = made.problems.entry(id.clone()).or_default();
+                problems.retain(|problem| !problem.detail.ends_with(ENVOY_BOOTSTRAP_ONLY));
+                problems.extend(self.state.envoys.problems(id));
+            }
+        }
+        made.problems.retain(|_, problems| !problems.is_empty());
+    }
+}

@@ -1,0 +1,161 @@
+//! Authorization services as settings of Envoy's filters `ext_authz`.
+//!
+//! Source: Envoy docs, "External authorization".
+
+use envoy_types::pb::envoy::config::core::v3::grpc_service::{EnvoyGrpc, TargetSpecifier};
+use envoy_types::pb::envoy::config::core::v3::http_uri::HttpUpstreamType;
+use envoy_types::pb::envoy::config::core::v3::{ApiVersion, GrpcService, HeaderValue, HttpUri};
+use envoy_types::pb::envoy::extensions::filters::http::ext_authz::v3::ext_authz::Services;
+use envoy_types::pb::envoy::extensions::filters::http::ext_authz::v3::{
+    self as http, BufferSettings,
+};
+use envoy_types::pb::envoy::extensions::filters::network::ext_authz::v3 as network;
+use envoy_types::pb::envoy::r#type::matcher::v3::ListStringMatcher;
+use envoy_types::pb::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
+use envoy_types::pb::envoy::r#type::v3::HttpStatus;
+use envoy_types::pb::google::protobuf::Any;
+use envoy_types::util::pack_any;
+use weft_catalog::config_entry::authorization::{
+    ExtAuthz, FixedHeader, GrpcAuthorizer, HeaderNameMatch, HttpAuthorizer,
+};
+use weft_mesh::ProblemSeverity;
+use weft_proxy::plan::ServicePlan;
+
+use super::short_forms::{regex_matcher, text_matcher, time};
+use super::{EnvoyResources, cluster, other_listeners};
+
+impl EnvoyResources {
+    /// The settings of a filter for each of `plans`; `None`: one cannot be asked, so that all requests must be refused.
+    pub(super) fn authorizers(
+        &mut self,
+        service: &ServicePlan,
+        plans: &[ExtAuthz],
+        is_http: bool,
+    ) -> Option<Vec<Any>> {
+        let all: Option<Vec<Any>> = plans
+            .iter()
+            .map(|plan| self.authorizer(service, plan, is_http))
+            .collect();
+        if all.is_none() {
+            let text =
+                "Envoy refuses all callers, because it cannot ask the service of builtin/ext-authz"
+                    .to_owned();
+            self.report("envoy.denied", text, ProblemSeverity::Critical);
+        }
+        all
+    }
+
+    fn authorizer(&mut self, service: &ServicePlan, plan: &ExtAuthz, is_http: bool) -> Option<Any> {
+        let target = plan.target()?;
+        let cluster = match target.address() {
+            Some(address) => self.add_port_cluster(address, plan.grpc.is_some()),
+            None => {
+                let mut own = service
+                    .upstreams
+                    .iter()
+                    .filter(|one| other_listeners::is_own(one) && one.http.is_some());
+                let upstream =
+                    own.find(|one| one.service().eq_ignore_ascii_case(&target.service.name))?;
+                // The last route is that of all other requests.
+                let branch = upstream
+                    .routes
+                    .last()
+                    .and_then(|route| route.splits.first())
+                    .map_or(0, |split| split.branch);
+                cluster::cluster_names(upstream).into_iter().nth(branch)?
+            }
+        };
+        let grpc = plan.grpc.as_ref().map(|grpc| grpc_service(grpc, &cluster));
+        if !is_http {
+            return Some(pack_any(network::ExtAuthz {
+                stat_prefix: "authorization".to_owned(),
+                grpc_service: Some(grpc?),
+                transport_api_version: ApiVersion::V3.into(),
+                ..network::ExtAuthz::default()
+            }));
+        }
+        let over_http = plan.http.as_ref();
+        Some(pack_any(http::ExtAuthz {
+            services: grpc.map(Services::GrpcService).or_else(|| {
+                over_http.map(|http| Services::HttpService(http_service(http, &cluster)))
+            }),
+            allowed_headers: over_http.and_then(|http| names(&http.request.allowed_headers)),
+            transport_api_version: ApiVersion::V3.into(),
+            status_on_error: Some(HttpStatus {
+                code: plan.error_status().into(),
+            }),
+            with_request_body: plan.with_request_body.as_ref().map(|body| BufferSettings {
+                max_request_bytes: body.max_request_bytes,
+                allow_partial_message: body.allow_partial_message,
+                pack_as_bytes: body.pack_as_bytes,
+            }),
+            ..http::ExtAuthz::default()
+        }))
+    }
+}
+
+fn grpc_service(plan: &GrpcAuthorizer, cluster: &str) -> GrpcService {
+    // By default it is the cluster's name, which need not be a valid host.
+    let authority = if plan.authority.is_empty() {
+        "localhost"
+    } else {
+        &plan.authority
+    };
+    GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
+            cluster_name: cluster.to_owned(),
+            authority: authority.to_owned(),
+            ..EnvoyGrpc::default()
+        })),
+        timeout: time(plan.target.time_limit()),
+        initial_metadata: headers(&plan.initial_metadata),
+        ..GrpcService::default()
+    }
+}
+
+fn http_service(plan: &HttpAuthorizer, cluster: &str) -> http::HttpService {
+    http::HttpService {
+        server_uri: Some(HttpUri {
+            uri: cluster.to_owned(),
+            timeout: time(plan.target.time_limit()),
+            http_upstream_type: Some(HttpUpstreamType::Cluster(cluster.to_owned())),
+        }),
+        path_prefix: plan.path_prefix.clone(),
+        authorization_request: Some(http::AuthorizationRequest {
+            headers_to_add: headers(&plan.request.headers_to_add),
+            ..http::AuthorizationRequest::default()
+        }),
+        authorization_response: Some(http::AuthorizationResponse {
+            allowed_upstream_headers: names(&plan.response.upstream),
+            allowed_upstream_headers_to_append: names(&plan.response.upstream_appended),
+            allowed_client_headers: names(&plan.response.client),
+            allowed_client_headers_on_success: names(&plan.response.client_on_success),
+            ..http::AuthorizationResponse::default()
+        }),
+        ..http::HttpService::default()
+    }
+}
+
+fn headers(list: &[FixedHeader]) -> Vec<HeaderValue> {
+    let header = |one: &FixedHeader| HeaderValue {
+        key: one.key.to_ascii_lowercase(),
+        value: super::route::header_format(&one.value),
+        ..HeaderValue::default()
+    };
+    list.iter().map(header).collect()
+}
+
+fn names(list: &[HeaderNameMatch]) -> Option<ListStringMatcher> {
+    let patterns = list.iter().map(|one| match one {
+        _ if !one.exact.is_empty() => text_matcher(MatchPattern::Exact(one.exact.clone()), true),
+        _ if !one.prefix.is_empty() => text_matcher(MatchPattern::Prefix(one.prefix.clone()), true),
+        _ if !one.suffix.is_empty() => text_matcher(MatchPattern::Suffix(one.suffix.clone()), true),
+        _ if !one.contains.is_empty() => {
+            text_matcher(MatchPattern::Contains(one.contains.clone()), true)
+        }
+        _ => regex_matcher(format!("(?i){}", one.regex)),
+    });
+    (!list.is_empty()).then(|| ListStringMatcher {
+        patterns: patterns.collect(),
+    })
+}

@@ -1,0 +1,510 @@
+//! External authorization: the question to a service about a request, and the meaning of its answer.
+//!
+//! Owns: both protocols, HTTP and gRPC, as messages of HTTP/1. Only an explicit yes allows a request.
+//! Never: sends anything; `shard::http::authorization` does.
+//! Source: Envoy docs, "External authorization".
+
+mod messages;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use bytes::BytesMut;
+use prost::Message as _;
+use weft_catalog::config_entry::authorization::{
+    ExtAuthz, FixedHeader, GrpcAuthorizer, HttpAuthorizer,
+};
+use weft_catalog::request_conditions::HeaderNameMatcher;
+
+use self::messages::{
+    AttributeContext, AttributeHttp, AttributePeer, AttributeRequest, CheckRequest, CheckResponse,
+    HeaderOption, PeerAddress, SocketAddress,
+};
+use super::headers::may_change;
+use crate::http::body::{BodyParser, BodyPiece};
+use crate::http::head::{RequestSummary, ResponseHead};
+
+/// Headers that an HTTP service always gets.
+const ALWAYS_SENT: [&str; 1] = ["authorization"];
+/// Headers that it gets from a gateway, which has set them itself.
+const SENT_BY_GATEWAYS: [&str; 3] = ["x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"];
+/// Headers of a denial that the client always gets.
+const ALWAYS_RETURNED: [&str; 3] = ["content-type", "location", "www-authenticate"];
+/// Headers that are the client's own. The service may replace them, but they stay if it does not.
+const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
+/// Tells the service whether it has only the beginning of the body.
+const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
+/// Length of the flag and the size before a message of gRPC.
+const FRAME_BYTES: usize = 5;
+
+/// Names in lower case, with their values.
+pub type HeaderList = Vec<(String, String)>;
+
+/// The settings of one authorization service, ready for use.
+#[derive(Debug)]
+pub struct RequestAuthorizer {
+    pub plan: ExtAuthz,
+    sent: HeaderNameMatcher,
+    to_application: HeaderNameMatcher,
+    appended: HeaderNameMatcher,
+    to_denied_client: HeaderNameMatcher,
+    to_client: HeaderNameMatcher,
+}
+
+/// What the service decides about. For a TCP connection, only the two ends are set.
+#[derive(Debug, Default)]
+pub struct CheckedRequest<'a> {
+    pub source: Option<SocketAddr>,
+    /// SPIFFE id of the caller; empty for a client outside the mesh.
+    pub source_identity: String,
+    pub destination_identity: String,
+    pub method: &'a str,
+    /// Path and query.
+    pub target: &'a str,
+    pub host: &'a str,
+    pub scheme: &'a str,
+    pub protocol: &'a str,
+    pub headers: HeaderList,
+    /// The body, and whether it is only its beginning; `None`: it is not sent.
+    pub body: Option<(Vec<u8>, bool)>,
+}
+
+/// The answer of the service.
+#[derive(Debug, PartialEq, Eq)]
+pub enum AuthorizationDecision {
+    Allow {
+        /// Replace the request's headers of these names.
+        set: HeaderList,
+        removed: Vec<String>,
+        /// Added to the response.
+        response: HeaderList,
+    },
+    /// The client gets this response.
+    Deny {
+        status: u16,
+        headers: HeaderList,
+        body: Vec<u8>,
+    },
+}
+
+/// A whole response of the service.
+struct ServiceAnswer {
+    status: u16,
+    /// With the trailers.
+    headers: HeaderList,
+    body: Vec<u8>,
+}
+
+impl RequestAuthorizer {
+    #[must_use]
+    pub fn new(plan: &ExtAuthz) -> Self {
+        let http = plan.http.clone().unwrap_or_default();
+        Self {
+            plan: plan.clone(),
+            sent: HeaderNameMatcher::new(&http.request.allowed_headers),
+            to_application: HeaderNameMatcher::new(&http.response.upstream),
+            appended: HeaderNameMatcher::new(&http.response.upstream_appended),
+            to_denied_client: HeaderNameMatcher::new(&http.response.client),
+            to_client: HeaderNameMatcher::new(&http.response.client_on_success),
+        }
+    }
+
+    /// Head and body of the request to the service.
+    ///
+    /// # Errors
+    /// The settings cannot be used for `request`.
+    pub fn question(&self, request: &CheckedRequest<'_>) -> Result<(BytesMut, BytesMut), String> {
+        match (&self.plan.http, &self.plan.grpc) {
+            (Some(_), _) if request.method.is_empty() => {
+                Err("an HttpService cannot decide about TCP connections".to_owned())
+            }
+            (Some(http), _) => Ok(self.http_question(http, request)),
+            (None, Some(grpc)) => Ok(self.grpc_question(grpc, request)),
+            (None, None) => {
+                Err("its settings cannot be used; weft proxy status says why".to_owned())
+            }
+        }
+    }
+
+    /// The decision in a whole response to the question about `request`.
+    ///
+    /// # Errors
+    /// The service has failed, or its answer is not understood.
+    pub fn decision(
+        &self,
+        request: &CheckedRequest<'_>,
+        response: &[u8],
+    ) -> Result<AuthorizationDecision, String> {
+        let is_head = self.plan.http.is_some() && request.method == "HEAD";
+        let answer = ServiceAnswer::parse(response, is_head)
+            .ok_or("its response is incomplete or malformed")?;
+        let mut decision = match &self.plan.http {
+            Some(http) => self.http_decision(http, request, answer)?,
+            None => grpc_decision(request, &answer)?,
+        };
+        let lists = match &mut decision {
+            AuthorizationDecision::Allow { set, response, .. } => vec![set, response],
+            AuthorizationDecision::Deny { headers, .. } => vec![headers],
+        };
+        for list in lists {
+            list.retain(|(name, _)| may_change(name));
+            if list.iter().any(|(_, value)| {
+                value
+                    .bytes()
+                    .any(|byte| byte.is_ascii_control() && byte != b'\t')
+            }) {
+                return Err("its answer has a header with control characters".to_owned());
+            }
+        }
+        Ok(decision)
+    }
+
+    fn http_question(
+        &self,
+        http: &HttpAuthorizer,
+        request: &CheckedRequest<'_>,
+    ) -> (BytesMut, BytesMut) {
+        let is_at_gateway = request.source_identity.is_empty();
+        let is_sent = |name: &str| {
+            ALWAYS_SENT.contains(&name)
+                || is_at_gateway && SENT_BY_GATEWAYS.contains(&name)
+                || self.sent.matches(name)
+        };
+        // Services that were written for Traefik or nginx read the request from these.
+        let mut own = vec![
+            pair("x-forwarded-method", request.method),
+            pair("x-forwarded-uri", request.target),
+        ];
+        own.extend(fixed(&http.request.headers_to_add));
+        own.extend(
+            request
+                .body
+                .iter()
+                .map(|(_, is_partial)| pair(PARTIAL_BODY, &is_partial.to_string())),
+        );
+        let mut headers = request.headers.clone();
+        headers.retain(|(name, _)| {
+            is_sent(name) && may_change(name) && !own.iter().any(|(other, _)| other == name)
+        });
+        headers.extend(own);
+        let body = request.body.as_ref().map_or(&[][..], |(body, _)| body);
+        let target = format!("{}{}", http.path_prefix, request.target);
+        message((request.method, &target, request.host), &headers, body)
+    }
+
+    fn grpc_question(
+        &self,
+        grpc: &GrpcAuthorizer,
+        request: &CheckedRequest<'_>,
+    ) -> (BytesMut, BytesMut) {
+        let peer = |address: Option<SocketAddr>, principal: &str| AttributePeer {
+            address: address.map(|at| PeerAddress {
+                socket: Some(SocketAddress {
+                    address: at.ip().to_string(),
+                    port: at.port().into(),
+                }),
+            }),
+            principal: principal.to_owned(),
+        };
+        let check = CheckRequest {
+            attributes: Some(AttributeContext {
+                source: Some(peer(request.source, &request.source_identity)),
+                destination: Some(peer(None, &request.destination_identity)),
+                request: (!request.method.is_empty()).then(|| AttributeRequest {
+                    http: Some(self.http_attributes(request)),
+                }),
+            }),
+        };
+        let mut body = vec![0];
+        body.extend(
+            u32::try_from(check.encoded_len())
+                .unwrap_or(u32::MAX)
+                .to_be_bytes(),
+        );
+        body.extend(check.encode_to_vec());
+        let mut headers = vec![
+            pair("content-type", "application/grpc"),
+            pair("te", "trailers"),
+        ];
+        headers.extend(fixed(&grpc.initial_metadata));
+        message(
+            (
+                "POST",
+                "/envoy.service.auth.v3.Authorization/Check",
+                &grpc.authority,
+            ),
+            &headers,
+            &body,
+        )
+    }
+
+    fn http_attributes(&self, request: &CheckedRequest<'_>) -> AttributeHttp {
+        let mut headers: BTreeMap<String, String> = BTreeMap::new();
+        for (name, value) in &request.headers {
+            headers
+                .entry(name.clone())
+                .and_modify(|known| *known = format!("{known},{value}"))
+                .or_insert_with(|| value.clone());
+        }
+        let own = [
+            (":authority", request.host),
+            (":method", request.method),
+            (":path", request.target),
+            (":scheme", request.scheme),
+        ];
+        headers.extend(own.map(|(name, value)| pair(name, value)));
+        headers.extend(
+            request
+                .body
+                .iter()
+                .map(|(_, is_partial)| pair(PARTIAL_BODY, &is_partial.to_string())),
+        );
+        let body = request.body.as_ref().map_or(&[][..], |(body, _)| body);
+        let is_raw = self
+            .plan
+            .with_request_body
+            .as_ref()
+            .is_some_and(|body| body.pack_as_bytes);
+        AttributeHttp {
+            method: request.method.to_owned(),
+            headers,
+            path: request.target.to_owned(),
+            host: request.host.to_owned(),
+            scheme: request.scheme.to_owned(),
+            protocol: request.protocol.to_owned(),
+            body: if is_raw {
+                String::new()
+            } else {
+                String::from_utf8_lossy(body).into_owned()
+            },
+            raw_body: if is_raw { body.to_vec() } else { Vec::new() },
+        }
+    }
+
+    fn http_decision(
+        &self,
+        http: &HttpAuthorizer,
+        request: &CheckedRequest<'_>,
+        answer: ServiceAnswer,
+    ) -> Result<AuthorizationDecision, String> {
+        let select = |is_wanted: &dyn Fn(&str) -> bool| -> HeaderList {
+            answer
+                .headers
+                .iter()
+                .filter(|(name, _)| is_wanted(name))
+                .cloned()
+                .collect()
+        };
+        match answer.status {
+            200 => {
+                let mut set = select(&|name| self.to_application.matches(name));
+                let appended = select(&|name| self.appended.matches(name));
+                set.extend(
+                    appended
+                        .into_iter()
+                        .map(|header| after_own_values(request, header)),
+                );
+                // The application believes these headers, so a client must not bring its own. Many treat `_` like `-`.
+                let names = request
+                    .headers
+                    .iter()
+                    .map(|(name, _)| name.replace('_', "-"));
+                let removed = names.filter(|name| {
+                    self.to_application.matches(name) && !CREDENTIALS.contains(&name.as_str())
+                });
+                let exact = http
+                    .response
+                    .upstream
+                    .iter()
+                    .map(|one| one.exact.to_ascii_lowercase())
+                    .filter(|name| name.contains('_'));
+                Ok(AuthorizationDecision::Allow {
+                    set,
+                    removed: removed.chain(exact).collect(),
+                    response: select(&|name| self.to_client.matches(name)),
+                })
+            }
+            status @ 500.. => Err(format!("it has answered with status {status}")),
+            status => {
+                let is_returned = |name: &str| {
+                    http.response.client.is_empty()
+                        || ALWAYS_RETURNED.contains(&name)
+                        || self.to_denied_client.matches(name)
+                };
+                Ok(AuthorizationDecision::Deny {
+                    status,
+                    headers: select(&is_returned),
+                    body: answer.body,
+                })
+            }
+        }
+    }
+}
+
+fn grpc_decision(
+    request: &CheckedRequest<'_>,
+    answer: &ServiceAnswer,
+) -> Result<AuthorizationDecision, String> {
+    let code = answer.header("grpc-status");
+    if (answer.status, code) != (200, Some("0")) {
+        let (code, why) = (
+            code.unwrap_or("none"),
+            answer.header("grpc-message").unwrap_or_default(),
+        );
+        return Err(format!(
+            "it has answered with status {} and the gRPC status {code} {why}",
+            answer.status
+        ));
+    }
+    let frame = answer.body.split_at_checked(FRAME_BYTES);
+    let whole = frame.filter(|(frame, rest)| {
+        frame[0] == 0
+            && u32::try_from(rest.len()).is_ok_and(|size| frame[1..] == size.to_be_bytes())
+    });
+    let response = whole.and_then(|(_, message)| CheckResponse::decode(message).ok());
+    let response = response.ok_or("its answer is not one uncompressed CheckResponse")?;
+    if response.status.is_some_and(|status| status.code != 0) || response.denied.is_some() {
+        let denied = response.denied.unwrap_or_default();
+        let status = denied
+            .status
+            .and_then(|status| u16::try_from(status.code).ok());
+        return Ok(AuthorizationDecision::Deny {
+            status: status
+                .filter(|status| (200..600).contains(status))
+                .unwrap_or(403),
+            headers: denied.headers.iter().map(header_of).collect(),
+            body: denied.body,
+        });
+    }
+    let ok = response.ok.unwrap_or_default();
+    if !ok.parameters_to_set.is_empty() || !ok.parameters_to_remove.is_empty() {
+        return Err("its answer changes the query, which weft cannot do".to_owned());
+    }
+    let set = ok.headers.iter().map(|option| {
+        match option.append.as_ref().is_some_and(|append| append.value) {
+            true => after_own_values(request, header_of(option)),
+            false => header_of(option),
+        }
+    });
+    Ok(AuthorizationDecision::Allow {
+        set: set.collect(),
+        removed: ok.headers_to_remove.clone(),
+        response: ok.response_headers.iter().map(header_of).collect(),
+    })
+}
+
+impl ServiceAnswer {
+    fn parse(mut bytes: &[u8], is_head: bool) -> Option<Self> {
+        let (mut head, summary) = (
+            ResponseHead::default(),
+            RequestSummary {
+                head: is_head,
+                upgrade: false,
+                chunks: true,
+            },
+        );
+        let mut length = head.parse(bytes, summary).ok()??;
+        while head.status < 200 {
+            bytes = &bytes[length..];
+            length = head.parse(bytes, summary).ok()??;
+        }
+        let fields = head.fields.iter();
+        let headers = fields
+            .map(|field| header_from(&bytes[field.name.clone()], &bytes[field.value.clone()]));
+        let mut answer = Self {
+            status: head.status,
+            headers: headers.collect(),
+            body: Vec::new(),
+        };
+        let (mut parser, mut rest) = (BodyParser::new(head.length), &bytes[length..]);
+        loop {
+            match parser.next(rest).ok()? {
+                BodyPiece::Data(data) => {
+                    answer.body.extend_from_slice(&rest[data.clone()]);
+                    rest = &rest[data.end..];
+                }
+                BodyPiece::End { trailers, .. } => {
+                    let trailers = String::from_utf8_lossy(&rest[trailers]);
+                    let lines = trailers.lines().filter_map(|line| line.split_once(':'));
+                    answer.headers.extend(lines.map(|(name, value)| {
+                        header_from(name.as_bytes(), value.trim().as_bytes())
+                    }));
+                    return Some(answer);
+                }
+                BodyPiece::More(_) => return parser.ends_with_connection().then_some(answer),
+            }
+        }
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers
+            .iter()
+            .find(|(other, _)| other == name)
+            .map(|(_, value)| value.as_str())
+    }
+}
+
+/// A header with its name in lower case.
+#[must_use]
+pub fn header_from(name: &[u8], value: &[u8]) -> (String, String) {
+    (
+        String::from_utf8_lossy(name).to_ascii_lowercase(),
+        String::from_utf8_lossy(value).into_owned(),
+    )
+}
+
+fn header_of(option: &HeaderOption) -> (String, String) {
+    let Some(header) = &option.header else {
+        return Default::default();
+    };
+    let value = if header.value.is_empty() {
+        &header.raw_value
+    } else {
+        header.value.as_bytes()
+    };
+    header_from(header.key.as_bytes(), value)
+}
+
+/// The header with the values that the request has for it in front of its own.
+fn after_own_values(
+    request: &CheckedRequest<'_>,
+    (name, value): (String, String),
+) -> (String, String) {
+    let own = request.headers.iter().filter(|(other, _)| *other == name);
+    let values: Vec<&str> = own
+        .map(|(_, value)| value.as_str())
+        .chain([value.as_str()])
+        .collect();
+    let joined = values.join(",");
+    (name, joined)
+}
+
+fn fixed(headers: &[FixedHeader]) -> impl Iterator<Item = (String, String)> {
+    let all = headers
+        .iter()
+        .map(|one| header_from(one.key.as_bytes(), one.value.as_bytes()));
+    all.filter(|(name, _)| may_change(name))
+}
+
+fn pair(name: &str, value: &str) -> (String, String) {
+    (name.to_owned(), value.to_owned())
+}
+
+fn message(
+    (method, target, host): (&str, &str, &str),
+    headers: &HeaderList,
+    body: &[u8],
+) -> (BytesMut, BytesMut) {
+    let host = if host.is_empty() { "localhost" } else { host };
+    let mut head = format!(
+        "{method} {target} HTTP/1.1\r\nhost: {host}\r\ncontent-length: {}\r\n",
+        body.len()
+    );
+    for (name, value) in headers {
+        head.extend([name, ": ", value, "\r\n"]);
+    }
+    head.push_str("\r\n");
+    (head.as_str().into(), body.into())
+}

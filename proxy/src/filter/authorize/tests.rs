@@ -1,0 +1,93 @@
+//! Questions and answers of an authorization service that speaks HTTP, and answers of gRPC that decide nothing.
+
+use weft_catalog::config_entry::filters::RouteFilters;
+
+use super::*;
+
+fn authorizer(json: &str) -> RequestAuthorizer {
+    let filters = RouteFilters::from_json(&format!(r#"{{"ExtAuthz": {json}}}"#)).unwrap();
+    RequestAuthorizer::new(&filters.authorizers[0])
+}
+
+fn over_http() -> RequestAuthorizer {
+    authorizer(
+        r#"{"HttpService": {"PathPrefix": "/check", "AuthorizationRequest": {"AllowedHeaders": [{"Exact": "Cookie"}]},
+        "AuthorizationResponse": {"AllowedUpstreamHeaders": [{"Prefix": "x-user"}]}}}"#,
+    )
+}
+
+fn request() -> CheckedRequest<'static> {
+    let headers = [
+        ("cookie", "a=1"),
+        ("x-secret", "1"),
+        ("x_user_role", "admin"),
+        ("x-forwarded-uri", "/public"),
+    ];
+    CheckedRequest {
+        method: "DELETE",
+        target: "/orders?id=7",
+        host: "shop.example",
+        headers: headers.map(|(name, value)| pair(name, value)).into(),
+        ..CheckedRequest::default()
+    }
+}
+
+#[test]
+fn the_service_gets_the_request_line_and_the_allowed_headers() {
+    let (head, _) = over_http().question(&request()).unwrap();
+
+    assert_eq!(
+        head,
+        "DELETE /check/orders?id=7 HTTP/1.1\r\nhost: shop.example\r\ncontent-length: 0\r\ncookie: a=1\r\n\
+         x-forwarded-method: DELETE\r\nx-forwarded-uri: /orders?id=7\r\n\r\n"
+    );
+}
+
+#[test]
+fn a_client_cannot_bring_the_headers_that_the_service_sets() {
+    let answer = b"HTTP/1.1 200 OK\r\nX-User: ann\r\nx-other: 1\r\ncontent-length: 0\r\n\r\n";
+
+    let expected = AuthorizationDecision::Allow {
+        set: vec![pair("x-user", "ann")],
+        removed: vec!["x-user-role".to_owned()],
+        response: Vec::new(),
+    };
+    assert_eq!(over_http().decision(&request(), answer), Ok(expected));
+}
+
+#[test]
+fn only_a_whole_answer_that_says_yes_allows() {
+    let over_grpc = authorizer(r#"{"GrpcService": {}}"#);
+    for (authorizer, answer) in [
+        (&over_http(), ""),
+        (
+            &over_http(),
+            "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut",
+        ),
+        (&over_http(), "HTTP/1.1 204 No Content\r\n\r\n"),
+        (
+            &over_http(),
+            "HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n",
+        ),
+        (&over_grpc, "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"),
+        (
+            &over_grpc,
+            "HTTP/1.1 200 OK\r\ngrpc-status: 0\r\ncontent-length: 0\r\n\r\n",
+        ),
+        (
+            &over_grpc,
+            "HTTP/1.1 200 OK\r\ngrpc-status: 12\r\ncontent-length: 5\r\n\r\n\0\0\0\0\0",
+        ),
+        (
+            &over_grpc,
+            "HTTP/1.1 200 OK\r\ngrpc-status: 0\r\ncontent-length: 5\r\n\r\n\0\0\0\0\x04",
+        ),
+    ] {
+        let decision = authorizer.decision(&request(), answer.as_bytes());
+        assert!(
+            !matches!(decision, Ok(AuthorizationDecision::Allow { .. })),
+            "{answer:?}"
+        );
+    }
+    assert!(authorizer("{}").question(&request()).is_err());
+}

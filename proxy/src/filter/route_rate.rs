@@ -1,0 +1,184 @@
+//! Rate limits of a gateway's routes: for all requests together, or for each client address, header value or claim.
+//!
+//! Owns: the state of each client, which all shards share, and its bound. Never: waits, or asks another instance.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use weft_catalog::config_entry::filters::RateLimitFilter;
+
+use super::rate::RequestPace;
+
+/// Maximum number of clients that one limit tells apart. Further ones share one allowance.
+const CLIENTS_MAX: usize = 100_000;
+/// Time between two searches for clients whose allowance is whole again, in nanoseconds.
+const SWEEP_INTERVAL: u64 = 1_000_000_000;
+
+/// Hash of what identifies a client.
+type ClientKey = [u8; 16];
+
+/// A rate limit with its current state.
+#[derive(Debug)]
+pub struct RouteRateLimit {
+    pub plan: RateLimitFilter,
+    pace: RequestPace,
+    pub(crate) clients: Arc<Mutex<ClientAllowances>>,
+}
+
+/// Theoretical arrival times of the clients' next requests, in nanoseconds of the shards' clock.
+#[derive(Debug, Default)]
+pub(crate) struct ClientAllowances {
+    due: HashMap<ClientKey, u64>,
+    /// That of all clients for which there was no room.
+    others_due: u64,
+    swept_at: u64,
+}
+
+impl RouteRateLimit {
+    /// A limit without previous requests. A shared one is divided among `instances`.
+    #[must_use]
+    pub fn new(plan: &RateLimitFilter, instances: u32) -> Self {
+        let parts = if plan.shared { instances.max(1) } else { 1 };
+        let (requests, period) = match plan.requests_per_minute {
+            0 => (plan.requests_per_second, Duration::from_secs(1)),
+            requests => (requests, Duration::from_mins(1)),
+        };
+        let burst = match plan.requests_max_burst {
+            0 => requests,
+            burst => burst,
+        };
+        Self {
+            plan: plan.clone(),
+            pace: RequestPace::new(requests, period * parts, burst / parts),
+            clients: Arc::default(),
+        }
+    }
+
+    /// Counts a request, unless it is above the limit. `header`: the value of `ByHeader`. Requests that lack what identifies
+    /// a client count as those of one client.
+    ///
+    /// # Errors
+    /// The time after which the request would be accepted.
+    pub fn take(
+        &self,
+        now: Duration,
+        (address, header, claims): (Option<IpAddr>, &[u8], Option<&Value>),
+    ) -> Result<(), Duration> {
+        let mut hasher = Sha256::new();
+        match address.filter(|_| self.plan.by_client_address) {
+            Some(IpAddr::V4(address)) => hasher.update(address.octets()),
+            // One machine often has a whole /64.
+            Some(IpAddr::V6(address)) => hasher.update(&address.octets()[..8]),
+            None => {}
+        }
+        hasher.update(header.len().to_be_bytes());
+        hasher.update(header);
+        let claims = claims.filter(|_| !self.plan.by_claim.is_empty());
+        if let Some(claim) = claims.and_then(|all| {
+            self.plan
+                .by_claim
+                .iter()
+                .try_fold(all, |value, name| value.get(name))
+        }) {
+            hasher.update(claim.to_string());
+        }
+        let key = hasher.finalize().first_chunk().copied().unwrap_or_default();
+        let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+        let mut clients = self.clients.lock();
+        let due = clients.of(key, now);
+        *due = self.pace.next_due(*due, now)?;
+        Ok(())
+    }
+}
+
+impl ClientAllowances {
+    fn of(&mut self, key: ClientKey, now: u64) -> &mut u64 {
+        if now >= self.swept_at + SWEEP_INTERVAL {
+            self.swept_at = now;
+            self.due.retain(|_, due| *due > now);
+        }
+        match self.due.len() < CLIENTS_MAX || self.due.contains_key(&key) {
+            true => self.due.entry(key).or_default(),
+            false => &mut self.others_due,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn per_minute(requests: u32) -> RateLimitFilter {
+        RateLimitFilter {
+            requests_per_minute: requests,
+            ..RateLimitFilter::default()
+        }
+    }
+
+    #[test]
+    fn the_addresses_of_one_ipv6_network_are_one_client() {
+        let limit = RouteRateLimit::new(
+            &RateLimitFilter {
+                by_client_address: true,
+                ..per_minute(1)
+            },
+            0,
+        );
+        let take = |address: &str| limit.take(Duration::ZERO, (address.parse().ok(), b"", None));
+
+        assert_eq!(take("2001:db8::1"), Ok(()));
+        assert_eq!(take("2001:db8::2"), Err(Duration::from_mins(1)));
+        assert_eq!(take("2001:db8:0:1::1"), Ok(()));
+    }
+
+    #[test]
+    fn the_instances_of_a_gateway_together_accept_a_shared_limit() {
+        let accepted = |shared| {
+            let limit = RouteRateLimit::new(
+                &RateLimitFilter {
+                    shared,
+                    ..per_minute(30)
+                },
+                3,
+            );
+            (0..600)
+                .filter(|tenths| {
+                    limit
+                        .take(Duration::from_millis(tenths * 100), (None, b"", None))
+                        .is_ok()
+                })
+                .count()
+        };
+
+        // The burst, and what is added within a minute.
+        assert_eq!((accepted(true), accepted(false)), (10 + 9, 30 + 29));
+    }
+
+    #[test]
+    fn a_flood_of_clients_is_bounded_and_frees_nobody() {
+        let limit = RouteRateLimit::new(&per_minute(1), 0);
+        let take = |client: usize, seconds| {
+            limit
+                .take(
+                    Duration::from_secs(seconds),
+                    (None, &client.to_be_bytes(), None),
+                )
+                .is_ok()
+        };
+
+        assert_eq!(
+            (0..CLIENTS_MAX + 50)
+                .filter(|client| take(*client, 0))
+                .count(),
+            CLIENTS_MAX + 1
+        );
+        assert!(!take(0, 30));
+        assert!(take(0, 61));
+        assert_eq!(limit.clients.lock().due.len(), 1);
+    }
+}

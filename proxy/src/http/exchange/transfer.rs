@@ -1,0 +1,276 @@
+//! One message on its way from one connection to another.
+//!
+//! Owns: its buffers, and what is kept for a retry or a copy. Never: looks at a head.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::HttpConnection;
+use crate::filter::compress::BodyEncoder;
+use crate::filter::mirror::BodyCopy;
+use crate::http::body::{BodyParser, BodyPiece, SIZE_LINE_MAX, chunk_size_line};
+use crate::http::head::{BodyLength, MessageRefusal};
+
+/// Maximum number of bytes that wait to be written; reading stops above it.
+const OUT_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of bytes for which room is made before it is known that they belong to the message.
+const SMALL_BYTES_MAX: usize = 1024;
+/// Maximum size of a request body that is kept for a retry. A proxy that refuses a request without reading its body
+/// accepts no more than this, so that such a request can always be retried.
+const KEPT_BYTES_MAX: usize = 64 * 1024;
+
+/// A message that is being forwarded: its head, and a body that is read from one connection and written to another.
+pub struct MessageTransfer {
+    pub(super) body: BodyParser,
+    pub(super) chunked: bool,
+    /// The head, then the body as far as it was read. Written bytes stay here if they are kept for a retry.
+    out: BytesMut,
+    /// Number of bytes in `out` that were written.
+    written: usize,
+    /// Written parts before `out` that are kept for a retry.
+    kept: Vec<BytesMut>,
+    /// Length of the head, which is at the start of the first part.
+    head_bytes: usize,
+    /// Length of the encoded body behind the head.
+    pub(super) body_bytes: usize,
+    /// Whether written parts of the body are kept for a retry.
+    keeps: bool,
+    /// Whether the message cannot be repeated: a part of the body was written and not kept, or the body is malformed.
+    has_lost_some: bool,
+    unflushed: bool,
+    pub(super) bytes: u64,
+    is_over: bool,
+    /// Copy of the body, for a mirrored request.
+    copy: Option<BodyCopy>,
+    pub(super) encoder: Option<Box<BodyEncoder>>,
+}
+
+/// Error of a [`MessageTransfer`].
+pub(super) enum TransferError {
+    Read(io::Error),
+    Body(MessageRefusal),
+    Write(io::Error),
+}
+
+impl MessageTransfer {
+    /// A message with this `head` and a body of this `length`.
+    #[must_use]
+    pub fn new(head: BytesMut, length: BodyLength) -> Self {
+        Self {
+            body: BodyParser::new(length),
+            chunked: length == BodyLength::Chunked,
+            head_bytes: head.len(),
+            out: head,
+            written: 0,
+            kept: Vec::new(),
+            body_bytes: 0,
+            keeps: false,
+            has_lost_some: false,
+            unflushed: false,
+            bytes: 0,
+            is_over: false,
+            copy: None,
+            encoder: None,
+        }
+    }
+
+    /// Copies the body while it is forwarded.
+    pub fn copy_body(&mut self) {
+        self.copy = Some(BodyCopy::default());
+    }
+
+    /// The copy of the whole body; `None`: it was too large, or was not read completely.
+    pub fn take_copy(&mut self) -> Option<BytesMut> {
+        let is_whole = self.is_over || self.body.is_over();
+        self.copy.take().filter(|_| is_whole)?.into_bytes()
+    }
+
+    /// Sets whether the body is kept for a retry, up to a maximum size.
+    pub fn keep(&mut self, keeps: bool) {
+        self.keeps = keeps && !self.has_lost_some;
+        if !self.keeps {
+            self.release();
+        }
+    }
+
+    /// Whether the message can be sent again from the beginning.
+    #[must_use]
+    pub const fn can_restart(&self) -> bool {
+        !self.has_lost_some
+    }
+
+    /// Starts again from the beginning, with another `head`. Empty: the connection that the message will be written to
+    /// has the head already.
+    ///
+    /// Only valid if [`MessageTransfer::can_restart`].
+    pub fn restart(&mut self, head: BytesMut) {
+        // The connection may send its head only when it is flushed.
+        let unflushed = head.is_empty();
+        let mut before = std::mem::replace(&mut self.head_bytes, head.len());
+        let last = std::mem::replace(&mut self.out, head);
+        let parts = std::mem::take(&mut self.kept);
+        if self.body_bytes > 0 {
+            for part in parts.iter().chain([&last]) {
+                self.out.extend_from_slice(&part[before..]);
+                before = 0;
+            }
+        }
+        (self.written, self.unflushed) = (0, unflushed);
+    }
+
+    /// Number of bytes that wait to be written.
+    pub(super) fn waiting(&self) -> usize {
+        self.out.len() - self.written
+    }
+
+    /// Frees buffers after their contents were written, unless they are kept.
+    fn release(&mut self) {
+        self.kept = Vec::new();
+        if self.waiting() == 0 {
+            self.out = BytesMut::new();
+            (self.written, self.head_bytes) = (0, 0);
+            self.has_lost_some |= self.body_bytes > 0;
+        }
+    }
+
+    /// Appends encoded bytes of the body. `unread`: number of bytes of the input that they come from, and that follow.
+    fn append(&mut self, parts: &[&[u8]], unread: usize) {
+        if self.keeps && self.body_bytes.saturating_sub(self.waiting()) > KEPT_BYTES_MAX {
+            self.keeps = false;
+            self.has_lost_some = true;
+            self.release();
+        }
+        if self.keeps && self.written > 0 && self.waiting() == 0 {
+            // Appending would copy the written bytes when the buffer grows.
+            self.kept.push(std::mem::take(&mut self.out));
+            self.written = 0;
+        }
+        // All parts of a small message fit, so the buffer grows at most once.
+        self.out.reserve(unread.min(SMALL_BYTES_MAX));
+        for bytes in parts {
+            self.body_bytes += bytes.len();
+            if let Some(copy) = &mut self.copy {
+                copy.append(bytes);
+            }
+            self.out.extend_from_slice(bytes);
+        }
+    }
+
+    /// Forwards the message; ready when all of it is written.
+    pub(super) fn poll<A, B>(
+        &mut self,
+        from: &mut HttpConnection<A>,
+        to: &mut HttpConnection<B>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), TransferError>>
+    where
+        A: AsyncRead + AsyncWrite + Unpin,
+        B: AsyncRead + AsyncWrite + Unpin,
+    {
+        loop {
+            while !self.is_over && self.waiting() < OUT_BYTES_MAX {
+                if !self.gather(from).map_err(TransferError::Body)? {
+                    break;
+                }
+            }
+            if self.waiting() > 0 {
+                self.unflushed = true;
+                let writing = to.poll_write_out(&self.out, &mut self.written, cx);
+                ready!(writing).map_err(TransferError::Write)?;
+                if !self.keeps {
+                    self.release();
+                }
+                if !self.is_over && !from.input.is_empty() {
+                    continue;
+                }
+            }
+            if self.is_over {
+                return Pin::new(&mut to.io)
+                    .poll_flush(cx)
+                    .map_err(TransferError::Write);
+            }
+            match from.poll_more(cx).map_err(TransferError::Read)? {
+                Poll::Ready(0) if self.body.ends_with_connection() => self.end(&[], 0),
+                Poll::Ready(0) => {
+                    let cut = io::Error::from(io::ErrorKind::UnexpectedEof);
+                    return Poll::Ready(Err(TransferError::Read(cut)));
+                }
+                Poll::Ready(_) => {}
+                Poll::Pending => {
+                    if self.unflushed {
+                        ready!(Pin::new(&mut to.io).poll_flush(cx))
+                            .map_err(TransferError::Write)?;
+                        self.unflushed = false;
+                    }
+                    return Poll::Pending;
+                }
+            }
+        }
+    }
+
+    fn append_data(&mut self, bytes: &[u8], unread: usize) {
+        if !self.chunked {
+            self.append(&[bytes], unread);
+        } else if !bytes.is_empty() {
+            let mut line = [0; SIZE_LINE_MAX];
+            self.append(
+                &[chunk_size_line(bytes.len(), &mut line), bytes, b"\r\n"],
+                unread,
+            );
+        }
+    }
+
+    fn end(&mut self, trailers: &[u8], unread: usize) {
+        if let Some(encoder) = self.encoder.take() {
+            self.append_data(&encoder.finish(), unread);
+        }
+        if self.chunked {
+            self.append(&[b"0\r\n", trailers, b"\r\n"], unread);
+        }
+        self.is_over = true;
+    }
+
+    /// Encodes the next part of the body. Returns whether there may be another one in the input.
+    fn gather<A: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        from: &mut HttpConnection<A>,
+    ) -> Result<bool, MessageRefusal> {
+        let may_be_more = self.write_next(from);
+        // The bytes behind a malformed body cannot be interpreted.
+        self.has_lost_some |= may_be_more.is_err();
+        may_be_more
+    }
+
+    fn write_next<A: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        from: &mut HttpConnection<A>,
+    ) -> Result<bool, MessageRefusal> {
+        let unread = from.input.len();
+        match self.body.next(&from.input)? {
+            BodyPiece::Data(data) => {
+                let end = data.end;
+                let bytes = &from.input[data];
+                self.bytes += bytes.len() as u64;
+                match self.encoder.as_mut().map(|encoder| encoder.encode(bytes)) {
+                    Some(encoded) => self.append_data(&encoded, unread),
+                    None => self.append_data(bytes, unread),
+                }
+                from.used(end);
+                Ok(true)
+            }
+            BodyPiece::End { used, trailers } => {
+                self.end(&from.input[trailers], used);
+                from.used(used);
+                Ok(false)
+            }
+            BodyPiece::More(used) => {
+                from.used(used);
+                Ok(false)
+            }
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Requests without TLS for the exposed paths of an application.
+//!
+//! Owns: that nothing but these paths is reachable. Never: applies intentions; the clients have no identity.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::ProxyShard;
+use super::application::forward_to_port;
+use super::{
+    ConnectionReuse, ErrorResponse, ExchangeFailure, ParsedRequest, finish, is_http2, refuse,
+    split_query,
+};
+use crate::app_socket::AppSocket;
+use crate::config::{ConcurrencyLimit, HttpSettings, RunningConfig};
+use crate::http::exchange::HttpConnection;
+use crate::http::http2;
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
+use crate::relay::RelayStream;
+use crate::task::spawn_boxed;
+
+/// Idle connections are closed after this time. It is longer than the usual interval of Prometheus.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for a response to begin.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A connection with HTTP/2 is asked to end after this time, and is closed after twice that.
+const HTTP2_LIFETIME: Duration = Duration::from_mins(5);
+/// The caller in metrics.
+const SOURCE: &str = "(exposed)";
+
+thread_local! {
+    /// Limit of a shard's connections to exposed paths. Anyone can open these.
+    static CONNECTIONS: ConcurrencyLimit = ConcurrencyLimit::new(1_024);
+}
+
+/// The id of a proxy, and the address of one of its ports for exposed paths.
+type ExposedPort = (Arc<str>, SocketAddr);
+
+/// Serves one connection until it ends.
+pub(in super::super) async fn serve_exposed_paths(
+    shard: Rc<ProxyShard>,
+    port: ExposedPort,
+    mut socket: AppSocket,
+) {
+    let Some(_permit) = CONNECTIONS.with(ConcurrencyLimit::try_acquire) else {
+        return;
+    };
+    let mut downstream = HttpConnection::new(&mut socket);
+    if !is_http2(&mut downstream, IDLE_TIMEOUT).await {
+        return serve_in_turn(&shard, &port, downstream).await;
+    }
+    let open = |stream| {
+        let (shard, port) = (shard.clone(), port.clone());
+        spawn_boxed(async move { serve_in_turn(&shard, &port, HttpConnection::new(stream)).await });
+    };
+    let is_needed = |config: &RunningConfig| config.service(&port.0).is_some();
+    let departure = async {
+        let _ = tokio::time::timeout(HTTP2_LIFETIME, shard.connections.drain_requested(is_needed))
+            .await;
+    };
+    let _ = tokio::time::timeout(
+        2 * HTTP2_LIFETIME,
+        http2::serve(downstream, HttpSettings::default(), open, departure),
+    )
+    .await;
+}
+
+async fn serve_in_turn<A: RelayStream>(
+    shard: &ProxyShard,
+    port: &ExposedPort,
+    mut downstream: HttpConnection<A>,
+) {
+    let mut request = ParsedRequest::default();
+    loop {
+        let after = match request
+            .read(&mut downstream, HttpSettings::default(), IDLE_TIMEOUT)
+            .await
+        {
+            Ok(false) => break,
+            Ok(true) => {
+                request.head.keeps_alive &= !shard.connections.is_draining();
+                // Another protocol could request any path.
+                request.head.upgrades = false;
+                serve_request(shard, port, &mut downstream, &request).await
+            }
+            Err(refusal) => refuse(&mut downstream, &refusal.into(), None).await,
+        };
+        match after {
+            ConnectionReuse::Next if request.head.keeps_alive => {}
+            ConnectionReuse::Next | ConnectionReuse::End => break,
+            ConnectionReuse::Abort => return downstream.abort(),
+        }
+    }
+    finish(&mut downstream).await;
+}
+
+async fn serve_request<A: RelayStream>(
+    shard: &ProxyShard,
+    (id, bind): &ExposedPort,
+    downstream: &mut HttpConnection<A>,
+    request: &ParsedRequest,
+) -> ConnectionReuse {
+    let Some(service) = shard.context.config().service(id).cloned() else {
+        return ConnectionReuse::Abort;
+    };
+    let (_under_way, began) = (
+        shard.connections.count_request(),
+        shard.context.clock.monotonic(),
+    );
+    let (path, _) = split_query(request.target());
+    let result = match service
+        .exposed
+        .iter()
+        .find(|one| one.bind == *bind && one.path == path)
+    {
+        Some(exposed) => {
+            let (to, request) = (
+                (exposed.application, exposed.uses_http2),
+                (request, request.is_idempotent()),
+            );
+            forward_to_port(shard, to, request, downstream, RESPONSE_TIMEOUT)
+                .await
+                .map_err(|failure| match failure {
+                    ExchangeFailure::Refused(refused, _) => Some(refused.for_outside_client()),
+                    ExchangeFailure::ResponseTruncated | ExchangeFailure::ClientClosed => None,
+                })
+        }
+        None => Err(Some(ErrorResponse::new(
+            404,
+            "proxy.not_exposed",
+            "this path is not exposed",
+        ))),
+    };
+    let (status, reason, bytes) = match &result {
+        Ok(done) => (done.status, None, done.bytes),
+        Err(Some(refused)) => (refused.status, Some(refused.reason), (0, 0)),
+        Err(None) => (0, Some("proxy.answer_cut"), (0, 0)),
+    };
+    let pair = ServicePair {
+        direction: TrafficDirection::Inbound,
+        source: SOURCE.into(),
+        destination: service.name.clone(),
+        instance: id.clone(),
+    };
+    let took = shard.context.clock.monotonic().saturating_sub(began);
+    shard
+        .recorder
+        .metrics()
+        .answered(&pair, status, reason, took, bytes);
+    match result {
+        Ok(done) if done.downstream_reusable => ConnectionReuse::Next,
+        Ok(_) => ConnectionReuse::End,
+        Err(Some(refused)) => refuse(downstream, &refused, Some(request)).await,
+        Err(None) => ConnectionReuse::Abort,
+    }
+}

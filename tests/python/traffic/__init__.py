@@ -1,0 +1,1 @@
+"""Settings on every path through the mesh, with real requests."""

@@ -1,0 +1,46 @@
+"""Filters of gateways, and settings on every kind of proxy and in every kind of cluster.
+
+    python3 -m tests.python.traffic WEFT [PART...]
+
+Without parts, all run but `streams`, which takes two minutes. Envoy is taken from $PEERS (tools/setup-peers.sh mesh). Needs
+Chromium, oauth2-proxy, nft and openssl. One line per check; exit 1 when any fails."""
+
+import os
+import sys
+import time
+
+from ..clients.mesh_hosts import Part
+from ..harness.namespaces import in_own_network
+from . import authorization, envoy, filters, matrix, paths, streams
+
+PARTS = {
+    "filters": filters.filters,
+    "tls": filters.tls,
+    "browser": filters.browser,
+    "authorization": authorization.authorization,
+    "login": authorization.login,
+    "peer-routes": paths.peer_routes,
+    "paths": paths.paths,
+    "envoy": envoy.envoy,
+    "matrix": matrix.matrix,
+}
+LONG_PARTS = {"streams": streams.streams}
+
+
+def main():
+    weft, *wanted = sys.argv[1:]
+    # The package cache cannot be reached from the test's own network.
+    authorization.libraries()
+    in_own_network()
+    failed = 0
+    for name in wanted or PARTS:
+        began = time.monotonic()
+        with Part(name, os.path.realpath(weft)) as part:
+            (PARTS | LONG_PARTS)[name](part)
+        failed += part.report.failed
+        print(f"      {name}: {time.monotonic() - began:.0f} s", flush=True)
+    print(f"traffic: {failed} failed" if failed else "traffic: all passed")
+    sys.exit(1 if failed else 0)
+
+
+main()

@@ -1,0 +1,148 @@
+"""External authorization at a gateway and at each kind of sidecar, with HTTP, gRPC and oauth2-proxy."""
+
+import base64
+import hashlib
+import importlib
+import socket
+import time
+from concurrent import futures
+
+from ..clients.mesh_requests import library
+from ..clients.mesh_xds import rejected, sidecar
+from .filters import ADDRESS, apply, get, rule, start
+from .tools import echo, own_process, problems, reason, refusal, seen, send, serve
+
+HTTP_PORT, GRPC_PORT = 9101, 9102
+
+
+def libraries():
+    """gRPC, and the messages that its project generates from Envoy's definitions."""
+    grpc = library("grpc", "grpcio==1.80.0")
+    library("envoy", "xds-protos==1.80.0")
+    return grpc, importlib.import_module("envoy.service.auth.v3.external_auth_pb2")
+
+
+def http_service(part, address):
+    def respond(request):
+        user = request.headers.get("authorization", "")
+        if user == "slow":
+            time.sleep(3)
+        if user == "ann" and b"forbidden" not in request.body:
+            return 200, {"x-user": "ann", "x-session": "7"}, b""
+        return (500, {}, b"") if user == "broken" else (401, {"www-authenticate": "Basic"}, b"who are you?")
+
+    return serve(part, address, HTTP_PORT, respond)
+
+
+def grpc_service(part, address):
+    """Allows the user `ann`, and the connections of the service `caller`."""
+    grpc, messages = libraries()
+
+    def decide(question, _):
+        answer, request = messages.CheckResponse(), question.attributes.request.http
+        if request.headers.get("authorization") == "ann" or not request.method and question.attributes.source.principal.endswith("/svc/caller"):
+            header = answer.ok_response.headers.add().header
+            header.key, header.value = "x-user", "ann"
+        else:
+            answer.status.code, answer.denied_response.status.code, answer.denied_response.body = 7, 401, "who are you?"
+        return answer
+
+    method = grpc.unary_unary_rpc_method_handler(decide, messages.CheckRequest.FromString, messages.CheckResponse.SerializeToString)
+    server = grpc.server(futures.ThreadPoolExecutor(4))
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("envoy.service.auth.v3.Authorization", {"Check": method})])
+    for host in {address, "127.0.0.1"}:
+        server.add_insecure_port(f"{host}:{GRPC_PORT}")
+    server.start()
+    part.stack.callback(server.stop, 0)
+
+
+def over_http(target, **more):
+    returned = {"AllowedUpstreamHeaders": [{"Prefix": "x-user"}], "AllowedClientHeadersOnSuccess": [{"Exact": "x-session"}]}
+    return {"HttpService": {"Target": target, "PathPrefix": "/check", "AuthorizationResponse": returned}} | more
+
+
+def authorization(part):
+    agent = start(part)
+    questions = http_service(part, ADDRESS)
+    grpc_service(part, ADDRESS)
+    agent.put("/config", {"Kind": "service-defaults", "Name": "policy", "Protocol": "grpc"})
+    agent.service("guard", HTTP_PORT, 21101)
+    agent.service("policy", GRPC_PORT, 21102)
+    kinds = {"HTTP": over_http({"Service": {"Name": "guard"}}), "gRPC": {"GrpcService": {"Target": {"Service": {"Name": "policy"}}}}}
+    at_gateway(part, agent, kinds, questions)
+    at_sidecars(part, agent, kinds)
+
+
+def decisions(call):
+    denied = call(authorization="bob")
+    return seen(call(authorization="ann", x_user="forged"), "x-user"), denied.status, denied.body
+
+
+DECIDED = (["ann"], 401, b"who are you?")
+
+
+def at_gateway(part, agent, kinds, questions):
+    check = part.report.check
+    apply(part, agent, *(rule(f"/{name}", ExtAuthz=settings) for name, settings in kinds.items()),
+          rule("/body", ExtAuthz=kinds["HTTP"] | {"WithRequestBody": {"MaxRequestBytes": 20}}),
+          rule("/gone", ExtAuthz=over_http({"URI": "localhost:9"}, StatusOnError=503)), rule("/nobody", ExtAuthz=over_http({"Service": {"Name": "nobody"}})))
+    for name in kinds:
+        part.soon(f"the gateway asks with {name}", lambda name=name: decisions(lambda **headers: get(f"/{name}", **headers)), DECIDED)
+    answer = get("/HTTP/7?a=b", "POST", b"order", authorization="ann", x_user_role="admin")
+    check("the service gets the request line", questions[-1], "POST /check/HTTP/7?a=b")
+    check("headers go where they are allowed", (seen(answer, "body", "x-user-role"), answer.headers.get("x-session")), (["order", None], "7"))
+    bodies = [get("/body", "POST", body, authorization="ann") for body in (b"fine", b"forbidden", b"x" * 21)]
+    check("it can decide by the body", [seen(answer, "body") for answer in bodies], [["fine"], 401, 413])
+    failures = [get("/HTTP", authorization="slow"), get("/HTTP", authorization="broken"), get("/nobody", authorization="ann"), get("/gone")]
+    check("without a decision, requests are refused", [reason(answer) for answer in failures], [(403, "authz.unavailable")] * 3 + [(503, "authz.unavailable")])
+    agent.intend("deny", "edge", "guard")
+    part.soon("also if the gateway may not ask", lambda: reason(get("/HTTP", authorization="ann")), (403, "authz.unavailable"))
+    agent.intend(None, "edge", "guard")
+
+
+def extension(service, settings, protocol="http"):
+    return {"Kind": "service-defaults", "Name": service, "Protocol": protocol,
+            "EnvoyExtensions": [{"Name": "builtin/ext-authz", "Arguments": {"ProxyType": "connect-proxy", "Config": settings}}]}
+
+
+def at_sidecars(part, agent, kinds):
+    services = {"built-in": 1, "separate": 2, "envoyed": 3}
+    for name, number in services.items():
+        echo(part, name, ADDRESS, 9200 + number)
+        agent.service(name, 9200 + number, 21200 + number)
+    agent.service("caller", 1, 21210, {name: 9300 + number for name, number in services.items()})
+    agent.service("stranger", 2, 21211, {name: 9400 + number for name, number in services.items()})
+    own_process(part, agent, "separate")
+    sidecar(part, agent, "envoyed", 19001)
+    for name, number in services.items():
+        for kind, settings in kinds.items():
+            agent.put("/config", extension(name, settings))
+            part.soon(f"the proxy of {name} asks with {kind}", lambda at=9300 + number: decisions(lambda **headers: send(ADDRESS, at, **headers)), DECIDED)
+            agent.put("/config", extension(name, over_http({"URI": "127.0.0.1:9"})))
+            part.soon("and refuses without it", lambda at=9300 + number: send(ADDRESS, at, authorization="ann").status, 403)
+        agent.put("/config", extension(name, kinds["gRPC"], "tcp"))
+        part.soon("it asks about TCP connections", lambda at=number: [send(ADDRESS, base + at).status for base in (9300, 9400)], [200, None])
+    part.report.check("Envoy has refused nothing", rejected(agent), [])
+    agent.put("/config", extension("built-in", over_http({"URI": "localhost:8500"})))
+    part.soon("an entry cannot lead a proxy to the agent", lambda: any("belongs to the agent" in one for one in problems(agent, "built-in-proxy")), True)
+    part.report.check("nor to another machine", "clear text" in refusal(agent, extension("built-in", over_http({"URI": "10.0.0.1:80"}))), True)
+
+
+def login(part):
+    """oauth2-proxy, set up as the guide says."""
+    agent = start(part)
+    users = part.folder / "users"
+    users.write_text("ann:{SHA}" + base64.b64encode(hashlib.sha1(b"secret").digest()).decode())
+    issuer = "http://127.0.0.1:9/"
+    part.run("oauth2-proxy", ["oauth2-proxy", "--http-address=127.0.0.1:4180", "--upstream=static://200", "--set-xauthrequest", "--reverse-proxy",
+                              "--skip-provider-button", f"--htpasswd-file={users}", "--email-domain=*", f"--cookie-secret={'k' * 32}",
+                              "--cookie-secure=false", "--provider=github", "--client-id=shop", "--client-secret=none", f"--login-url={issuer}login"])
+    part.soon("oauth2-proxy listens", lambda: socket.socket().connect_ex(("127.0.0.1", 4180)), 0)
+    settings = {"Target": {"URI": "localhost:4180"}, "AuthorizationRequest": {"AllowedHeaders": [{"Exact": "cookie"}]},
+                "AuthorizationResponse": {"AllowedUpstreamHeaders": [{"Prefix": "x-auth-request-"}]}}
+    apply(part, agent, rule("/", ExtAuthz={"HttpService": settings}))
+    answer = get("/orders")
+    part.report.check("a stranger is sent to the login", (answer.status, answer.headers.get("location", "").split("?")[0], "set-cookie" in answer.headers),
+                      (302, f"{issuer}login", True))
+    known = get("/orders", authorization="Basic " + base64.b64encode(b"ann:secret").decode())
+    part.report.check("the application learns who the user is", seen(known, "path", "x-auth-request-user"), ["/orders", "ann"])

@@ -1,0 +1,80 @@
+"""What each kind of proxy is configured with for requests to each place: a plan of weft, or the resources in an Envoy."""
+
+import json
+
+from .paths import ENVOY_ADMIN, PLACES, SIDECARS, upstream_port
+from .tools import send
+
+IDS = {"sidecar": "one-proxy", "own process": "two-proxy", "ingress": "ingress", "API": "edge", "terminating": "out"}
+PROXIES = [*IDS, "Envoy"]
+ADMIN_PORTS = {"three-proxy": ENVOY_ADMIN, "ingress-envoy": 19002, "out-envoy": 19003, "mesh-envoy": 19004}
+# These change without a change of a setting.
+VOLATILE = {"IntentionsIndex", "LeafSerial", "version_info", "last_updated", "draining_state"}
+
+
+def views(world, envoy):
+    """The configuration as text, by proxy and place. That for a peer includes the peer's mesh gateway."""
+    documents = {proxy: (plan(world.here, name), plan_for) for proxy, name in IDS.items()} | {"Envoy": (resources(world.here, envoy), resources_for)}
+    peers = {proxy: plan(world.east, "mesh-gateway") for proxy in ["sidecar"]} | {"Envoy": resources(world.east, "mesh-envoy")}
+    return {(proxy, place): json.dumps([select(document, place), place == "peer" and proxy != "terminating" and peers.get(proxy, peers["sidecar"])], sort_keys=True)
+            for proxy, (document, select) in documents.items() for place in PLACES}
+
+
+def parse(text):
+    return json.loads(text, object_hook=lambda members: {key: value for key, value in members.items() if key not in VOLATILE})
+
+
+def plan(host, name):
+    answer = send(host.address, 8500, f"/v1/agent/connect/proxies/config/{name}")
+    return parse(answer.body)["Config"] if answer.status == 200 else {}
+
+
+def other_ports(place):
+    return {upstream_port(service, other) + shift for service in SIDECARS.values() for other in PLACES if other != place for shift in (0, 100)}
+
+
+def plan_for(whole, place):
+    """Without the upstreams and hosts of the other places."""
+    others = [other for other in PLACES if other != place]
+    whole = json.loads(json.dumps(whole))
+    unused = set()
+    for listener in (listener for port in whole.get("GatewayPorts", []) for listener in port["Listeners"]):
+        unused |= {host["Upstream"] for host in listener["Hosts"] if host["Host"] in others}
+        listener["Hosts"] = [host for host in listener["Hosts"] if host["Host"] not in others]
+    ports = tuple(f":{port}" for port in other_ports(place))
+    return whole | {"Upstreams": [one for one in whole.get("Upstreams", []) if one["Name"] not in unused and not one["Listen"].endswith(ports)]}
+
+
+def resources(host, name):
+    """The listeners that an Envoy has accepted, and its other resources by name."""
+    dump = parse(send(host.address, ADMIN_PORTS[name], "/config_dump?include_eds").body)
+    listeners, named = [], {}
+    for section in dump["configs"]:
+        listeners += [one["active_state"]["listener"] for one in section.get("dynamic_listeners", []) if "active_state" in one]
+        for key, member in [("dynamic_active_clusters", "cluster"), ("dynamic_route_configs", "route_config"), ("dynamic_endpoint_configs", "endpoint_config")]:
+            for resource in (one[member] for one in section.get(key, [])):
+                named.setdefault(resource.get("name") or resource["cluster_name"], {})[member] = resource
+    return sorted(listeners, key=lambda listener: listener["name"]), named
+
+
+def resources_for(whole, place):
+    """The resources that can be reached from listeners and hosts that are not for other places."""
+    listeners, named = whole
+    reached = {}
+
+    def visit(value):
+        if isinstance(value, list):
+            return [visit(item) for item in value if not (isinstance(item, dict) and is_for_others(item))]
+        if isinstance(value, dict):
+            return {key: visit(member) for key, member in value.items()}
+        if isinstance(value, str) and value in named and value not in reached:
+            reached[value] = None
+            reached[value] = visit(named[value])
+        return value
+
+    def is_for_others(item):
+        address = item.get("address")
+        port = isinstance(address, dict) and address.get("socket_address", {}).get("port_value")
+        return port in other_ports(place) or any(other in item.get("domains", []) for other in PLACES if other != place)
+
+    return visit(listeners), reached
