@@ -75,6 +75,7 @@ impl CentralConfig {
         }
         let mut proxy = proxy_of(service);
         let own = self.defaults(&text(&proxy, "DestinationServiceName"));
+        let mode = proxy["MeshGateway"]["Mode"].clone();
         self.merge_proxy(&mut proxy, own);
         for upstream in proxy
             .get_mut("Upstreams")
@@ -82,7 +83,7 @@ impl CentralConfig {
             .into_iter()
             .flatten()
         {
-            self.merge_upstream(upstream, own);
+            self.merge_upstream(upstream, &mode, own);
         }
         Some(v1::Service {
             proxy_json: weft_proto::json::JsonWriter::text_of(&proxy),
@@ -123,7 +124,8 @@ impl CentralConfig {
         }
     }
 
-    fn merge_upstream(&self, upstream: &mut Value, own: &Value) {
+    /// `of_proxy`: `MeshGateway.Mode` as the proxy was registered with it.
+    fn merge_upstream(&self, upstream: &mut Value, of_proxy: &Value, own: &Value) {
         let name = text(upstream, "DestinationName");
         let peer = text(upstream, "DestinationPeer");
         let kind = text(upstream, "DestinationType");
@@ -155,6 +157,7 @@ impl CentralConfig {
         let mode = |layer: &Value| layer["MeshGateway"]["Mode"].clone();
         let chosen = first([
             &mode(upstream),
+            of_proxy,
             &mode(special),
             &mode(defaults),
             &mode(own),

@@ -45,7 +45,7 @@ use self::ports::GatewayPortCompiler;
 use self::reader::{GatewayBinding, GatewayReader};
 use self::settings::GatewaySettings;
 pub(super) use self::terminating::{LinkInputs, TerminatingGateway, TerminatingGatewayCompiler};
-use super::problem::ProxyProblem;
+use super::problem::{ProblemSeverity, ProxyProblem};
 use crate::chain::cluster_place::ClusterPlace;
 use crate::compile::jwt_providers;
 use crate::compile::proxy::NodeContext;
@@ -215,6 +215,12 @@ impl GatewayCompiler {
                 needs_leaf_since = ports.lacks_host_name.then_some(*changed);
                 let failed = bound.conditions.iter().filter_map(condition_problem);
                 ports.problems.extend(failed);
+                // The gateway serves its other routes.
+                let unserved = bound.unserved_routes.iter().map(|what| ProxyProblem {
+                    severity: ProblemSeverity::Warning,
+                    ..ProxyProblem::new("gateway.route", what)
+                });
+                ports.problems.extend(unserved);
                 if gateway_ports.is_empty() && ports.problems.is_empty() {
                     let what = format!("its {kind} entry has no listeners");
                     ports

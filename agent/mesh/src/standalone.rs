@@ -369,7 +369,7 @@ impl StandaloneProxy {
 
     /// The proxy's configuration, and the problems with it: stable reason ids with an explanation for the user.
     #[must_use]
-    pub fn snapshot(&self) -> (ProxySnapshot, Vec<(&'static str, String)>) {
+    pub fn snapshot(&self) -> (ProxySnapshot, PlanProblems) {
         let known = self.upstreams().into_iter().map(|name| {
             let found = self.endpoints.get(&name).cloned();
             (whole_service(&name), found)
@@ -429,6 +429,9 @@ impl StandaloneProxy {
     }
 }
 
+/// Stable reason ids, each with an explanation for the user.
+pub type PlanProblems = Vec<(&'static str, String)>;
+
 /// What an agent answers to a proxy with these rights, and a hash of it.
 #[must_use]
 pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (String, String) {
@@ -447,9 +450,7 @@ pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (Strin
 ///
 /// # Errors
 /// The response has no valid plan.
-pub fn compiled_plan(
-    answer: &Value,
-) -> Result<(ProxySnapshot, Vec<(&'static str, String)>), AgentResponseError> {
+pub fn compiled_plan(answer: &Value) -> Result<(ProxySnapshot, PlanProblems), AgentResponseError> {
     let bytes = STANDARD
         .decode(text(answer, "Plan"))
         .map_err(|why| AgentResponseError::form("plan", &why))?;

@@ -598,6 +598,10 @@ fn the_gateway_mode_decides_how_another_cluster_is_reached() {
         let upstream = format!("127.0.0.1:5000 to {expected} connect 5s max 16384");
         assert_eq!(compiled(entries, &proxy), [INBOUND, &upstream], "{proxy}");
     }
+    let upstream = json!({"DestinationName": "spare", "LocalBindPort": 5000, "Datacenter": "dc2"});
+    let proxy = json!({"Upstreams": [upstream], "MeshGateway": {"Mode": "local"}});
+    let upstream = format!("127.0.0.1:5000 to {local} connect 5s max 16384");
+    assert_eq!(compiled(&both, &proxy), [INBOUND, &upstream]);
 }
 
 #[test]

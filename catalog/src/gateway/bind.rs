@@ -22,6 +22,9 @@ use crate::config_entry::gateway::IngressTls;
 use crate::config_entry::intentions::JwtRequirement;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 
+/// Maximum number of routes that are reported for one gateway.
+const UNSERVED_MAX: usize = 16;
+
 /// Key of `Meta` with which a gateway redirects requests to HTTPS.
 const HTTPS_REDIRECT: &str = "weft-https-redirect";
 
@@ -70,11 +73,31 @@ pub fn bind(
                     .filter_map(|group| bound_listener(&listeners, group))
                     .collect(),
                 conditions: listeners.conditions(),
+                unserved_routes: unserved_routes((gateway, body), routes, facts),
             }
         }
         ConfigEntryBody::IngressGateway(body) => ingress::bind(gateway, body, facts),
         _ => BoundGateway::default(),
     }
+}
+
+fn unserved_routes(
+    (entry, gateway): (&ParsedConfigEntry, &ApiGateway),
+    routes: &[Arc<ParsedConfigEntry>],
+    facts: &dyn GatewayFacts,
+) -> Vec<String> {
+    let routes = routes.iter().filter_map(|route| GatewayRoute::new(route));
+    let sentences = routes.filter_map(|route| {
+        let parents = route.parents().iter();
+        let mut own = parents
+            .filter(|parent| is_gateway(parent) && entry.name.eq_ignore_ascii_case(&parent.name));
+        let why = own.find_map(|parent| match route.refusal(facts) {
+            Some(refusal) => Some(refusal.message),
+            None => check_parent(entry, gateway, route, &parent.section_name).err(),
+        })?;
+        Some(format!("{} {}: {why}", route.entry.kind, route.entry.name))
+    });
+    sentences.take(UNSERVED_MAX).collect()
 }
 
 /// The conditions of an `http-route` or `tcp-route`, as in Consul's `Status`. `gateways`: the `api-gateway` entries that

@@ -36,6 +36,8 @@ pub struct BoundGateway {
     pub listeners: Vec<BoundListener>,
     /// The state of the gateway and of its listeners, as in Consul's `Status`.
     pub conditions: Vec<GatewayCondition>,
+    /// Why routes that name the gateway as a parent serve nothing there, one sentence for each.
+    pub unserved_routes: Vec<String>,
 }
 
 /// A listener with its routes.

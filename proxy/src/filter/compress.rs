@@ -85,7 +85,7 @@ impl CompressionPolicy {
             && self
                 .content_types
                 .iter()
-                .any(|known| known.as_bytes().eq_ignore_ascii_case(kind));
+                .any(|known| is_of_type(kind, known));
         let permit = is_suitable.then(|| ENCODERS.try_acquire())??;
         Some(Box::new(BodyEncoder {
             gzip: GzEncoder::new(Vec::new(), Compression::new(3)),
@@ -107,6 +107,15 @@ impl BodyEncoder {
     pub fn finish(self) -> Vec<u8> {
         self.gzip.finish().unwrap_or_default()
     }
+}
+
+/// `pattern`: a media type, or a group of them such as `text/*`.
+fn is_of_type(kind: &[u8], pattern: &str) -> bool {
+    let (compared, name) = match pattern.strip_suffix('*') {
+        Some(group) => (kind.get(..group.len()), group),
+        None => (Some(kind), pattern),
+    };
+    compared.is_some_and(|kind| kind.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Whether a client with this `Accept-Encoding` takes gzip.
@@ -149,5 +158,11 @@ mod tests {
         ] {
             assert_eq!(accepts_gzip(header.as_bytes()), expected, "{header}");
         }
+    }
+
+    #[test]
+    fn a_type_may_stand_for_its_group() {
+        assert!(is_of_type(b"Text/CSV", "text/*") && is_of_type(b"text/css", "text/css"));
+        assert!(!is_of_type(b"image/png", "text/*") && !is_of_type(b"text/css2", "text/css"));
     }
 }

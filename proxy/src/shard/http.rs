@@ -128,7 +128,7 @@ struct ErrorResponse {
     /// Time after which the client can try again; zero: unknown.
     again_in: Duration,
     /// Address of a redirect; empty: the response is none.
-    location: String,
+    location: Box<str>,
     /// Whether it is a failure of this proxy, and neither a redirect nor the response of another proxy.
     is_failure: bool,
     /// Status for gRPC clients; `None`: the one that corresponds to `status`.
@@ -136,7 +136,7 @@ struct ErrorResponse {
     /// Headers that the request's route sets or adds.
     headers: Vec<(String, String)>,
     /// Replaces `detail` for the client.
-    body: Option<Vec<u8>>,
+    body: Option<Box<[u8]>>,
 }
 
 impl ErrorResponse {
@@ -146,7 +146,7 @@ impl ErrorResponse {
             reason,
             detail: detail.into(),
             again_in: Duration::ZERO,
-            location: String::new(),
+            location: Box::default(),
             is_failure: true,
             grpc_status: None,
             headers: Vec::new(),
@@ -157,7 +157,7 @@ impl ErrorResponse {
     /// A redirect to `location`.
     fn redirect(status: u16, location: String) -> Self {
         Self {
-            location,
+            location: location.into(),
             is_failure: false,
             ..Self::new(status, "gateway.redirect", "moved")
         }

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use super::handshakes::CLOSED_WITHOUT_HELLO;
 use super::{ProxyShard, RefusalCause};
 use crate::config::{MeshService, RunningConfig};
+use crate::plan::passthrough::split_instance;
 use crate::tls::handshake;
 
 /// Time for the TLS handshake.
@@ -73,6 +74,8 @@ fn linked_service(
     gateway: &str,
     server_name: &str,
 ) -> Option<Arc<MeshService>> {
+    // A peer names an instance, but the gateway chooses it.
+    let (_, server_name) = split_instance(server_name);
     // The only namespace is `default`.
     let (name, _) = server_name.split_once(".default.")?;
     let find = |subset: &str, name: &str| {

@@ -134,15 +134,16 @@ def login(part):
     users = part.folder / "users"
     users.write_text("ann:{SHA}" + base64.b64encode(hashlib.sha1(b"secret").digest()).decode())
     issuer = "http://127.0.0.1:9/"
-    part.run("oauth2-proxy", ["oauth2-proxy", "--http-address=127.0.0.1:4180", "--upstream=static://200", "--set-xauthrequest", "--reverse-proxy",
-                              "--skip-provider-button", f"--htpasswd-file={users}", "--email-domain=*", f"--cookie-secret={'k' * 32}",
+    part.run("oauth2-proxy", ["oauth2-proxy", f"--http-address={ADDRESS}:4180", "--upstream=static://200", "--set-xauthrequest", "--reverse-proxy",
+                              f"--htpasswd-file={users}", "--email-domain=*", f"--cookie-secret={'k' * 32}",
                               "--cookie-secure=false", "--provider=github", "--client-id=shop", "--client-secret=none", f"--login-url={issuer}login"])
-    part.soon("oauth2-proxy listens", lambda: socket.socket().connect_ex(("127.0.0.1", 4180)), 0)
-    settings = {"Target": {"URI": "localhost:4180"}, "AuthorizationRequest": {"AllowedHeaders": [{"Exact": "cookie"}]},
+    part.soon("oauth2-proxy listens", lambda: socket.socket().connect_ex((ADDRESS, 4180)), 0)
+    agent.service("login", 4180, 21100)
+    settings = {"Target": {"Service": {"Name": "login"}}, "AuthorizationRequest": {"AllowedHeaders": [{"Exact": "cookie"}]},
                 "AuthorizationResponse": {"AllowedUpstreamHeaders": [{"Prefix": "x-auth-request-"}]}}
-    apply(part, agent, rule("/", ExtAuthz={"HttpService": settings}))
-    answer = get("/orders")
-    part.report.check("a stranger is sent to the login", (answer.status, answer.headers.get("location", "").split("?")[0], "set-cookie" in answer.headers),
-                      (302, f"{issuer}login", True))
-    known = get("/orders", authorization="Basic " + base64.b64encode(b"ann:secret").decode())
+    apply(part, agent, rule("/oauth2/", [{"Name": "login"}]), rule("/orders", ExtAuthz={"HttpService": settings}))
+    part.soon("a stranger gets the page for the login", lambda: b"/oauth2/sign_in" in get("/orders").body, True)
+    form = get("/oauth2/sign_in", "POST", b"username=ann&password=secret&rd=/orders", content_type="application/x-www-form-urlencoded")
+    part.report.check("its form leads back", (form.status, form.headers.get("location")), (302, "/orders"))
+    known = get("/orders", cookie=form.headers.get("set-cookie", "").split(";")[0])
     part.report.check("the application learns who the user is", seen(known, "path", "x-auth-request-user"), ["/orders", "ann"])

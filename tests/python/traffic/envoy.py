@@ -30,6 +30,8 @@ def ingress(part, agent):
         {"Port": 8080, "Protocol": "http", "Services": services}, {"Port": 8443, "Protocol": "http", "TLS": secure, "Services": services}]})
     envoy_gateway(part, agent, "ingress", "front", 19001, gateway_token(agent, "front"), "-register", f"-address={ADDRESS}:8080")
     part.soon("an ingress gateway routes requests", lambda: seen(send(ADDRESS, 8080, "/v1/a", host="app.ingress.consul:8080"), "path", "x-via"), ["/a", "front"])
+    forged = send(ADDRESS, 8080, host="app.ingress.consul", x_forwarded_for="192.0.2.1")
+    part.report.check("a client cannot claim another address", seen(forged, "x-forwarded-for"), ["127.0.0.1"])
     part.report.check("only for its hosts", send(ADDRESS, 8080, host="other.example").status, 404)
     roots = part.folder / "roots.pem"
     roots.write_text(agent.get("/connect/ca/roots")["Roots"][0]["RootCert"])

@@ -13,7 +13,7 @@ import time
 import urllib.parse
 import zlib
 
-from .tools import HTTP, certificate, echo, gateway, reason, refusal, seen, send, send_on, serve
+from .tools import HTTP, certificate, echo, gateway, problems, reason, refusal, seen, send, send_on, serve
 
 ADDRESS, PORT = "127.0.91.2", 8080
 APP = [{"Name": "app"}]
@@ -80,6 +80,7 @@ def broken_rules(part, agent):
     apply(part, agent, rule("/"), rule("/empty", []))
     part.report.check("rules that can serve nothing keep their requests", [reason(get(path)) for path in ("/admin", "/empty", "/other")],
                       [(500, "gateway.no_service"), (500, "gateway.no_service"), (200, None)])
+    part.report.check("the status names the route", any(one.startswith("gateway.route: http-route not-accepted: ") for one in problems(agent, "edge")), True)
     agent.send("DELETE", "/config/http-route/not-accepted")
 
 

@@ -14,7 +14,7 @@ import time
 from ..clients.mesh_xds import rejected
 from ..harness import SOON
 from . import matrix_limits
-from .matrix_samples import ENVOY_INGRESS_PORT, Each, Either, samples
+from .matrix_samples import ENVOY_INGRESS_PORT, Each, Either, Fixed, gateways, samples
 from .matrix_views import ADMIN_PORTS, PROXIES, views
 from .paths import PLACES, three_clusters
 from .tools import envoy_gateway, gateway
@@ -73,7 +73,7 @@ def changed(value, path):
     if not isinstance(value, dict):
         return None
     key = next(iter(value), None) if path[0] == "*" else path[0]
-    if key not in value or value[key] is None:
+    if value.get(key) is None or isinstance(value[key], Fixed):
         return None
     if len(path) == 1:
         return value | {key: another(value[key])} | getattr(value[key], "siblings", {})
@@ -108,8 +108,9 @@ def settled(look):
 def try_sample(world, sample, open_cells):
     """Changes each setting of the sample that has open cells, and closes those in which it shows."""
     written = [*sample.needs, *sample.entries]
-    stored = [(host, document, [row for row in host.get(f"/config/{document['Kind']}") if row.get("Name", "mesh") == document["Name"]])
-              for host, document in written if kind_of(document) != "registration"]
+    # An entry that is written twice is restored once, after those that were written in between.
+    entries = {(host, document["Kind"], document["Name"]): None for host, document in written if kind_of(document) != "registration"}
+    stored = [(host, f"{kind}/{name}", [row for row in host.get(f"/config/{kind}") if row.get("Name", "mesh") == name]) for host, kind, name in entries]
 
     def look():
         return views(world, sample.envoy)
@@ -117,8 +118,9 @@ def try_sample(world, sample, open_cells):
     for host, document in written:
         write(host, document)
     base = settled(look)
-    for setting, cells in open_cells.items():
+    for setting, all_cells in open_cells.items():
         kind, path = setting.split()
+        cells = {cell for cell in all_cells if cell[0] in (sample.proxies or PROXIES)}
         changes = [(host, document, changed(document, path.split("."))) for host, document in sample.entries if cells and kind_of(document) == kind]
         changes = [change for change in changes if change[2]]
         if not changes:
@@ -127,23 +129,34 @@ def try_sample(world, sample, open_cells):
             for host, _, document in changes:
                 write(host, document)
             seen = wait_for(look, lambda seen, cells=cells, base=base: all(seen[cell] != base[cell] for cell in cells))
-            cells -= {cell for cell in cells if seen[cell] != base[cell]}
+            all_cells -= {cell for cell in cells if seen[cell] != base[cell]}
+            if cells & all_cells: print("DBG waited", setting, sorted(cells & all_cells)[:4])
         except RuntimeError as error:
             print(f"      {setting}: {error}", flush=True)
         for host, document, _ in changes:
             write(host, document)
-        if wait_for(look, lambda seen, base=base: seen == base) != base:
+        if (now := wait_for(look, lambda seen, base=base: seen == base)) != base:
+            import difflib
+            for cell in [c for c in base if base[c] != now[c]][:1]:
+                print("DBG diff", cell, [l for l in difflib.unified_diff(base[cell].split(", "), now[cell].split(", "), n=0) if l[0] in "+-"][2:8])
             print(f"      {setting}: the configuration is another one after the setting has been restored", flush=True)
             base = settled(look)
-    for host, document, rows in reversed(stored):
+    for host, name, rows in reversed(stored):
         if rows:
             host.put("/config", rows[0])
         else:
-            host.send("DELETE", f"/config/{document['Kind']}/{document['Name']}")
+            host.send("DELETE", f"/config/{name}")
 
 
-def add_envoy_gateways(part, world):
+def complete(part, world):
+    """Adds Envoys as gateways, and an instance of `app` in another zone and with a warning."""
     here = world.here
+    for registration in gateways(here):
+        here.put("/agent/service/register", registration)
+    for host, name in [(here, "app"), (world.far, "app"), (world.east, "app"), (here, "linked")]:
+        sidecar = {"Connect": {"SidecarService": {"Port": 21050}}} if name == "app" else {}
+        host.put("/agent/service/register", {"ID": f"{name}-b", "Name": name, "Address": host.address, "Port": 9050, "Locality": {"Region": "r", "Zone": "b"},
+                                             "Check": {"TTL": "1h", "Status": "warning"}} | sidecar)
     ingress = here.get("/config/ingress-gateway/ingress")
     ingress["Listeners"][0]["Port"] = ENVOY_INGRESS_PORT
     here.put("/config", ingress | {"Name": "ingress-envoy"})
@@ -165,7 +178,7 @@ def matrix(part):
     open_cells = {setting: CELLS - matrix_limits.excluded(setting) for setting in settings}
     expected = sum(map(len, open_cells.values()))
     world = three_clusters(part)
-    add_envoy_gateways(part, world)
+    complete(part, world)
     now = datetime.datetime.now(datetime.UTC)
     world.in_an_hour, world.in_two_hours = (f"{now + datetime.timedelta(hours=hours):%Y-%m-%dT%H:%M:%SZ}" for hours in (1, 2))
     for sample in samples(part, world):

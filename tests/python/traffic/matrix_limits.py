@@ -17,18 +17,55 @@ def but(*proxies):
     return [proxy for proxy in PROXIES if proxy not in proxies]
 
 
+OF_CALLS = "max_inbound_connections local_*_timeout_ms handshake_timeout_ms"
+FOR_CLIENTS = "trusted_proxies proxy_protocol"
+
+
+def config(keys):
+    """Keys of `Config`, in both places."""
+    return {"proxy-defaults": " ".join(f"Config.{key}" for key in keys.split()), "registration": " ".join(f"Proxy.Config.{key}" for key in keys.split())}
+
+
 LIMITS = [
-    Limit({"*": "Meta Status"}, None, "they describe the entry"),
-    Limit({"canary": "*"}, None, "servers turn it into a splitter"),
-    Limit({"exported-services": "*"}, None, "servers send the services to the peer"),
-    Limit({"acme-certificate": "*", "inline-certificate": "*", "file-system-certificate": "*"}, None, "the listener of an API gateway gets the certificate that results"),
+    Limit({"*": "Meta Status", "service-intentions": "Sources.Description Sources.Type Sources.Precedence Sources.Legacy*"}, None, "they only describe"),
+    Limit({"canary": "*", "exported-services": "*", "mesh": "AllowEnablingPermissiveMutualTLS Peering.*"}, None, "servers apply them"),
+    Limit({"acme-certificate": "*", "inline-certificate": "*", "file-system-certificate": "*", "jwt-provider": "JSONWebKeySet.Remote.* *.Filename",
+           "api-gateway": "*.Kind *.SectionName", "http-route": "Parents.Kind", "tcp-route": "Parents.Kind"}, None,
+          "they say where a certificate, key or entry is found, in the same way for each proxy"),
+    Limit({"registration": "ID Name Tags Address Port TaggedAddresses EnableTagOverride SocketPath Check Checks Token Locality.* Weights.* Ports.* Connect.* Kind "
+                           "Proxy.DestinationService*", "service-defaults": "Destination.*"}, None, "they define the service and its instances in the catalog"),
+    Limit(config("builtin_proxy"), None, "it says which program runs the proxy"),
+    Limit({"*": "*.ParsedFromCheck", "registration": "Namespace Partition EnterpriseMeta *.DestinationType *.DestinationNamespace *.DestinationPartition *.CentrallyConfigured",
+           "service-defaults": "UpstreamConfig.Defaults.Name UpstreamConfig.Defaults.Peer", "proxy-defaults": "FailoverPolicy.Mode",
+           "service-resolver": "*.Policy.Mode *.ChoiceCount *.RingHashConfig.*", "mesh": "TLS.*", "service-router": "*.Header.Contains"}, None,
+          "each value that is neither refused nor reported leads to the same behaviour"),
+    Limit({"registration": "*.LocalBindSocketMode"}, None, "it belongs to the file of `LocalBindSocketPath`"),
     Limit({"api-gateway": "*", "http-route": "*", "tcp-route": "*"}, but("API"), "they configure API gateways, which Envoy cannot be"),
     Limit({"ingress-gateway": "*"}, but("ingress", "Envoy"), "it configures ingress gateways"),
     Limit({"terminating-gateway": "*"}, but("terminating", "Envoy"), "it configures terminating gateways"),
-    Limit({"service-intentions": "*"}, ["ingress", "API"], "nobody in the mesh calls them"),
-    Limit({"service-router": "*", "service-splitter": "*", "service-defaults": "UpstreamConfig.*", "registration": "Proxy.Upstreams.*"}, ["terminating"], "the caller's proxy applies them"),
-    Limit({"registration": "Proxy.Upstreams.*"}, ["ingress", "API"], "their config entries say what they call"),
-    Limit({"service-router": "*"}, ["API"], "its `http-route` takes the place of the router", ["local", "datacenter"]),
+    Limit({"http-route": "*.MaxConnections", "tcp-route": "*.MaxConcurrentRequests"}, ["API"], "the first limits TCP services, the second HTTP services"),
+    Limit({"*": "*MeshGateway.Mode"}, None, "calls within a datacenter pass no mesh gateway", ["local"]),
+    Limit({"*": "PrioritizeByLocality.Mode"}, None, "zones are compared only within a datacenter", ["datacenter", "peer"]),
+    Limit({"service-defaults": "Mode MutualTLSMode TransparentProxy.* Expose.*", "proxy-defaults": "Mode MutualTLSMode TransparentProxy.* Expose.* Config.bind_port",
+           "registration": "Proxy.Mode Proxy.TransparentProxy.* Proxy.Expose.* Proxy.LocalService* Proxy.Upstreams.* Proxy.Config.bind_port Proxy.Config.protocol"}, GATEWAYS,
+          "a gateway has no application beside it; its config entry names its ports and services"),
+    Limit({"service-intentions": "*", "service-defaults": "Protocol MaxInboundConnections Local*", "proxy-defaults": "EnvoyExtensions"}, ["ingress", "API"],
+          "they are about calls from the mesh, which these gateways do not accept"),
+    Limit(config(OF_CALLS + " protocol"), ["ingress", "API"], "the same"),
+    Limit({"service-defaults": "UpstreamConfig.*"}, ["ingress", "API"], "set `Defaults` of the gateway's entry, or the limits of its services"),
+    Limit(config(FOR_CLIENTS), [*SIDECARS, "terminating"], "they are about clients outside the mesh"),
+    Limit(config("envoy_gateway_*"), SIDECARS, "they say where gateways listen"),
+    Limit({"jwt-provider": "*"}, ["ingress"], "its entry cannot require tokens: use an API gateway, or intentions"),
+    Limit({"service-router": "*", "service-resolver": "RequestTimeout"}, ["API"], "its `http-route` takes their place", ["local", "datacenter"]),
+    Limit({"service-resolver": "RequestTimeout"}, ["API"], "the same", ["peer"]),
+    Limit({"service-router": "*", "service-splitter": "*", "service-defaults": "UpstreamConfig.*", "*": "*MeshGateway.Mode PrioritizeByLocality.Mode",
+           "service-resolver": "DefaultSubset *Timeout Redirect.* Failover.*"}, ["terminating"], "the caller's proxy applies them"),
+    Limit({"service-resolver": "*.SlowStartWindow *.HashPolicies.*"}, ["terminating"], "they select the gateway, which then selects an instance by load"),
+    Limit({"mesh": "TransparentProxy.*"}, but("Envoy"), "it is about transparent sidecars, and weft's have it in the plan of their machine"),
+    Limit({"service-resolver": "Subsets.*"}, ["terminating"], "the server names of peers have no subset: their calls reach any instance", ["peer"]),
+    Limit({"mesh": "HTTP.SanitizeXForwardedClientCert"}, ["terminating"], "it never sends the caller's identity"),
+    Limit({"jwt-provider": "*", "service-intentions": "*JWT.*"}, ["Envoy"], "weft does not set up tokens in Envoy: it denies these requests, and `weft proxy status` reports that"),
+    Limit({"service-router": "*.Fault.*", "*": "*MutualTLSMode *.tracing_* *.DestinationPort"}, ["Envoy"], "not built yet for Envoy; `weft proxy status` reports each of them"),
 ]
 
 

@@ -8,8 +8,8 @@ from .paths import ALIASES, API_PORT, INGRESS_PORT, SIDECARS, proxy_of
 from .tools import HTTP, certificate
 
 # `entries`: pairs of a host and what is written to it. `needs`: written before, and never changed.
-# `envoy`: the Envoy that stands for its column.
-Sample = collections.namedtuple("Sample", "entries needs envoy", defaults=[(), "three-proxy"])
+# `envoy`: the Envoy that stands for its column. `proxies`: the only columns that it is for.
+Sample = collections.namedtuple("Sample", "entries needs envoy proxies", defaults=[(), "three-proxy", None])
 ENVOY_INGRESS_PORT = 8083
 
 
@@ -20,16 +20,27 @@ class Either:
         self.before, self.after, self.siblings = before, after, siblings
 
 
+class Fixed(Either):
+    """A value that this sample does not change."""
+
+    def __init__(self, value):
+        super().__init__(value, value)
+
+
+class Each(list):
+    """A list in which all items are changed, and not only the first that has the setting."""
+
+
 def added(value, **siblings):
     return Either(None, value, **siblings)
 
 
 PASSIVE = {"Interval": "7s", "MaxFailures": added(9), "Consecutive5xx": added(9), "EnforcingConsecutive5xx": 50, "ConsecutiveGatewayFailure": 3,
            "EnforcingConsecutiveGatewayFailure": 50, "MaxEjectionPercent": 40, "BaseEjectionTime": "9s"}
-LIMITS = {"MaxConnections": 70, "MaxPendingRequests": 80, "MaxConcurrentRequests": added(60)}
+LIMITS = {"MaxPendingRequests": 80, "MaxConcurrentRequests": added(60)}
 GATEWAY_LIMITS = LIMITS | {"PassiveHealthCheck": PASSIVE}
 CHANGES = {"Add": {"x-add": "a"}, "Set": {"x-set": "a"}, "Remove": ["x-remove"]}
-HEADERS = [{"Name": "a", "Exact": "a", "Invert": False}, {"Name": "b", "Prefix": "b"}, {"Name": "c", "Suffix": "c"},
+HEADERS = [{"Name": "a", "Exact": "a", "Invert": False, "IgnoreCase": False}, {"Name": "b", "Prefix": "b"}, {"Name": "c", "Suffix": "c"},
            {"Name": "e", "Regex": "e"}, {"Name": "f", "Present": Either(True, None, Exact="f")}]
 METHODS = Either(["GET"], ["PUT"])
 CORS = {"AllowOrigins": ["https://a.example"], "AllowMethods": METHODS, "AllowHeaders": ["a"], "ExposeHeaders": ["a"], "AllowCredentials": False, "MaxAge": 60}
@@ -38,11 +49,10 @@ HASHES = [{"Field": Either("header", "query_parameter"), "FieldValue": "a", "Ter
           {"Field": "cookie", "FieldValue": "b", "CookieConfig": {"TTL": "9s", "Path": "/a"}},
           {"Field": "cookie", "FieldValue": "c", "CookieConfig": {"Session": Either(True, False, TTL="9s")}},
           {"SourceIP": Either(True, None, Field="header", FieldValue="d")}]
-EXPOSE = {"Paths": [{"ListenerPort": 21500, "Path": "/metrics", "LocalPathPort": 9000, "Protocol": Either("http", "http2")}]}
 AUTHORIZATION = {"HttpService": {"Target": {"URI": "127.0.0.1:9191"}}}
 EXTENSIONS = added([{"Name": "builtin/ext-authz", "Arguments": {"Config": AUTHORIZATION}}])
+HTTP_PROXIES = HTTP | {"Config": {"protocol": Fixed("http")}}
 MESH_GATEWAY = {"Mode": added("local")}
-TRANSPARENT = {"Mode": Either("transparent", "direct"), "TransparentProxy": {"OutboundListenerPort": 15001}}
 JWT = {"Providers": [{"Name": Either("idp", "idp2"), "VerifyClaims": [{"Path": ["role"], "Value": "a"}]}]}
 SUBSETS = {name: {"Filter": f"Service.Meta.version != {name}"} for name in ("v1", "v2")}
 SUBSET = Either("v1", "v2")
@@ -50,11 +60,27 @@ SERVED = [*SIDECARS.values(), "linked"]
 GATEWAYS = ["ingress", "edge"]
 SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
 PROXY_CONFIG = {
-    "protocol": Either("http", "http2"), "bind_address": added("0.0.0.0"), "max_inbound_connections": 70, "local_connect_timeout_ms": 700,
+    "max_inbound_connections": 70, "local_connect_timeout_ms": 700,
     "local_request_timeout_ms": 700, "local_idle_timeout_ms": 7000, "handshake_timeout_ms": 700, "max_request_headers_kb": 70, "http2_max_streams": 70,
     "access_log_percent": 50, "tracing_endpoint": Either("http://127.0.0.1:4318", "http://127.0.0.1:4319"), "tracing_percent": 50,
-    "trusted_proxies": added(["10.0.0.0/8"]), "proxy_protocol": added(True),
+    "trusted_proxies": Either(["10.0.0.0/8"], ["10.0.0.0/9"]), "proxy_protocol": added("require"),
 }
+BINDS = {"envoy_gateway_bind_addresses": added({"more": {"address": "127.0.91.99", "port": 8999}}), "envoy_gateway_bind_tagged_addresses": added(True),
+         "envoy_gateway_no_default_bind": added(True, envoy_gateway_bind_tagged_addresses=True)}
+ADDRESS = {"bind_address": added("127.0.91.97")}
+WHERE = {"local": {}, "datacenter": {"Datacenter": "dc2"}, "peer": {"Peer": "east"}}
+
+
+def own_ports(number):
+    """Settings with ports, which differ between the proxies of one machine."""
+    path = {"ListenerPort": 21500 + 10 * number, "Path": "/metrics", "LocalPathPort": 9000, "Protocol": Either("http", "http2")}
+    return {"Mode": Either("transparent", "direct"), "TransparentProxy": {"OutboundListenerPort": 15001 + 10 * number}, "Expose": {"Paths": [path]}}
+
+
+def tcp_services(host):
+    """A TCP service `raw-PLACE` for each place."""
+    protocols = [(host, entry("service-defaults", name, Protocol="tcp")) for name in ("raw", *(f"raw-{place}" for place in WHERE))]
+    return protocols + [(host, entry("service-resolver", f"raw-{place}", Redirect={"Service": "raw"} | where)) for place, where in WHERE.items()]
 
 
 def key_set(secret):
@@ -82,31 +108,34 @@ def defaults(part, world):
         return [(here, entry("service-defaults", name, **settings)) for name in SERVED + GATEWAYS]
 
     def of_all(**settings):
-        return [(here, HTTP | settings)]
+        return [(here, HTTP_PROXIES | settings)]
 
-    permissive = [(here, entry("mesh", "mesh", AllowEnablingPermissiveMutualTLS=True))]
     rate = {"RequestsPerSecond": 7, "RequestsMaxBurst": 70}
     rates = rate | {"Routes": [rate | {name: "/a"} for name in ("PathExact", "PathPrefix", "PathRegex")]}
     yield Sample(of_services(Protocol=Either("http", "http2"), MaxInboundConnections=70, LocalConnectTimeoutMs=700, LocalRequestTimeoutMs=700, MaxRequestHeadersKB=70,
-                             RateLimits={"InstanceLevel": rates}, EnvoyExtensions=EXTENSIONS))
+                             RateLimits={"InstanceLevel": rates}, EnvoyExtensions=EXTENSIONS, MeshGateway=MESH_GATEWAY))
     yield Sample(of_all(EnvoyExtensions=EXTENSIONS, MeshGateway=MESH_GATEWAY, PrioritizeByLocality={"Mode": added("failover")}))
-    for of in (of_services, of_all):
-        yield Sample(of(Expose=EXPOSE))
-        yield Sample(of(MutualTLSMode=added("permissive"), **TRANSPARENT), permissive)
-    yield Sample([(here, entry("service-defaults", "app", MeshGateway=MESH_GATEWAY)), *of_services(MeshGateway=MESH_GATEWAY)])
+
+    permissive = (here, entry("mesh", "mesh", AllowEnablingPermissiveMutualTLS=True))
+    own = {name: (here, entry("service-defaults", name, MutualTLSMode=added("permissive"), **own_ports(at))) for at, name in enumerate(SIDECARS.values())}
+    yield Sample(list(own.values()), [permissive])
+    for proxy, name in SIDECARS.items():
+        others = [row for other, row in own.items() if other != name]
+        others += [(here, entry("service-defaults", other, **own_ports(at))) for at, other in enumerate(["app", "other"], 6)]
+        yield Sample(of_all(MutualTLSMode=added("permissive"), **own_ports(5)), [permissive, *others], proxies=[proxy])
+    yield Sample([(here, entry("mesh", "mesh", TransparentProxy={"MeshDestinationsOnly": False}))], [permissive, *own.values()])
+
     upstream = {"Protocol": added("http2"), "ConnectTimeoutMs": 700, "MeshGateway": MESH_GATEWAY, "Limits": LIMITS, "PassiveHealthCheck": PASSIVE}
-    yield Sample(of_services(UpstreamConfig={"Defaults": upstream}))
-    for names in ([("app", None), ("app-dc", None), ("app-peer", None), ("app", "east")],):
-        overrides = [upstream | {"Name": name, "Peer": Either(peer, "elsewhere" + str(at))} for at, (name, peer) in enumerate(names)]
-        yield Sample(of_services(UpstreamConfig={"Overrides": Each(overrides)}))
+    for settings in (upstream, {"Protocol": Fixed("tcp"), "Limits": {"MaxConnections": 70}}):
+        yield Sample(of_services(UpstreamConfig={"Defaults": settings}))
+        overrides = Each(settings | {"Name": "app", "Peer": Either(peer, f"north{at}")} for at, peer in enumerate([None, "east"]))
+        yield Sample(of_services(UpstreamConfig={"Overrides": overrides}))
     log = {"Enabled": True, "Type": Either("file", "stderr", Path=None), "Path": str(part.folder / "access"), "JSONFormat": added('{"a": "%PROTOCOL%"}'),
            "TextFormat": added("%PROTOCOL%")}
-    yield Sample(of_all(AccessLogs=log, Config=PROXY_CONFIG | {"protocol": "http"}))
-    yield Sample([(host, HTTP | {"Config": {"protocol": Either("http", "http2")}}) for host in (here, world.east)])
-
-
-class Each(list):
-    """A list in which all items are changed, and not only the first that has the setting."""
+    yield Sample(of_all(AccessLogs=log, Config=PROXY_CONFIG | BINDS | {"protocol": Fixed("http")}))
+    # The services of the ingress gateways must keep their protocol.
+    kept = [(here, entry("service-defaults", name, Protocol="http")) for name in ALIASES.values()]
+    yield Sample([(here, HTTP | {"Config": {"protocol": Either("http", "http2")}})], kept)
 
 
 def chains(_, world):
@@ -135,19 +164,20 @@ def chains(_, world):
         return Sample([(host, entry("service-resolver", name, **settings)) for host, name in [(here, "app"), (here, "linked"), (east, "app")]], routed)
 
     subsets = SUBSETS | {"v1": {"Filter": Either("Service.Meta.version != v1", "Service.Meta.version == v1"), "OnlyPassing": False}}
-    yield resolvers(DefaultSubset=SUBSET, Subsets=subsets, ConnectTimeout="7s", RequestTimeout="7s", PrioritizeByLocality={"Mode": added("failover")},
+    yield resolvers(DefaultSubset=SUBSET, Subsets=subsets, ConnectTimeout="7s", PrioritizeByLocality={"Mode": added("failover")},
                     LoadBalancer={"Policy": Either("round_robin", "random", SlowStartWindow=None), "SlowStartWindow": "7s"})
     yield resolvers(LoadBalancer={"Policy": "ring_hash", "HashPolicies": HASHES})
     target = {"Service": "other", "ServiceSubset": SUBSET, "Datacenter": added("dc3"), "Peer": added("north", ServiceSubset=None)}
     yield resolvers(Redirect=target)
     yield resolvers(Failover={"*": {"Targets": [target]}})
     yield resolvers(Failover={"*": {"Service": "other", "ServiceSubset": SUBSET, "Datacenters": added(["dc3"])}})
+    yield resolvers(RequestTimeout="7s")._replace(needs=[])
 
 
 def policies(_, world):
     here = world.here
     providers = [(here, provider("idp")), (here, provider("idp2"))]
-    permissions = [{"Action": Either("allow", "deny"), "HTTP": {"PathPrefix": "/a", "Methods": METHODS, "Header": [*HEADERS, {"Name": "d", "Contains": "d", "IgnoreCase": False}]}},
+    permissions = [{"Action": Either("allow", "deny"), "HTTP": {"PathPrefix": "/a", "Methods": METHODS, "Header": [*HEADERS, {"Name": "d", "Contains": "d"}]}},
                    {"Action": "deny", "HTTP": {"PathExact": "/b"}}, {"Action": "deny", "HTTP": {"PathRegex": "/c"}}]
 
     def intentions(**settings):
@@ -160,7 +190,7 @@ def policies(_, world):
                        JSONWebKeySet={"Local": {"JWKS": Either(key_set(b"a"), key_set(b"b"))}})
     required = {"JWT": {"Providers": [{"Name": "idp"}]}}
     listener = {"Name": "web", "Port": API_PORT, "Protocol": "http", "Default": required}
-    yield Sample([(here, changed)], [providers[0], *intentions(Sources=[{"Name": "b", "Action": "allow"}], **required), (here, entry("api-gateway", "edge", Listeners=[listener]))])
+    yield Sample([(here, changed)], [*providers, *intentions(Sources=[{"Name": "b", "Action": "allow"}], **required), (here, entry("api-gateway", "edge", Listeners=[listener]))])
     normalization = {"InsecureDisablePathNormalization": False, "MergeSlashes": False, "PathWithEscapedSlashesAction": added("REJECT_REQUEST"),
                      "HeadersWithUnderscoresAction": added("REJECT_REQUEST")}
     http = {"SanitizeXForwardedClientCert": False, "Incoming": {"RequestNormalization": normalization}}
@@ -174,13 +204,17 @@ def ingress_and_terminating(part, world):
 
     def ingress(listener=None, service=None, **settings):
         services = Each({"Name": Either(name, "other" + place), "Hosts": Either([place], [place, place + ".example"])} | (service or {}) for place, name in ALIASES.items())
-        listeners = {name: [{"Port": Either(port, port + 100), "Protocol": "http", "Services": services} | (listener or {})]
+        listeners = {name: [{"Port": Either(port, port + 100), "Protocol": Fixed("http"), "Services": services} | (listener or {})]
                      for name, port in [("ingress", INGRESS_PORT), ("ingress-envoy", ENVOY_INGRESS_PORT)]}
         return Sample([(here, entry("ingress-gateway", name, Listeners=ports, **settings)) for name, ports in listeners.items()], envoy="ingress-envoy")
 
     yield ingress(TLS=tls, Defaults=GATEWAY_LIMITS)
     yield ingress({"TLS": tls}, GATEWAY_LIMITS | {"RequestHeaders": CHANGES, "ResponseHeaders": CHANGES})
-    yield ingress({"Protocol": Either("http", "tcp", Services=[{"Name": "raw"}])})._replace(needs=[(here, entry("service-defaults", "raw", Protocol="tcp"))])
+    yield ingress({"Protocol": Either("http", "tcp", Services=[{"Name": "raw"}])})._replace(needs=tcp_services(here))
+    for service, settings in [({"MaxConnections": 70}, {}), ({}, {"Defaults": {"MaxConnections": 70}})]:
+        ports = {name: Each({"Port": Fixed(port + 10 * at), "Services": [{"Name": Fixed(f"raw-{place}")} | service]} for at, place in enumerate(WHERE))
+                 for name, port in [("ingress", INGRESS_PORT), ("ingress-envoy", ENVOY_INGRESS_PORT)]}
+        yield Sample([(here, entry("ingress-gateway", name, Listeners=listeners, **settings)) for name, listeners in ports.items()], tcp_services(here), "ingress-envoy")
     first, second = certificate(part, "first"), certificate(part, "second")
     linked = {"Name": Either("linked", "other"), "CAFile": Either(first[0], second[0]), "CertFile": Either(first[0], second[0], KeyFile=second[1]),
               "KeyFile": Either(first[1], second[1], CertFile=second[0]), "SNI": "a", "DisableAutoHostRewrite": False}
@@ -193,19 +227,19 @@ def api_gateways(part, world):
     for name in ("first", "second"):
         files = certificate(part, name)
         needs.append((here, entry("file-system-certificate", name, Certificate=files[0], PrivateKey=files[1])))
-    reference = [{"Kind": "file-system-certificate", "Name": Either("first", "second")}]
+    reference = [{"Kind": Fixed("file-system-certificate"), "Name": Either("first", "second")}]
     versions = {"MinVersion": added("TLSv1_3"), "MaxVersion": added("TLSv1_2")}
     suites = {"CipherSuites": added([SUITE])}
     validation = {"Mode": added("DenyAll", CACertificateRefs=None), "CACertificateRefs": reference}
-    listener = {"Name": "web", "Hostname": added("other.example"), "Port": Either(API_PORT, API_PORT + 100), "Protocol": Either("http", "tcp", Default=None, Override=None, MaxRequestHeadersKB=None),
-                "MaxRequestHeadersKB": 70, "TLS": {"Certificates": reference} | versions | suites, "Default": {"JWT": JWT}, "Override": {"JWT": JWT}}
-    tls = {"Enabled": False} | {"TLS" + name: value for name, value in versions.items()} | suites
+    listener = {"Name": "web", "Hostname": added("other.example"), "Port": Either(API_PORT, API_PORT + 100), "Protocol": Either("http", "tcp", Override=None, MaxRequestHeadersKB=None),
+                "MaxRequestHeadersKB": 70, "TLS": {"Certificates": reference} | versions | suites, "Override": {"JWT": JWT}}
+    tls = {"TLS" + name: value for name, value in versions.items()} | suites
     yield Sample([(here, entry("api-gateway", "edge", Listeners=[listener], Defaults=GATEWAY_LIMITS, TLS=tls, FrontendTLS={"Default": validation}))], needs)
     per_port = [{"Port": Either(API_PORT, API_PORT + 100), "Validation": validation}]
     plain = {"Name": "web", "Port": API_PORT, "Protocol": "http"}
     secure = [plain | {"Port": port, "Name": name, "TLS": {"Certificates": reference}} for name, port in [("web", API_PORT), ("more", API_PORT + 100)]]
     yield Sample([(here, entry("api-gateway", "edge", Listeners=secure, FrontendTLS={"PerPort": per_port}))], needs)
-    yield Sample([(here, entry("api-gateway", "edge", Listeners=[plain], TLS={"Enabled": Either(False, True)}))])
+    yield Sample([(here, entry("api-gateway", "edge", Listeners=[plain | {"Default": {"JWT": JWT}}], TLS={"Enabled": Either(False, True)}))], needs)
 
     rate = {"RequestsPerSecond": 7, "RequestsPerMinute": added(7, RequestsPerSecond=None), "RequestsMaxBurst": 70, "ByClientAddress": added(True), "ByHeader": added("a"),
             "ByClaim": added(["sub"]), "Shared": False}
@@ -217,7 +251,7 @@ def api_gateways(part, world):
     both = {"Filters": filters, "ResponseFilters": {"Headers": [CHANGES], "Compression": {"MinLength": 70, "ContentTypes": ["text/plain"]}}}
     test = {"Match": Either("exact", "regex"), "Name": "a", "Value": "a"}
     matches = [{"Method": Either("GET", "PUT"), "Path": {"Match": Either("prefix", "exact"), "Value": "/a"}, "Headers": [test | {"Invert": False}], "Query": [test]}]
-    parents = [{"Kind": "api-gateway", "Name": Either("edge", "elsewhere"), "SectionName": added("elsewhere")}]
+    parents = [{"Kind": Fixed("api-gateway"), "Name": Either("edge", "elsewhere"), "SectionName": added("elsewhere")}]
 
     def routes(rule=None, service=None, more=()):
         rules = {place: [{"Matches": matches, "Services": [{"Name": Either(name, "other")} | (service or {}), *more]} | (rule or {})] for place, name in ALIASES.items()}
@@ -228,18 +262,22 @@ def api_gateways(part, world):
     yield routes({"Filters": {"RequestRedirect": REDIRECT}, "Services": None})
     yield routes(service={"Filters": {"RequestRedirect": REDIRECT}})
 
-    places = {"local": {}, "datacenter": {"Datacenter": "dc2"}, "peer": {"Peer": "east"}}
-    raw = [(here, entry("service-defaults", name, Protocol="tcp")) for name in ("raw", *(f"raw-{place}" for place in places))]
-    raw += [(here, entry("service-resolver", f"raw-{place}", Redirect={"Service": "raw"} | where)) for place, where in places.items()]
-    raw.append((here, entry("api-gateway", "edge", Listeners=[plain, {"Name": "pass", "Port": API_PORT + 100, "Protocol": "tls"}])))
-    yield Sample([(here, entry("tcp-route", f"raw-{place}", Hostnames=Either([place], ["no-" + place]), Parents=parents,
-                               Services=[{"Name": Either(f"raw-{place}", "raw"), "Limits": GATEWAY_LIMITS}])) for place in places], raw)
+    passing = [plain, {"Name": "pass", "Port": API_PORT + 100, "Protocol": "tls"}]
+
+    def tcp_routes(**service):
+        return [(here, entry("tcp-route", f"raw-{place}", Hostnames=Either([place], ["no-" + place]), Parents=parents,
+                             Services=[{"Name": Either(f"raw-{place}", "other")} | service])) for place in WHERE]
+
+    gateway = entry("api-gateway", "edge", Listeners=passing)
+    yield Sample(tcp_routes(Limits={"MaxConnections": 70, "MaxPendingRequests": 80, "PassiveHealthCheck": PASSIVE}), [*tcp_services(here), (here, gateway)])
+    yield Sample([(here, gateway | {"Defaults": {"MaxConnections": 70}})], [*tcp_services(here), *tcp_routes()])
 
 
 def registrations(part, world):
     here = world.here
-    config = {"protocol": added("http2"), "instance": added("app"), "connect_timeout_ms": 700, "idle_timeout_ms": 7000, "load_balancer": added("random"), "passive_health_check": PASSIVE,
-              "limits": {"max_connections": 70, "max_pending_requests": 80, "max_concurrent_requests": added(60)}}
+    logged = [(here, HTTP | {"AccessLogs": {"Enabled": True, "Type": "file", "Path": str(part.folder / "access")}})]
+    config = {"protocol": added("http2"), "connect_timeout_ms": 700, "idle_timeout_ms": 7000, "load_balancer": added("random"), "passive_health_check": PASSIVE,
+              "instance": added("app"), "limits": {"max_pending_requests": 80, "max_concurrent_requests": added(60)}}
     rows = []
     for number, service in enumerate(SIDECARS.values()):
         row = proxy_of(here, service, Config=config, MeshGateway=MESH_GATEWAY, DestinationName=Either("app", "other"), DestinationPort=added("admin"),
@@ -250,15 +288,25 @@ def registrations(part, world):
             upstream["LocalBindSocketPath"] = added(str(part.folder / f"{service}-{at}"), LocalBindAddress=None, LocalBindPort=None)
             upstream["Datacenter"] = Either(upstream.get("Datacenter"), f"dc{at + 3}", DestinationPeer=None)
             upstream["DestinationPeer"] = Either(upstream.get("DestinationPeer"), f"north{at}", Datacenter=None)
-        row["Proxy"] |= {
-            "Upstreams": upstreams, "MeshGateway": MESH_GATEWAY, "LocalServiceAddress": Either(here.address, "127.0.0.1"), "DestinationServiceName": Either(service, "other"),
+        row["Proxy"] |= own_ports(number) | {
+            "Upstreams": upstreams, "MeshGateway": MESH_GATEWAY, "LocalServiceAddress": Either(here.address, "127.0.0.1"),
             "LocalServiceSocketPath": added(str(part.folder / service), LocalServiceAddress=None, LocalServicePort=None),
-            "Expose": {"Paths": [EXPOSE["Paths"][0] | {"ListenerPort": 21500 + 10 * number}]}, "Config": PROXY_CONFIG | {"bind_port": added(21400 + number)},
-            "Mode": added("transparent")}
+            "Config": PROXY_CONFIG | {"protocol": Either("http", "http2"), "bind_port": added(21400 + number)} | ADDRESS}
         rows.append((here, row))
-    binds = {"envoy_gateway_bind_addresses": added({"more": {"address": "127.0.91.99", "port": 8999}}), "envoy_gateway_bind_tagged_addresses": added(True),
-             "envoy_gateway_no_default_bind": added(True, envoy_gateway_bind_tagged_addresses=True)}
-    for kind, name, port in [("ingress", "ingress", INGRESS_PORT), ("api", "edge", API_PORT), ("terminating", "out", 8444)]:
-        rows.append((here, {"Kind": f"{kind}-gateway", "Name": name, "Address": here.address, "Port": port, "TaggedAddresses": {"wan": {"Address": "127.0.91.98", "Port": port}},
-                            "Proxy": {"Config": PROXY_CONFIG | binds, "MeshGateway": MESH_GATEWAY}}))
-    yield Sample(rows, [(here, HTTP | {"AccessLogs": {"Enabled": True, "Type": "file", "Path": str(part.folder / "access")}})])
+    rows += [(here, registration | {"Proxy": {"Config": PROXY_CONFIG | BINDS | ADDRESS, "MeshGateway": MESH_GATEWAY}}) for registration in gateways(here)]
+    yield Sample(rows, logged)
+    limited = {"protocol": Fixed("tcp"), "limits": {"max_connections": 70}}
+    rows = [proxy_of(here, service, Config=limited) for service in SIDECARS.values()]
+    yield Sample([(here, row | {"Proxy": row["Proxy"] | {"Upstreams": Each(row["Proxy"]["Upstreams"])}}) for row in rows])
+
+    # These come last, because they move all proxies away from their health checks.
+    yield Sample([(here, HTTP | {"Config": {"protocol": Fixed("http")} | ADDRESS})], [(here, registration) for registration in gateways(here)])
+    apart = proxy_of(here, SIDECARS["Envoy"])
+    apart["Proxy"]["Config"] = {"bind_address": "127.0.91.96"}
+    yield Sample([(here, HTTP | {"Config": {"protocol": Fixed("http"), "bind_port": added(21400)}})], [(here, apart)])
+
+
+def gateways(host):
+    """The registrations of weft's gateways, with a further address."""
+    return [{"Kind": f"{kind}-gateway", "Name": name, "Address": host.address, "Port": port, "TaggedAddresses": {"wan": {"Address": "127.0.91.98", "Port": port}}}
+            for kind, name, port in [("ingress", "ingress", INGRESS_PORT), ("api", "edge", API_PORT), ("terminating", "out", 8444)]]

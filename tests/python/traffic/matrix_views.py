@@ -8,6 +8,8 @@ from .tools import send
 IDS = {"sidecar": "one-proxy", "own process": "two-proxy", "ingress": "ingress", "API": "edge", "terminating": "out"}
 PROXIES = [*IDS, "Envoy"]
 ADMIN_PORTS = {"three-proxy": ENVOY_ADMIN, "ingress-envoy": 19002, "out-envoy": 19003, "mesh-envoy": 19004}
+# A transparent proxy has an upstream for every service. They are left out, because other settings change them too.
+VIRTUAL = "240."
 # These change without a change of a setting.
 VOLATILE = {"IntentionsIndex", "LeafSerial", "version_info", "last_updated", "draining_state"}
 
@@ -15,13 +17,13 @@ VOLATILE = {"IntentionsIndex", "LeafSerial", "version_info", "last_updated", "dr
 def views(world, envoy):
     """The configuration as text, by proxy and place. That for a peer includes the peer's mesh gateway."""
     documents = {proxy: (plan(world.here, name), plan_for) for proxy, name in IDS.items()} | {"Envoy": (resources(world.here, envoy), resources_for)}
-    peers = {proxy: plan(world.east, "mesh-gateway") for proxy in ["sidecar"]} | {"Envoy": resources(world.east, "mesh-envoy")}
+    peers = {proxy: plan(world.east, "mesh-gateway") for proxy in ["sidecar"]} | {"Envoy": resources_for(resources(world.east, "mesh-envoy"), "peer")}
     return {(proxy, place): json.dumps([select(document, place), place == "peer" and proxy != "terminating" and peers.get(proxy, peers["sidecar"])], sort_keys=True)
             for proxy, (document, select) in documents.items() for place in PLACES}
 
 
-def parse(text):
-    return json.loads(text, object_hook=lambda members: {key: value for key, value in members.items() if key not in VOLATILE})
+def parse(text, volatile=VOLATILE):
+    return json.loads(text, object_hook=lambda members: {key: value for key, value in members.items() if key not in volatile})
 
 
 def plan(host, name):
@@ -42,18 +44,22 @@ def plan_for(whole, place):
         unused |= {host["Upstream"] for host in listener["Hosts"] if host["Host"] in others}
         listener["Hosts"] = [host for host in listener["Hosts"] if host["Host"] not in others]
     ports = tuple(f":{port}" for port in other_ports(place))
-    return whole | {"Upstreams": [one for one in whole.get("Upstreams", []) if one["Name"] not in unused and not one["Listen"].endswith(ports)]}
+    return whole | {"Upstreams": [one for one in whole.get("Upstreams", []) if one["Name"] not in unused and not one["Listen"].endswith(ports)
+                                  and not one["Listen"].startswith(VIRTUAL)]}
 
 
 def resources(host, name):
     """The listeners that an Envoy has accepted, and its other resources by name."""
-    dump = parse(send(host.address, ADMIN_PORTS[name], "/config_dump?include_eds").body)
+    # An ingress gateway gets a new certificate when its hosts change.
+    volatile = VOLATILE | ({"tls_certificates"} if name == "ingress-envoy" else set())
+    dump = parse(send(host.address, ADMIN_PORTS[name], "/config_dump?include_eds").body, volatile)
     listeners, named = [], {}
     for section in dump["configs"]:
         listeners += [one["active_state"]["listener"] for one in section.get("dynamic_listeners", []) if "active_state" in one]
         for key, member in [("dynamic_active_clusters", "cluster"), ("dynamic_route_configs", "route_config"), ("dynamic_endpoint_configs", "endpoint_config")]:
             for resource in (one[member] for one in section.get(key, [])):
-                named.setdefault(resource.get("name") or resource["cluster_name"], {})[member] = resource
+                kind = "route" if member == "route_config" else "cluster"
+                named.setdefault(f"{kind} {resource.get('name') or resource['cluster_name']}", {})[member] = resource
     return sorted(listeners, key=lambda listener: listener["name"]), named
 
 
@@ -62,19 +68,22 @@ def resources_for(whole, place):
     listeners, named = whole
     reached = {}
 
-    def visit(value):
+    def visit(value, key=""):
         if isinstance(value, list):
-            return [visit(item) for item in value if not (isinstance(item, dict) and is_for_others(item))]
+            return [visit(item, key) for item in value if not (isinstance(item, dict) and is_for_others(item))]
         if isinstance(value, dict):
-            return {key: visit(member) for key, member in value.items()}
-        if isinstance(value, str) and value in named and value not in reached:
-            reached[value] = None
-            reached[value] = visit(named[value])
+            # `clusters` lists those of a split by their names.
+            return {inner: visit(member, "cluster" if (key, inner) == ("clusters", "name") else inner) for inner, member in value.items()}
+        name = {"cluster": f"cluster {value}", "cluster_name": f"cluster {value}", "route_config_name": f"route {value}"}.get(key)
+        if name in named and name not in reached:
+            reached[name] = None
+            reached[name] = visit(named[name])
         return value
 
     def is_for_others(item):
         address = item.get("address")
         port = isinstance(address, dict) and address.get("socket_address", {}).get("port_value")
-        return port in other_ports(place) or any(other in item.get("domains", []) for other in PLACES if other != place)
+        is_virtual = "prefix_ranges" in item.get("filter_chain_match", {})
+        return is_virtual or port in other_ports(place) or any(other in item.get("domains", []) for other in PLACES if other != place)
 
     return visit(listeners), reached

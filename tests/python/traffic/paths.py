@@ -142,10 +142,11 @@ def one_instance(part, world):
     for at, service in enumerate(SIDECARS.values()):
         registration = proxy_of(here, service)
         registration["Proxy"]["Upstreams"] = [{"DestinationName": "broker", "LocalBindAddress": here.address, "LocalBindPort": 9700 + 10 * at + number,
-                                               "Config": {"instance": f"broker-{number}"}} for number in (0, 1, 2)]
+                                               "Config": {"instance": name}} for number, name in enumerate(["broker-0", "broker-1", 2])]
         here.put("/agent/service/register", registration)
         part.soon(f"{service} calls one instance", lambda at=at: [seen(send(here.address, 9700 + 10 * at + number % 3), "name") for number in range(12)],
                   [["broker-0"], ["broker-1"], None] * 4)
+        part.report.check("an unknown id is reported", any('has the id "2"' in one for one in problems(here, f"{service}-proxy")), True)
 
 
 def peer_routes(part):

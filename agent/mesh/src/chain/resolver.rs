@@ -63,6 +63,8 @@ pub(crate) struct DiscoveryChain {
     pub(crate) routes: Vec<RoutePlan>,
     /// Settings of the config entries that have no effect.
     pub(crate) problems: Vec<ProxyProblem>,
+    /// For the rules of a gateway: the services in them that lead to each branch, by its index.
+    pub(crate) origins: BTreeMap<usize, Vec<String>>,
     /// The upstream names the default port, so the port's name need not be sent to the proxy that is called.
     pub(crate) is_of_default_port: bool,
     /// Why the service can never be called; `None`: it can.

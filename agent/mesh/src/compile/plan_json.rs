@@ -138,8 +138,8 @@ fn jwt_provider(plan: &JwtProviderPlan) -> Value {
         "Locations": plan.locations.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "PayloadHeader": plan.forwarding.as_ref().map(|forwarding| &forwarding.header),
         "PadsPayload": plan.forwarding.as_ref().map(|forwarding| forwarding.is_padded),
-        "ForwardedHeaders": plan.locations.iter().filter_map(|location| match location {
-            TokenLocation::Header { name, forwards: true, .. } => Some(name),
+        "Headers": plan.locations.iter().filter_map(|location| match location {
+            TokenLocation::Header { name, prefix, forwards } => Some(json!({"Name": name, "ValuePrefix": prefix, "Forward": forwards})),
             _ => None,
         }).collect::<Vec<_>>(),
         "ClockSkew": time(Duration::from_secs(plan.clock_skew_seconds.into())),

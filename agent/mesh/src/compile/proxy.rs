@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde_json::Value;
 use weft_catalog::InstanceHealth;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::config_entry::service::{REQUEST_HEADERS_KB_MAX, RateLimits};
@@ -332,10 +333,12 @@ pub(crate) fn chain_key(upstream: &RegisteredUpstream, datacenter: &str) -> Chai
         service: upstream.name.to_ascii_lowercase(),
         protocol: protocol.unwrap_or("tcp").to_ascii_lowercase(),
         port: upstream.port.clone(),
-        instance: OpaqueSettings(&upstream.config)
-            .text("instance")
-            .unwrap_or_default()
-            .to_owned(),
+        // A value of another type must not stand for all instances.
+        instance: match OpaqueSettings(&upstream.config).find("instance") {
+            None | Some(Value::Null) => String::new(),
+            Some(Value::String(id)) => id.clone(),
+            Some(other) => other.to_string(),
+        },
         place: ClusterPlace::of_upstream(upstream, datacenter),
     }
 }
@@ -412,6 +415,14 @@ fn upstream(
     if branches.is_empty() || branches.iter().any(|branch| branch.targets.is_empty()) {
         let why = "its instances are not known yet, or it resolves to no service";
         problems.push(unusable("proxy.endpoints_unknown", why.to_owned()));
+    }
+    let mut targets = branches.iter().flat_map(|branch| &branch.targets);
+    if !key.instance.is_empty() && targets.all(|target| target.endpoints.is_empty()) {
+        let why = format!("no healthy instance has the id {:?}", key.instance);
+        problems.push(ProxyProblem {
+            severity: ProblemSeverity::Warning,
+            ..unusable("proxy.upstream_instance", why)
+        });
     }
     // A call to a virtual address waits until the upstream exists, so the upstream must not exist without endpoints.
     let is_virtual = matches!(&bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);

@@ -220,7 +220,7 @@ impl GatewayPortCompiler<'_> {
             .reader
             .host_chain(self.kind, &listener.protocol, &host.rules);
         let mut branches = self.branches(&mut chain);
-        self.apply_service_settings(host, &mut branches);
+        self.apply_service_settings(host, &chain, &mut branches);
         let mut routes = chain.routes;
         if http.is_some() {
             routes.push(RoutePlan {
@@ -305,23 +305,35 @@ impl GatewayPortCompiler<'_> {
     }
 
     /// Applies what the entries set for single services to the branches that lead to them.
-    fn apply_service_settings(&mut self, host: &BoundHost, branches: &mut [BranchPlan]) {
+    fn apply_service_settings(
+        &mut self,
+        host: &BoundHost,
+        chain: &DiscoveryChain,
+        branches: &mut [BranchPlan],
+    ) {
         let services = services_of(host);
         let named = |name: &str| {
             let mut services = services.iter();
             services.find(|service| service.name.eq_ignore_ascii_case(name))
         };
         let mut limited = BTreeSet::new();
-        for branch in branches {
-            for target in &mut branch.targets {
-                let service = named(&target.service);
-                let check = service.and_then(|service| service.passive_health_check.as_ref());
-                if let Some(check) = check {
+        for (at, branch) in branches.iter_mut().enumerate() {
+            let origins = chain.origins.get(&at).map_or(&[][..], Vec::as_slice);
+            let target = branch.targets.first().map_or("", |target| &*target.service);
+            // If redirects lead several services to a branch, it has the settings of the one that is called.
+            let called = origins
+                .iter()
+                .find(|name| name.eq_ignore_ascii_case(target));
+            let service = match called.or(origins.first()) {
+                Some(name) => named(name),
+                None if services.len() == 1 => services.first(),
+                None => named(target),
+            };
+            if let Some(check) = service.and_then(|service| service.passive_health_check.as_ref()) {
+                for target in &mut branch.targets {
                     target.outlier = outlier_detection(check);
                 }
             }
-            let first = branch.targets.first();
-            let service = first.and_then(|target| named(&target.service));
             if let Some(service) = service.filter(|_| services.len() > 1) {
                 limited.insert(service.name.as_str());
                 branch.limits = BranchLimits {
@@ -336,7 +348,7 @@ impl GatewayPortCompiler<'_> {
         };
         let ignored = services.iter().filter(is_ignored).map(|service| {
             let what = format!(
-                "the limits of {} for host {} have no effect, because its resolver or splitter leads to other services: set limits for those",
+                "the limits of {} for host {} have no effect, because it leads to the instances of another service of this host: set limits for that one",
                 service.name, host.hostname
             );
             ProxyProblem {

@@ -261,7 +261,14 @@ async fn each_service_behind_a_host_has_its_own_limits() {
         {"Name": "web", "Port": 80, "Protocol": "http"}]}));
     let limits = json!({"MaxConcurrentRequests": 2, "MaxPendingRequests": 3});
     let orders = json!({"Name": "orders", "Limits": limits});
+    cluster.write(
+        json!({"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "orders"}}),
+    );
     for (services, expected) in [
+        (
+            json!([{"Name": "alias", "Limits": limits}, {"Name": "cart"}]),
+            vec![(2, 3), (0, 0)],
+        ),
         (json!([orders, {"Name": "cart"}]), vec![(2, 3), (0, 0)]),
         // A single service has the limits of the whole upstream.
         (json!([orders]), vec![(0, 0)]),

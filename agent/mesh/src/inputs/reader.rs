@@ -46,7 +46,8 @@ use crate::problem::ProxyProblem;
 /// Name of the `mesh` config entry; there is only one.
 const MESH_ENTRY: &str = "mesh";
 /// Settings of a terminating gateway's registration that apply to each of its services, as a sidecar's do to its own.
-const LINKED_SERVICE_SETTINGS: [&str; 7] = [
+const LINKED_SERVICE_SETTINGS: [&str; 10] = [
+    "access_log_percent",
     "handshake_timeout_ms",
     "http2_max_streams",
     "local_connect_timeout_ms",
@@ -54,6 +55,8 @@ const LINKED_SERVICE_SETTINGS: [&str; 7] = [
     "local_request_timeout_ms",
     "max_inbound_connections",
     "max_request_headers_kb",
+    "tracing_endpoint",
+    "tracing_percent",
 ];
 
 /// Catalog data for one reconciliation.

@@ -94,6 +94,11 @@ impl EnvoyResources {
         self.add_routes(RouteConfiguration {
             virtual_hosts: hosts.collect(),
             ignore_port_in_host_matching: true,
+            // Envoy would keep the addresses that the client claims.
+            request_headers_to_add: vec![route::set_header(
+                "x-forwarded-for",
+                "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%".to_owned(),
+            )],
             ..route::route_configuration(name, Vec::new(), HashMap::new())
         });
         let (general, of_paths): (Vec<_>, Vec<_>) = plan

@@ -134,7 +134,7 @@ pub(super) async fn authorize_request<A: RelayStream>(
                 );
                 return Err(ErrorResponse {
                     headers,
-                    body: Some(body),
+                    body: Some(body.into()),
                     ..denied
                 });
             }

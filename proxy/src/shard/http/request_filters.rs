@@ -102,7 +102,7 @@ fn answer_preflight(filters: &ActiveFilters, request: &ParsedRequest) -> Result<
             method,
             text(request, cors::REQUEST_HEADERS).unwrap_or_default(),
         ),
-        body: Some(Vec::new()),
+        body: Some(Box::default()),
         ..ErrorResponse::new(200, "gateway.cors", "")
     })
 }

@@ -29,6 +29,7 @@ pub(crate) fn resolve_rules(
             walk.known.clear();
             walk.known_branches.clear();
             walk.chain.branches.truncate(branches);
+            walk.chain.origins.retain(|at, _| *at < branches);
             walk.chain.problems.truncate(problems);
             walk.chain.problems.push(too_large(&rule.source));
             (route.splits, route.split_hash) = (vec![walk.nowhere()], Vec::new());
@@ -92,6 +93,10 @@ impl ChainResolver<'_, '_> {
                 hash = shares.hash;
             }
             for share in shares.splits {
+                let origins = self.chain.origins.entry(share.branch).or_default();
+                if !origins.contains(&service.name) {
+                    origins.push(service.name.clone());
+                }
                 let product = u64::from(service.weight) * u64::from(share.weight);
                 let part = u32::try_from(product / sum).unwrap_or(ALL_REQUESTS);
                 splits.push(SplitPlan {
