@@ -96,8 +96,6 @@ pub enum AttemptFailure {
     Status(u16, Option<u8>),
     /// The application did not begin to respond within its timeout.
     NoResponse,
-    /// The route's time for one attempt has passed. As in Envoy, this counts as a reset too.
-    AttemptLate,
     /// The upstream proxy refused the request because of a rate limit.
     RateLimited,
     /// The timeout for the whole request has passed, so that a retry is pointless.
@@ -115,7 +113,7 @@ impl AttemptFailure {
             Self::Reset => 502,
             Self::Status(status, _) => status,
             Self::RateLimited => 429,
-            Self::NoResponse | Self::AttemptLate | Self::Late => 504,
+            Self::NoResponse | Self::Late => 504,
             Self::BadRequest => 400,
         }
     }
@@ -144,9 +142,7 @@ impl RouteRetryPolicy {
                     || is_on(RetryCondition::ConnectFailure)
                     || is_on(RetryCondition::RefusedStream)
             }
-            AttemptFailure::Reset | AttemptFailure::AttemptLate => {
-                by_status || is_on(RetryCondition::Reset)
-            }
+            AttemptFailure::Reset => by_status || is_on(RetryCondition::Reset),
             AttemptFailure::NoResponse => by_status,
             AttemptFailure::RateLimited => by_status || is_on(RetryCondition::RateLimited),
             AttemptFailure::Status(_, grpc) => {
@@ -231,11 +227,7 @@ mod tests {
                 &[Status(500, None)],
             ),
             ("connect-failure", &[Connect], &[Reset, Status(503, None)]),
-            (
-                "reset",
-                &[Reset, AttemptFailure::AttemptLate],
-                &[Connect, NoResponse],
-            ),
+            ("reset", &[Reset], &[Connect]),
             ("refused-stream", &[Connect], &[Reset]),
             ("retriable-4xx", &[Status(409, None)], &[Status(404, None)]),
             ("envoy-ratelimited", &[RateLimited], &[Status(503, None)]),

@@ -63,13 +63,7 @@ impl ProxyShard {
                 return false;
             }
             status.set(answered.head.status);
-            let failure = match failure_of(answered, word) {
-                // The called proxy knows the time for the attempt, and may notice its end first.
-                AttemptFailure::NoResponse if !call.route.try_timeout.is_zero() => {
-                    AttemptFailure::AttemptLate
-                }
-                other => other,
-            };
+            let failure = failure_of(answered, word);
             let retry = call.retry_permit(
                 self.context.clock.monotonic(),
                 &self.recorder,

@@ -38,7 +38,7 @@ use crate::config::{
 };
 use crate::filter::fault::{FAULT_DELAY, InjectedFault};
 use crate::filter::headers::HeaderChanges;
-use crate::filter::retry::{AttemptFailure, RouteRetryPolicy};
+use crate::filter::retry::{AttemptFailure, RetryCondition, RouteRetryPolicy};
 use crate::http::client_cert::ClientCertificate;
 use crate::http::exchange::{ExchangeOutcome, HttpConnection, MessageTransfer, ResponseTimeouts};
 use crate::http::header_variables::HeaderVariables;
@@ -492,7 +492,12 @@ impl RoutedRequest<'_> {
     /// Whether the route's settings permit a retry after `failure`.
     fn covers(&self, failure: AttemptFailure) -> bool {
         let retries = &self.route.retries;
-        if retries.permits(failure) {
+        // As in Envoy, the end of an attempt's time counts as a reset too. The called proxy may notice it first.
+        let is_reset =
+            matches!(failure, AttemptFailure::NoResponse) && !self.route.try_timeout.is_zero();
+        if retries.permits(failure)
+            || is_reset && retries.most > 0 && retries.on.contains(&RetryCondition::Reset)
+        {
             return true;
         }
         // Without a response, gRPC clients receive a status from the proxy; the retry conditions apply to that one.
@@ -536,7 +541,7 @@ impl RoutedRequest<'_> {
     pub(super) fn late_failure(&self, now: Duration) -> AttemptFailure {
         match self.route.try_timeout.is_zero() || self.is_late(now) {
             true => AttemptFailure::Late,
-            false => AttemptFailure::AttemptLate,
+            false => AttemptFailure::NoResponse,
         }
     }
 

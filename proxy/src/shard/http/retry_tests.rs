@@ -353,7 +353,8 @@ fn each_attempt_has_only_so_much_time() {
         let grpc = RetryCondition::Grpc(4);
         for (condition, is_grpc, expected) in [
             (RetryCondition::GatewayError, false, 2),
-            (RetryCondition::Reset, false, 0),
+            (RetryCondition::Reset, false, 2),
+            (RetryCondition::ConnectFailure, false, 0),
             (grpc, true, 2),
             (grpc, false, 0),
         ] {
