@@ -291,6 +291,9 @@ fn the_mesh_has_names_of_its_own() {
     let sick = r#"{"Node":"n2","Address":"10.0.0.2","Check":{"Name":"c","Status":"critical","ServiceID":"web-proxy"}}"#;
     at.put("/v1/catalog/register", sick).unwrap().ok();
     for name in ["web.connect.consul", "through.query.consul"] {
-        assert_eq!(dns::udp(&server, name, A, None).rcode, 3, "{name}");
+        // DNS answers from a view, which follows the write.
+        w.until(name, || {
+            (dns::udp(&server, name, A, None).rcode == 3).then_some(())
+        });
     }
 }

@@ -7,7 +7,17 @@ import ssl
 import subprocess
 
 from ..clients.mesh_xds import rejected, sidecar
-from .tools import HTTP, certificate, echo, envoy_gateway, gateway_token, problems, seen, send, send_on
+from .tools import (
+    HTTP,
+    certificate,
+    echo,
+    envoy_gateway,
+    gateway_token,
+    problems,
+    seen,
+    send,
+    send_on,
+)
 
 ADDRESS = "127.0.91.5"
 

@@ -13,7 +13,19 @@ import time
 import urllib.parse
 import zlib
 
-from .tools import HTTP, certificate, echo, gateway, problems, reason, refusal, seen, send, send_on, serve
+from .tools import (
+    HTTP,
+    certificate,
+    echo,
+    gateway,
+    problems,
+    reason,
+    refusal,
+    seen,
+    send,
+    send_on,
+    serve,
+)
 
 ADDRESS, PORT = "127.0.91.2", 8080
 APP = [{"Name": "app"}]

@@ -130,15 +130,11 @@ def try_sample(world, sample, open_cells):
                 write(host, document)
             seen = wait_for(look, lambda seen, cells=cells, base=base: all(seen[cell] != base[cell] for cell in cells))
             all_cells -= {cell for cell in cells if seen[cell] != base[cell]}
-            if cells & all_cells: print("DBG waited", setting, sorted(cells & all_cells)[:4])
         except RuntimeError as error:
             print(f"      {setting}: {error}", flush=True)
         for host, document, _ in changes:
             write(host, document)
-        if (now := wait_for(look, lambda seen, base=base: seen == base)) != base:
-            import difflib
-            for cell in [c for c in base if base[c] != now[c]][:1]:
-                print("DBG diff", cell, [l for l in difflib.unified_diff(base[cell].split(", "), now[cell].split(", "), n=0) if l[0] in "+-"][2:8])
+        if wait_for(look, lambda seen, base=base: seen == base) != base:
             print(f"      {setting}: the configuration is another one after the setting has been restored", flush=True)
             base = settled(look)
     for host, name, rows in reversed(stored):
@@ -182,10 +178,7 @@ def matrix(part):
     now = datetime.datetime.now(datetime.UTC)
     world.in_an_hour, world.in_two_hours = (f"{now + datetime.timedelta(hours=hours):%Y-%m-%dT%H:%M:%SZ}" for hours in (1, 2))
     for sample in samples(part, world):
-        t=time.time(); o=sum(map(len,open_cells.values()))
-        try: try_sample(world, sample, open_cells)
-        except RuntimeError as e: print("SAMPLE", e)
-        print("DBG",kind_of(sample.entries[0][1]),round(time.time()-t,1),o-sum(map(len,open_cells.values())),flush=True)
+        try_sample(world, sample, open_cells)
     left = collections.defaultdict(list)
     for setting, cells in open_cells.items():
         places = {proxy: [place for place in PLACES if (proxy, place) in cells] for proxy in PROXIES}

@@ -46,6 +46,7 @@ LIMITS = [
     Limit({"http-route": "*.MaxConnections", "tcp-route": "*.MaxConcurrentRequests"}, ["API"], "the first limits TCP services, the second HTTP services"),
     Limit({"*": "*MeshGateway.Mode"}, None, "calls within a datacenter pass no mesh gateway", ["local"]),
     Limit({"*": "PrioritizeByLocality.Mode"}, None, "zones are compared only within a datacenter", ["datacenter", "peer"]),
+    Limit({"registration": "*.Config.instance *.DestinationPort"}, None, "they cannot be called in another cluster: the upstream is refused and reported", ["datacenter", "peer"]),
     Limit({"service-defaults": "Mode MutualTLSMode TransparentProxy.* Expose.*", "proxy-defaults": "Mode MutualTLSMode TransparentProxy.* Expose.* Config.bind_port",
            "registration": "Proxy.Mode Proxy.TransparentProxy.* Proxy.Expose.* Proxy.LocalService* Proxy.Upstreams.* Proxy.Config.bind_port Proxy.Config.protocol"}, GATEWAYS,
           "a gateway has no application beside it; its config entry names its ports and services"),

@@ -5,7 +5,17 @@ import types
 from ..clients.mesh_hosts import Host
 from ..clients.mesh_xds import rejected, sidecar
 from ..harness import Cluster
-from .tools import HTTP, echo, envoy_gateway, gateway, own_process, peer, problems, seen, send
+from .tools import (
+    HTTP,
+    echo,
+    envoy_gateway,
+    gateway,
+    own_process,
+    peer,
+    problems,
+    seen,
+    send,
+)
 
 PLACES = {"local": {}, "datacenter": {"Datacenter": "dc2"}, "peer": {"DestinationPeer": "east"}}
 # The services whose proxies are of each kind.

@@ -261,6 +261,7 @@ async fn each_service_behind_a_host_has_its_own_limits() {
         {"Name": "web", "Port": 80, "Protocol": "http"}]}));
     let limits = json!({"MaxConcurrentRequests": 2, "MaxPendingRequests": 3});
     let orders = json!({"Name": "orders", "Limits": limits});
+    cluster.write(json!({"Kind": "service-defaults", "Name": "alias", "Protocol": "http"}));
     cluster.write(
         json!({"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "orders"}}),
     );
