@@ -3,11 +3,14 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
+use tokio::time::timeout;
 pub use weft_identity::tls::ClientIdentity;
 use weft_identity::tls::client_config;
 
@@ -31,6 +34,9 @@ impl std::fmt::Display for ConnectError {
     }
 }
 
+/// Time after which the next address of a name is tried beside one that is silent (RFC 8305).
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
 /// Connects to the first address of `host` that accepts, and for which `forbids` returns no reason. The policy sees the
 /// resolved addresses, so no name leads around it.
 pub async fn connect(
@@ -38,16 +44,30 @@ pub async fn connect(
     forbids: impl Fn(SocketAddr) -> Option<String>,
 ) -> Result<TcpStream, ConnectError> {
     let mut failure = ConnectError::NoAddress;
-    for address in lookup_host(host).await.map_err(ConnectError::Lookup)? {
-        failure = match forbids(address) {
-            Some(reason) => ConnectError::Forbidden(reason),
-            None => match TcpStream::connect(address).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => ConnectError::Connect(address, error),
-            },
+    let mut addresses = lookup_host(host)
+        .await
+        .map_err(ConnectError::Lookup)?
+        .peekable();
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        if let Some(address) = addresses.next() {
+            if let Some(reason) = forbids(address) {
+                failure = ConnectError::Forbidden(reason);
+                continue;
+            }
+            attempts.push(async move { (address, TcpStream::connect(address).await) });
+        }
+        let ended = match addresses.peek() {
+            Some(_) => timeout(NEXT_ADDRESS_DELAY, attempts.next()).await,
+            None => Ok(attempts.next().await),
         };
+        match ended {
+            Ok(Some((_, Ok(stream)))) => return Ok(stream),
+            Ok(Some((address, Err(error)))) => failure = ConnectError::Connect(address, error),
+            Ok(None) => return Err(failure),
+            Err(_) => {}
+        }
     }
-    Err(failure)
 }
 
 /// A configuration that trusts `roots`.
@@ -108,5 +128,20 @@ mod tests {
         assert!(parse_roots("not a certificate").is_err());
         let damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         assert!(parse_roots(damaged).is_err());
+    }
+
+    #[tokio::test]
+    async fn the_next_address_is_tried_while_one_is_silent() {
+        // The kernel does not answer at a listener whose backlog is full.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let silent = socket.listen(0).unwrap();
+        let _queued = TcpStream::connect(silent.local_addr().unwrap())
+            .await
+            .unwrap();
+        let other = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [silent.local_addr().unwrap(), other.local_addr().unwrap()];
+        let connected = connect(&addresses[..], |_| None).await;
+        assert_eq!(connected.ok().unwrap().peer_addr().unwrap(), addresses[1]);
     }
 }
