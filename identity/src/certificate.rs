@@ -81,11 +81,13 @@ impl CertificateFields {
             .find_map(|name| name.strip_suffix(&suffix))
     }
 
-    /// Whether the certificate belongs to a server of that datacenter: it has the DNS name `server.<dc>.<domain>`.
+    /// Whether the certificate belongs to a server of that datacenter: it has the DNS name `server.<dc>.<domain>`, or
+    /// the wildcard `*.<dc>.<domain>` that includes it.
     #[must_use]
     pub fn is_server(&self, datacenter: &str, domain: &str) -> bool {
-        let role = server_name(datacenter, domain);
-        self.dns_names.contains(&role)
+        self.server_datacenters(domain)
+            .contains(&datacenter.to_ascii_lowercase())
+            || self.dns_names.contains(&server_name(datacenter, domain))
     }
 
     /// The datacenters to whose servers the certificate belongs, by its DNS names `server.<dc>.<domain>`.
@@ -99,11 +101,12 @@ impl CertificateFields {
     }
 }
 
-/// The datacenter in `server.<dc>.<domain>`; `None` for other names. `name` is in lower case.
+/// The datacenter in `server.<dc>.<domain>` or `*.<dc>.<domain>`; `None` for other names. `name` is in lower case.
 pub(crate) fn server_datacenter<'n>(name: &'n str, domain: &str) -> Option<&'n str> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let datacenter = name
-        .strip_prefix("server.")?
+        .strip_prefix("server.")
+        .or_else(|| name.strip_prefix("*."))?
         .strip_suffix(&domain)?
         .strip_suffix('.')?;
     (!datacenter.is_empty() && !datacenter.contains('.')).then_some(datacenter)
@@ -131,6 +134,8 @@ mod tests {
     fn only_role_names_belong_to_a_datacenter() {
         for (name, datacenter) in [
             ("server.dc2.consul", Some("dc2")),
+            ("*.dc2.consul", Some("dc2")),
+            ("*.consul", None),
             ("server.dc2.eu.consul", None),
             ("server.dc2.weft", None),
             ("server.consul", None),

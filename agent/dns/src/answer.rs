@@ -450,7 +450,10 @@ fn srv_target_text<'s>(one: &WeightedInstance<'s>) -> &'s str {
 
 /// Converts a text to a domain name; `None` if it is not valid. ASCII texts skip the slower IDNA conversion.
 fn wire_name(text: &str) -> Option<Name> {
-    if text.is_ascii() {
+    // A node may have no address yet. The empty text would be the root.
+    if text.is_empty() {
+        None
+    } else if text.is_ascii() {
         Name::from_ascii(text).ok()
     } else {
         Name::from_utf8(text).ok()

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
+use super::version::NODE_WITHOUT_ADDRESS_MIN_VERSION;
 use crate::apply::{deregister, session, version};
 use crate::keys::{self, FoldedName, NamePairRef};
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
@@ -49,7 +50,7 @@ pub(crate) fn register(
         deregister::remove_replaced(change, now, &keys::name(&wanted.name), wanted.modify_index);
     }
     if known.is_none() || !command.skip_node_update {
-        put_node(change, now, wanted)?;
+        write_node(change, now, wanted)?;
     }
     let node = keys::name(&wanted.name);
     if let Some(service) = &command.service {
@@ -90,14 +91,18 @@ fn check_command(
     known: Option<&v1::Node>,
     replaces: bool,
 ) -> Result<(), v1::Refusal> {
-    let needs_address = known.is_none() || !command.skip_node_update;
+    let writes_node = known.is_none() || !command.skip_node_update;
+    // A service may arrive before its node, which gets its address from its own registration.
+    let may_follow =
+        command.skip_node_update && state.cluster_version() >= NODE_WITHOUT_ADDRESS_MIN_VERSION;
+    let needs_address = writes_node && !may_follow;
     if wanted.name.is_empty() || (needs_address && wanted.address.is_empty()) {
         return Err(invalid(
             "catalog.node.missing",
             "Must provide node and address",
         ));
     }
-    if needs_address && !replaces {
+    if writes_node && !replaces {
         name_is_free(state, wanted)?;
     }
     let node = keys::fold(&wanted.name);
@@ -190,6 +195,15 @@ pub(crate) fn put_node(
             "Must provide node and address",
         ));
     }
+    write_node(change, now, wanted)
+}
+
+/// [`put_node`] for a node that may lack its address.
+fn write_node(
+    change: &mut StateChange<'_>,
+    now: UnixMillis,
+    wanted: &v1::Node,
+) -> Result<(), v1::Refusal> {
     name_is_free(change.state, wanted)?;
     let key = keys::name(&wanted.name);
     let known = change.state.nodes.get(&key);

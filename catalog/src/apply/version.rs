@@ -45,6 +45,9 @@ pub(crate) fn replaces_node(
         && command.node.as_ref().is_some_and(as_of)
 }
 
+/// Lowest cluster version in which `SkipNodeUpdate` creates a node without an address. Servers of a lower version refuse that.
+pub(super) const NODE_WITHOUT_ADDRESS_MIN_VERSION: u32 = 5;
+
 /// Lowest cluster version with config entries of the kind `acme-certificate`. Servers of a lower version refuse the kind,
 /// so that their state would differ.
 const ACME_MIN_VERSION: u32 = 4;

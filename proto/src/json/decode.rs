@@ -90,6 +90,13 @@ impl<'a> JsonObject<'a> {
         found.filter(|value| !value.is_null())
     }
 
+    /// Whether the member is present with the value `null`.
+    #[must_use]
+    pub fn is_null(&self, name: &str) -> bool {
+        let mut members = self.map.iter();
+        members.any(|(key, value)| value.is_null() && same_name(key, name))
+    }
+
     /// The path of a member, for errors.
     #[must_use]
     pub fn path_of(&self, name: &str) -> String {

@@ -285,6 +285,7 @@ pub fn session(
             checks
         }
         (None, Some(_)) => object.texts("NodeChecks")?,
+        (None, None) if object.is_null("NodeChecks") => Vec::new(),
         (None, None) => vec![DEFAULT_CHECK.to_owned()],
     };
     Ok(v1::Session {
@@ -408,6 +409,11 @@ mod tests {
             ["a", "serfHealth"]
         );
         assert!(session_of(&json!({"Checks": []})).node_checks.is_empty());
+        assert!(
+            session_of(&json!({"NodeChecks": null}))
+                .node_checks
+                .is_empty()
+        );
         assert_eq!(
             session_of(&json!({"ServiceChecks": [{"ID": "s"}]})).service_checks,
             ["s"]

@@ -19,7 +19,11 @@ pub(super) async fn connect_unless_refused(
     address: &str,
     refuse: impl Fn(SocketAddr) -> Option<String>,
 ) -> Result<TcpStream, String> {
-    weft_outbound::connect(address, refuse)
+    // As in Go, an address without a host is on this machine.
+    let local = host_of(address)
+        .is_empty()
+        .then(|| format!("127.0.0.1{address}"));
+    weft_outbound::connect(local.as_deref().unwrap_or(address), refuse)
         .await
         .map_err(|error| match error {
             ConnectError::Lookup(error) => {
@@ -51,4 +55,18 @@ pub(super) fn go_error_text(error: &std::io::Error) -> String {
         .next()
         .unwrap_or_default()
         .to_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_without_a_host_is_on_this_machine_and_may_be_refused() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!(":{}", listener.local_addr().unwrap().port());
+        assert!(connect_unless_refused(&address, |_| None).await.is_ok());
+        let refused = connect_unless_refused(&address, |to| Some(to.ip().to_string())).await;
+        assert_eq!(refused.unwrap_err(), "127.0.0.1");
+    }
 }

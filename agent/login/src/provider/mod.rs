@@ -146,7 +146,8 @@ impl ProviderConnector {
         let body: Bytes = body.into();
         let request = request
             .uri(address.url.as_str())
-            .header(ACCEPT, "application/json")
+            // The API server of Kubernetes offers its keys only with the second type.
+            .header(ACCEPT, "application/json, application/jwk-set+json")
             .body(body);
         let mut request = request.map_err(|error| address.unreachable(&error.to_string()))?;
         if let Some(credential) = request.headers_mut().get_mut(AUTHORIZATION) {
