@@ -29,6 +29,14 @@ pub fn load_agent_config(request: &ConfigSources) -> Result<RuntimeConfig, Agent
     weft_config::load(request, &local_machine())
 }
 
+/// The variables of this process that may set a key. Those of weft are always valid Unicode.
+#[must_use]
+pub fn environment() -> Vec<(String, String)> {
+    let all = std::env::vars_os();
+    all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
 /// Facts about this machine that a configuration may refer to.
 pub fn local_machine() -> MachineFacts {
     let host_name = rustix::system::uname()

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use serde_json::json;
-use weft_config::ConfigSources;
+use weft_config::{ConfigSources, RuntimeConfig};
 
-use super::agent_config::{FileFormat, local_machine};
+use super::agent_config::{FileFormat, environment, load_agent_config};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, FormatArgs, OutputFormat};
 
@@ -28,19 +28,18 @@ pub struct ValidateArgs {
     paths: Vec<PathBuf>,
 }
 
-pub fn run(args: ValidateArgs) -> CliResult {
+/// Gives the verdict and the exit code of an agent's start. `gets_keys`: whether the agent has or gets its keys by a join token.
+pub fn run(args: ValidateArgs, gets_keys: fn(&RuntimeConfig) -> bool) -> CliResult {
     let request = ConfigSources {
         paths: args.paths,
         format: args.config_format.map(Into::into),
+        env: environment(),
         ..ConfigSources::default()
     };
-    let config = weft_config::load(&request, &local_machine()).map_err(|problems| {
-        CliFailure::new(
-            CliExit::Negative,
-            format!("{problems}\nConfig validation failed"),
-        )
-    })?;
-    let refusals = weft_config::exposed_listeners(&config);
+    let refuse =
+        |why: String| CliFailure::new(CliExit::Config, format!("{why}\nConfig validation failed"));
+    let config = load_agent_config(&request).map_err(|problems| refuse(problems.to_string()))?;
+    let refusals = weft_config::exposed_after_join(&config, gets_keys(&config));
     if args.format.output == OutputFormat::Json {
         let exposed: Vec<_> = refusals
             .iter()
@@ -51,15 +50,23 @@ pub fn run(args: ValidateArgs) -> CliResult {
             .iter()
             .map(|w| json!({"code": w.code.id(), "message": w.message}))
             .collect();
-        return output::json(&json!({"valid": true, "warnings": warnings, "exposed": exposed}));
+        output::json(
+            &json!({"valid": refusals.is_empty(), "warnings": warnings, "exposed": exposed}),
+        )?;
+    } else {
+        for problem in config
+            .warnings
+            .iter()
+            .chain(&weft_config::exposure_warnings(&config))
+        {
+            weft_config::stderr::note!("{problem}");
+        }
     }
-    for refusal in &refusals {
-        weft_config::stderr::note!("{}", refusal.to_string().replacen("error", "warning", 1));
+    if !refusals.is_empty() {
+        let refusals: Vec<String> = refusals.iter().map(ToString::to_string).collect();
+        return Err(refuse(refusals.join("\n")));
     }
-    for problem in &config.warnings {
-        weft_config::stderr::note!("{problem}");
-    }
-    if args.quiet {
+    if args.quiet || args.format.output == OutputFormat::Json {
         Ok(())
     } else {
         output::line("Configuration is valid!")

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use weft_cli::agent_config::{FileFormat, load_agent_config, local_machine};
+use weft_cli::agent_config::{FileFormat, environment, load_agent_config, local_machine};
 use weft_cli::failure::{CliExit, CliFailure};
 use weft_config::{ConfigSources, FlagSetting, RuntimeConfig};
 
@@ -356,12 +356,8 @@ pub(crate) struct AgentStart {
 ///
 /// Errors: all problems found, with exit code 78.
 pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
-    // weft's variables are always valid Unicode.
-    let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-        Some((name.into_string().ok()?, value.into_string().ok()?))
-    };
     let request = ConfigSources {
-        env: std::env::vars_os().filter_map(text).collect(),
+        env: environment(),
         ..args.request
     };
     let read = |request: &ConfigSources| {

@@ -279,7 +279,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Tap(args) => tap::run(args),
         TopLevelCommand::Tls(args) => tls::run(args),
         TopLevelCommand::Top(args) => edges::top(args),
-        TopLevelCommand::Validate(args) => validate::run(args),
+        TopLevelCommand::Validate(args) => validate::run(args, weft_agent::enrolment::gets_keys),
         TopLevelCommand::Version(args) => version::run(args, program),
         TopLevelCommand::Views(args) => views::run(args),
         TopLevelCommand::Watch(args) => watch::run(args),

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use weft_base::{likely_edits, nearest_name};
 use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
@@ -113,7 +113,8 @@ pub fn parse(text: &str) -> Result<Vec<AclRule>, AclRulesError> {
 struct RulesParser {
     rules: Vec<AclRule>,
     /// Resource, whether the label is a prefix, and label of each rule.
-    seen: BTreeSet<(i32, bool, String)>,
+    /// Positions in `rules`.
+    seen: BTreeMap<(i32, bool, String), usize>,
 }
 
 impl RulesParser {
@@ -170,13 +171,18 @@ impl RulesParser {
 
     fn add(&mut self, rule: AclRule, key: &str, span: &SourceSpan) -> Result<(), AclRulesError> {
         let identity = (rule.resource, rule.prefix, rule.label.clone());
-        if !self.seen.insert(identity) {
+        if let Some(&at) = self.seen.get(&identity) {
+            // Policies that are put together from parts repeat rules.
+            if self.rules[at] == rule {
+                return Ok(());
+            }
             let message = format!(
                 "there are two rules for {key} {:?}: keep one of them",
                 rule.label
             );
             return Err(AclRulesError::at(span, message));
         }
+        self.seen.insert(identity, self.rules.len());
         self.rules.push(rule);
         Ok(())
     }

@@ -134,6 +134,8 @@ fn source(stage: &[String], interfaces: &[InterfaceAddress]) -> Result<PipelineV
             .filter(|i| pattern.is_match(&i.name))
             .cloned()
             .collect();
+        // Other machines cannot reach the others. The loopback interface keeps its own.
+        list.retain(|i| forwardable(i.address) || i.address.is_loopback());
         sort(&mut list, "type,size")?;
         Ok::<_, String>(list)
     };
@@ -521,6 +523,7 @@ mod tests {
             ("{{ GetPrivateIP }}", "10.0.0.7"),
             ("{{GetPublicIP}}", "2a00::4"),
             (r#"{{ GetInterfaceIP "eth0" }}"#, "10.0.0.7"),
+            (r#"{{ GetInterfaceIPs "eth0" }}"#, "10.0.0.7"),
             (r#"{{ GetInterfaceIP "nope" }}"#, ""),
             (
                 r#"127.0.0.1 {{ GetInterfaceIP "docker0" }}"#,

@@ -54,10 +54,23 @@ pub fn exposed_listeners(config: &RuntimeConfig) -> Vec<ExposedListener> {
         out.extend(gossip(config));
         out.extend(rpc(config));
     }
-    if !config.allow_open_http {
+    if !config.allow_open_http && !denies_by_default(config) {
         out.extend(open_listeners(config));
     }
     out
+}
+
+/// What [`exposed_listeners`] will find at the start. `gets_keys`: a join token protects gossip and RPC by then.
+#[must_use]
+pub fn exposed_after_join(config: &RuntimeConfig, gets_keys: bool) -> Vec<ExposedListener> {
+    let mut all = exposed_listeners(config);
+    all.retain(|listener| !(gets_keys && listener.fix == FIX_KEYS));
+    all
+}
+
+/// Then the API is not open to all, so plain HTTP, as in Consul's usual configurations, gets only a warning.
+fn denies_by_default(config: &RuntimeConfig) -> bool {
+    config.acl.enabled && config.acl.default_policy == AclDefaultPolicy::Deny
 }
 
 /// Warnings about clear text that a setting or `-dev` permits: shown at every start, in metrics and in the UI.
@@ -80,7 +93,8 @@ pub fn exposure_warnings(config: &RuntimeConfig) -> Vec<AgentConfigProblem> {
     if let Some(by) = allowed_by(config.allow_unencrypted, "allow_unencrypted = true") {
         warn(gossip(config).into_iter().chain(rpc(config)).collect(), by);
     }
-    if let Some(by) = allowed_by(config.allow_open_http, "allow_open_http = true") {
+    let by_acls = denies_by_default(config).then_some("acl.default_policy = \"deny\"");
+    if let Some(by) = allowed_by(config.allow_open_http, "allow_open_http = true").or(by_acls) {
         warn(open_listeners(config), by);
     }
     out

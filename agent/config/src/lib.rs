@@ -44,7 +44,9 @@ pub mod watch;
 mod tests;
 
 pub use build::MachineFacts;
-pub use exposure::{EXIT_CONFIG, ExposedListener, exposed_listeners, exposure_warnings};
+pub use exposure::{
+    EXIT_CONFIG, ExposedListener, exposed_after_join, exposed_listeners, exposure_warnings,
+};
 pub use problem::{AgentConfigProblem, AgentConfigProblems, ProblemCode};
 pub use reload::{ConfigChanges, config_changes};
 pub use runtime::{

@@ -231,6 +231,14 @@ impl MergedConfig {
                 }
                 self.store(into, entry, key, HclValue::Object(sections), position);
             }
+            ValueKind::Definitions([]) => {
+                let mut list = take_list(into, key.name);
+                match &entry.node.value {
+                    HclValue::List(items) => list.extend(items.iter().cloned()),
+                    _ => list.push(entry.node.clone()),
+                }
+                self.store(into, entry, key, HclValue::List(list), position);
+            }
             ValueKind::Definitions(table) => {
                 let mut list = take_list(into, key.name);
                 for (item, object) in self.definitions(&entry.node, position.path, table) {

@@ -45,6 +45,7 @@ raw! {
         check_update_interval: String,
         checks: Vec<Value>,
         client_addr: String,
+        config_entries: RawConfigEntries,
         connect: RawConnect,
         data_dir: String,
         datacenter: String,
@@ -353,6 +354,12 @@ raw! {
 }
 raw! {
     RawUnixSockets { group: String, mode: String, user: String }
+}
+
+raw! {
+    RawConfigEntries {
+        bootstrap: Vec<Value>,
+    }
 }
 
 raw! {

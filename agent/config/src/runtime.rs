@@ -12,6 +12,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use weft_identity::Secret;
+
 use super::problem::AgentConfigProblem;
 use crate::cloud_join::CloudJoinQuery;
 use crate::definition::{CheckDefinition, ScriptCheckPolicy, ServiceDefinition, SidecarPorts};
@@ -77,6 +79,8 @@ pub struct RuntimeConfig {
     pub node_checks: Vec<CheckDefinition>,
     /// Watches defined in files, in order.
     pub watches: Vec<WatchDefinition>,
+    /// `config_entries.bootstrap`, in order, as valid JSON. Some kinds contain private keys.
+    pub first_entries: Vec<Secret<String>>,
     pub leave: LeaveConfig,
     /// Shortest TTL that a session may have. Default: 10 s.
     pub session_ttl_min: Duration,

@@ -516,6 +516,15 @@ fn start_role_tasks(
     }
     if let AgentRole::Server(server, _) = role {
         tokio::spawn(leadership::log_leaders(server.clone(), stop.clone()));
+        // Other datacenters get their entries from the primary one.
+        if config.primary_datacenter == config.datacenter {
+            let entries = config.first_entries.clone();
+            tokio::spawn(crate::role::first_entries::write_as_leader(
+                server.clone(),
+                entries,
+                stop.clone(),
+            ));
+        }
         let node = config.node.name.clone();
         tokio::spawn(leadership::log_synced(server.clone(), node, stop.clone()));
     }

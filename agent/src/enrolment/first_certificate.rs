@@ -28,6 +28,13 @@ const ROUNDS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
 const PRIVATE: u32 = 0o600;
 
+/// Whether [`enrolled`] adds the gossip key and a certificate to this configuration. It calls no server.
+#[must_use]
+pub fn gets_keys(config: &RuntimeConfig) -> bool {
+    let has_token = config.enrolment.token.is_some() || config.enrolment.token_file.is_some();
+    !config.server && (has_token || has_settings(config))
+}
+
 /// Returns the settings that came with the agent's certificate, in JSON, as an additional source of its configuration. An
 /// agent with a join token that it has not used yet requests a certificate first.
 ///

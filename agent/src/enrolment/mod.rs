@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use weft_identity::{SealingKey, SecretFile};
 
-pub use first_certificate::enrolled;
+pub use first_certificate::{enrolled, gets_keys};
 pub(crate) use renewal::CertificateRenewal;
 pub(crate) use service::EnrolmentService;
 

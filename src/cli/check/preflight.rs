@@ -184,7 +184,9 @@ impl PreflightFacts {
     }
 
     fn run_tests(&mut self, config: &RuntimeConfig) {
-        let exposed = weft_config::exposed_listeners(config).into_iter();
+        let exposed =
+            weft_config::exposed_after_join(config, weft_agent::enrolment::gets_keys(config))
+                .into_iter();
         self.exposed = exposed.map(|refusal| refusal.message).collect();
         self.ports = ports(config);
         self.data_dir = config.data_dir.as_deref().map(test_writable);

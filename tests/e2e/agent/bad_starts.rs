@@ -147,7 +147,36 @@ fn configuration_errors_name_the_place_and_the_remedy() {
             assert!(printed.contains(word), "{word:?} is missing: {printed}");
         }
         let validated = w.cli(1, &["validate", file.to_str().unwrap()]);
-        assert!(!validated.status.success(), "validate accepts {text}");
+        assert_eq!(validated.status.code(), Some(78), "validate: {text}");
+    }
+}
+
+#[test]
+fn validate_refuses_open_ports_unless_a_join_token_brings_the_keys() {
+    let w = World::plain(0);
+    let file = w.path("agent.hcl");
+    for (more, expected) in [
+        ("", 78),
+        ("allow_unencrypted = true", 0),
+        ("join_token_file = \"token\"", 0),
+        ("join_token_file = \"token\" client_addr = \"0.0.0.0\"", 78),
+    ] {
+        std::fs::write(
+            &file,
+            format!("data_dir = \"d\" bind_addr = \"192.0.2.1\" {more}"),
+        )
+        .unwrap();
+        let output = Command::new(weft())
+            .arg("validate")
+            .arg(&file)
+            .output()
+            .unwrap();
+        assert_eq!(
+            output.status.code(),
+            Some(expected),
+            "{more}: {}",
+            output_text(&output)
+        );
     }
 }
 

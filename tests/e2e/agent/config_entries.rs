@@ -215,3 +215,25 @@ fn the_command_line_reads_compares_and_refuses() {
         serde_json::json!([])
     );
 }
+
+#[test]
+fn the_entries_of_the_configuration_are_written_in_any_order() {
+    let mut w = World::plain(1);
+    let splitter = r#"{ kind = "service-splitter" name = "web" splits = [{ weight = 100 }] }"#;
+    let defaults = r#"{ kind = "proxy-defaults" name = "global" config { protocol = "http" } }"#;
+    let deny =
+        r#"{ kind = "service-intentions" name = "*" sources = [{ name = "*" action = "deny" }] }"#;
+    w.argument(
+        1,
+        format!("-hcl=config_entries {{ bootstrap = [{splitter}, {defaults}, {deny}] }}"),
+    );
+    let w = w.start();
+    let read = |path: &str| w.at(1).get(path).unwrap().ok().json();
+    w.until("the splitter", || {
+        (read("/v1/config/service-splitter")[0]["Name"] == "web").then_some(())
+    });
+    assert_eq!(
+        read("/v1/connect/intentions/check?source=a&destination=b")["Allowed"],
+        false
+    );
+}

@@ -322,7 +322,8 @@ fn a_socket_for_nothing_is_refused_by_its_name() {
     // One that is open to the network is judged as an address of the configuration would be.
     let open = shared(TcpListener::bind("0.0.0.0:0").unwrap());
     let before = w.log(1).len();
-    let command = activated(&w, 1, &[("http", &open)]);
+    let mut command = activated(&w, 1, &[("http", &open)]);
+    command.arg(r#"-hcl=acl { default_policy = "allow" }"#);
     w.launch_as(1, command);
     assert_eq!(w.wait_exit(1).code(), Some(78));
     assert!(w.log(1)[before..].contains("exposure.http"));
@@ -387,7 +388,8 @@ fn address_templates_find_the_default_route_where_only_processes_are_seen() {
         let file = w.path("agent.hcl");
         let template =
             r#"{{ GetDefaultInterfaces | include \"type\" \"IPv4\" | attr \"address\" }}"#;
-        let text = format!("data_dir = \"d\"\nbind_addr = \"{template}\"\n");
+        let text =
+            format!("allow_unencrypted = true\ndata_dir = \"d\"\nbind_addr = \"{template}\"\n");
         std::fs::write(&file, text).unwrap();
         let validated = Command::new(weft_harness::weft())
             .arg("validate")

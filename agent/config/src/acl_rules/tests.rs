@@ -172,7 +172,9 @@ fn errors_have_a_position_and_a_correction() {
 }
 
 #[test]
-fn two_rules_for_one_name_are_refused() {
+fn two_rules_for_one_name_are_refused_unless_they_are_equal() {
+    let rule = "key \"a\" { policy = \"deny\" }";
+    check(&[rule, rule].join("\n"), &[rule]);
     for (text, expected) in [
         (
             "key \"a\" { policy = \"deny\" }\nkey \"a\" { policy = \"write\" }",

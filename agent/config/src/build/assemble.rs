@@ -92,6 +92,8 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
         services,
         node_checks: values.node_checks(&[("check", raw.check), ("checks", raw.checks)], scripts),
         watches: values.watches(raw.watches, scripts),
+        first_entries: values
+            .first_entries(raw.config_entries.and_then(|section| section.bootstrap)),
         leave,
         default_intention_policy,
         acl,

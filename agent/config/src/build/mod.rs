@@ -17,7 +17,9 @@ mod wan;
 
 use std::path::PathBuf;
 
+use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::DefaultPolicy;
+use weft_identity::Secret;
 
 use super::address_template::InterfaceAddress;
 use super::merge::MergedConfig;
@@ -231,6 +233,13 @@ impl ConfigBuilder<'_> {
                 CheckDefinition::parse(value, UnknownKeys::Ignore).map_err(|e| e.to_string())?;
             check_script_permission(scripts, &check)?;
             Ok(check)
+        })
+    }
+
+    fn first_entries(&mut self, list: Option<Vec<serde_json::Value>>) -> Vec<Secret<String>> {
+        self.definitions(&[("config_entries.bootstrap", list)], |value| {
+            ParsedConfigEntry::parse(value).map_err(|error| error.to_string())?;
+            Ok(Secret::new(value.to_string()))
         })
     }
 

@@ -55,6 +55,7 @@ impl ConfigBuilder<'_> {
                 "advertise_addr_wan_ipv6",
             ],
             settings.advertise_wan,
+            wan_bind,
         );
         let advertise_wan = wan.unwrap_or(advertise);
         let ports = &settings.ports;
@@ -227,7 +228,14 @@ impl ConfigBuilder<'_> {
         }
     }
 
-    fn first_address(&mut self, keys: &[&str; 3], given: [Option<&str>; 3]) -> Option<IpAddr> {
+    /// The address to advertise, of the general key and those for IPv4 and IPv6. An address of another family than `bind`
+    /// only stands beside it, because the agent does not listen there.
+    fn first_address(
+        &mut self,
+        keys: &[&str; 3],
+        given: [Option<&str>; 3],
+        bind: IpAddr,
+    ) -> Option<IpAddr> {
         let found = keys
             .iter()
             .zip(given)
@@ -247,7 +255,12 @@ impl ConfigBuilder<'_> {
             );
             self.problem(ProblemCode::BadValue, keys[1], message, None);
         }
-        found.iter().find_map(|(_, address)| *address)
+        // `::` accepts both families.
+        let is_served = |address: &IpAddr| {
+            address.is_ipv6() == bind.is_ipv6() || bind.is_ipv6() && bind.is_unspecified()
+        };
+        let mut of_family = found[1..].iter().filter_map(|(_, address)| *address);
+        found[0].1.or_else(|| of_family.find(is_served))
     }
 
     fn advertise(&mut self, settings: &AddressSettings<'_>, bind: IpAddr) -> IpAddr {
@@ -256,7 +269,7 @@ impl ConfigBuilder<'_> {
             "advertise_addr_ipv4",
             "advertise_addr_ipv6",
         ];
-        if let Some(address) = self.first_address(&keys, settings.advertise) {
+        if let Some(address) = self.first_address(&keys, settings.advertise, bind) {
             return address;
         }
         if !bind.is_unspecified() {

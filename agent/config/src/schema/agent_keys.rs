@@ -50,7 +50,10 @@ pub(crate) const TOP: &[SchemaKey] = &[
     key("checks", Definitions(CHECK)).live(),
     key("client_addr", Text),
     inert("cloud", Any),
-    inert("config_entries", Section(&[inert("bootstrap", Any)])),
+    key(
+        "config_entries",
+        Section(&[key("bootstrap", Definitions(&[]))]),
+    ),
     key("connect", Section(CONNECT)),
     key("data_dir", Text),
     key("datacenter", Text),

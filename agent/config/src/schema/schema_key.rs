@@ -28,6 +28,7 @@ pub(crate) enum ValueKind {
     /// requests.
     Definition(&'static [SchemaKey]),
     /// A list of `Definition` blocks.
+    /// Without keys, the blocks may have any; their own parser checks them.
     Definitions(&'static [SchemaKey]),
     /// Any value; not validated by the schema.
     Any,

@@ -233,16 +233,17 @@ fn settings_that_do_not_protect_are_reported() {
 }
 
 #[test]
-fn acls_do_not_permit_clear_text_on_the_network() {
-    let text = "client_addr = \"0.0.0.0\" acl { enabled = true default_policy = \"deny\" }";
-    let refused = exposed_listeners(&ok(text));
+fn plain_http_on_the_network_starts_with_a_warning_only_if_acls_deny() {
+    let with = |policy: &str| {
+        ok(&format!(
+            "client_addr = \"0.0.0.0\" acl {{ enabled = true default_policy = \"{policy}\" }}"
+        ))
+    };
+    assert_eq!(exposed_listeners(&with("allow")).len(), 1);
+    assert_eq!(exposed_listeners(&with("deny")), []);
     let expected =
         "the HTTP API would be in clear text on 0.0.0.0:8500, with the tokens of its requests";
-    let messages: Vec<&str> = refused.iter().map(|one| one.message.as_str()).collect();
-    assert_eq!(messages, [expected]);
-    let allowed = ok(&format!("allow_open_http = true {text}"));
-    assert_eq!(exposed_listeners(&allowed), []);
-    let warnings = exposure_warnings(&allowed);
+    let warnings = exposure_warnings(&with("deny"));
     assert!(warnings[0].message.starts_with(expected), "{warnings:?}");
 }
 

@@ -42,6 +42,19 @@ fn addresses_are_resolved_and_advertised() {
     );
 }
 
+#[test]
+fn an_ipv6_address_stands_beside_the_one_at_which_the_agent_listens() {
+    let network = ok("bind_addr = \"10.0.0.7\" advertise_addr_ipv6 = \"fd00::5\" advertise_addr_wan_ipv6 = \"fd00::6\"").network;
+    let tagged = ["lan", "lan_ipv4", "lan_ipv6", "wan", "wan_ipv6"]
+        .map(|tag| &network.tagged_addresses[tag]);
+    assert_eq!(
+        tagged,
+        ["10.0.0.7", "10.0.0.7", "fd00::5", "10.0.0.7", "fd00::6"]
+    );
+    let both = ok("bind_addr = \"::\" advertise_addr_ipv6 = \"fd00::5\"");
+    assert_eq!(both.network.advertise.to_string(), "fd00::5");
+}
+
 #[track_caller]
 fn check_exposure(text: &str, expected: &[&str]) {
     let reasons: Vec<_> = exposed_listeners(&ok(text))

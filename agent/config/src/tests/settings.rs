@@ -348,3 +348,22 @@ fn zero_is_the_default_where_it_is_in_consul() {
     assert_eq!(config.raft.multiplier, 1);
     assert_eq!(config.http.max_header_bytes, 65_536);
 }
+
+#[test]
+fn first_entries_add_up_and_are_validated() {
+    let config = ok(
+        r#"config_entries { bootstrap = [{ kind = "proxy-defaults" name = "global" config { protocol = "http" } }] }
+        config_entries { bootstrap { kind = "service-intentions" name = "*" sources = [{ name = "*" action = "deny" }] } }"#,
+    );
+    let [first, second] = &config.first_entries[..] else {
+        panic!("two entries")
+    };
+    assert!(first.reveal().contains("global") && second.reveal().contains("deny"));
+    let why = super::errors(
+        r#"config_entries { bootstrap { kind = "service-defaults" name = "a" protocl = "http" } }"#,
+    );
+    assert!(
+        why.contains("config_entries.bootstrap") && why.contains("protocl"),
+        "{why}"
+    );
+}
