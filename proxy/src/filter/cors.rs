@@ -15,7 +15,7 @@ pub const REQUEST_HEADERS: &str = "access-control-request-headers";
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const ALLOW_CREDENTIALS: &str = "access-control-allow-credentials";
 const EXPOSE_HEADERS: &str = "access-control-expose-headers";
-/// Seconds for which browsers keep the answer to a preflight request, unless the policy says otherwise.
+/// Default of `MaxAge`: seconds for which the response to a preflight request may be cached.
 const MAX_AGE: u32 = 5;
 
 /// The CORS policy of a route.

@@ -1,4 +1,4 @@
-//! Reads the `Config` objects of registrations, whose keys and types nobody has checked.
+//! Reads the `Config` objects of registrations, whose keys and types are not validated.
 
 use std::time::Duration;
 

@@ -126,7 +126,7 @@ impl EnvoyResources {
         tls: &TlsMaterial<'_>,
     ) -> FilterChain {
         let authorizers = self.authorizers(service, &plan.authorizers, plan.http.is_some());
-        // Without its authorization services, nobody may call.
+        // Without its authorization services, all calls are denied.
         let access = match authorizers {
             Some(_) => CallerAccess::new(plan, tls, self),
             None => CallerAccess::default(),
