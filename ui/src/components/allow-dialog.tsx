@@ -5,8 +5,9 @@ import { read } from "../core/api";
 import type { ApiError } from "../core/api-error";
 import { url } from "../core/paths";
 import { notify } from "../core/questions";
+import { splitPeerName } from "../data/peer-name";
 import { settledText, type SettledWrite } from "../data/settled-write";
-import { link } from "../core/router";
+import { link, navigate } from "../core/router";
 import { useMissingRight } from "../core/rights";
 import { useWrite } from "../core/use-write";
 import { Dialog } from "./dialog";
@@ -21,7 +22,9 @@ const shownPair = signal<RefusedPair | undefined>(undefined);
 
 /** Opens a dialog that allows one service to call another: it shows the intention before it is written. */
 export function allowCall(pair: RefusedPair): void {
-  shownPair.value = pair;
+  // Only the full form can name a peered cluster.
+  if (splitPeerName(pair.source).peer) void navigate(link`intentions/create?source=${pair.source}&destination=${pair.destination}`);
+  else shownPair.value = pair;
 }
 
 /** The dialog of `allowCall`; the shell has one. */

@@ -9,11 +9,13 @@ const PATHS = {
   /** All is well. */
   thread: <path d="M0 8H22" />,
   unknown: <path d="M0 8H3M7 8H10M14 8H17M21 8H22" />,
+  /** Nothing is known. */
+  question: <path d="M7.5 5A3.5 3.5 0 1 1 12.6 8.1C11.5 8.7 11 9.3 11 10.5M11 14V14.4" />,
 } as const;
 
 export type IconKind = keyof typeof PATHS;
 
-const SEVERITIES: Record<IconKind, string> = { fails: "bad", refused: "bad", warning: "odd", thread: "", unknown: "quiet" };
+const SEVERITIES: Record<IconKind, string> = { fails: "bad", refused: "bad", warning: "odd", thread: "", unknown: "quiet", question: "odd" };
 
 export function Icon({ kind }: { kind: IconKind }) {
   return (

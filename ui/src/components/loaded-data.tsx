@@ -184,7 +184,8 @@ function HiddenNotice({ rows }: { rows: number }) {
 
 /** Which agents have reported; part of each answer with observations. */
 export interface ReportCoverage {
-  Nodes?: { Expected: number; Reported: number; Missing?: readonly string[] | null };
+  /** `Pending`: their first checks have not finished. */
+  Nodes?: { Expected: number; Reported: number; Missing?: readonly string[] | null; Pending?: readonly string[] | null };
   Unreachable?: readonly { Server: string; Error: string }[] | null;
 }
 

@@ -1,4 +1,5 @@
 import { signal } from "@preact/signals";
+import { useState } from "preact/hooks";
 
 import { sentence } from "../core/format";
 import { url } from "../core/paths";
@@ -6,6 +7,7 @@ import { useResource } from "../core/resource";
 import { link } from "../core/router";
 import { CodeBlock } from "./code";
 import { Dialog } from "./dialog";
+import { Icon, type IconKind } from "./icon";
 import { LoadedData } from "./loaded-data";
 import { StatusMark } from "./status";
 
@@ -60,28 +62,55 @@ export function WhyPanel() {
 }
 
 function OpenPanel({ path }: { path: string }) {
-  const explanation = useResource<Explanation>(path, ["config", "services", "checks"]);
-  const title = explanation.data ? explanation.data.Question : "Why?";
+  // Each read probes the call.
+  const explanation = useResource<Explanation>(path, ["config", "services", "checks"], { atMostEveryMillis: 5_000 });
+  const [openedAt] = useState(Date.now());
+  // The verdict of an earlier visit may be the opposite of the one that is on its way.
+  const data = explanation.at >= openedAt ? explanation.data : undefined;
   return (
-    <Dialog title={title} isPanel onClose={() => void (question.value = undefined)}>
-      <LoadedData of={explanation}>{(data) => <ExplanationSteps explanation={data} />}</LoadedData>
+    <Dialog title={data ? data.Question : "Why?"} isPanel onClose={() => void (question.value = undefined)}>
+      {data === undefined && !explanation.error ? (
+        <p class="loading" role="status">
+          The agent looks at it. That can take some seconds…
+        </p>
+      ) : (
+        <LoadedData of={{ ...explanation, data }}>{(shown) => <ExplanationSteps explanation={shown} />}</LoadedData>
+      )}
     </Dialog>
   );
 }
 
+const UNKNOWN = { name: "unknown", word: "Not known", icon: "question" } as const;
+const VERDICTS: readonly { name: string; word: string; icon: IconKind }[] = [
+  { name: "works", word: "Works", icon: "thread" },
+  { name: "degraded", word: "Works in part", icon: "warning" },
+  { name: "fails", word: "Fails", icon: "fails" },
+];
+
 /** An explanation: the answer first, then its steps in the order in which a request passes them. */
 export function ExplanationSteps({ explanation }: { explanation: Explanation }) {
+  const verdict = VERDICTS.find(({ name }) => name === explanation.Verdict) ?? UNKNOWN;
   return (
     <>
-      <p class="summary">
-        <StatusMark status={explanation.Verdict}>{sentence(explanation.Summary)}</StatusMark>
-      </p>
-      {explanation.Remedy && <CodeBlock text={explanation.Remedy} label="What repairs it" />}
+      <div class={`verdict ${verdict.name}`} role="status">
+        <Icon kind={verdict.icon} />
+        <p>
+          <b>{verdict.word}.</b> {sentence(explanation.Summary)}
+        </p>
+      </div>
+      {explanation.Remedy && <CodeBlock text={explanation.Remedy} label={verdict === UNKNOWN ? "How to find out" : "What repairs it"} />}
       <ol class="steps">
-        {explanation.Steps.map((step) => (
-          <li key={step.ID} class={step.ID === explanation.Cause ? "cause" : step.Verdict}>
+        {explanation.Steps.map((step, index) => (
+          <li key={index} class={step.ID === explanation.Cause && step.Verdict === "failed" ? "cause" : step.Verdict}>
             <h3>
-              <StatusMark status={step.Verdict}>{step.Title}</StatusMark>
+              {step.Verdict === "unknown" ? (
+                <span class="status">
+                  <Icon kind="question" />
+                  {step.Title}
+                </span>
+              ) : (
+                <StatusMark status={step.Verdict}>{step.Title}</StatusMark>
+              )}
             </h3>
             <p>{sentence(step.Text)}</p>
             {step.Entry && (

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { bytes, count, duration, latency, moment, names, oneIn, percent, rate, short } from "./format";
+import { bytes, count, duration, latency, moment, names, percent, rate, short } from "./format";
 
 function check<T>(format: (value: T) => string, cases: readonly [T, string][]): void {
   for (const [value, expected] of cases) assert.equal(format(value), expected);
@@ -16,7 +16,6 @@ test("numbers are short", () => {
 
 test("a small share is not nothing, and nearly all is not all", () => {
   check(percent, [[0, "0 %"], [0.0001, "<0.1 %"], [0.052, "5.2 %"], [0.2, "20 %"], [0.9999, ">99.9 %"], [1, "100 %"]]);
-  check(oneIn, [[0.05, "1 in 20"], [0.5, "50 %"], [1, "all"]]);
 });
 
 test("durations have one unit", () => {

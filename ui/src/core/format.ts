@@ -33,11 +33,6 @@ export function percent(share: number): string {
   return `${value.toFixed(value < 9.95 ? 1 : 0).replace(/\.0$/, "")} %`;
 }
 
-/** A share in words: `1 in 20`. */
-export function oneIn(share: number): string {
-  return share >= 0.995 ? "all" : share > 0.4 ? percent(share) : `1 in ${Math.round(1 / share)}`;
-}
-
 /** A latency: `0.4 ms`, `154 ms`, `1.2 s`. */
 export function latency(millis: number): string {
   if (millis >= 1_000) return `${short(millis / 1_000)} s`;
@@ -83,5 +78,5 @@ export function names(list: readonly string[], max = 3): string {
 
 /** The agent's texts begin with a small letter, and names have to keep theirs. */
 export function sentence(text: string): string {
-  return /^(the|these|there|this|its|any|no|nothing|an?|requests|earlier|cannot) /.test(text) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
+  return /^(the|these|there|this|its|any|all|no|nothing|an?|requests|earlier|cannot) /.test(text) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
 }

@@ -11,8 +11,6 @@ export interface AgentSettings {
   node: string;
   version: string;
   aclsEnabled: boolean;
-  /** `allow_open_http` is set: the API is open to the network without access control. */
-  openHttp: boolean;
   /** URL templates of external dashboards, such as `service`. */
   dashboards: Record<string, string>;
 }
@@ -23,7 +21,6 @@ const DEFAULTS: AgentSettings = {
   node: "",
   version: "",
   aclsEnabled: false,
-  openHttp: false,
   dashboards: {},
 };
 

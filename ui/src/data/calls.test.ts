@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { callRows, threadCount, troubleSince } from "./calls";
-import type { StepCounts, TrafficCall } from "./observations";
+import { callRows, threadCount } from "./calls";
+import type { TrafficCall } from "./observations";
 
 const call = (more: Partial<TrafficCall>): TrafficCall => ({
   Source: "a", Destination: "b", Requests: 60, Failures: 0, Refusals: 0, PerSecond: 1, P50Millis: 1, P95Millis: 2, P99Millis: 3, Retries: 0, BytesPerSecond: 0, Reasons: {}, SinceMillis: 0, Series: [], Subsets: [], ...more,
@@ -14,7 +14,6 @@ test("each version is a row, and trouble comes first", () => {
   const rows = callRows(report(call({ PerSecond: 9 }), call({ Destination: "pay", Subsets: [subset("v1", 0), subset("v2", 3)] }), call({ Source: "web", Refusals: 60 })));
   assert.deepEqual(rows.map((row) => row.key), ["web b", "a pay v2", "a b", "a pay v1"]);
   assert.equal(rows[1]!.failed, 0.1);
-  assert.equal(rows[1]!.areFailuresHidden, true);
   assert.equal(rows[1]!.perSecond, 0.5);
 });
 
@@ -25,12 +24,4 @@ test("the sum of all other calls is last", () => {
 
 test("each halving of the rate costs a thread", () => {
   assert.deepEqual([100, 96, 50, 25, 10, 0.01, 0].map((perSecond) => threadCount(perSecond, 100)), [5, 5, 4, 3, 1, 1, 0]);
-});
-
-test("trouble began where it did not pause for long", () => {
-  const series = (pattern: string) => Array.from(pattern).map((letter): StepCounts => [10, letter === "x" ? 1 : 0, 0]);
-  assert.equal(troubleSince(series("..........")), undefined);
-  assert.equal(troubleSince(series("x...............x..x.x")), 16);
-  assert.equal(troubleSince(series("..x..x...x..")), 2);
-  assert.equal(troubleSince(series("x.............")), undefined);
 });

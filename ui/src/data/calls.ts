@@ -17,8 +17,6 @@ export interface CallRow {
   refused: number;
   p50: number;
   p95: number;
-  /** The caller's proxy has repeated failed requests, so that the caller has not seen most of the failures. */
-  areFailuresHidden: boolean;
   reasons: Readonly<Record<string, number>>;
 }
 
@@ -37,7 +35,7 @@ function rowsOf(call: TrafficCall, seconds: number): CallRow[] {
   if (call.Subsets.length === 0) {
     const failed = call.Failures / (call.Requests || 1);
     const key = callKey(call.Source, call.Destination);
-    return [{ ...base, key, subset: "", perSecond: call.PerSecond, failed, refused, p50: call.P50Millis, p95: call.P95Millis, areFailuresHidden: false }];
+    return [{ ...base, key, subset: "", perSecond: call.PerSecond, failed, refused, p50: call.P50Millis, p95: call.P95Millis }];
   }
   const ofSubset = (subset: TrafficSubset): CallRow => ({
     ...base,
@@ -48,7 +46,6 @@ function rowsOf(call: TrafficCall, seconds: number): CallRow[] {
     refused,
     p50: subset.P50Millis,
     p95: subset.P95Millis,
-    areFailuresHidden: subset.Failures > 2 * call.Failures,
   });
   return call.Subsets.map(ofSubset);
 }
@@ -58,9 +55,10 @@ export function callKey(source: string, destination: string, subset = ""): strin
 }
 
 export const isRefused = (row: CallRow) => row.refused > 0.005;
-/** Whether an intention refuses the calls, and not the default policy. `intention.denied` is what the caller's proxy notices. */
-export function isDeniedByRule(reasons: Readonly<Record<string, number>>): boolean {
-  return Object.keys(reasons).some((reason) => reason.startsWith("intention.") && !["intention.denied", "intention.default_deny"].includes(reason));
+
+/** Whether an intention for the two services would lift these refusals. `intention.denied` is what the caller's proxy notices. */
+export function isAllowable(reasons: Readonly<Record<string, number>>): boolean {
+  return ["intention.default_deny", "intention.deny", "intention.denied"].some((reason) => reason in reasons);
 }
 
 /** Below 1 %, failures are normal. */
@@ -87,18 +85,4 @@ export function seriesByCall(report: TrafficReport): Map<string, readonly StepCo
 export function threadCount(perSecond: number, busiest: number): number {
   if (perSecond <= 0) return 0;
   return Math.max(1, 5 - Math.ceil(Math.log2(busiest / perSecond) - 0.1));
-}
-
-/** Trouble that pauses for longer counts as a new one. */
-const PAUSE_STEPS_MAX = 12;
-
-/** The step in which the present trouble began; `undefined`: there is none at present. */
-export function troubleSince(series: readonly StepCounts[]): number | undefined {
-  let since: number | undefined;
-  for (let step = series.length - 1, quiet = 0; step >= 0 && quiet < PAUSE_STEPS_MAX; step--) {
-    const [, failures, refusals] = series[step] ?? [0, 0, 0];
-    quiet = failures + refusals > 0 ? 0 : quiet + 1;
-    if (quiet === 0) since = step;
-  }
-  return since;
 }

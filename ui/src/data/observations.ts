@@ -65,10 +65,17 @@ export interface ObservedProxy {
   LeafSerial: string;
   /** 0: it has no certificate yet. Mesh gateways need none, so theirs is missing. */
   LeafExpiresMillis?: number;
+  /** What a gateway's listeners serve. `Source` is such as `inline-certificate shop`. */
+  Certificates?: readonly { Source: string; ExpiresMillis: number }[] | null;
   Version: string;
   UptimeSeconds: number;
   Upstreams: readonly { Name: string; Bind: string; Endpoints: readonly string[] }[];
   Problems: readonly ObservedProblem[];
+}
+
+/** When each certificate of a proxy expires. */
+export function expiriesOf({ LeafExpiresMillis = 0, Certificates }: ObservedProxy): number[] {
+  return [LeafExpiresMillis, ...(Certificates ?? []).map(({ ExpiresMillis }) => ExpiresMillis)].filter((millis) => millis > 0);
 }
 
 /** `GET /v1/internal/ui/proxies` */
@@ -88,6 +95,10 @@ export interface RefusedRequest {
   Status: number;
   Reason: string;
   Detail: string;
+  /** Why it was refused or failed, in one sentence. */
+  Cause?: string;
+  /** How far it got: `connected`, `sent`, `first_byte` or `last_byte`; empty: not as far as a connection. */
+  Progress?: string;
   TookMicros: number;
   RequestID: string;
   TraceID: string;
@@ -105,17 +116,25 @@ export interface RefusalReport extends ReportCoverage {
 }
 
 export interface DiagnosticFinding {
+  /** Empty: it concerns the whole cluster or mesh. */
   Node: string;
   ID: string;
   Group: string;
+  /** `critical` or `warning`. */
   Status: string;
+  /** What is so, with its cause. */
   Detail: string;
+  /** The remedy for this cause. */
   Hint: string;
+  /** `Kind`: `call` (`Source` calls `Name`), `service`, `node`, `entry` (`Name` is `kind/name`), or empty. */
+  Subject?: { Kind: string; Name: string; Source: string } | null;
 }
 
 /** `GET /v1/internal/ui/diagnostics` */
 export interface DiagnosticReport extends ReportCoverage {
   Findings: readonly DiagnosticFinding[];
+  /** The token may read all findings with their details. */
+  Complete?: boolean;
 }
 
 export interface CatalogChange {

@@ -1,10 +1,12 @@
 import { useMemo } from "preact/hooks";
 
 import type { TimeMark, TimeWindow } from "../components/threads";
+import { sentence } from "../core/format";
 import { withQuery } from "../core/paths";
 import { useResource, type Resource } from "../core/resource";
 import { useParameter } from "../core/router";
 import { callRows, seriesByCall, type CallRow } from "./calls";
+import { wordedChanges } from "./changes";
 import type { ChangeReport, StepCounts, TrafficReport } from "./observations";
 
 export interface ObservedTraffic {
@@ -15,7 +17,6 @@ export interface ObservedTraffic {
   series: ReadonlyMap<string, readonly StepCounts[]>;
   window: TimeWindow;
   stepMillis: number;
-  changes: ChangeReport["Changes"];
   /** The first answers are there, or have failed. */
   isSettled: boolean;
   /** Chooses a moment; `undefined`: now. The address keeps it as `?at=`. */
@@ -41,9 +42,9 @@ export function useTraffic(service = ""): ObservedTraffic {
     const untilMillis = long.data?.UntilMillis ?? Date.now();
     const fromMillis = long.data?.FromMillis ?? untilMillis - WINDOW_MILLIS;
     const isMarked = (change: ChangeReport["Changes"][number]) => MARKED_KINDS.has(change.Kind) && change.AtMillis > fromMillis;
-    const marks = (changes ?? []).filter(isMarked).map((change): TimeMark => ({ atMillis: change.AtMillis, text: change.Summary, index: change.Index }));
+    const marks = wordedChanges(changes ?? []).filter(isMarked).map((change): TimeMark => ({ atMillis: change.AtMillis, text: sentence(change.Summary), index: change.Index }));
     return { fromMillis, untilMillis, marks, ...(until && { at: until }) };
   }, [long.data, changes, until]);
   const choose = (millis: number | undefined) => setAt(millis === undefined ? "" : String(Math.round(millis)));
-  return { minute, rows, series, window, stepMillis: (long.data?.StepSeconds ?? 15) * 1_000, changes: changes ?? [], isSettled: !minute.isLoading && !long.isLoading, choose };
+  return { minute, rows, series, window, stepMillis: (long.data?.StepSeconds ?? 15) * 1_000, isSettled: !minute.isLoading && !long.isLoading, choose };
 }

@@ -35,13 +35,21 @@ export function threadsPath(ends: BundleEnds, waypoints: readonly Waypoint[], co
   return path;
 }
 
-const CURVE_STEPS = 24;
+export interface PathPoint {
+  x: number;
+  y: number;
+}
 
-/** Points of the curve that `threadsPath` draws between two layers. */
-export function curvePoints({ fromX, fromY, toX, toY }: BundleEnds): { x: number; y: number }[] {
-  return Array.from({ length: CURVE_STEPS + 1 }, (_, step) => {
-    const t = step / CURVE_STEPS;
-    return { x: fromX + (toX - fromX) * (1.5 * t * (1 - t) + t ** 3), y: fromY + (toY - fromY) * t ** 2 * (3 - 2 * t) };
+/** Points on the middle of what `threadsPath` draws, from left to right, about `spacing` apart. */
+export function bundlePoints({ fromX, fromY, toX, toY }: BundleEnds, waypoints: readonly Waypoint[], spacing: number): PathPoint[] {
+  const corners = [{ x: fromX, y: fromY }, ...waypoints.flatMap(({ left, right, y }) => [{ x: left, y }, { x: Math.min(right, toX), y }]), { x: toX, y: toY }];
+  return corners.slice(1).flatMap((to, index) => {
+    const from = corners[index] ?? to;
+    const steps = Math.max(1, Math.ceil(Math.hypot(to.x - from.x, to.y - from.y) / spacing));
+    return Array.from({ length: steps }, (_, step) => {
+      const t = (step + 1) / steps;
+      return { x: from.x + (to.x - from.x) * (1.5 * t * (1 - t) + t ** 3), y: from.y + (to.y - from.y) * t ** 2 * (3 - 2 * t) };
+    });
   });
 }
 

@@ -3,19 +3,21 @@ import test from "node:test";
 
 import type { CallRow } from "../data/calls";
 import { drawGraph, newMemory } from "./drawing";
+import { placeLabels } from "./labels";
 import { graphModel } from "./model";
 
 const call = (source: string, destination: string, more: Partial<CallRow> = {}): CallRow => ({
-  key: `${source} ${destination}`, source, destination, subset: "", perSecond: 1, failed: 0, refused: 0, p50: 1, p95: 2, areFailuresHidden: false, reasons: {}, ...more,
+  key: `${source} ${destination}`, source, destination, subset: "", perSecond: 1, failed: 0, refused: 0, p50: 1, p95: 2, reasons: {}, ...more,
 });
 const draw = (rows: CallRow[], max?: number) => drawGraph(graphModel(rows, [], max ? { max } : {}), 1_200, newMemory());
 
 test("few services have the rate of each call, and many only labels of trouble", () => {
   const failing = call("a", "b", { failed: 0.05 });
-  assert.deepEqual(draw([failing]).bundles[0]?.label.text, "1/s");
+  const texts = (...args: Parameters<typeof placeLabels>) => placeLabels(...args).map(({ text }) => text);
+  assert.deepEqual(texts(draw([failing, call("b", "c"), call("a", "c", { refused: 1 })])).sort(), ["1/s", "100 % refused", "5 % fail"]);
   const many = draw([failing, ...Array.from({ length: 20 }, (_, index) => call(`c${index}`, "b"))]);
-  assert.deepEqual(new Set(many.bundles.map(({ label }) => label.text)), new Set(["", "5 %"]));
-  assert.equal(many.bundles.at(-1)?.label.full, "1/s, 5 % fail");
+  assert.deepEqual(texts(many), ["5 % fail"]);
+  assert.deepEqual(texts(many, many.bundles.slice(-1)), ["1/s, 5 % fail"]);
 });
 
 test("a service that calls only folded ones stands below the layers", () => {

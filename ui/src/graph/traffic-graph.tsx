@@ -9,6 +9,7 @@ import type { CallRow } from "../data/calls";
 import { drawGraph, newMemory, type DrawingMemory, type DrawnBox, type DrawnBundle, type GraphDrawing } from "./drawing";
 import type { FoldOptions } from "./fold";
 import { BoxContent, BundleThreads } from "./graph-parts";
+import { placeLabels } from "./labels";
 import { graphModel } from "./model";
 import "./graph.css";
 
@@ -34,6 +35,7 @@ interface TrafficGraphProps {
 let memory: DrawingMemory = newMemory();
 
 const SCALE_MIN = 0.84;
+const LABEL_BASELINE = 12;
 /** Stands for services that the token may not read. */
 const HIDDEN = "hidden";
 
@@ -64,6 +66,7 @@ export function TrafficGraph({ rows, services, fold, boxHref = serviceHref, call
       drawing && {
         bundles: drawing.bundles.map((bundle) => <BundleThreads bundle={bundle} isDetailed={drawing.isDetailed} />),
         boxes: drawing.boxes.map((box) => <BoxContent box={box} isDetailed={drawing.isDetailed} />),
+        labels: placeLabels(drawing),
       },
     [drawing],
   );
@@ -144,12 +147,11 @@ export function TrafficGraph({ rows, services, fold, boxHref = serviceHref, call
           )}
           {drawing.boxes.map(boxOf)}
           <g class="labels" aria-hidden="true">
-            {drawing.bundles.map((bundle) => {
-              const { text, full, x, y } = bundle.label;
-              const shown = lit.has(bundle) ? full : dims || bundle.isMinor ? "" : text;
-              const isAlert = bundle.isRefused || (bundle.isFailing && (!drawing.isDetailed || lit.has(bundle)));
-              return shown && <text key={bundle.key} class={isAlert ? "alert" : ""} x={x} y={y} text-anchor="end">{shown}</text>;
-            })}
+            {(dims ? placeLabels(drawing, [...lit]) : content?.labels)?.map(({ key, text, x, y, isAlert }) => (
+              <text key={key} class={isAlert ? "alert" : ""} x={x} y={y + LABEL_BASELINE}>
+                {text}
+              </text>
+            ))}
           </g>
         </svg>
       )}

@@ -1,6 +1,9 @@
+import { useLayoutEffect, useRef } from "preact/hooks";
+
 import { useResource } from "../core/resource";
 import { address, linkToPath } from "../core/router";
-import type { DiagnosticReport, TrafficReport } from "../data/observations";
+import type { TrafficReport } from "../data/observations";
+import { useFindings } from "../data/use-findings";
 import { navigation } from "../screens";
 
 interface ScreenBadge {
@@ -11,16 +14,22 @@ interface ScreenBadge {
 /** Numbers beside the screens that have something to show. */
 function useBadges(): Record<string, ScreenBadge> {
   const traffic = useResource<TrafficReport>("/v1/internal/ui/traffic?window=1m", ["traffic"]);
-  const diagnostics = useResource<DiagnosticReport>("/v1/internal/ui/diagnostics", ["diagnostics"], { atMostEveryMillis: 30_000 });
+  const { findings } = useFindings();
   const refusals = traffic.data?.Calls.reduce((sum, call) => sum + call.Refusals, 0) ?? 0;
-  return { refusals: { value: refusals, isProblem: true }, diagnostics: { value: diagnostics.data?.Findings.length ?? 0, isProblem: false } };
+  return { refusals: { value: refusals, isProblem: true }, diagnostics: { value: findings.length, isProblem: findings.some(({ Status }) => Status === "critical") } };
 }
 
 export function Navigation() {
   const badges = useBadges();
   const [current = ""] = address.value.path.split("/", 1);
+  const bar = useRef<HTMLElement>(null);
+  useLayoutEffect(() => {
+    // In a narrow window the screens are one row that scrolls. Badges move the entries after them.
+    const entry = bar.current?.querySelector("[aria-current]")?.getBoundingClientRect();
+    if (bar.current && entry) bar.current.scrollLeft += entry.left - (bar.current.clientWidth - entry.width) / 2;
+  }, [current, ...Object.values(badges).map(({ value }) => (value > 0 ? String(value).length : 0))]);
   return (
-    <nav class="screens" aria-label="Screens">
+    <nav ref={bar} class="screens" aria-label="Screens">
       {navigation.map((group, index) => (
         <ul key={index}>
           {group.map(({ path, title, also }) => {

@@ -12,6 +12,8 @@ import { ask, notify } from "../../core/questions";
 import { useResource } from "../../core/resource";
 import { useMissingRight } from "../../core/rights";
 import { useWrite } from "../../core/use-write";
+import type { ProxyReport } from "../../data/observations";
+import { GatewayCertificates } from "../gateway/certificate-list";
 import type { ScreenDefinition } from "../screen";
 import type { TrustedRoot, TrustedRoots } from "./leaf-certificates";
 import { LeafSection } from "./leaf-section";
@@ -27,6 +29,7 @@ export interface CaReport {
 function CertificatesScreen() {
   // Agents learn of a new root soon; nothing announces it to pages.
   const roots = useResource<TrustedRoots>("/v1/connect/ca/roots", ["leader", "proxies"], { atMostEveryMillis: 15_000 });
+  const gateways = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data?.Proxies.filter((proxy) => proxy.Certificates?.length) ?? [];
   const [isRotating, setRotating] = useState(false);
   const missing = useMissingRight("operator:write");
   return (
@@ -50,6 +53,11 @@ function CertificatesScreen() {
             <Section title="Roots">
               <RootTable roots={data.Roots} onChanged={roots.reload} />
             </Section>
+            {gateways.length > 0 && (
+              <Section title="Gateways">
+                <GatewayCertificates proxies={gateways} />
+              </Section>
+            )}
             <LeafSection roots={data} onChanged={roots.reload} />
           </>
         )}

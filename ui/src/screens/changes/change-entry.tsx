@@ -3,6 +3,7 @@ import { useLayoutEffect, useRef } from "preact/hooks";
 import { Difference, prettyJson } from "../../components/code";
 import { clock, sentence } from "../../core/format";
 import { link } from "../../core/router";
+import { isOfCanary } from "../../data/changes";
 import type { CatalogChange } from "../../data/observations";
 import { entryOf, entryTitle, ownFields } from "./records";
 
@@ -44,11 +45,13 @@ const authorOf = ({ Who, AccessorID }: CatalogChange) => Who || (AccessorID && `
 
 function ChangeDetails({ change, onRestore }: { change: CatalogChange; onRestore: () => void }) {
   const [before, after] = [prettyJson(ownFields(change.Before)), prettyJson(ownFields(change.After))];
+  // Only the servers write the entry of a canary, and its fields are their notes.
+  const isEditable = !isOfCanary(change);
   return (
     <div class="change-details">
-      {before + after !== "" && <Difference before={before} after={after} />}
+      {isEditable && before + after !== "" && <Difference before={before} after={after} />}
       <p class="buttons">
-        {entryOf(change) && (
+        {isEditable && entryOf(change) && (
           <button type="button" class="button" onClick={onRestore}>
             {before === "" ? "Undo…" : "Restore the version before…"}
           </button>
@@ -64,6 +67,7 @@ function ChangeDetails({ change, onRestore }: { change: CatalogChange; onRestore
 /** A link to what was changed. */
 function ChangedRecord({ change: { Kind, Name, Node, ...change } }: { change: CatalogChange }) {
   const entry = entryOf({ Kind, Name, Node, ...change });
+  if (entry?.kind === "canary") return <a href={link`services/${entry.name}/canary`}>Canary of {entry.name}</a>;
   if (entry) return <a href={link`config/${entry.kind}/${entry.name}`}>{entryTitle(entry)}</a>;
   if (Kind === "node" || (Kind === "check" && Name === Node)) return <a href={link`nodes/${Name}`}>{Name}</a>;
   if (Kind === "service" || Kind === "check") return <a href={link`services/${Name}`}>{Name}</a>;

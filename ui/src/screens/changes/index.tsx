@@ -7,6 +7,7 @@ import { count } from "../../core/format";
 import { withQuery } from "../../core/paths";
 import { useResource } from "../../core/resource";
 import { useParameter } from "../../core/router";
+import { wordedChanges } from "../../data/changes";
 import type { CatalogChange, ChangeReport } from "../../data/observations";
 import type { ScreenDefinition } from "../screen";
 import { OnlyButton } from "../refusals/only-button";
@@ -41,7 +42,7 @@ function ChangesScreen() {
               ))}
               {name && <OnlyButton value={name} onRemove={() => setName("")} />}
             </FilterBar>
-            {Changes.length > 0 && <Timeline changes={Changes} />}
+            {Changes.length > 0 && <Timeline changes={wordedChanges(Changes)} />}
             {Changes.length === limit && limit < ALL ? (
               <button type="button" class="button" onClick={() => setLimit(ALL)}>
                 Show older ones

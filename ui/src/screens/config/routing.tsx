@@ -5,6 +5,7 @@ import { count, duration, names } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
+import { CanaryNotice } from "../canary/canary";
 import type { ScreenProps } from "../screen";
 import { ENTRY_KINDS, entryText, type ConfigEntry } from "./config-entry";
 import type { ChainRoute, RouteShare } from "./config-plan";
@@ -34,6 +35,7 @@ export function RoutingScreen({ parameters: { name = "" } }: ScreenProps) {
   ];
   return (
     <Page title={`Routing of ${name}`} parent={{ title: "Config entries", href: link`config` }} facts={facts}>
+      <CanaryNotice service={name} />
       <Section title="Where requests go">
         <LoadedData of={chain}>
           {({ Routes, Problems }) => (

@@ -1,81 +1,86 @@
-import { useMemo } from "preact/hooks";
-
+import { BlindSpots } from "../../components/blind-spots";
 import { FilterBar, useFilter } from "../../components/field";
-import { EmptyList, LoadedData, Loading } from "../../components/loaded-data";
+import { EmptyMessage, ErrorMessage, Loading } from "../../components/loaded-data";
 import { Page, Section } from "../../components/page";
 import { StatusMark } from "../../components/status";
-import { count, names } from "../../core/format";
-import { useResource } from "../../core/resource";
+import { count, names, sentence } from "../../core/format";
 import { link } from "../../core/router";
-import { isSignedOut } from "../../core/session";
-import { settings } from "../../core/settings";
-import type { DiagnosticReport } from "../../data/observations";
+import { blindSpots, subjectTitle, type GroupedFinding } from "../../data/findings";
+import { subjectHref, useFindings } from "../../data/use-findings";
 import type { ScreenDefinition } from "../screen";
-import { problemsOf, type DiagnosticProblem } from "./diagnostic-problems";
-import { useFirstChecks } from "./first-checks";
 import { RemedyText } from "./remedy";
 import { ServersScreen } from "./servers";
 import "./diagnostics.css";
 
 function DiagnosticsScreen() {
-  const report = useResource<DiagnosticReport>("/v1/internal/ui/diagnostics", ["diagnostics"], { atMostEveryMillis: 5_000 });
-  const problems = useMemo(() => problemsOf(report.data?.Findings ?? [], settings.node), [report.data]);
-  const isEarly = useFirstChecks();
-  const failures = problems.filter((problem) => problem.status === "critical").length;
+  const { report, findings } = useFindings();
+  const failures = findings.filter(({ Status }) => Status === "critical").length;
+  const content = () => {
+    if (!report.data) return report.error ? <ErrorMessage error={report.error} onRetry={report.reload} /> : <Loading />;
+    const title = blindSpots(report).length > 0 ? "No problem in what could be checked" : "No check finds a problem";
+    return (
+      <>
+        <BlindSpots of={report} />
+        {findings.length > 0 ? <FindingLists findings={findings} /> : <EmptyMessage title={title} text="Agents repeat their checks while this page is open. This lists what they check:" command="weft check -v" />}
+      </>
+    );
+  };
   return (
     <Page
       title="Diagnostics"
       facts={[
         failures > 0 && count(failures, "failure"),
-        problems.length > failures && count(problems.length - failures, "warning"),
+        findings.length > failures && count(findings.length - failures, "warning"),
         <a key="servers" href={link`overview/server-status`}>
           State of the servers
         </a>,
       ]}
     >
-      <LoadedData of={report}>{() => (problems.length > 0 ? <ProblemLists problems={problems} /> : isEarly && !isSignedOut() ? <Loading /> : <NothingFound />)}</LoadedData>
+      {content()}
     </Page>
   );
 }
 
-function NothingFound() {
-  return <EmptyList title="No check finds a problem" text="All agents that have reported check themselves every 30 seconds while this page is open. This lists what they check:" command="weft check -v" />;
-}
-
-function ProblemLists({ problems }: { problems: readonly DiagnosticProblem[] }) {
-  const shown = useFilter(problems, (problem) => `${problem.id} ${problem.group} ${problem.detail} ${problem.nodes.join(" ")}`, (problem) => problem.status);
-  const number = (status: string) => problems.filter((problem) => problem.status === status).length;
-  const [own, others] = [true, false].map((isOwn) => shown.filter((problem) => problem.isOwn === isOwn));
+function FindingLists({ findings }: { findings: readonly GroupedFinding[] }) {
+  const shown = useFilter(findings, ({ ID, Group, Detail, nodes }) => `${ID} ${Group} ${Detail} ${nodes.join(" ")}`, ({ Status }) => Status);
+  const number = (status: string) => findings.filter(({ Status }) => Status === status).length;
   return (
     <>
       <FilterBar label="Filter by node, check or text" statuses={{ critical: number("critical"), warning: number("warning") }} />
-      <Section title={`This agent, ${settings.node}`} aside={<code>weft check</code>}>
-        <ProblemList problems={own ?? []} />
-      </Section>
-      <Section title="Other agents">
-        <ProblemList problems={others ?? []} />
-      </Section>
+      <FindingList title="Cluster and mesh" findings={shown.filter(({ nodes }) => nodes.length === 0)} />
+      <FindingList title="Single nodes" findings={shown.filter(({ nodes }) => nodes.length > 0)} />
+      {shown.length === 0 && <p class="soft">No finding matches the filter.</p>}
     </>
   );
 }
 
-function ProblemList({ problems }: { problems: readonly DiagnosticProblem[] }) {
-  if (problems.length === 0) return <p class="soft">No problems.</p>;
+function FindingList({ title, findings }: { title: string; findings: readonly GroupedFinding[] }) {
+  if (findings.length === 0) return null;
   return (
-    <ul class="diagnostic-problems">
-      {problems.map((problem) => (
-        <li key={`${problem.id} ${problem.detail}`}>
-          <h3>
-            <StatusMark status={problem.status}>{problem.detail}</StatusMark>
-          </h3>
-          <RemedyText text={problem.remedy} />
-          <p class="soft">
-            {!problem.isOwn && `${names(problem.nodes, 6)}. `}
-            {problem.group}: <code>{problem.id}</code>
-          </p>
-        </li>
-      ))}
-    </ul>
+    <Section title={title}>
+      <ul class="diagnostic-problems">
+        {findings.map((finding) => {
+          const href = subjectHref(finding);
+          return (
+            <li key={finding.key}>
+              <h3>
+                <StatusMark status={finding.Status}>{sentence(finding.Detail)}</StatusMark>
+              </h3>
+              {finding.Hint && <RemedyText text={finding.Hint} />}
+              <p class="soft">
+                {href && (
+                  <>
+                    <a href={href}>{subjectTitle(finding)}</a>.{" "}
+                  </>
+                )}
+                {finding.nodes.length > 0 && `On ${names(finding.nodes, 6)}. `}
+                {finding.Group}: <code>{finding.ID}</code>
+              </p>
+            </li>
+          );
+        })}
+      </ul>
+    </Section>
   );
 }
 

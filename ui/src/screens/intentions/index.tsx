@@ -5,6 +5,7 @@ import { Page } from "../../components/page";
 import { count } from "../../core/format";
 import { useResource } from "../../core/resource";
 import { link, useParameter } from "../../core/router";
+import type { ServiceSummary } from "../../data/catalog";
 import type { TrafficReport } from "../../data/observations";
 import type { ConfigEntry } from "../config/config-entry";
 import type { ScreenDefinition } from "../screen";
@@ -24,7 +25,11 @@ function IntentionsScreen() {
   const entries = useResource<ConfigEntry[]>("/v1/config/service-intentions", ["config"]);
   const traffic = useResource<TrafficReport>("/v1/internal/ui/traffic?window=15m", ["traffic"], { atMostEveryMillis: 15_000 });
   const rows = intentions.data;
-  const calls = useMemo(() => callsByIntention(rows ?? [], traffic.data), [rows, traffic.data]);
+  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], { atMostEveryMillis: 15_000 }).data;
+  const calls = useMemo(() => {
+    const meshGateways = services?.filter(({ Kind }) => Kind === "mesh-gateway").map(({ Name }) => Name);
+    return callsByIntention(rows ?? [], traffic.data, meshGateways);
+  }, [rows, traffic.data, services]);
   const audited = (entries.data ?? []).filter(isAudited);
   const isMeshAudited = isAudited(mesh.data);
   const isInAudit = (destination: string) => isMeshAudited || audited.some((entry) => entry.Name.toLowerCase() === destination.toLowerCase());

@@ -11,6 +11,7 @@ import { useResource } from "../../core/resource";
 import { useMissingRight } from "../../core/rights";
 import { link, useParameter, useUnsavedText } from "../../core/router";
 import { settledText } from "../../data/settled-write";
+import { splitPeerName } from "../../data/peer-name";
 import type { ScreenProps } from "../screen";
 import { entryText, isPartOf } from "../config/config-entry";
 import { usePlan } from "../config/config-plan";
@@ -33,13 +34,14 @@ export function IntentionScreen({ parameters: { id = "" } }: ScreenProps) {
   const [source, setSource] = useParameter("source");
   const [destination, setDestination] = useParameter("destination");
   if (id === "create") {
+    const { service, peer } = splitPeerName(source);
     const fields = {
       source: <NameField label="Calling service" value={source} onInput={setSource} />,
       destination: <NameField label="Called service" value={destination} onInput={setDestination} />,
     };
     return (
       <Page title="New intention" parent={PARENT}>
-        <IntentionEditor names={{ source, destination }} fields={fields} />
+        <IntentionEditor names={{ source: service, destination, ...(peer && { peer }) }} fields={fields} />
       </Page>
     );
   }
@@ -79,7 +81,7 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
   const path = url`/v1/config/service-intentions/${quietDestination}`;
   const stored = useResource<IntentionEntry>(quietDestination ? path : undefined, ["config"]);
   const isAllowedByDefault = useDefaultPolicy().data?.Allowed;
-  const seen = useSeenCalls().find((call) => call.Source === source && call.Destination === destination)?.Paths ?? [];
+  const seen = useSeenCalls().find((call) => call.Source === (peer ? `${source}.${peer}.peer` : source) && call.Destination === destination)?.Paths ?? [];
   const missing = useMissingRight("intention:write", destination);
   const write = useEntryWrite();
   const leave = useDeparture();
@@ -156,7 +158,7 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
         }}
       >
         <p class="intention-sentence">
-          {fields?.source ?? <b>{source}</b>}
+          {fields?.source ?? <b>{peer ? `${source} of ${peer}` : source}</b>}
           <select aria-label="Whether it may" disabled={missing !== undefined} value={shown.action} onInput={(event) => edit({ action: event.currentTarget.value, rules: shown.rules.length > 0 ? shown.rules : [{ Action: "allow", HTTP: { PathPrefix: "/" } }] })}>
             <option value="allow">may</option>
             <option value="deny">may not</option>

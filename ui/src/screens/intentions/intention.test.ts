@@ -33,6 +33,9 @@ test("the first intention that matches decides", () => {
   assert.deepEqual([decides("Web", "DB"), decides("api", "db"), decides("web", "mail"), decides("api", "mail")], [0, 1, 2, 3]);
   assert.equal(decidingIntention(rows.slice(0, 1), { source: "api", destination: "db" }), undefined);
   assert.equal(decidingIntention([{ ...record("web", "db"), SourcePeer: "other" }], { source: "web", destination: "db" }), undefined);
+  const ofPeer = { ...record("*", "db"), SourcePeer: "other" };
+  assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.other.peer", destination: "db" }), ofPeer);
+  assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.third.peer", destination: "db" }), undefined);
   assert.deepEqual(rows.map((row) => row.Precedence), [9, 8, 6, 5]);
 });
 
@@ -52,6 +55,9 @@ test("a change of one intention keeps the others and unknown fields", () => {
   assert.deepEqual(withSource(more, "db", { Name: "WEB", Action: "deny" }).Sources?.map((source) => source.Action), ["deny", "deny"]);
   assert.deepEqual(withoutSource(more, { source: "api", destination: "db" }), entry);
   assert.equal(withoutSource(entry, { source: "web", destination: "db" }), undefined);
+  const ofPeer = { ...record("*", "db"), SourcePeer: "other" };
+  assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.other.peer", destination: "db" }), ofPeer);
+  assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.third.peer", destination: "db" }), undefined);
   assert.deepEqual(withAudit(withAudit(entry, true), false), entry);
   const mesh: ConfigEntry = { Kind: "mesh", Name: "mesh" };
   assert.deepEqual(withAudit(mesh, true).Meta, { "weft-mode": "audit" });

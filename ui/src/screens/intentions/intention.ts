@@ -1,6 +1,7 @@
 /** Intentions: what they decide, and how they change the `service-intentions` entry of the called service. */
 import type { EncodedText } from "../../core/paths";
 import type { TrafficReport } from "../../data/observations";
+import { isSourceOf, splitPeerName } from "../../data/peer-name";
 import type { ConfigEntry } from "../config/config-entry";
 
 /** A condition on a header; one of the texts is set, or `Present`. */
@@ -72,9 +73,9 @@ export interface IntentionNames {
 const isSame = (a: string, b: string) => a.toLowerCase() === b.toLowerCase();
 const covers = (pattern: string, name: string) => pattern === "*" || isSame(pattern, name);
 
-/** The intention that decides about a call of this cluster; `undefined`: the default policy does. `rows`: by precedence. */
-export function decidingIntention(rows: readonly IntentionRecord[], { source, destination }: IntentionNames): IntentionRecord | undefined {
-  return rows.find((row) => !row.SourcePeer && covers(row.SourceName, source) && covers(row.DestinationName, destination));
+/** The intention that decides about a call; `undefined`: the default policy does. `rows`: by precedence. */
+export function decidingIntention(rows: readonly IntentionRecord[], { source, destination, peer }: IntentionNames): IntentionRecord | undefined {
+  return rows.find((row) => isSourceOf(row, peer ? `${source}.${peer}.peer` : source) && covers(row.DestinationName, destination));
 }
 
 /** Consul's precedence of an intention; the highest one decides. */
@@ -154,12 +155,16 @@ export interface DecidedCalls {
 
 const MINUTE_STEPS = 4;
 
-/** Traffic by the intention that decides about it; `undefined` stands for the default policy. */
-export function callsByIntention(rows: readonly IntentionRecord[], report: TrafficReport | undefined): Map<IntentionRecord | undefined, DecidedCalls> {
+/**
+ * Traffic by the intention that decides about it; `undefined` stands for the default policy. No intention of this cluster decides
+ * about calls to a peer, or about what its `meshGateways` forward.
+ */
+export function callsByIntention(rows: readonly IntentionRecord[], report: TrafficReport | undefined, meshGateways: readonly string[] = []): Map<IntentionRecord | undefined, DecidedCalls> {
   const sums = new Map<IntentionRecord | undefined, DecidedCalls>();
   const seconds = MINUTE_STEPS * (report?.StepSeconds ?? 15);
   for (const { Source, Destination, Series } of report?.Calls ?? []) {
     if ([Source, Destination].some((name) => name === "" || name === "hidden")) continue;
+    if (meshGateways.includes(Source) || splitPeerName(Destination).peer) continue;
     const recent = Series.slice(-MINUTE_STEPS);
     const rate = (index: 0 | 2) => recent.reduce((sum, counts) => sum + counts[index], 0) / seconds;
     if (rate(0) + rate(2) === 0) continue;

@@ -10,6 +10,7 @@ import { count, names, short } from "../../core/format";
 import { url } from "../../core/paths";
 import { notify } from "../../core/questions";
 import { useResource } from "../../core/resource";
+import { splitPeerName } from "../../data/peer-name";
 import { entryText } from "../config/config-entry";
 import { useEntryWrite } from "../config/use-entry-write";
 import { decidingIntention, permissionsFor, withSource, type IntentionEntry, type IntentionRecord, type IntentionSource, type SeenCall } from "./intention";
@@ -29,7 +30,7 @@ const COMPLETE_REQUESTS = 100;
 export function SuggestedIntentions({ rows, isAllowedByDefault }: { rows: readonly IntentionRecord[]; isAllowedByDefault: boolean | undefined }) {
   const [isOpen, setOpen] = useState(false);
   // The token may not read all intentions; the agent knows them, but its answer may be older.
-  const isOpenCall = ({ Source: source, Destination: destination, Reason }: SeenCall) => Reason === "intention.default_deny" && source !== "hidden" && !decidingIntention(rows, { source, destination });
+  const isOpenCall = ({ Source: source, Destination: destination, Reason }: SeenCall) => Reason === "intention.default_deny" && source !== "hidden" && !splitPeerName(destination).peer && !decidingIntention(rows, { source, destination });
   const calls = useSeenCalls().filter(isOpenCall);
   if (calls.length === 0) return null;
   const fate = isAllowedByDefault ? "They pass, because calls are allowed by default." : "They are refused, because calls are denied by default.";
@@ -136,5 +137,6 @@ function AllowSeveralDialog({ calls, onClose }: { calls: readonly SeenCall[]; on
 
 function sourceFor({ Source, Paths, Requests }: SeenCall, byPath: boolean): IntentionSource {
   const isComplete = Requests >= COMPLETE_REQUESTS && Paths.length > 0;
-  return { Name: Source, ...(byPath && isComplete ? { Permissions: permissionsFor(Paths) } : { Action: "allow" }) };
+  const { service, peer } = splitPeerName(Source);
+  return { Name: service, ...(peer && { Peer: peer }), ...(byPath && isComplete ? { Permissions: permissionsFor(Paths) } : { Action: "allow" }) };
 }

@@ -2,27 +2,30 @@ import { useEffect, useRef, useState } from "preact/hooks";
 
 import { allowCall } from "../../components/allow-dialog";
 import { Icon } from "../../components/icon";
-import { explainCall } from "../../components/why-panel";
-import { moment } from "../../core/format";
+import { explain, explainCall } from "../../components/why-panel";
+import { names, sentence } from "../../core/format";
 import { announcement } from "../../core/questions";
 import { link } from "../../core/router";
+import { isAllowable, type CallRow } from "../../data/calls";
+import { subjectTitle, type GroupedFinding } from "../../data/findings";
+import { subjectHref } from "../../data/use-findings";
 import { RemedyText } from "../diagnostics/remedy";
-import type { AttentionItem } from "./attention";
 
 /** More entries are behind a button. */
 const SHOWN_MAX = 6;
 
-export function AttentionList({ items }: { items: readonly AttentionItem[] }) {
+/** The agents' findings. `calls`: tells where a button "Allow…" makes sense. */
+export function AttentionList({ findings, calls }: { findings: readonly GroupedFinding[]; calls: readonly CallRow[] }) {
   const [isOpen, setOpen] = useState(false);
-  useAnnouncedProblems(items);
-  const { current, handlers } = useStillItems(items);
+  useAnnouncedProblems(findings);
+  const { current, handlers } = useStillFindings(findings);
   const shown = isOpen ? current : current.slice(0, SHOWN_MAX);
   if (current.length === 0) return null;
   return (
     <section class="attention" aria-label="What needs a look" {...handlers}>
       <ol>
-        {shown.map((item) => (
-          <AttentionEntry key={item.id} item={item} />
+        {shown.map((finding) => (
+          <AttentionEntry key={finding.key} finding={finding} calls={calls} />
         ))}
       </ol>
       {current.length > SHOWN_MAX && (
@@ -34,36 +37,27 @@ export function AttentionList({ items }: { items: readonly AttentionItem[] }) {
   );
 }
 
-function AttentionEntry({ item }: { item: ShownItem }) {
-  const { call, change, sinceMillis, remedy, isMended } = item;
+function AttentionEntry({ finding, calls }: { finding: ShownFinding; calls: readonly CallRow[] }) {
+  const { Status, Detail, Hint, Subject, nodes, isGone } = finding;
+  const call = Subject?.Kind === "call" ? { source: Subject.Source, destination: Subject.Name } : undefined;
+  const reporters = Subject?.Kind ? nodes.filter((node) => node !== Subject.Name) : [];
   return (
-    <li class={isMended ? "mended" : ""}>
-      <Icon kind={isMended ? "thread" : item.icon} />
+    <li class={isGone ? "mended" : ""}>
+      <Icon kind={isGone ? "unknown" : Status === "critical" ? "fails" : "warning"} />
       <div>
         <h2>
-          <a href={item.href}>{item.title}</a>
+          <a href={subjectHref(finding) ?? link`diagnostics`}>{subjectTitle(finding)}</a> {reporters.length > 0 && <span class="soft">on {names(reporters)}</span>}
         </h2>
-        {isMended ? <p>No longer.</p> : item.text && <p>{item.text}</p>}
-        {remedy && !isMended && <RemedyText text={remedy} />}
-        {sinceMillis !== undefined && !isMended && (
-          <p>
-            Since {moment(sinceMillis)}.
-            {change && (
-              <>
-                {" "}
-                Changed just before: <a href={link`changes?index=${change.Index}`}>{change.Summary}</a>
-              </>
-            )}
-          </p>
-        )}
-        {call && (
+        <p class="detail">{isGone ? "No longer reported." : sentence(Detail)}</p>
+        {Hint && !isGone && <RemedyText text={Hint} />}
+        {(call !== undefined || Subject?.Kind === "service") && (
           <p class="buttons">
-            {call.isAllowable && (
-              <button type="button" class="button" aria-disabled={isMended} onClick={() => !isMended && allowCall(call)}>
+            {call && calls.some((row) => row.source === call.source && row.destination === call.destination && isAllowable(row.reasons)) && (
+              <button type="button" class="button" aria-disabled={isGone} onClick={() => !isGone && allowCall(call)}>
                 Allow…
               </button>
             )}
-            <button type="button" class="plain" onClick={() => explainCall(call)}>
+            <button type="button" class="plain" onClick={() => (call ? explainCall(call) : explain("health", Subject?.Name ?? ""))}>
               Why?
             </button>
           </p>
@@ -73,33 +67,33 @@ function AttentionEntry({ item }: { item: ShownItem }) {
   );
 }
 
-interface ShownItem extends AttentionItem {
-  isMended?: boolean;
+interface ShownFinding extends GroupedFinding {
+  isGone?: boolean;
 }
 
 /**
  * Keeps the places of the entries while the pointer or the focus is on the list, so that no button moves away from a click.
- * What has been mended meanwhile stays until then, and new entries come last.
+ * What is no longer reported stays until then, and new entries come last.
  */
-function useStillItems(items: readonly AttentionItem[]) {
+function useStillFindings(findings: readonly GroupedFinding[]) {
   const [isHeld, setHeld] = useState(false);
-  const shown = useRef<readonly ShownItem[]>(items);
+  const shown = useRef<readonly ShownFinding[]>(findings);
   if (isHeld) {
-    const kept = shown.current.map((old): ShownItem => items.find((item) => item.id === old.id) ?? { ...old, isMended: true });
-    shown.current = [...kept, ...items.filter((item) => !kept.some((old) => old.id === item.id))];
+    const kept = shown.current.map((old): ShownFinding => findings.find(({ key }) => key === old.key) ?? { ...old, isGone: true });
+    shown.current = [...kept, ...findings.filter(({ key }) => !kept.some((old) => old.key === key))];
   } else {
-    shown.current = items;
+    shown.current = findings;
   }
   const [hold, release] = [() => setHeld(true), () => setHeld(false)];
   return { current: shown.current, handlers: { onPointerEnter: hold, onPointerLeave: release, onFocusIn: hold, onFocusOut: release } };
 }
 
 /** Reads out problems that are new since the page was opened. */
-function useAnnouncedProblems(items: readonly AttentionItem[]): void {
+function useAnnouncedProblems(findings: readonly GroupedFinding[]): void {
   const known = useRef<Set<string> | undefined>(undefined);
   useEffect(() => {
-    const fresh = items.filter((item) => known.current && !known.current.has(item.id));
-    known.current = new Set(items.map((item) => item.id));
-    if (fresh.length > 0) announcement.value = fresh.map((item) => item.title).join(". ");
-  }, [items]);
+    const fresh = findings.filter(({ key }) => known.current && !known.current.has(key));
+    known.current = new Set(findings.map(({ key }) => key));
+    if (fresh.length > 0) announcement.value = fresh.map(({ Detail }) => Detail).join(". ");
+  }, [findings]);
 }

@@ -1,22 +1,28 @@
 import type { ComponentChildren } from "preact";
 
-import { duration } from "../../core/format";
+import { nextExpiry } from "../../components/next-expiry";
+import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
 import type { AutopilotState, CatalogOverview } from "../../data/catalog";
 import type { ProxyReport } from "../../data/observations";
+import { useCanaries } from "../canary/canary";
+import { isActive } from "../canary/canary-status";
 import { isUnhealthy } from "../diagnostics/server-rows";
 
 /** A change that is younger may still be on its way. */
 const APPLYING_MILLIS = 5_000;
 
 /** One line about the cluster. What the token may not read is left out. */
-export function clusterFacts(autopilot: AutopilotState | undefined, catalog: CatalogOverview | undefined, report: ProxyReport | undefined): ComponentChildren[] {
+export function useClusterFacts(): ComponentChildren[] {
+  const autopilot = useResource<AutopilotState>("/v1/operator/autopilot/state", ["leader", "nodes", "checks", "traffic"], { atMostEveryMillis: 3_000 }).data;
+  const catalog = useResource<CatalogOverview>("/v1/internal/ui/catalog-overview", ["nodes", "checks"], { atMostEveryMillis: 5_000 }).data;
+  const report = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data;
+  const canaries = useCanaries().filter(isActive);
   const servers = Object.values(autopilot?.Servers ?? {});
   const leader = servers.find((server) => server.Status === "leader");
   const healthy = servers.filter((server) => !isUnhealthy(server)).length;
   const proxies = report?.Proxies ?? [];
   const current = proxies.filter((proxy) => proxy.BehindMillis < APPLYING_MILLIS).length;
-  const expiries = proxies.map((proxy) => proxy.LeafExpiresMillis ?? 0).filter((millis) => millis > 0);
   const nodes = catalog?.Nodes[0];
   return [
     servers.length > 0 && (
@@ -30,11 +36,12 @@ export function clusterFacts(autopilot: AutopilotState | undefined, catalog: Cat
         {shareOf(current, proxies.length, "proxy has", "proxies have")} the newest configuration
       </a>
     ),
-    expiries.length > 0 && (
-      <a href={link`certificates`}>
-        next certificate expires in <b>{duration(Math.min(...expiries) - Date.now())}</b>
+    nextExpiry(proxies),
+    ...canaries.map(({ Service, Step, Steps }) => (
+      <a key={Service} href={link`services/${Service}/canary`}>
+        canary of {Service} at step <b>{`${Step} of ${Steps.length}`}</b>
       </a>
-    ),
+    )),
   ];
 }
 

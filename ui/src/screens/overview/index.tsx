@@ -1,39 +1,39 @@
 import { useMemo } from "preact/hooks";
 
+import { BlindSpots } from "../../components/blind-spots";
 import { CallTable } from "../../components/call-table";
 import { EmptyList, LoadedData, Loading } from "../../components/loaded-data";
 import { Page } from "../../components/page";
 import { clock } from "../../core/format";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
-import { isSignedOut } from "../../core/session";
-import type { CatalogOverview, ServiceSummary } from "../../data/catalog";
+import type { ServiceSummary } from "../../data/catalog";
+import { verdictTitle } from "../../data/findings";
+import { useFindings } from "../../data/use-findings";
 import { useTraffic, type ObservedTraffic } from "../../data/use-traffic";
 import { GraphKey } from "../../graph/graph-key";
 import { TrafficGraph } from "../../graph/traffic-graph";
 import type { ScreenDefinition } from "../screen";
-import { attentionTitle } from "./attention";
 import { AttentionList } from "./attention-list";
-import { clusterFacts } from "./cluster-facts";
-import { useAttention } from "./use-attention";
+import { useClusterFacts } from "./cluster-facts";
 import "./overview.css";
 
-/** Services beside the list of problems; more of them need the whole width. */
-const BESIDE_MAX = 14;
 /** The traffic page shows more. */
 const FOLD = { max: 60 };
 const CALLS_MAX = 25;
+const NO_SERVICES: readonly ServiceSummary[] = [];
 
 function OverviewScreen() {
   const traffic = useTraffic();
-  const { items, scope, isComplete, services, proxies, autopilot } = useAttention();
-  const catalog = useResource<CatalogOverview>("/v1/internal/ui/catalog-overview", ["nodes", "checks"], { atMostEveryMillis: 5_000 });
+  const { report, findings } = useFindings();
+  const summaries = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], { atMostEveryMillis: 3_000 });
+  const services = summaries.isLoading ? undefined : (summaries.data ?? NO_SERVICES);
   const { rows } = traffic;
-  const boxes = useMemo(() => new Set(rows.flatMap((row) => [row.source, row.destination])).size, [rows]);
   return (
-    <Page title={isComplete && !(isSignedOut() && services?.length === 0) ? attentionTitle(items.length, scope) : "Overview"} facts={clusterFacts(autopilot, catalog.data, proxies)}>
-      <div class={boxes > BESIDE_MAX ? "overview stacked" : "overview"}>
-        <AttentionList items={items} />
+    <Page title={verdictTitle(report)} facts={useClusterFacts()}>
+      <BlindSpots of={report} />
+      <div class="overview">
+        <AttentionList findings={findings} calls={rows} />
         <TrafficMap traffic={traffic} services={services} />
         {rows.length > 0 && <BusiestCalls traffic={traffic} />}
       </div>

@@ -3,12 +3,13 @@ import { useMemo } from "preact/hooks";
 import { DataTable, type TableColumn } from "../../components/data-table";
 import { FilterBar, useFilter } from "../../components/field";
 import { EmptyList, LoadedData } from "../../components/loaded-data";
+import { nextExpiry } from "../../components/next-expiry";
 import { Page } from "../../components/page";
 import { severityOf, StatusMark } from "../../components/status";
 import { duration, names } from "../../core/format";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
-import type { ObservedProxy, ProxyReport } from "../../data/observations";
+import { expiriesOf, type ObservedProxy, type ProxyReport } from "../../data/observations";
 import type { ScreenDefinition } from "../screen";
 import { ProxyScreen } from "./proxy";
 import { proxyFindings, proxyStatus, versionCounts, type ProxyFinding } from "./proxy-state";
@@ -51,7 +52,6 @@ function rowOf(proxy: ObservedProxy): ProxyRow {
 function proxyFacts(rows: readonly ProxyRow[]) {
   const current = rows.filter(({ findings }) => !findings.some((finding) => finding.short.endsWith("behind"))).length;
   const versions = versionCounts(rows.map((row) => row.proxy));
-  const expiries = rows.map(({ proxy }) => proxy.LeafExpiresMillis ?? 0).filter((millis) => millis > 0);
   return [
     <>
       <b>
@@ -60,13 +60,12 @@ function proxyFacts(rows: readonly ProxyRow[]) {
       {rows.length === 1 ? "has" : "have"} the newest configuration
     </>,
     versions.length === 1 ? `weft ${versions[0]?.[0] ?? ""}` : versions.length > 1 && `different versions: ${names(versions.map(([version, number]) => `${number} × ${version}`))}`,
-    expiries.length > 0 && (
-      <a href={link`certificates`}>
-        next certificate expires in <b>{duration(Math.min(...expiries) - Date.now())}</b>
-      </a>
-    ),
+    nextExpiry(rows.map(({ proxy }) => proxy)),
   ];
 }
+
+/** 0: it has no certificate. */
+const firstExpiry = (proxy: ObservedProxy) => expiriesOf(proxy).sort((a, b) => a - b)[0] ?? 0;
 
 function ProxyTable({ rows }: { rows: readonly ProxyRow[] }) {
   const shown = useFilter(rows, ({ proxy }) => `${proxy.Service} ${proxy.ID} ${proxy.Node} ${proxy.Version} ${proxy.Upstreams.map((upstream) => upstream.Name).join(" ")}`, (row) => row.status);
@@ -91,8 +90,8 @@ function ProxyTable({ rows }: { rows: readonly ProxyRow[] }) {
       title: "Certificate",
       isNumber: true,
       from: "medium",
-      compare: (a, b) => (a.proxy.LeafExpiresMillis ?? 0) - (b.proxy.LeafExpiresMillis ?? 0),
-      cell: ({ proxy }) => (proxy.LeafExpiresMillis ? duration(proxy.LeafExpiresMillis - Date.now()) : "–"),
+      compare: (a, b) => firstExpiry(a.proxy) - firstExpiry(b.proxy),
+      cell: ({ proxy }) => (firstExpiry(proxy) === 0 ? "–" : firstExpiry(proxy) > Date.now() ? duration(firstExpiry(proxy) - Date.now()) : <b class="bad">expired</b>),
     },
     { id: "upstreams", title: "Calls", from: "wide", width: "20%", cell: ({ proxy }) => <span class="soft">{names(proxy.Upstreams.map((upstream) => upstream.Name), 4)}</span> },
   ];

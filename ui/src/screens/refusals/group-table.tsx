@@ -26,7 +26,7 @@ export function GroupTable({ groups, chosen, onChoose }: GroupTableProps) {
         </button>
       ),
     },
-    { id: "cause", title: "Cause", cell: ({ latest }) => <span title={latest.Detail}>{causeOf(latest)}</span> },
+    { id: "cause", title: "Cause", cell: ({ latest }) => causeOf(latest) },
     { id: "reason", title: "Reason", width: "190px", from: "wide", compare: (a, b) => a.latest.Reason.localeCompare(b.latest.Reason), cell: ({ latest }) => <code>{latest.Reason}</code> },
     { id: "count", title: "Requests", width: "82px", isNumber: true, from: "medium", compare: (a, b) => a.count - b.count, cell: ({ count }) => count },
     { id: "latest", title: "Latest", width: "84px", isNumber: true, from: "medium", compare: (a, b) => a.latest.AtMillis - b.latest.AtMillis, cell: ({ latest }) => clock(latest.AtMillis, true) },

@@ -54,7 +54,7 @@ const NO_REFUSALS = {
 function RefusalLists({ rows }: { rows: readonly RefusedRequest[] }) {
   const [group, setGroup] = useParameter("cause");
   const [opened, setOpened] = useState<RefusedRequest>();
-  const filtered = useFilter(rows, (row) => `${row.Source} ${row.Destination} ${row.Reason} ${row.Method} ${row.Path} ${row.Status} ${row.RequestID}`, kindOf);
+  const filtered = useFilter(rows, (row) => `${row.Source} ${row.Destination} ${row.Reason} ${row.Cause ?? ""} ${row.Method} ${row.Path} ${row.Status} ${row.RequestID}`, kindOf);
   const groups = groupRequests(filtered);
   const chosen = groups.find(({ key }) => key === group);
   const shown = chosen ? filtered.filter((row) => groupKey(row) === group) : filtered;

@@ -6,7 +6,7 @@ import { explain, explainCall } from "../../components/why-panel";
 import { clock, count } from "../../core/format";
 import { link } from "../../core/router";
 import type { RefusedRequest } from "../../data/observations";
-import { causeOf, isAllowable, kindOf, KINDS, outcomeOf, requestName, tookText } from "./requests";
+import { causeOf, isAllowable, kindOf, KINDS, outcomeOf, progressOf, requestName, tookText } from "./requests";
 
 /** All that a proxy has recorded of a request, with what can be done about it. */
 export function RequestPanel({ request, onClose }: { request: RefusedRequest; onClose: () => void }) {
@@ -25,7 +25,7 @@ export function RequestPanel({ request, onClose }: { request: RefusedRequest; on
             {outcomeOf(request)}
           </span>
         </p>
-        {request.Detail && <p>{causeOf(request)}</p>}
+        {request.Cause && <p>{causeOf(request)}</p>}
         <p class="buttons">
           {isAllowable(request) && (
             <button type="button" class="button" onClick={instead(() => allowCall({ source, destination }))}>
@@ -48,6 +48,7 @@ export function RequestPanel({ request, onClose }: { request: RefusedRequest; on
             Call: <a href={link`traffic?source=${source}&destination=${destination}`} onClick={onClose}>{`${source} → ${destination}`}</a>,
             Time: clock(request.AtMillis, true),
             Took: tookText(request),
+            "Got as far as": progressOf(request),
             Reason: request.Reason && <code>{request.Reason}</code>,
             Rule: request.Rule && (
               <>

@@ -23,7 +23,7 @@ export function RequestTable({ rows, call, onOpen }: RequestTableProps) {
       ),
     },
     ...(call === undefined ? [{ id: "call", title: "Call", from: "medium" as const, cell: (row: RefusedRequest) => `${row.Source} → ${row.Destination}` }] : []),
-    { id: "reason", title: "Reason", from: "wide", cell: (row) => <span class="soft">{row.Reason || "answer of the application"}</span> },
+    { id: "reason", title: "Reason", from: "wide", cell: (row) => <span class="soft">{row.Reason || "–"}</span> },
     { id: "status", title: "Status", width: "92px", isNumber: true, cell: (row) => (row.Audited ? <span class="odd">audited</span> : <span class={kindOf(row) === "answered" ? "" : "bad"}>{row.Status || "–"}</span>) },
     { id: "took", title: "Took", width: "80px", isNumber: true, from: "medium", cell: tookText },
     { id: "time", title: "Time", width: "84px", isNumber: true, cell: (row) => clock(row.AtMillis, true) },

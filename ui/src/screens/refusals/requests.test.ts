@@ -13,13 +13,14 @@ const lost = request({ Method: "", Path: "", Status: 0, Reason: "proxy.connect",
 
 test("what became of a request", () => {
   assert.deepEqual([denied, broken, lost, { ...denied, Audited: true }, request({})].map(kindOf), ["refused", "failed", "failed", "audited", "answered"]);
-  assert.deepEqual([denied, broken].map(outcomeOf), ["Refused with status 403", "The application answered with status 500"]);
+  assert.deepEqual([denied, broken].map(outcomeOf), ["Refused with status 403", "Failed with status 500"]);
   assert.equal(requestName(lost), "Connection");
 });
 
-test("causes are sentences, whatever is known", () => {
-  assert.deepEqual([denied, broken, lost].map(causeOf), ["The intention * => db does not allow it", "The application answered with status 500", "db cannot be reached"]);
-  assert.equal(causeOf({ ...lost, Detail: "" }), "Failed: proxy.connect");
+test("the cause is the agent's, and none is deduced from a rule or a status", () => {
+  const allowed = { ...broken, Rule: "web => db" };
+  assert.equal(causeOf({ ...allowed, Cause: "the application answered with status 500" }), "The application answered with status 500");
+  assert.deepEqual(new Set([allowed, denied, lost].map(causeOf)), new Set(["The agent has reported no cause"]));
 });
 
 test("only named services can be allowed", () => {

@@ -35,7 +35,7 @@ export function outcomeOf(request: RefusedRequest): string {
   const status = request.Status > 0 ? ` with status ${request.Status}` : "";
   return {
     refused: `Refused${status}`,
-    failed: request.Reason === "" ? `The application answered${status}` : `Failed${status}`,
+    failed: `Failed${status}`,
     audited: `Passed${status}. Without audit mode it would be refused`,
     answered: `Answered${status}`,
   }[kindOf(request)];
@@ -44,14 +44,20 @@ export function outcomeOf(request: RefusedRequest): string {
 /** How long it took; empty: not known. */
 export const tookText = ({ TookMicros }: RefusedRequest) => (TookMicros > 0 ? latency(Math.max(0.1, TookMicros / 1_000)) : "");
 
-/** Why it was refused or failed, as a sentence. */
-export function causeOf(request: RefusedRequest): string {
-  if (request.Rule !== "") return `The intention ${request.Rule} does not allow it`;
-  const detail = sentence(request.Detail).replace(/[:\s]+$/, "");
-  return detail || (request.Reason === "" ? outcomeOf(request) : `${outcomeOf(request)}: ${request.Reason}`);
-}
+/** Why it was refused or failed, in the agent's words. Neither the rule nor the status tells that. */
+export const causeOf = ({ Cause }: RefusedRequest) => (Cause ? sentence(Cause) : "The agent has reported no cause");
 
-/** Requests of the same call with the same reason. */
+const PROGRESS: Readonly<Record<string, string>> = {
+  connected: "a connection; the request was not sent",
+  sent: "the sent request; no response began",
+  first_byte: "the first byte of the response",
+  last_byte: "the last byte of the response",
+};
+
+/** How far it got; empty: not as far as a connection. */
+export const progressOf = ({ Progress = "" }: RefusedRequest) => PROGRESS[Progress] ?? Progress;
+
+/** Requests of the same call with the same outcome. */
 export interface RequestGroup {
   key: string;
   latest: RefusedRequest;
@@ -73,4 +79,4 @@ export function groupRequests(requests: readonly RefusedRequest[]): RequestGroup
   return [...groups.values()].sort((a, b) => place(a) - place(b) || b.count - a.count);
 }
 
-export const groupKey = (request: RefusedRequest) => `${request.Source} ${request.Destination} ${request.Reason} ${kindOf(request)}`;
+export const groupKey = (request: RefusedRequest) => `${request.Source} ${request.Destination} ${request.Reason} ${kindOf(request)} ${request.Status} ${request.Progress ?? ""}`;

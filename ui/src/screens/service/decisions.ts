@@ -1,6 +1,7 @@
 /** Which intention decides about a call. */
 import { names } from "../../core/format";
 import type { TrafficCall } from "../../data/observations";
+import { isSourceOf } from "../../data/peer-name";
 
 export interface IntentionPermission {
   Action: string;
@@ -11,6 +12,7 @@ export interface IntentionPermission {
 export interface Intention {
   ID?: string;
   SourceName: string;
+  SourcePeer?: string;
   DestinationName: string;
   Description: string;
   /** Missing if there are permissions. */
@@ -31,7 +33,7 @@ export function decidedCalls(intentions: readonly Intention[], calls: readonly T
   const rows: DecidedCalls[] = [...intentions, undefined].map((intention) => ({ intention, calls: [] }));
   const isAbout = (pattern: string, name: string) => pattern === "*" || pattern.toLowerCase() === name.toLowerCase();
   for (const call of calls) {
-    const row = rows.find(({ intention }) => !intention || (isAbout(intention.SourceName, call.Source) && isAbout(intention.DestinationName, call.Destination)));
+    const row = rows.find(({ intention }) => !intention || (isSourceOf(intention, call.Source) && isAbout(intention.DestinationName, call.Destination)));
     row?.calls.push(call);
   }
   return rows;

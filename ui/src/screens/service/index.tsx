@@ -13,6 +13,8 @@ import { link, linkToPath, navigate } from "../../core/router";
 import { settings } from "../../core/settings";
 import type { ServiceSummary } from "../../data/catalog";
 import type { TrafficReport } from "../../data/observations";
+import { CanaryDetails, useCanaries } from "../canary/canary";
+import { GatewayDetails } from "../gateway/gateway";
 import type { ScreenDefinition, ScreenProps } from "../screen";
 import { ServiceTable } from "../services/service-table";
 import { dashboardUrl } from "./dashboard-url";
@@ -35,7 +37,8 @@ interface ServiceTab {
 function ServiceScreen({ parameters: { name = "", tab } }: ScreenProps) {
   const instances = useInstances(name);
   const rows = instances.data ?? [];
-  const tabs = instances.data || instances.error ? tabsOf(name, instances) : [];
+  const hasCanary = useCanaries().some(({ Service }) => Service === name) || tab === "canary";
+  const tabs = instances.data || instances.error ? tabsOf(name, instances, hasCanary) : [];
   const shown = tabs.find(({ path }) => path === tab) ?? tabs[0];
   const dashboard = dashboardUrl(settings.dashboards.service, name, datacenter);
   return (
@@ -70,7 +73,7 @@ function ServiceScreen({ parameters: { name = "", tab } }: ScreenProps) {
   );
 }
 
-function tabsOf(name: string, instances: Resource<InstanceRow[]>): ServiceTab[] {
+function tabsOf(name: string, instances: Resource<InstanceRow[]>, hasCanary: boolean): ServiceTab[] {
   const rows = instances.data ?? [];
   const kind = rows[0]?.service.Kind ?? "";
   const tags = new Set(rows.flatMap((row) => row.service.Tags)).size;
@@ -86,15 +89,18 @@ function tabsOf(name: string, instances: Resource<InstanceRow[]>): ServiceTab[] 
   };
   const tagged: ServiceTab[] = tags > 0 ? [{ path: "tags", title: "Tags", count: tags, content: () => <TagTable name={name} rows={rows} /> }] : [];
   const topology: ServiceTab = { path: "topology", title: "Topology", content: () => <Topology name={name} rows={rows} /> };
+  const gateway: ServiceTab = { path: "gateway", title: "Gateway", content: () => <GatewayDetails name={name} kind={kind} /> };
+  if (kind === "api-gateway") return [gateway, topology, list, ...tagged];
   if (kind === "ingress-gateway" || kind === "terminating-gateway") {
     // Consul's names of these pages.
     const [path, title] = kind === "ingress-gateway" ? ["upstreams", "Upstreams"] : ["services", "Linked services"];
-    return [topology, { path, title, content: () => <LinkedServices gateway={name} /> }, list, ...tagged];
+    return [...(kind === "ingress-gateway" ? [gateway] : []), topology, { path, title, content: () => <LinkedServices gateway={name} /> }, list, ...tagged];
   }
   const isInMesh = rows.some((row) => row.sidecar ?? row.service.Connect?.Native);
   const rules: ServiceTab[] = [
     { path: "intentions", title: "Intentions", content: () => <ServiceIntentions name={name} /> },
     { path: "routing", title: "Routing", content: () => <Routing name={name} rows={rows} /> },
+    ...(hasCanary ? [{ path: "canary", title: "Canary", content: () => <CanaryDetails service={name} /> }] : []),
   ];
   if (isInMesh) return [topology, list, ...rules, ...tagged];
   // Rules may exist before the first instance.
@@ -116,7 +122,7 @@ function useFacts(name: string, rows: readonly InstanceRow[]): ComponentChildren
   const sum = (field: "Requests" | "Failures" | "PerSecond") => calls.reduce((total, call) => total + call[field], 0);
   const failed = sum("Failures") / (sum("Requests") || 1);
   return [
-    kind ? kind.replace("-", " ") : undefined,
+    kind ? kind.replace("-", " ").replace(/^api/, "API") : undefined,
     rows.length > 0 && (
       <>
         <b>

@@ -6,12 +6,18 @@ import { count, names, rate } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
+import type { ServiceSummary } from "../../data/catalog";
 import type { TrafficCall, TrafficReport } from "../../data/observations";
+import { splitPeerName } from "../../data/peer-name";
+import { intentionId } from "../intentions/intention";
 import { decidedCalls, decisionText, type DecidedCalls, type Intention } from "./decisions";
 
 /** Intentions about a service, in the order in which they apply, with the calls of the last 15 minutes. */
 export function ServiceIntentions({ name }: { name: string }) {
-  const calls = useResource<TrafficReport>(url`/v1/internal/ui/traffic?window=15m&service=${name}`, ["traffic"], { atMostEveryMillis: 15_000 }).data?.Calls ?? [];
+  const seen = useResource<TrafficReport>(url`/v1/internal/ui/traffic?window=15m&service=${name}`, ["traffic"], { atMostEveryMillis: 15_000 }).data?.Calls ?? [];
+  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], { atMostEveryMillis: 15_000 }).data ?? [];
+  // No intention of this cluster decides about calls to a peer, or about what a mesh gateway forwards.
+  const calls = seen.filter(({ Source, Destination }) => !splitPeerName(Destination).peer && !services.some(({ Kind, Name }) => Kind === "mesh-gateway" && Name === Source));
   return (
     <>
       <IntentionTable name={name} side="destination" title={`Who may call ${name}`} calls={calls.filter((call) => call.Destination === name)} />
@@ -39,7 +45,7 @@ function IntentionTable({ name, side, title, calls }: IntentionTableProps) {
   const others = useResource<{ Allowed: boolean }>(url`/v1/connect/intentions/check?source=*&destination=${name}`, ["config"]).data;
   // Those about calls to the service itself are in the other table.
   const intentions = found.data && (Object.values(found.data)[0] ?? []).filter((intention) => side === "destination" || intention.DestinationName !== name);
-  const hasDefault = !intentions?.some((intention) => (side === "destination" ? intention.SourceName : intention.DestinationName) === "*");
+  const hasDefault = !intentions?.some((intention) => !intention.SourcePeer && (side === "destination" ? intention.SourceName : intention.DestinationName) === "*");
   const rows = intentions && decidedCalls(intentions, calls).filter(({ intention, calls }) => intention ?? (calls.length > 0 || (hasDefault && side === "destination")));
   const otherOf = (row: Pick<Intention, "SourceName" | "DestinationName">) => (side === "destination" ? row.SourceName : row.DestinationName);
   const columns: TableColumn<DecidedCalls>[] = [
@@ -59,17 +65,20 @@ function IntentionTable({ name, side, title, calls }: IntentionTableProps) {
     <LoadedData of={{ ...found, data: rows }}>
       {(rows) =>
         rows.length > 0 && (
-          <DataTable class="service-intentions" caption={title} columns={columns} rows={rows} rowKey={({ intention }) => (intention ? `${intention.SourceName} ${intention.DestinationName}` : "")} sortParameter={side} />
+          <DataTable class="service-intentions" caption={title} columns={columns} rows={rows} rowKey={({ intention }) => (intention ? `${intention.SourceName} ${intention.SourcePeer ?? ""} ${intention.DestinationName}` : "")} sortParameter={side} />
         )
       }
     </LoadedData>
   );
 }
 
-function IntentionLink({ intention: { SourceName, DestinationName }, other }: { intention: Intention; other: string }) {
-  // The id of Consul's UI. Names are encoded twice, since they may contain the colon.
-  const id = `default:default:${encodeURIComponent(SourceName)}:default:default:${encodeURIComponent(DestinationName)}`;
-  return <a href={link`intentions/${id}`}>{other === "*" ? "all services" : other}</a>;
+function IntentionLink({ intention: { SourceName, SourcePeer, DestinationName }, other }: { intention: Intention; other: string }) {
+  return (
+    <a href={link`intentions/${intentionId({ source: SourceName, destination: DestinationName, peer: SourcePeer })}`}>
+      {other === "*" ? "all services" : other}
+      {SourcePeer && <span class="soft"> of {SourcePeer}</span>}
+    </a>
+  );
 }
 
 function RealCalls({ row: { intention, calls }, side }: { row: DecidedCalls; side: IntentionTableProps["side"] }) {

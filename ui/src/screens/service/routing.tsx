@@ -7,6 +7,7 @@ import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
 import { callRows, type CallRow } from "../../data/calls";
 import type { TrafficReport } from "../../data/observations";
+import { CanaryNotice } from "../canary/canary";
 import { useCheckHistory, type CheckHistory } from "./check-history";
 import { InstanceThread } from "./check-list";
 import type { InstanceRow } from "./health";
@@ -33,6 +34,7 @@ export function Routing({ name, rows }: { name: string; rows: readonly InstanceR
         const areOmitted = Problems.some((problem) => problem.Reason === "observation.chain_too_large");
         return (
           <>
+            <CanaryNotice service={name} />
             {Problems.map((problem) => (
               <p key={problem.Detail} class="banner">
                 <StatusMark status="warning">{problem.Detail}</StatusMark>

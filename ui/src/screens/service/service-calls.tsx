@@ -4,7 +4,7 @@ import { DataTable, type TableColumn } from "../../components/data-table";
 import { Threads, TimeMarks } from "../../components/threads";
 import { explainCall } from "../../components/why-panel";
 import { link } from "../../core/router";
-import { isDeniedByRule, isRefused, type CallRow } from "../../data/calls";
+import { isAllowable, type CallRow } from "../../data/calls";
 import type { ObservedTraffic } from "../../data/use-traffic";
 import { pointedCall } from "../../graph/traffic-graph";
 
@@ -27,7 +27,7 @@ export function ServiceCalls({ isFirst, title, rows, traffic: { series, window, 
     callColumns.rate,
     callColumns.failed,
     callColumns.p95,
-    { id: "why", title: <span class="hidden">Reasons</span>, width: rows.some(isAllowable) ? "112px" : "54px", cell: (row) => <CallActions row={row} /> },
+    { id: "why", title: <span class="hidden">Reasons</span>, width: rows.some((row) => isAllowable(row.reasons)) ? "112px" : "54px", cell: (row) => <CallActions row={row} /> },
     { id: "when", title: isFirst ? <TimeMarks window={window} /> : "Last 15 minutes", cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={choose} /> },
   ];
   return (
@@ -47,9 +47,6 @@ function OtherService({ name, version }: { name: string; version: string }) {
   return name === "hidden" ? <span class="soft">hidden services</span> : <a href={link`services/${name}`}>{text}</a>;
 }
 
-/** No intention is about it, so a new one helps. */
-const isAllowable = (row: CallRow) => isRefused(row) && !isDeniedByRule(row.reasons);
-
 function CallActions({ row }: { row: CallRow }) {
   const call = { source: row.source, destination: row.destination };
   if (row.source === "hidden" || row.destination === "hidden") return null;
@@ -59,7 +56,7 @@ function CallActions({ row }: { row: CallRow }) {
       <button type="button" class="plain" aria-label={`Why? ${names}`} onClick={() => explainCall(call)}>
         Why?
       </button>
-      {isAllowable(row) && (
+      {isAllowable(row.reasons) && (
         <button type="button" class="plain" aria-label={`Allow… ${names}`} onClick={() => allowCall(call)}>
           Allow…
         </button>

@@ -61,7 +61,7 @@ export function Topology({ name, rows: instances }: { name: string; rows: readon
 
 /** An upstream without requests in the last minute. */
 function idleCall(source: string, destination: string): CallRow {
-  return { key: `${source} ${destination}`, source, destination, subset: "", perSecond: 0, failed: 0, refused: 0, p50: 0, p95: 0, areFailuresHidden: false, reasons: {} };
+  return { key: `${source} ${destination}`, source, destination, subset: "", perSecond: 0, failed: 0, refused: 0, p50: 0, p95: 0, reasons: {} };
 }
 
 function ServiceGraph({ traffic: { rows, window } }: { traffic: ObservedTraffic }) {

@@ -2,19 +2,21 @@ import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import { allowCall } from "../../components/allow-dialog";
+import { BlindSpots } from "../../components/blind-spots";
 import { ValueList } from "../../components/code";
 import { Dialog } from "../../components/dialog";
 import { Icon } from "../../components/icon";
 import { LoadedData } from "../../components/loaded-data";
 import { explainCall } from "../../components/why-panel";
-import { bytes, count, latency, names, percent, rate } from "../../core/format";
+import { bytes, count, latency, names, percent, rate, sentence } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
 import { link, navigate } from "../../core/router";
-import { attentionItems, sinceText } from "../../data/attention";
-import { isFailing, type CallRow } from "../../data/calls";
+import { isAllowable, isFailing, type CallRow } from "../../data/calls";
+import { concernsCall } from "../../data/findings";
 import type { TrafficCall } from "../../data/observations";
-import type { ObservedTraffic } from "../../data/use-traffic";
+import { useFindings } from "../../data/use-findings";
+import { RemedyText } from "../diagnostics/remedy";
 import { callHref } from "./call-address";
 import { LiveRequests } from "./live-requests";
 
@@ -25,7 +27,6 @@ interface CallPanelProps {
   call: TrafficCall | undefined;
   /** One row for each version. */
   rows: readonly CallRow[];
-  traffic: ObservedTraffic;
 }
 
 /** From this width of the window, the panel stands beside the graph; below, it covers the page. */
@@ -90,17 +91,17 @@ function useMediaQuery(query: string): boolean {
   return matches;
 }
 
-function CallDetails({ source, destination, call, rows, traffic }: CallPanelProps) {
+function CallDetails({ source, destination, call, rows }: CallPanelProps) {
   const isNamed = source !== "hidden" && destination !== "hidden";
   return (
     <div class="call-details">
-      {isNamed ? <CallTrouble rows={rows} traffic={traffic} /> : <p class="soft">These are all calls with services that your token may not read.</p>}
+      {isNamed ? <CallFindings source={source} destination={destination} /> : <p class="soft">These are all calls with services that your token may not read.</p>}
       {isNamed && (
         <p class="buttons">
           <button type="button" class="button" onClick={() => explainCall({ source, destination })}>
             Why?
           </button>
-          {call && call.Refusals > 0 && (
+          {call && isAllowable(call.Reasons) && (
             <button type="button" class="button" onClick={() => allowCall({ source, destination })}>
               Allow…
             </button>
@@ -121,22 +122,22 @@ function CallDetails({ source, destination, call, rows, traffic }: CallPanelProp
   );
 }
 
-/** What is wrong, since when, and the change just before it. */
-function CallTrouble({ rows, traffic: { series, window, stepMillis, changes } }: Pick<CallPanelProps, "rows" | "traffic">) {
-  const items = attentionItems({ rows, series, fromMillis: window.fromMillis, stepMillis, services: [], proxies: [], autopilot: undefined, findings: [], changes, openHttp: false });
+/** What the agents find about the call and the called service now. */
+function CallFindings({ source, destination }: Pick<CallPanelProps, "source" | "destination">) {
+  const { report, findings } = useFindings();
+  const own = findings.filter((finding) => concernsCall(finding, source, destination));
+  if (own.length === 0) return <BlindSpots of={report} />;
   return (
     <>
-      {items.map((item) => (
-        <div key={item.id} class="trouble">
-          <Icon kind={item.icon} />
-          <p>
-            <b>{item.title}.</b> {item.text} {sinceText(item)}
-            {item.change && (
-              <>
-                , after <a href={link`changes?index=${item.change.Index}`}>{item.change.Summary}</a>
-              </>
-            )}
-          </p>
+      {own.map(({ key, Status, Detail, Hint }) => (
+        <div key={key} class="trouble">
+          <Icon kind={Status === "critical" ? "fails" : "warning"} />
+          <div>
+            <p>
+              <b>{sentence(Detail)}</b>
+            </p>
+            {Hint && <RemedyText text={Hint} />}
+          </div>
         </div>
       ))}
     </>
@@ -145,14 +146,13 @@ function CallTrouble({ rows, traffic: { series, window, stepMillis, changes } }:
 
 function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow[] }) {
   const share = (part: number) => (part > 0 ? <b class="bad">{percent(part / Math.max(1, call.Requests))}</b> : undefined);
-  const areHidden = rows.some((row) => row.areFailuresHidden && row.failed > 0);
   const hasLatency = call.P95Millis > 0 && call.Refusals < call.Requests;
   const reasons = Object.entries(call.Reasons).sort(([, a], [, b]) => b - a);
   return (
     <ValueList
       values={{
         Requests: `${rate(call.PerSecond)}/s`,
-        Failed: share(call.Failures) ?? (areHidden ? `0 for ${call.Source}` : "0"),
+        Failed: share(call.Failures) ?? "0",
         Refused: share(call.Refusals),
         Latency: hasLatency ? `p50 ${latency(call.P50Millis)}, p95 ${latency(call.P95Millis)}, p99 ${latency(call.P99Millis)}` : "",
         Repeated: call.Retries > 0 ? `${count(call.Retries, "request")} that failed at first` : "",

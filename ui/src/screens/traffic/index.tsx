@@ -72,7 +72,6 @@ function TrafficScreen() {
                 destination={destination}
                 call={report?.Calls.find((call) => call.Source === source && call.Destination === destination)}
                 rows={rows.filter((row) => row.source === source && row.destination === destination)}
-                traffic={traffic}
               />
             )}
           </div>

@@ -1,0 +1,74 @@
+/** Changes of the catalog in words. The agent words most of them; where it only lists fields, these sentences replace that. */
+import { names } from "../core/format";
+import type { CatalogChange } from "./observations";
+
+/** The fields of the config entry `canary` that mean something to people. */
+interface CanaryEntry {
+  Name: string;
+  Target: { Service?: string; ServiceSubset?: string };
+  State: string;
+  Step: number;
+  Steps: readonly number[];
+  Share: number;
+  StartedAt?: string;
+  Message?: string;
+}
+
+export const isOfCanary = ({ Kind, Name }: CatalogChange) => Kind === "config-entry" && Name.startsWith("canary/");
+
+/** The changes that are worth listing, each with a sentence. */
+export function wordedChanges(changes: readonly CatalogChange[]): CatalogChange[] {
+  return changes.flatMap((change) => {
+    const Summary = isOfCanary(change) ? canaryText(change.Before as CanaryEntry | null, change.After as CanaryEntry | null) : withoutFieldNames(change.Summary);
+    return Summary === undefined ? [] : [{ ...change, Summary }];
+  });
+}
+
+/** `undefined`: the leader has only noted its progress. */
+function canaryText(before: CanaryEntry | null, after: CanaryEntry | null): string | undefined {
+  if (!after) return before ? `the canary of ${before.Name} was deleted` : undefined;
+  const { Name, Target, State, Step, Steps, Share, Message = "" } = after;
+  const canary = `the canary of ${Name}`;
+  const share = `${Target.ServiceSubset ?? Target.Service ?? Name} gets ${Share} %`;
+  if (!before || before.StartedAt !== after.StartedAt) return `${canary} has started: ${share}`;
+  if (before.State === State) return before.Step === Step ? undefined : `${canary} is at step ${Step} of ${Steps.length}: ${share}`;
+  const texts: Record<string, string> = {
+    running: `goes on: ${share}`,
+    paused: `was paused: ${share}`,
+    completed: `is complete: ${share}`,
+    failed: `has failed: ${Message}`,
+    aborted: "was aborted",
+    stopped: `has stopped: ${Message}`,
+  };
+  return `${canary} ${texts[State] ?? `is ${State}`}`;
+}
+
+/** One field in the agent's list: `Meta changed`, or `Port is 8080, before 80`. */
+const FIELD = /^([A-Z][A-Za-z0-9]*) (?:changed|is (.*), before (.*))$/;
+const UNSET = ["not set", "empty"];
+
+/** `node n1 was changed: Meta changed; Port is not set, before 80` becomes `node n1: the metadata changed; the port 80 was removed`. */
+function withoutFieldNames(summary: string): string {
+  const [, subject, list] = /^(.+?)(?: was changed)?: (.+)$/.exec(summary) ?? [];
+  const parts = list?.split("; ") ?? [];
+  if (!parts.some((part) => FIELD.test(part))) return summary;
+  const changed: string[] = [];
+  const others = parts.flatMap((part) => {
+    const [, field, now, before] = FIELD.exec(part) ?? [];
+    if (field === undefined) return [part];
+    const name = `the ${fieldInWords(field)}`;
+    if (now === undefined || before === undefined) {
+      changed.push(name);
+      return [];
+    }
+    if (UNSET.includes(now)) return [UNSET.includes(before) ? `${name} was removed` : `${name} ${before} was removed`];
+    return [UNSET.includes(before) ? `${name} was set to ${now}` : `${name} went from ${before} to ${now}`];
+  });
+  return `${subject ?? ""}: ${[...(changed.length > 0 ? [`${names(changed)} changed`] : []), ...others].join("; ")}`;
+}
+
+/** `TaggedAddresses` becomes `tagged addresses`. Abbreviations such as `TLS` stay. */
+function fieldInWords(field: string): string {
+  const words = field.match(/[A-Z][a-z0-9]+|[A-Z0-9]+(?![a-z])/g) ?? [field];
+  return words.map((word) => (word === "Meta" ? "metadata" : /[a-z]/.test(word) ? word.toLowerCase() : word)).join(" ");
+}

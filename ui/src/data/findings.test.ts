@@ -1,0 +1,41 @@
+import assert from "node:assert/strict";
+import test from "node:test";
+
+import { blindSpots, concernsCall, groupFindings, subjectTitle, verdictTitle, type ReportState } from "./findings";
+import type { DiagnosticFinding, DiagnosticReport } from "./observations";
+
+const finding = (more: Partial<DiagnosticFinding> = {}): DiagnosticFinding => ({ Node: "", ID: "disk.free", Group: "Disk", Status: "warning", Detail: "the disk is nearly full", Hint: "", ...more });
+const ALL = { Expected: 3, Reported: 3, Missing: [], Pending: [] };
+const state = (more: Partial<DiagnosticReport> = {}): ReportState => ({ data: { Findings: [], Nodes: ALL, Complete: true, ...more }, error: undefined, staleSince: 0 });
+
+test("all is well only with a complete report without findings", () => {
+  assert.equal(verdictTitle(state()), "All is well");
+  assert.equal(verdictTitle({ ...state(), data: undefined }), "Overview");
+  assert.equal(verdictTitle(state({ Findings: [finding()] })), "1 thing needs a look");
+  const cases: [ReportState, string][] = [
+    [state({ Nodes: { ...ALL, Reported: 2, Missing: ["n3"] } }), "No report from n3."],
+    [state({ Nodes: { ...ALL, Reported: 1 } }), "No report from 2 nodes."],
+    [state({ Nodes: { ...ALL, Pending: ["n1", "n2"] } }), "The first checks still run on n1 and n2."],
+    [state({ Unreachable: [{ Server: "s2", Error: "timeout" }] }), "No answer from s2."],
+    [state({ Complete: false }), "Your token may not read all findings."],
+    [{ ...state(), staleSince: 1 }, "No server leads, so the findings may be out of date."],
+    [{ ...state(), error: { kind: "unavailable", status: 500, reason: "rpc.no_servers", text: "No known servers" } }, "The findings cannot be read now: No known servers."],
+  ];
+  for (const [partial, spot] of cases) {
+    assert.equal(verdictTitle(partial), "Not everything could be checked", spot);
+    assert.deepEqual(blindSpots(partial), [spot]);
+  }
+});
+
+test("the same words from several nodes are one finding, no other one is lost, and failures come first", () => {
+  const groups = groupFindings([finding({ Node: "n1" }), finding({ Node: "n2" }), finding({ Node: "n3", Detail: "the disk is full", Status: "critical" })]);
+  assert.deepEqual(groups.map(subjectTitle), ["Disk on n3", "Disk on n1 and n2"]);
+  assert.equal(new Set(groups.map(({ key }) => key)).size, 2);
+});
+
+test("a call has its own findings and those of the called service", () => {
+  const subjects = [["call", "db", "web"], ["call", "db", "api"], ["service", "db", ""], ["node", "db", ""], ["entry", "http-route/db", ""]];
+  const groups = groupFindings(subjects.map(([Kind, Name, Source]) => finding({ Subject: { Kind: Kind!, Name: Name!, Source: Source! } })));
+  assert.deepEqual(groups.map((group) => concernsCall(group, "web", "db")), [true, false, true, false, false]);
+  assert.deepEqual(groups.map(subjectTitle), ["web → db", "api → db", "db", "db", "http-route db"]);
+});
