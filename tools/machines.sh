@@ -36,13 +36,17 @@ machines_prepare() {
   fi
 }
 
+# Unpacks the root that all machines share, $MACHINES/debian.
+machines_root() {
+  ! [ -d "$MACHINES/debian" ] || return 0
+  machines_prepare
+  mkdir "$MACHINES/debian"
+  tar -C "$MACHINES/debian" -xf "$MACHINES_TAR"
+}
+
 machine_up() {
   local name=$1 address=$2 netns=$MACHINES_PREFIX-$1
-  if ! [ -d "$MACHINES/debian" ]; then
-    machines_prepare
-    mkdir "$MACHINES/debian"
-    tar -C "$MACHINES/debian" -xf "$MACHINES_TAR"
-  fi
+  machines_root
   if ! [ -e "/run/netns/$MACHINES_PREFIX" ]; then
     ip netns add "$MACHINES_PREFIX"
     ip -n "$MACHINES_PREFIX" link add bridge type bridge

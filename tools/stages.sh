@@ -4,7 +4,7 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-OTHERS=(packages differential traffic ui demo docs clients mesh observability explain powercut try)
+OTHERS=(packages differential traffic ui demo docs migrate clients mesh observability explain powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
 LONG_OTHERS=(long_unit chaos clusters away gateways streams upgrade oldest)
@@ -94,6 +94,11 @@ install_for() {
       need_deb_builder
       need_rpm_builder
       as_root bash -ec '. tools/lib.sh; . tools/machines.sh; trap machines_down EXIT; machines_prepare' ;;
+    migrate)
+      need_root
+      need_deb jq:jq
+      tools/setup-peers.sh differential
+      as_root bash -ec '. tools/lib.sh; . tools/machines.sh; trap machines_down EXIT; machines_prepare' ;;
     powercut | disks)
       need_root
       need_deb python3:python3 xfs_io:xfsprogs mkfs.ext4:e2fsprogs ;;
@@ -180,8 +185,10 @@ stage_differential() {
   "${compare[@]}"
   step "differential: requests to client agents"
   "${compare[@]}" --through-client
-  step "differential: a move from Consul"
-  tests/migrate.sh "$WEFT" "$consul"
+}
+
+stage_migrate() {
+  as_root tests/migrate/run.sh "$WEFT" "${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul"
 }
 
 stage_clients() {

@@ -35,7 +35,9 @@ fn real_context(clock: Arc<dyn Clock>) -> DiscoveryContext {
     DiscoveryContext {
         endpoints: CloudEndpoints {
             aws_ec2: "https://ec2.{region}.{domain}".to_owned(),
+            aws_sts: "https://sts.{region}.{domain}".to_owned(),
             aws_metadata: "http://169.254.169.254".to_owned(),
+            aws_metadata_ipv6: "http://[fd00:ec2::254]".to_owned(),
             aws_container_credentials: "http://169.254.170.2".to_owned(),
             azure_login: "https://login.microsoftonline.com".to_owned(),
             azure_management: "https://management.azure.com".to_owned(),

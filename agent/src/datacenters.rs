@@ -170,7 +170,9 @@ fn remote_datacenters(deps: &LinkDependencies<'_>) -> RemoteDatacenters {
             node_id: deps.node_id.to_owned(),
             origin: config.datacenter.clone(),
             forwarded: config.server,
+            token: String::new(),
         },
+        sends_token: client_role::sends_token(config),
         is_server: config.server,
         access: deps.access.clone(),
         local: deps.local.clone(),
@@ -217,6 +219,7 @@ struct AgentConnector {
     transport: ServerTransport,
     greeting: v1::AgentGreeting,
     is_server: bool,
+    sends_token: bool,
     access: AccessControl,
     local: LocalState,
 }
@@ -224,8 +227,12 @@ struct AgentConnector {
 impl DatacenterConnector for AgentConnector {
     fn dial(&self, datacenter: &str, address: &str) -> BoxFuture<'static, DialResult> {
         let (transport, address) = (self.transport.clone(), address.to_owned());
+        let token = self
+            .sends_token
+            .then(|| self.access.token(TokenSlot::Agent).to_string());
         let greeting = v1::AgentGreeting {
             datacenter: datacenter.to_owned(),
+            token: token.unwrap_or_default(),
             ..self.greeting.clone()
         };
         let is_server = self.is_server;

@@ -432,6 +432,7 @@ mod tests {
             ..ConfigSources::default()
         };
         let machine = MachineFacts {
+            resolve: Default::default(),
             host_name: "n1".into(),
             interfaces: Vec::new(),
         };

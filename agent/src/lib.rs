@@ -5,6 +5,8 @@
 
 mod activation;
 mod agent;
+mod auto_encrypt;
+mod auto_reload;
 pub mod cloud_join;
 mod coordinate_reporter;
 mod datacenters;
@@ -28,11 +30,14 @@ mod replication;
 mod role;
 mod service_manager;
 mod settings;
+mod socket_owner;
+mod start_check;
 mod tls;
 mod watch;
 
 pub use node::{CONSUL_VERSION, DataDirLock};
 pub use offline::{lock_data_dir, rpc_tls, server_settings};
+pub use start_check::check_start;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -69,11 +74,8 @@ pub fn run(config: RuntimeConfig, load: LoadConfig) -> ExitCode {
         }
     };
     sockets.replace_configured_addresses(&mut config);
-    let refusals = weft_config::exposed_listeners(&config);
-    if !refusals.is_empty() {
-        for refusal in &refusals {
-            weft_config::stderr::note!("{refusal}");
-        }
+    if let Err(refusal) = check_start(&config) {
+        weft_config::stderr::note!("{refusal}");
         return ExitCode::from(EXIT_CONFIG);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -160,6 +162,7 @@ async fn run_async(
         &notifications,
     );
     tokio::spawn(memory::release_periodically());
+    tokio::spawn(auto_reload::run(parts.clone(), process.clone()));
     let stopping = async {
         notifications.cancel();
         manager.stopping().await;

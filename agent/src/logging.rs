@@ -7,6 +7,7 @@ pub(crate) mod log_file;
 pub(crate) mod log_line;
 pub(crate) mod log_stdout;
 pub(crate) mod monitor;
+mod syslog;
 
 use std::sync::{Arc, OnceLock};
 
@@ -52,6 +53,15 @@ pub fn start(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
         .event_format(format.clone())
         .with_ansi(false)
         .with_writer(std::sync::Mutex::new(BoundedOutput::new(std::io::stdout())));
+    let syslog = config
+        .syslog_facility
+        .map(|facility| syslog::SyslogOutput::new(syslog::SOCKET.into(), facility));
+    let syslog = syslog.transpose()?.map(|output| {
+        tracing_subscriber::fmt::layer()
+            .event_format(format.clone())
+            .with_ansi(false)
+            .with_writer(output)
+    });
     let file = LogFile::open(config, clock.clone())?.map(|file| {
         tracing_subscriber::fmt::layer()
             .event_format(format)
@@ -63,7 +73,11 @@ pub fn start(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
         clock,
     };
     let layers: [Box<dyn Layer<SubscriberRegistry> + Send + Sync>; 2] = [
-        screen.and_then(file).with_filter(filter).boxed(),
+        screen
+            .and_then(file)
+            .and_then(syslog)
+            .with_filter(filter)
+            .boxed(),
         monitor.with_filter(monitor_filter).boxed(),
     ];
     tracing_subscriber::registry()
@@ -76,6 +90,12 @@ pub fn start(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     };
     // Set once per process: a second start would have panicked in `init` above.
     let _ = ACTIVE_LOGGING.set(running);
+    if config.syslog_facility.is_some() && !std::path::Path::new(syslog::SOCKET).exists() {
+        tracing::warn!(
+            file.path = syslog::SOCKET,
+            "enable_syslog: no syslog daemon listens; lines are sent there once one does"
+        );
+    }
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use tokio::net::TcpStream;
 use weft_config::RuntimeConfig;
+use weft_config::runtime::AutoEncryptRole;
 use weft_config::runtime::{TlsOptions, TlsVersion};
 use weft_http::TlsSource;
 use weft_identity::tls::{TlsContext, TlsMinVersion, TlsSettings};
@@ -23,7 +24,7 @@ use weft_identity::{CertificateFields, SealingKey};
 use weft_local::ClientTlsSource;
 use weft_proto::clock::Clock;
 use weft_raft::RaftStream;
-use weft_server::AgentCertificate;
+use weft_server::AgentCredential;
 use weft_server::{AcceptedTls, MovableSocket, RpcTls};
 use weft_xds::GrpcTlsSource;
 
@@ -64,9 +65,11 @@ impl ConfiguredTls {
             }
             Ok(Some(Arc::new(context)))
         };
+        let admits_tokens = config.tls.auto_encrypt == AutoEncryptRole::Server;
         let rpc = load(&config.tls.internal_rpc, &[], "internal_rpc")?.map(|context| {
             Arc::new(ServerPortTls {
                 context,
+                admits_tokens,
                 limit: config.limits.rpc_handshake_timeout,
                 datacenter: config.datacenter.clone(),
                 domain: domain(config),
@@ -257,6 +260,7 @@ fn tls_material(
             TlsVersion::V12 => TlsMinVersion::Tls12,
             TlsVersion::V13 => TlsMinVersion::Tls13,
         },
+        cipher_suites: options.cipher_suites.clone(),
         verify_incoming: options.verify_incoming,
         verify_outgoing: options.verify_outgoing,
         verify_server_hostname: options.verify_server_hostname,
@@ -268,6 +272,8 @@ fn tls_material(
 }
 
 struct ServerPortTls {
+    /// Whether client agents may have an ACL token in place of a certificate.
+    admits_tokens: bool,
     context: Arc<TlsContext>,
     limit: Duration,
     datacenter: String,
@@ -299,24 +305,31 @@ impl RpcTls for ServerPortTls {
     fn accept(&self, tcp: MovableSocket) -> BoxFuture<'static, io::Result<AcceptedTls>> {
         let (context, limit) = (self.context.clone(), self.limit);
         let (datacenter, domain) = (self.datacenter.clone(), self.domain.clone());
+        let admits_tokens = self.admits_tokens;
         Box::pin(async move {
             let peer = tcp
                 .peer_addr()
                 .map_or_else(|_| "?".to_owned(), |address| address.to_string());
-            let (stream, facts) = context
-                .accept(tcp, &peer, limit)
-                .await
-                .map_err(io::Error::other)?;
+            let accepted = match admits_tokens {
+                true => context.accept_without_certificate(tcp, &peer, limit).await,
+                false => context.accept(tcp, &peer, limit).await,
+            };
+            let (stream, facts) = accepted.map_err(io::Error::other)?;
             let must_show = context.settings().verify_incoming;
             let shown = require_server_certificate("caller", facts.as_ref(), &datacenter, &domain);
-            let certificate = facts.as_ref().map(|facts| AgentCertificate {
+            let credential = facts.as_ref().map(|facts| AgentCredential::Certificate {
                 node: facts.agent_node(&datacenter, &domain).map(str::to_owned),
                 key_hash: facts.key_hash.clone(),
             });
+            let without = if must_show {
+                AgentCredential::Token
+            } else {
+                AgentCredential::NotRequired
+            };
             let server_of = facts.map(|facts| facts.server_datacenters(&domain));
             Ok(AcceptedTls {
                 stream: Box::new(stream),
-                certificate,
+                credential: credential.unwrap_or(without),
                 not_a_server: shown.err().filter(|_| must_show),
                 server_of: must_show.then(|| server_of.unwrap_or_default()),
             })
@@ -422,6 +435,7 @@ mod tests {
             ..TlsSettings::default()
         };
         ServerPortTls {
+            admits_tokens: Default::default(),
             context: Arc::new(TlsContext::load(material, now).unwrap()),
             limit: Duration::from_secs(20),
             datacenter: datacenter.into(),

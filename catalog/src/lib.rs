@@ -63,7 +63,8 @@ pub use apply::txn::TXN_OPS_MAX;
 pub use apply::{
     ACL_MIN_VERSION, ApplyError, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX, Catalog, HASHES_KEPT_MAX,
     NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
-    REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, required_cluster_version,
+    REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, TOKEN_SECRETS_MIN_VERSION,
+    required_cluster_version,
 };
 pub use changed_records::change::{AclRecordChange, RecordAction, RecordChange};
 pub use changed_records::probe::RecordProbe;

@@ -7,6 +7,8 @@
 pub(crate) mod address;
 pub mod registration;
 
+pub use address::{imported_address, is_imported_address};
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 

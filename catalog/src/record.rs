@@ -137,7 +137,7 @@ pub struct StateMetadata {
 }
 
 /// Index of the last change of each ACL table, and what was done once in the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct AclIndexes {
     #[prost(uint64, tag = "1")]
     pub tokens: u64,
@@ -155,6 +155,9 @@ pub struct AclIndexes {
     /// The built-in policies and the anonymous token were created.
     #[prost(bool, tag = "7")]
     pub initialized: bool,
+    /// The key for the secrets of tokens, sealed for the servers; empty: only hashes are stored.
+    #[prost(string, tag = "8")]
+    pub secrets_key: String,
 }
 
 /// The table that an [`IndexRow`] belongs to.

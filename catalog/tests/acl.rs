@@ -44,6 +44,7 @@ impl World {
     /// The reason id and the text of the refusal, or `ok`.
     fn apply(&mut self, op: Op, update: bool) -> String {
         let command = v1::AclCommand {
+            secret: Default::default(),
             op: Some(op),
             update,
         };

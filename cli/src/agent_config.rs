@@ -3,6 +3,8 @@
 //! Owns: the values of `-config-format`, and the facts about this machine that a configuration may refer to.
 //! Never: checks a value; `weft_config` does.
 
+use std::net::ToSocketAddrs as _;
+
 use weft_config::hcl::ConfigFormat;
 use weft_config::{AgentConfigProblems, ConfigSources, MachineFacts, RuntimeConfig};
 
@@ -45,6 +47,7 @@ pub fn local_machine() -> MachineFacts {
         .into_owned();
     // Without interfaces, address templates report that nothing matches.
     MachineFacts {
+        resolve: Some(|name| name.to_socket_addrs().ok()?.next()),
         host_name,
         interfaces: weft_config::interfaces::list().unwrap_or_default(),
     }

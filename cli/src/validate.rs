@@ -28,8 +28,12 @@ pub struct ValidateArgs {
     paths: Vec<PathBuf>,
 }
 
-/// Gives the verdict and the exit code of an agent's start. `gets_keys`: whether the agent has or gets its keys by a join token.
-pub fn run(args: ValidateArgs, gets_keys: fn(&RuntimeConfig) -> bool) -> CliResult {
+/// Gives the verdict of `check_start`, which an agent calls at its start, too. `gets_keys`: whether the agent has or gets its keys by a join token.
+pub fn run(
+    args: ValidateArgs,
+    gets_keys: fn(&RuntimeConfig) -> bool,
+    check_start: fn(&RuntimeConfig) -> Result<(), String>,
+) -> CliResult {
     let request = ConfigSources {
         paths: args.paths,
         format: args.config_format.map(Into::into),
@@ -40,6 +44,7 @@ pub fn run(args: ValidateArgs, gets_keys: fn(&RuntimeConfig) -> bool) -> CliResu
         |why: String| CliFailure::new(CliExit::Config, format!("{why}\nConfig validation failed"));
     let config = load_agent_config(&request).map_err(|problems| refuse(problems.to_string()))?;
     let refusals = weft_config::exposed_after_join(&config, gets_keys(&config));
+    let verdict = check_start(&config);
     if args.format.output == OutputFormat::Json {
         let exposed: Vec<_> = refusals
             .iter()
@@ -50,9 +55,7 @@ pub fn run(args: ValidateArgs, gets_keys: fn(&RuntimeConfig) -> bool) -> CliResu
             .iter()
             .map(|w| json!({"code": w.code.id(), "message": w.message}))
             .collect();
-        output::json(
-            &json!({"valid": refusals.is_empty(), "warnings": warnings, "exposed": exposed}),
-        )?;
+        output::json(&json!({"valid": verdict.is_ok(), "warnings": warnings, "exposed": exposed}))?;
     } else {
         for problem in config
             .warnings
@@ -62,10 +65,7 @@ pub fn run(args: ValidateArgs, gets_keys: fn(&RuntimeConfig) -> bool) -> CliResu
             weft_config::stderr::note!("{problem}");
         }
     }
-    if !refusals.is_empty() {
-        let refusals: Vec<String> = refusals.iter().map(ToString::to_string).collect();
-        return Err(refuse(refusals.join("\n")));
-    }
+    verdict.map_err(refuse)?;
     if args.quiet || args.format.output == OutputFormat::Json {
         Ok(())
     } else {

@@ -149,6 +149,11 @@ pub trait Backend: Send + Sync + 'static {
     /// dropped.
     async fn follow(&self, node: &str) -> Result<NodeFollowGuard, ReadError>;
 
+    /// The secret of a token, if it is stored and this is a server.
+    fn token_secret(&self, _token: &v1::AclToken) -> Option<String> {
+        None
+    }
+
     /// Number of nodes in the whole catalog.
     fn nodes(&self) -> usize {
         self.state().counts().nodes

@@ -56,6 +56,7 @@ static INITIAL_STATE: LazyLock<(Vec<u8>, u64)> = LazyLock::new(|| {
     let version = CLUSTER_VERSION_MAX;
     backend.apply(Command::ClusterVersion(v1::ClusterVersion { version }));
     backend.apply(Command::Acl(v1::AclCommand {
+        secret: String::new(),
         op: Some(Op::Initialize(v1::AclInitialize::default())),
         update: false,
     }));

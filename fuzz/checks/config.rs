@@ -76,6 +76,7 @@ pub fn agent_config(bytes: &[u8]) {
         return;
     };
     let machine = MachineFacts {
+        resolve: None,
         host_name: "n1".to_owned(),
         interfaces: Vec::new(),
     };
@@ -263,6 +264,7 @@ pub fn address_template(bytes: &[u8]) {
     let interface = |name: &str, address: [u8; 4], has_default_route| {
         let address = address.into();
         address_template::InterfaceAddress {
+            link_flags: Default::default(),
             name: name.to_owned(),
             address,
             prefix: 24,

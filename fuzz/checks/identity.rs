@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use weft_identity::SealedText;
 use weft_identity::ca::{SpiffeId, create_request, csr_public_key, csr_public_point};
 use weft_identity::enrolment::JoinToken;
-use weft_identity::jwt::{Algorithm, KeySet, SignedToken, VerificationKey, audiences, time_claim};
+use weft_identity::jwt::{KeySet, SignedToken, VerificationKey, audiences, time_claim};
 use weft_proto::ids::UnixMillis;
 
 /// A key that has signed no token.
@@ -26,8 +26,7 @@ pub fn signed_token(bytes: &[u8]) {
     let Ok(token) = SignedToken::parse(text) else {
         return;
     };
-    let symmetric = [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512];
-    assert!(!symmetric.contains(&token.algorithm()));
+    assert!(!format!("{:?}", token.algorithm()).starts_with("HS"));
     if let Some(claims) = token.unverified_claims() {
         let _ = (audiences(&claims), time_claim(&claims, "exp"));
     }

@@ -241,6 +241,8 @@ pub struct GossipDriverConfig {
     pub known_path: Option<PathBuf>,
     /// Keep the known addresses after a graceful leave, so that the next start rejoins through them.
     pub rejoin_after_leave: bool,
+    /// Networks from which packets and connections are accepted; empty: all.
+    pub allowed_networks: Vec<ipnet::IpNet>,
 }
 
 impl GossipDriverConfig {
@@ -252,6 +254,7 @@ impl GossipDriverConfig {
             bind,
             keyring: None,
             keyring_path: None,
+            allowed_networks: Vec::new(),
             keyring_cipher: None,
             verify_incoming: true,
             verify_outgoing: true,

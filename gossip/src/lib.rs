@@ -32,6 +32,7 @@ pub use driver::{
 };
 pub use error::GossipError;
 pub use events::UserEvent;
+pub use ipnet::IpNet;
 pub use keyring::{GossipKeyring, KeyringKey};
 pub use keyring_file::KeyringCipher;
 pub use member::{GossipMember, GossipMemberStatus, MemberEvent, MemberTags};

@@ -86,6 +86,10 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
             "larger than 1 MiB",
         )));
     }
+    // Some editors begin a file with a byte-order mark, which would hide the first block of PEM.
+    if bytes.starts_with("\u{feff}".as_bytes()) {
+        bytes.drain(..3);
+    }
     Ok(bytes)
 }
 

@@ -132,7 +132,10 @@ impl SealingKey {
         Self::parse(text).map_err(unusable)
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    /// Reads the content of a key file.
+    ///
+    /// Errors: what is wrong with the text.
+    pub fn parse(text: &str) -> Result<Self, String> {
         // Some editors begin a file in UTF-8 with a byte-order mark.
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         let mut lines = lines
@@ -292,15 +295,20 @@ fn missing_protection(path: &Path, data_dir: &Path) -> Result<Option<String>, Fi
     };
     let (access, key_file) =
         real_path(path).map_err(|cause| FileError::new("read", path, cause))?;
-    let (directory, data_dir) =
-        real_path(data_dir).map_err(|cause| FileError::new("read", data_dir, cause))?;
-    if key_file.starts_with(data_dir) {
+    let (directory, data_dir) = match real_path(data_dir) {
+        Ok((directory, real)) => (Some(directory), Some(real)),
+        // Before the first start.
+        Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => (None, None),
+        Err(cause) => return Err(FileError::new("read", data_dir, cause)),
+    };
+    if data_dir.is_some_and(|data_dir| key_file.starts_with(data_dir)) {
         let problem = "is in data_dir, so that every copy of that directory contains the key for its secrets; move it elsewhere";
         return Ok(Some(problem.to_owned()));
     }
     // The service can read a file of root only through its group, or through an access list, which shows as permission
     // of the group. systemd passes credentials like that (systemd.exec(5), "Credentials").
-    let is_of_root = access.uid() == 0 && directory.uid() != 0;
+    let service = directory.or_else(|| std::fs::metadata("/proc/self").ok());
+    let is_of_root = access.uid() == 0 && service.is_some_and(|service| service.uid() != 0);
     let allowed = if is_of_root { 0o640 } else { 0o600 };
     let mode = access.mode() & 0o777;
     Ok((mode & 0o077 & !allowed != 0).then(|| {

@@ -21,7 +21,7 @@ pub(crate) fn is_leader_only(command: &Command) -> bool {
         | Command::MeshCa(_)
         | Command::Acme(_) => true,
         Command::Acl(acl) => match &acl.op {
-            Some(Op::Initialize(_)) => true,
+            Some(Op::Initialize(_) | Op::SecretsKey(_)) => true,
             Some(Op::TokensDelete(tokens)) => tokens.expired,
             _ => false,
         },
@@ -98,6 +98,7 @@ mod tests {
     fn only_the_leader_creates_the_first_tokens_and_deletes_expired_ones() {
         let is_refused = |op| {
             is_leader_only(&Command::Acl(v1::AclCommand {
+                secret: Default::default(),
                 op: Some(op),
                 update: false,
             }))

@@ -50,6 +50,8 @@ pub struct ServerAclConfig {
     pub initial_management: Option<Secret<String>>,
     /// Tokens that the leader creates in a cluster without ACL data (`acl.initial_tokens`).
     pub initial_tokens: Vec<v1::AclToken>,
+    /// Whether the secrets of tokens are stored (`acl.readable_secrets`). `None`: only if the cluster is new, or stores them already.
+    pub readable_secrets: Option<bool>,
 }
 
 impl fmt::Debug for ServerAclConfig {
@@ -126,6 +128,8 @@ pub struct ServerConfig {
     pub cleanup_dead_servers: bool,
     /// Access control.
     pub acl: ServerAclConfig,
+    /// Whether the CA signs certificates for the ports of client agents (`auto_encrypt.allow_tls`).
+    pub auto_encrypt: bool,
     /// Seed of this server's random number generators.
     pub seed: u64,
 }
@@ -162,8 +166,10 @@ pub(crate) fn for_tests() -> ServerConfig {
         min_quorum: 0,
         wal_segment_bytes: 1 << 20,
         cleanup_dead_servers: true,
+        auto_encrypt: false,
         acl: ServerAclConfig {
             enabled: false,
+            readable_secrets: None,
             defaults: AclDefaults {
                 allow: true,
                 key_list_policy: false,
@@ -179,6 +185,7 @@ pub(crate) fn for_tests() -> ServerConfig {
 #[cfg(test)]
 pub(crate) fn closed_for_tests(management: &str) -> ServerAclConfig {
     ServerAclConfig {
+        readable_secrets: None,
         enabled: true,
         defaults: AclDefaults {
             allow: false,

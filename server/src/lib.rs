@@ -59,6 +59,7 @@ pub mod subscribe;
 #[cfg(test)]
 mod test_servers;
 mod token_permissions;
+mod token_secrets;
 mod transport;
 mod writes;
 
@@ -80,5 +81,5 @@ pub use snapshot::{
 pub use state_machine::published::PublishedState;
 pub use token_permissions::DefaultPermission;
 pub use transport::{AcceptedTls, MovableSocket, RpcTls, ServerPortConnection, ServerTransport};
-pub use transport::{AgentCertificate, REVOKED_REASON};
+pub use transport::{AgentCredential, REVOKED_REASON};
 pub use writes::RIGHTS_OUTDATED;

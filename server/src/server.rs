@@ -165,6 +165,12 @@ impl Server {
             .await
     }
 
+    /// The secret of a token; `None`: it is not stored.
+    #[must_use]
+    pub fn token_secret(&self, token: &v1::AclToken) -> Option<weft_identity::Secret<String>> {
+        self.parts.core.token_secret(token)
+    }
+
     /// Whether the token with this secret may write a node; empty: the anonymous token.
     #[must_use]
     pub fn may_write_node(&self, secret: &str, node: &str) -> bool {

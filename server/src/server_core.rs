@@ -63,6 +63,8 @@ pub(crate) struct ServerCore {
     pub(crate) public_key: Bytes,
     /// The private key of `public_key`, once it is attached. It opens what is sealed for the servers.
     pub(crate) own_key: OnceLock<Arc<ServerKey>>,
+    /// The key for the secrets of tokens, with the sealed text from which it was opened.
+    pub(crate) secrets_key: Mutex<Option<(String, weft_identity::SealingKey)>>,
     /// Opens them, too, and is the same on all servers (`recovery_key_file`).
     pub(crate) recovery_key: OnceLock<Arc<ServerKey>>,
     /// When this server first knew a leader and lacked the first tokens, on the monotonic clock.

@@ -134,6 +134,7 @@ impl Server {
             leading_since: None.into(),
             public_key,
             own_key: OnceLock::new(),
+            secrets_key: Mutex::default(),
             recovery_key: OnceLock::new(),
             first_leader_seen: OnceLock::new(),
             replication: Mutex::default(),
@@ -196,7 +197,7 @@ impl Server {
                         .iter()
                         .any(|one| is_at(&one.peer.address, ip))
             }),
-            AgentAdmission::new(core.published.clone()),
+            AgentAdmission::new(core.published.clone(), core.tokens.clone()),
         );
         let (rpc_tx, rpc_rx) = mpsc::channel(RPC_BACKLOG);
         let raft = core.raft.clone();

@@ -325,6 +325,7 @@ mod tests {
         };
         let ops = ops.into_iter().map(|op| {
             Command::Acl(v1::AclCommand {
+                secret: Default::default(),
                 op: Some(op),
                 update: false,
             })

@@ -101,6 +101,11 @@ impl ServerCore {
             let command = Command::ConfigEntry(entry.clone());
             stamped.command = Some(Box::pin(self.seal_keys(command)).await?);
         }
+        if let Some(Command::Acl(acl)) = &mut stamped.command
+            && !acl.secret.is_empty()
+        {
+            Box::pin(self.seal_token_secret(acl)).await;
+        }
         let mut priority = ProposalPriority::Ordinary;
         if let Some(command) = &stamped.command {
             // Callers that send newer commands check the version first and refuse with a message of their own.

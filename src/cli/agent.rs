@@ -112,9 +112,13 @@ const VALUES: &[FlagDefinition] = &[
         "node_meta",
         "Metadata key:value; may be repeated",
     ),
-    ("partition", "partition", NO_EFFECT),
+    ("partition", "partition", "Only \"default\" is accepted"),
     ("pid-file", "pid_file", "File the process id is written to"),
-    ("primary-gateway", "primary_gateways", NO_EFFECT),
+    (
+        "primary-gateway",
+        "primary_gateways",
+        "Refused: servers reach other datacenters directly",
+    ),
     ("protocol", "protocol", NO_EFFECT),
     ("raft-protocol", "raft_protocol", NO_EFFECT),
     (
@@ -152,18 +156,18 @@ const VALUES: &[FlagDefinition] = &[
         "retry_max_wan",
         "Attempts to join other datacenters before giving up; 0 means no limit",
     ),
-    ("segment", "segment", NO_EFFECT),
+    ("segment", "segment", "Only an empty name is accepted"),
     (
         "serf-lan-allowed-cidrs",
         "serf_lan_allowed_cidrs",
-        NO_EFFECT,
+        "Network from which gossip is accepted; may be repeated",
     ),
     ("serf-lan-bind", "serf_lan", "Address of gossip"),
     ("serf-lan-port", "ports.serf_lan", "Port of gossip"),
     (
         "serf-wan-allowed-cidrs",
         "serf_wan_allowed_cidrs",
-        NO_EFFECT,
+        "Network from which gossip between datacenters is accepted; may be repeated",
     ),
     (
         "serf-wan-bind",
@@ -193,7 +197,11 @@ const NO_EFFECT: &str = "Accepted, no effect";
 
 /// Boolean flags.
 const SWITCHES: &[FlagDefinition] = &[
-    ("auto-reload-config", "auto_reload_config", NO_EFFECT),
+    (
+        "auto-reload-config",
+        "auto_reload_config",
+        "Reload when a configuration file or a certificate changes",
+    ),
     (
         "bootstrap",
         "bootstrap",
@@ -232,7 +240,7 @@ const SWITCHES: &[FlagDefinition] = &[
         "Join again after a restart, even if the node had left",
     ),
     ("server", "server", "Run the server role"),
-    ("syslog", "enable_syslog", NO_EFFECT),
+    ("syslog", "enable_syslog", "Log to syslog as well"),
     ("ui", "ui_config.enabled", "Serve the web UI"),
 ];
 
@@ -240,6 +248,7 @@ const SWITCHES: &[FlagDefinition] = &[
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AgentArgs {
     request: ConfigSources,
+    only_validates: bool,
 }
 
 impl clap::Args for AgentArgs {
@@ -251,6 +260,7 @@ impl clap::Args for AgentArgs {
                 "Examples:\n  weft agent -dev\n  weft agent -server -bootstrap-expect=3 -data-dir=/var/lib/weft -retry-join=10.0.0.11",
             )
             .arg(Arg::new("dev").long("dev").action(ArgAction::SetTrue).help("Run a single in-memory server with all features, to try out weft"))
+            .arg(Arg::new("validate").long("validate").action(ArgAction::SetTrue).help("Check flags and files as the start does, and exit"))
             .arg(value("config-file").value_name("FILE").help("Configuration file; may be repeated"))
             .arg(value("config-dir").value_name("DIR").help("Directory of configuration files; may be repeated"))
             .arg(value("hcl").value_name("TEXT").help("Configuration as text; may be repeated"))
@@ -319,7 +329,10 @@ impl clap::FromArgMatches for AgentArgs {
             env: Vec::new(),
             flags,
         };
-        Ok(Self { request })
+        Ok(Self {
+            request,
+            only_validates: matches.get_flag("validate"),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -366,6 +379,10 @@ pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
     };
     let mut request = request;
     let mut config = read(&request)?;
+    if args.only_validates {
+        weft_agent::check_start(&config).map_err(|why| CliFailure::new(CliExit::Config, why))?;
+        return Err(CliFailure::exit_with(0));
+    }
     let enrolled =
         weft_agent::enrolment::enrolled(&request, &local_machine(), &config).map_err(|cause| {
             CliFailure::new(CliExit::Negative, format!("joining by token: {cause:#}"))

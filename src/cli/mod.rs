@@ -279,7 +279,11 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Tap(args) => tap::run(args),
         TopLevelCommand::Tls(args) => tls::run(args),
         TopLevelCommand::Top(args) => edges::top(args),
-        TopLevelCommand::Validate(args) => validate::run(args, weft_agent::enrolment::gets_keys),
+        TopLevelCommand::Validate(args) => validate::run(
+            args,
+            weft_agent::enrolment::gets_keys,
+            weft_agent::check_start,
+        ),
         TopLevelCommand::Version(args) => version::run(args, program),
         TopLevelCommand::Views(args) => views::run(args),
         TopLevelCommand::Watch(args) => watch::run(args),

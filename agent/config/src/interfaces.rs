@@ -42,13 +42,13 @@ pub fn list() -> io::Result<Vec<InterfaceAddress>> {
         let name = String::from_utf8_lossy(name)
             .trim_end_matches('\0')
             .to_owned();
-        links.insert(index, (name, flags & IFF_UP != 0));
+        links.insert(index, (name, flags));
         Some(())
     })?;
     let mut out = Vec::new();
     dump(RTM_GETADDR, RTM_NEWADDR, |body| {
         let (prefix, index) = (*body.get(1)?, u32_at(body, 4)?);
-        let (name, up) = links.get(&index)?.clone();
+        let (name, link_flags) = links.get(&index)?.clone();
         let all: Vec<_> = attributes(body, 8).collect();
         // On point-to-point links IFA_ADDRESS is the address of the peer; IFA_LOCAL is always the local address.
         let of = |wanted| {
@@ -62,7 +62,8 @@ pub fn list() -> io::Result<Vec<InterfaceAddress>> {
             name,
             address,
             prefix,
-            up,
+            up: link_flags & IFF_UP != 0,
+            link_flags,
             has_default_route,
         });
         Some(())

@@ -56,4 +56,4 @@ pub use runtime::{
 pub use schema::has_no_effect;
 pub use service_files::{FileService, ServiceFiles, service_files};
 pub use sources::{ConfigSources, FlagSetting, load};
-pub use text_file::{read_text, read_text_from};
+pub use text_file::{read_text, read_text_from, read_value};

@@ -267,7 +267,10 @@ impl MergedConfig {
             ValueKind::TextMap => {
                 let mut map = take_object(into, key.name);
                 for object in self.objects(&entry.node, position.path) {
-                    for inner in object.entries() {
+                    for inner in object
+                        .entries()
+                        .filter(|inner| !matches!(inner.node.value, HclValue::Null))
+                    {
                         if let Some(node) = self.scalar(
                             &inner.node,
                             ValueKind::Text,
@@ -344,6 +347,7 @@ impl MergedConfig {
     fn objects<'n>(&mut self, node: &'n HclNode, path: &str) -> Vec<&'n HclObject> {
         match &node.value {
             HclValue::Object(object) => vec![object],
+            HclValue::Null => Vec::new(),
             HclValue::List(items) => items
                 .iter()
                 .filter_map(|item| self.objects(item, path).pop())
@@ -374,6 +378,7 @@ impl MergedConfig {
                 object.entries().flat_map(definitions_by_label).collect()
             }
             HclValue::Object(object) => vec![(node.span.clone(), object.clone())],
+            HclValue::Null => Vec::new(),
             _ => {
                 self.wrong_type(node, path, "a block, or a list of blocks");
                 Vec::new()
@@ -385,6 +390,7 @@ impl MergedConfig {
         match &node.value {
             HclValue::List(items) => items
                 .iter()
+                .filter(|item| !matches!(item.value, HclValue::Null))
                 .filter_map(|item| self.scalar(item, ValueKind::Text, path))
                 .collect(),
             HclValue::Text(_) => vec![node.clone()],

@@ -36,6 +36,7 @@ raw! {
         audit: RawAudit,
         auto_config: RawAutoConfig,
         auto_encrypt: RawAutoEncrypt,
+        auto_reload_config: bool,
         autopilot: RawAutopilot,
         bind_addr: String,
         bootstrap: bool,
@@ -62,6 +63,7 @@ raw! {
         enable_link_local_checks: bool,
         enable_local_script_checks: bool,
         enable_script_checks: bool,
+        enable_syslog: bool,
         encrypt: String,
         encrypt_verify_incoming: bool,
         encrypt_verify_outgoing: bool,
@@ -85,10 +87,13 @@ raw! {
         node_meta: BTreeMap<String, String>,
         node_name: String,
         non_voting_server: bool,
+        partition: String,
+        peering: RawPeering,
         performance: RawPerformance,
         pid_file: String,
         ports: RawPorts,
         primary_datacenter: String,
+        primary_gateways: Vec<String>,
         proxy: RawProxy,
         raft_logstore: RawLogStore,
         raft_snapshot_interval: String,
@@ -107,8 +112,11 @@ raw! {
         retry_max_wan: i64,
         sealing_key_file: String,
         recovery_key_file: String,
+        segment: String,
         serf_lan: String,
+        serf_lan_allowed_cidrs: Vec<String>,
         serf_wan: String,
+        serf_wan_allowed_cidrs: Vec<String>,
         server: bool,
         service: Vec<Value>,
         services: Vec<Value>,
@@ -116,8 +124,11 @@ raw! {
         skip_leave_on_interrupt: bool,
         start_join: Vec<String>,
         start_join_wan: Vec<String>,
+        syslog_facility: String,
+        tagged_addresses: BTreeMap<String, String>,
         telemetry: RawTelemetry,
         tls: RawTls,
+        translate_wan_addrs: bool,
         ui: bool,
         ui_config: RawUi,
         unix_sockets: RawUnixSockets,
@@ -136,6 +147,7 @@ raw! {
         enabled: bool,
         initial_tokens: Vec<RawInitialToken>,
         policy_ttl: String,
+        readable_secrets: bool,
         role_ttl: String,
         token_ttl: String,
         tokens: RawAclTokens,
@@ -200,6 +212,7 @@ raw! {
         builtin_proxy: bool,
         ca_config: Value,
         ca_provider: String,
+        enable_mesh_gateway_wan_federation: bool,
     }
 }
 raw! {
@@ -316,7 +329,10 @@ raw! {
     RawAuthorization { enabled: bool }
 }
 raw! {
-    RawAutoEncrypt { allow_tls: bool, tls: bool }
+    RawAutoEncrypt { allow_tls: bool, dns_san: Vec<String>, ip_san: Vec<String>, tls: bool }
+}
+raw! {
+    RawPeering { enabled: bool }
 }
 raw! {
     RawTls { defaults: RawTlsOptions, grpc: RawTlsOptions, https: RawTlsOptions, internal_rpc: RawTlsOptions }
@@ -330,6 +346,7 @@ raw! {
         key_file: String,
         tls_cipher_suites: String,
         tls_min_version: String,
+        use_auto_cert: bool,
         verify_incoming: bool,
         verify_outgoing: bool,
         verify_server_hostname: bool,

@@ -108,6 +108,12 @@ pub struct RuntimeConfig {
     pub telemetry: TelemetryConfig,
     pub unix_sockets: UnixSocketsConfig,
     pub pid_file: Option<PathBuf>,
+    /// The files and directories to watch for changes (`auto_reload_config`); empty: none.
+    pub watched_paths: Vec<PathBuf>,
+    /// Whether nodes and services of other datacenters are shown with their WAN addresses.
+    pub translate_wan_addrs: bool,
+    /// Whether this server takes part in peerings. Default: true.
+    pub peering_enabled: bool,
     /// Permits RPC and gossip in clear text beyond loopback.
     pub allow_unencrypted: bool,
     /// Permits an HTTP API without TLS beyond loopback.
@@ -316,6 +322,8 @@ pub struct RuntimeGossipConfig {
     pub reconnect_timeout: Duration,
     /// Whether network coordinates are measured; false with `disable_coordinates`.
     pub coordinates: bool,
+    /// Networks from which gossip is accepted; empty: all.
+    pub allowed_networks: Vec<(IpAddr, u8)>,
 }
 
 /// TLS files and rules of one protocol.
@@ -369,6 +377,23 @@ pub struct TlsConfig {
     pub internal_rpc: TlsOptions,
     pub https: TlsOptions,
     pub grpc: TlsOptions,
+    pub auto_encrypt: AutoEncryptRole,
+}
+
+/// What `auto_encrypt` means for this agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AutoEncryptRole {
+    #[default]
+    Off,
+    /// `allow_tls`: client agents without a certificate are admitted by their ACL token.
+    Server,
+    /// `tls`: the agent token stands in for a certificate.
+    Client {
+        /// `dns_san` and `ip_san`.
+        names: Vec<String>,
+        /// Files of the certificate and its key that the agent requests for its HTTPS and gRPC ports; `None`: no port needs one.
+        files: Option<(PathBuf, PathBuf)>,
+    },
 }
 
 /// Storage engine of the Raft log.
@@ -596,6 +621,8 @@ pub struct LogConfig {
     pub rotate_duration: Duration,
     /// Rotated files to keep; `None`: all.
     pub rotate_max_files: Option<u32>,
+    /// Number of the syslog facility (RFC 5424) to log to as well; `None`: no syslog.
+    pub syslog_facility: Option<u8>,
 }
 
 /// Settings that apply to all health checks.

@@ -110,7 +110,24 @@ pub fn load(
         problems.sort_by_key(|problem| problem.code.is_warning());
         return Err(AgentConfigProblems(problems));
     }
-    build(&mut merged, machine, request.dev).map_err(AgentConfigProblems)
+    let mut config = build(&mut merged, machine, request.dev).map_err(AgentConfigProblems)?;
+    if config.written_settings.0["auto_reload_config"] == true {
+        let tls = [
+            &config.tls.internal_rpc,
+            &config.tls.https,
+            &config.tls.grpc,
+        ];
+        let files = tls
+            .into_iter()
+            .flat_map(|tls| [&tls.ca_file, &tls.ca_path, &tls.cert_file, &tls.key_file]);
+        config.watched_paths = request
+            .paths
+            .iter()
+            .chain(files.flatten())
+            .cloned()
+            .collect();
+    }
+    Ok(config)
 }
 
 /// Uses the credentials that systemd passes to the service (systemd.exec(5), "Credentials").

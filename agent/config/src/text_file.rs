@@ -17,6 +17,17 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     read_text_from(std::fs::File::open(path)?)
 }
 
+/// Reads a file that contains one value, such as a token, without what editors put around it.
+///
+/// # Errors
+/// As for [`read_text`].
+pub fn read_value(path: &Path) -> io::Result<String> {
+    Ok(read_text(path)?
+        .trim_start_matches('\u{feff}')
+        .trim()
+        .to_owned())
+}
+
 /// Reads text in UTF-8 or UTF-16 from an open source, such as standard input.
 ///
 /// # Errors

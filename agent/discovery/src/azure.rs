@@ -95,7 +95,7 @@ pub(crate) async fn addresses(
         DiscoveryError::Setting(message.to_owned())
     })?;
     let caller = AzureCaller {
-        client: CloudHttpClient::for_api()?,
+        client: CloudHttpClient::for_api(context)?,
         base: &context.endpoints.azure_management,
         token: access_token(context, query).await?,
     };
@@ -283,7 +283,9 @@ async fn of_application(
         ("scope", &format!("{RESOURCE}.default")),
     ]);
     let request = Request::post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-    let response = CloudHttpClient::for_api()?.send(request, form).await?;
+    let response = CloudHttpClient::for_api(context)?
+        .send(request, form)
+        .await?;
     let token: AzureToken = response.json("the request for an access token of Azure", |_| {
         "Check tenant_id, client_id and secret_access_key: the secret may have expired".to_owned()
     })?;

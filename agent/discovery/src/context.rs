@@ -13,8 +13,11 @@ use weft_proto::clock::Clock;
 pub struct CloudEndpoints {
     /// EC2's API. `{region}` and `{domain}` are replaced by the region and by the domain of its partition.
     pub aws_ec2: String,
+    /// The API that issues the credentials of roles, with the same placeholders.
+    pub aws_sts: String,
     /// Metadata service of EC2 instances.
     pub aws_metadata: String,
+    pub aws_metadata_ipv6: String,
     /// Service from which the containers of ECS get their credentials.
     pub aws_container_credentials: String,
     pub azure_login: String,

@@ -70,7 +70,7 @@ pub(crate) async fn addresses(
         provider: "digitalocean",
         remedy: "set api_token, or DIGITALOCEAN_TOKEN in the agent's environment".to_owned(),
     })?;
-    let client = CloudHttpClient::for_api()?;
+    let client = CloudHttpClient::for_api(context)?;
     let region = query.get("region");
     let mut found = Vec::new();
     for page in 1..=PAGES_MAX {

@@ -78,7 +78,7 @@ pub(crate) async fn addresses(
         }
     };
     let token = access_token(context, query).await?;
-    let client = CloudHttpClient::for_api()?;
+    let client = CloudHttpClient::for_api(context)?;
     let zones = zones(query)?;
     let filter = filter(query);
     let (mut found, mut next) = (Vec::new(), String::new());

@@ -69,7 +69,7 @@ pub(crate) async fn access_token(
         .collect();
     let request =
         Request::post(url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-    let client = CloudHttpClient::for_api()?;
+    let client = CloudHttpClient::for_api(context)?;
     let response = client.send(request, form_encoded(&fields)).await?;
     let token: AccessToken = response.json(OPERATION, |_| {
         let path = path.display();

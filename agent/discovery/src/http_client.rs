@@ -13,8 +13,10 @@ use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use weft_base::Backoff;
+use weft_outbound::ConnectionOptions;
 use weft_outbound::{AddressPolicy, ClientIdentity};
 
+use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
 
 /// Time limit of one request to an API.
@@ -39,16 +41,54 @@ const SHOWN_CHARS_MAX: usize = 300;
 pub(crate) struct CloudHttpClient {
     tls: Arc<ClientConfig>,
     timeout: Duration,
+    /// `HTTPS_PROXY`, and the hosts of `NO_PROXY`.
+    proxy: Option<(http::Uri, Vec<String>)>,
+    /// The name in the server's certificate, if it is not that of the URL.
+    pub(crate) server_name: Option<String>,
 }
 
 impl CloudHttpClient {
     /// A client for public APIs, which verifies them by the operating system's CA certificates.
-    pub(crate) fn for_api() -> Result<Self, DiscoveryError> {
+    pub(crate) fn for_api(context: &DiscoveryContext) -> Result<Self, DiscoveryError> {
         // An address without TLS needs no roots; one with it names the missing issuer.
-        Self::with_tls(
+        let client = Self::with_tls(
             weft_outbound::system_roots().unwrap_or_else(|_| RootCertStore::empty()),
             None,
-        )
+        )?;
+        let Some(proxy) = context.variable(&["HTTPS_PROXY", "https_proxy"]) else {
+            return Ok(client);
+        };
+        let proxy = proxy
+            .parse()
+            .map_err(|_| DiscoveryError::Setting("HTTPS_PROXY is not a URL".to_owned()))?;
+        let direct = context
+            .variable(&["NO_PROXY", "no_proxy"])
+            .unwrap_or_default()
+            .split(',');
+        let direct = direct.map(|host| {
+            host.trim()
+                .trim_start_matches(['*', '.'])
+                .to_ascii_lowercase()
+        });
+        let is_off = context.variable(&["NO_PROXY", "no_proxy"]) == Some("*");
+        Ok(Self {
+            proxy: (!is_off).then(|| (proxy, direct.collect())),
+            ..client
+        })
+    }
+
+    fn route(&self, uri: &http::Uri) -> ConnectionOptions {
+        let host = format!(".{}", uri.host().unwrap_or_default().to_ascii_lowercase());
+        let proxy = self.proxy.as_ref().filter(|(_, direct)| {
+            uri.scheme_str() == Some("https")
+                && !direct
+                    .iter()
+                    .any(|domain| host.ends_with(&format!(".{domain}")))
+        });
+        ConnectionOptions {
+            proxy: proxy.map(|(proxy, _)| proxy.clone()),
+            server_name: self.server_name.clone(),
+        }
     }
 
     /// A client for the metadata service of a machine, which has no TLS.
@@ -69,6 +109,8 @@ impl CloudHttpClient {
         Ok(Self {
             tls,
             timeout: API_TIMEOUT,
+            proxy: None,
+            server_name: None,
         })
     }
 
@@ -119,7 +161,9 @@ impl CloudHttpClient {
         }
     }
 
-    async fn exchange(&self, request: Request<Bytes>) -> Result<CloudResponse, String> {
+    async fn exchange(&self, mut request: Request<Bytes>) -> Result<CloudResponse, String> {
+        let route = self.route(request.uri());
+        request.extensions_mut().insert(route);
         let tls = || Ok(self.tls.clone());
         let (head, body) =
             weft_outbound::fetch(request, AddressPolicy::Any, tls, RESPONSE_BYTES_MAX)

@@ -34,16 +34,16 @@ impl KubernetesAccess {
         query: &CloudJoinQuery,
     ) -> Result<Self, DiscoveryError> {
         if let Some(path) = query.get("kubeconfig") {
-            return Self::of_file(Path::new(path));
+            return Self::of_file(context, Path::new(path));
         }
         // As for kubectl, there may be several files; weft uses the first one.
         let listed = context.variable(&["KUBECONFIG"]);
         let listed = listed.and_then(|paths| paths.split(':').find(|path| !path.is_empty()));
         if let Some(path) = listed {
-            return Self::of_file(Path::new(path));
+            return Self::of_file(context, Path::new(path));
         }
         match context.in_home(".kube/config").filter(|path| path.exists()) {
-            Some(path) => Self::of_file(&path),
+            Some(path) => Self::of_file(context, &path),
             None => Self::of_pod(context),
         }
     }
@@ -73,7 +73,7 @@ impl KubernetesAccess {
     }
 
     /// The current context of a kubeconfig file.
-    fn of_file(path: &Path) -> Result<Self, DiscoveryError> {
+    fn of_file(surroundings: &DiscoveryContext, path: &Path) -> Result<Self, DiscoveryError> {
         let documents = YamlLoader::load_from_str(&read_file(path)?);
         let documents = documents.map_err(|error| DiscoveryError::file(path, error))?;
         let config = documents.first().unwrap_or(&Yaml::BadValue);
@@ -99,14 +99,15 @@ impl KubernetesAccess {
                          a service account that may list pods";
             return Err(DiscoveryError::file(path, cause));
         }
-        let client = match file.data(cluster, "certificate-authority")? {
+        let mut client = match file.data(cluster, "certificate-authority")? {
             Some(ca) => CloudHttpClient::with_tls(roots(path, &ca)?, identity)?,
-            None if identity.is_none() => CloudHttpClient::for_api()?,
+            None if identity.is_none() => CloudHttpClient::for_api(surroundings)?,
             None => {
                 let cause = "a client certificate needs the cluster's certificate-authority";
                 return Err(DiscoveryError::file(path, cause));
             }
         };
+        client.server_name = cluster["tls-server-name"].as_str().map(str::to_owned);
         Ok(Self {
             server: server.trim_end_matches('/').to_owned(),
             client,

@@ -107,6 +107,99 @@ async fn aws_finds_instances_with_the_role_of_this_one() {
 }
 
 #[tokio::test]
+async fn aws_uses_the_credentials_of_pods_and_of_roles_in_profiles() {
+    let cloud = FakeCloud::start(|_, request| {
+        let signer = request.header("authorization");
+        let keys = |id: &str| {
+            format!("<R><AccessKeyId>{id}</AccessKeyId><SecretAccessKey>s</SecretAccessKey></R>")
+        };
+        match request.line.as_str() {
+            "GET /pod" if signer == "of-the-pod" => {
+                ok(&json!({"AccessKeyId": "POD", "SecretAccessKey": "s", "Token": "t"}))
+            }
+            "POST /sts" if request.body.ends_with("WebIdentityToken=of-the-pod") => {
+                (200, keys("WEB"))
+            }
+            "POST /sts" if signer.contains("=BASE/") && signer.contains("/sts/") => {
+                (200, keys("ROLE"))
+            }
+            // The address shows which key has signed.
+            "POST /ec2/eu-west-1" => (
+                200,
+                ec2_page(&[(signer.split(['=', '/']).nth(1).unwrap(), "running")], ""),
+            ),
+            line => unexpected(line),
+        }
+    });
+    let (token, url) = (
+        cloud.file("token", "of-the-pod\n"),
+        format!("{}/pod", cloud.url),
+    );
+    let profiles = "[profile join]\nrole_arn = r\nsource_profile = base\n[profile base]\naws_access_key_id = BASE\naws_secret_access_key = s";
+    let config = cloud.file("config", profiles);
+    let (token, config) = (token.to_str().unwrap(), config.to_str().unwrap());
+    for (environment, key) in [
+        (
+            [
+                ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url),
+                ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),
+            ],
+            "POD",
+        ),
+        (
+            [
+                ("AWS_ROLE_ARN", "r"),
+                ("AWS_WEB_IDENTITY_TOKEN_FILE", token),
+            ],
+            "WEB",
+        ),
+        (
+            [("AWS_PROFILE", "join"), ("AWS_CONFIG_FILE", config)],
+            "ROLE",
+        ),
+    ] {
+        let found = cloud
+            .look_up(
+                "provider=aws region=eu-west-1 tag_key=a tag_value=b",
+                &environment,
+            )
+            .await;
+        assert_eq!(found.unwrap(), [key]);
+    }
+}
+
+#[tokio::test]
+async fn calls_with_tls_go_through_the_proxy_of_the_environment() {
+    let proxy = FakeCloud::start(|_, request| {
+        match (request.line.as_str(), request.header("proxy-authorization")) {
+            ("CONNECT 127.0.0.1:1", "Basic dTpwQA==") => (403, String::new()),
+            (line, _) => unexpected(line),
+        }
+    });
+    let url = proxy.url.replace("//", "//u:p%40@");
+    let query = "provider=aws region=a tag_key=a tag_value=b access_key_id=a secret_access_key=b endpoint=https://127.0.0.1:1";
+    let refused = proxy
+        .look_up(query, &[("HTTPS_PROXY", &url)])
+        .await
+        .unwrap_err();
+    assert!(
+        refused.contains("does not connect to 127.0.0.1:1: HTTP/1.1 403"),
+        "{refused}"
+    );
+    let direct = proxy
+        .look_up(
+            query,
+            &[("HTTPS_PROXY", &url), ("NO_PROXY", "a, 127.0.0.1")],
+        )
+        .await
+        .unwrap_err();
+    assert!(
+        direct.contains("cannot connect to 127.0.0.1 port 1"),
+        "{direct}"
+    );
+}
+
+#[tokio::test]
 async fn gce_finds_instances_with_a_service_account() {
     let key = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
     let public_key = key.public_key().as_ref().to_vec();

@@ -142,7 +142,7 @@ impl ResponseBuilder<'_> {
     fn node(&self, node: &Node, out: &mut ResponseSections) {
         let ttl = self.options.node_ttl;
         out.answers
-            .extend(self.address_record(RegisteredAddress::of(&node.address), ttl));
+            .extend(self.address_record(RegisteredAddress::of(self.node_address(node)), ttl));
         self.note_aliases(out);
         let meta = self.meta(self.owner, node, ttl);
         match self.qtype {
@@ -251,19 +251,45 @@ impl ResponseBuilder<'_> {
         )
     }
 
+    fn node_address<'s>(&self, node: &'s Node) -> &'s str {
+        let wan = self
+            .options
+            .uses_wan_addresses
+            .then(|| node.tagged_addresses.get("wan"))
+            .flatten();
+        wan.filter(|address| !address.is_empty())
+            .unwrap_or(&node.address)
+    }
+
+    fn wan_address<'s>(
+        &self,
+        service: &'s weft_proto::v1::Service,
+    ) -> Option<&'s weft_proto::v1::ServiceAddress> {
+        self.options
+            .uses_wan_addresses
+            .then(|| service.tagged_addresses.get("wan"))
+            .flatten()
+    }
+
     /// The registered address of an instance. If it belongs to the other IP version than the query, the tagged address
     /// of the right one is used, if any.
     fn registered_address<'s>(&self, one: &WeightedInstance<'s>) -> RegisteredAddress<'s> {
         let (node, service) = (one.node, one.service);
         let on_node = service.address.is_empty();
-        let own = RegisteredAddress::of(if on_node {
-            &node.address
+        let wan = self
+            .wan_address(service)
+            .map(|wan| wan.address.as_str())
+            .filter(|address| !address.is_empty());
+        let own = RegisteredAddress::of(wan.unwrap_or(if on_node {
+            self.node_address(node)
         } else {
             &service.address
-        });
-        let tag = match self.qtype {
-            RecordType::A => "lan_ipv4",
-            RecordType::AAAA => "lan_ipv6",
+        }));
+        let tag = match (self.qtype, self.options.uses_wan_addresses) {
+            (RecordType::A, false) => "lan_ipv4",
+            (RecordType::AAAA, false) => "lan_ipv6",
+            (RecordType::A, true) => "wan_ipv4",
+            (RecordType::AAAA, true) => "wan_ipv6",
             _ => return own,
         };
         if own.ip.is_none_or(|ip| self.matches_query_type(ip)) {
@@ -286,7 +312,12 @@ impl ResponseBuilder<'_> {
         extras: bool,
         out: &mut ResponseSections,
     ) {
-        let own = !one.service.address.is_empty();
+        let wan = self.wan_address(one.service);
+        let own = !one.service.address.is_empty() || wan.is_some_and(|wan| !wan.address.is_empty());
+        let port = wan
+            .and_then(|wan| u16::try_from(wan.port).ok())
+            .filter(|port| *port != 0)
+            .unwrap_or(one.port);
         let RegisteredAddress { text, ip } = self.registered_address(one);
         // An SRV target must not be an alias (RFC 2782), so a host name is used as the target itself.
         let target = match (ip, own) {
@@ -299,7 +330,7 @@ impl ResponseBuilder<'_> {
         let record = self.record(
             self.owner.clone(),
             ttl,
-            RData::SRV(SRV::new(1, one.weight, one.port, target.clone())),
+            RData::SRV(SRV::new(1, one.weight, port, target.clone())),
         );
         out.answers.push(record);
         if !extras {

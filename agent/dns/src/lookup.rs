@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_catalog::mesh::imported_address;
 use weft_catalog::prepared_query::{TemplateRegexCache, render, select};
 use weft_catalog::{CatalogState, InstanceHealth, InstanceHealthRef, ReadTrace, StateReader};
 use weft_cluster::distance::{NEAR_CLIENT, nearest_first};
@@ -146,7 +147,18 @@ pub(crate) fn find<'a>(
             None => LookupResult::NoName(EmptyResponseCause::UnknownService),
         },
         // The state is what is imported from the peer.
-        QueriedName::Imported { target, .. } => find(target, state, rules, trace, rng),
+        QueriedName::Imported { peer, target } => match &**target {
+            QueriedName::Virtual { name, .. } if read.connect_instances(name).rows.is_empty() => {
+                LookupResult::NoName(EmptyResponseCause::UnknownService)
+            }
+            QueriedName::Virtual { name, .. } if !rules.reader.shows_service(name) => {
+                LookupResult::NoName(EmptyResponseCause::Denied)
+            }
+            QueriedName::Virtual { name, .. } => {
+                LookupResult::Virtual(imported_address(peer, name).into(), name.clone())
+            }
+            target => find(target, state, rules, trace, rng),
+        },
         QueriedName::Address(ip) => LookupResult::Address(*ip),
         QueriedName::Reverse(ip) => reverse_names(*ip, state, rules, trace),
         QueriedName::Invalid => LookupResult::NoName(EmptyResponseCause::NotAName),

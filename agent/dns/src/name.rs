@@ -227,6 +227,10 @@ fn imported(kind: &str, before: &[&str], peer: &str) -> QueriedName {
             return QueriedName::EmptyNonTerminal { datacenter: None };
         }
         "service" => service(before, None),
+        "virtual" if before.len() == 1 => QueriedName::Virtual {
+            name: before.concat(),
+            datacenter: None,
+        },
         "node" => QueriedName::Node {
             name: before.join("."),
             datacenter: None,

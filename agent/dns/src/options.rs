@@ -36,6 +36,10 @@ pub struct DnsOptions {
     pub soa: SoaTimers,
     /// Maximum age of the catalog state used for responses; older state results in SERVFAIL.
     pub max_stale: Duration,
+    /// Whether names of other datacenters get WAN addresses (`translate_wan_addrs`).
+    pub translate_wan_addrs: bool,
+    /// Set for the names of another datacenter if `translate_wan_addrs` is.
+    pub uses_wan_addresses: bool,
 }
 
 #[cfg(test)]
@@ -58,6 +62,8 @@ impl DnsOptions {
             recursors: RecursorOptions::default(),
             soa: SoaTimers::default(),
             max_stale: Duration::MAX,
+            translate_wan_addrs: false,
+            uses_wan_addresses: false,
         }
     }
 }

@@ -21,6 +21,8 @@ struct ResolvedDnsToken<'a> {
     access: &'a AccessControl,
     authorizer: Arc<dyn Authorizer>,
     client: IpAddr,
+    /// The rows are imported from a peer.
+    is_imported: bool,
 }
 
 impl<'a> DnsPermissions<'a> {
@@ -33,11 +35,13 @@ impl<'a> DnsPermissions<'a> {
         access: &'a AccessControl,
         authorizer: Arc<dyn Authorizer>,
         client: IpAddr,
+        is_imported: bool,
     ) -> Self {
         Self(Some(ResolvedDnsToken {
             access,
             authorizer,
             client,
+            is_imported,
         }))
     }
 
@@ -58,6 +62,9 @@ impl<'a> DnsPermissions<'a> {
         let Some(token) = &self.0 else {
             return true;
         };
+        if token.is_imported {
+            return token.authorizer.reads_imported(resource);
+        }
         let (name, access) = (name.as_bytes(), AclAccess::Read);
         let decision = token.authorizer.allows(resource, name, access);
         if decision.allowed && decision.by_default {

@@ -285,6 +285,7 @@ impl DnsResolver {
         if target == QueriedName::Foreign {
             return self.answer_foreign(question, compiled, source, progress, rng);
         }
+        let target = self.with_peer(target, &compiled.options.datacenter);
         let own = compiled;
         let Some(compiled) = self.options_for(&target, qtype, &own) else {
             return self.servfail(&question, &own, EmptyResponseCause::NoView);
@@ -412,7 +413,12 @@ impl DnsResolver {
             let resolved = progress.tokens.iter().find(|(known, _)| *known == token);
             let resolved = resolved.map(|(_, authorizer)| authorizer.clone());
             match resolved.or_else(|| token.known_authorizer(&self.access)) {
-                Some(authorizer) => Ok(DnsPermissions::new(&self.access, authorizer, client)),
+                Some(authorizer) => Ok(DnsPermissions::new(
+                    &self.access,
+                    authorizer,
+                    client,
+                    matches!(target, QueriedName::Imported { .. }),
+                )),
                 None => Err(token),
             }
         };

@@ -125,6 +125,8 @@ pub struct HttpApiConfig {
     pub addresses: Vec<ListenAddress>,
     /// Indents all JSON responses, as with `-dev`.
     pub always_pretty: bool,
+    /// Whether nodes and services of other datacenters are shown with their WAN addresses.
+    pub translate_wan_addrs: bool,
     /// `http_config.response_headers`, added to every response.
     pub response_headers: Vec<(HeaderName, HeaderValue)>,
     /// `http_config.block_endpoints`: path prefixes that are refused.
@@ -171,6 +173,7 @@ impl Default for HttpApiConfig {
         Self {
             addresses: Vec::new(),
             always_pretty: false,
+            translate_wan_addrs: false,
             response_headers: Vec::new(),
             block_endpoints: Vec::new(),
             allow_write_from: Vec::new(),

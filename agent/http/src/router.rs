@@ -35,6 +35,7 @@ use crate::request::primary_datacenter::PrimaryChange;
 use crate::request::query::QueryString;
 use crate::request::relay::take_origin;
 use crate::request::reply::ApiReply;
+use crate::request::wan_addresses;
 
 /// Response header with the ACL default policy, as in Consul.
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
@@ -275,7 +276,7 @@ struct RequestFacts {
 async fn respond(
     api: &Arc<HttpApi>,
     routes: Option<&PathRoutes>,
-    head: Parts,
+    mut head: Parts,
     source: RequestSource,
 ) -> Response<Body> {
     let _flight = api.metrics.enter();
@@ -291,7 +292,17 @@ async fn respond(
             AuditTrail::new(&head, source.connection.client, node)
         }),
     };
-    let result = dispatch(api, routes, (head, source), &mut facts).await;
+    let translates = api.config.translate_wan_addrs && !is_forwarded;
+    let is_translated = translates && wan_addresses::is_concerned(&head.uri);
+    if is_translated {
+        head.headers.remove(ACCEPT_ENCODING);
+    }
+    let result = match dispatch(api, routes, (head, source), &mut facts).await {
+        Ok(reply) if is_translated => {
+            Box::pin(wan_addresses::translated(reply, &api.deps.info.datacenter)).await
+        }
+        result => result,
+    };
     let mut reply = result.unwrap_or_else(|failure| {
         api.log_failure(&failure, facts.route.map(|at| api.routes[at].path));
         failure.into_reply()
@@ -307,6 +318,11 @@ async fn respond(
             let policy = HeaderValue::from_static(if allows { "allow" } else { "deny" });
             reply.headers.insert(DEFAULT_POLICY, policy);
         }
+    }
+    if translates {
+        reply
+            .headers
+            .insert(wan_addresses::TRANSLATES, HeaderValue::from_static("true"));
     }
     let mut response = reply.finish(facts.pretty, accepts_gzip);
     if !is_forwarded {
@@ -413,6 +429,7 @@ async fn dispatch(
     let caller = (caller, facts.trail.clone());
     let mut call = ApiCall::new(Arc::clone(api), route, request, query, origin, caller);
     call.view = view;
+    call.guard.reads_imports = call.peer().is_some();
     let node = &api.deps.info.node_name;
     call.guard.check_route(&call.path_name_bytes()?, node)?;
     let result = (routed.handler)(call).await;

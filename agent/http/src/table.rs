@@ -86,6 +86,16 @@ const QUERIES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
     (AclResource::Service, AclAccess::Read),
     (AclResource::Node, AclAccess::Read),
 ]);
+const TOKENS_READ: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Acl, AclAccess::Read),
+    (AclResource::Acl, AclAccess::Write),
+]);
+const QUERY_CREATE: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Query, AclAccess::Write),
+    (AclResource::Acl, AclAccess::Write),
+]);
+/// With `import`, a record keeps the id that it has in another cluster.
+const IMPORT: &[&str] = &["import"];
 const SESSION_WRITE: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Session, AclAccess::Write)]);
 const CATALOG_WRITE: RequiredPermission = RequiredPermission::Named(&[
@@ -342,6 +352,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Shows the settings of the mesh's CA.", "api-docs/connect/ca#get-ca-configuration"),
     route(PUT, "/v1/connect/ca/configuration", OPERATOR_WRITE, NONE, to!(connect_ca::configure),
         "Changes the settings of the mesh's CA. A new root certificate or root lifetime starts a rotation.", "api-docs/connect/ca#update-ca-configuration"),
+    route(PUT, "/v1/operator/ca/import", OPERATOR_WRITE, NONE, to!(connect_ca::import),
+        "Replaces the mesh's CA and its trust domain by those of a Consul cluster, for `weft migrate import`.", "weft"),
     route(PUT, "/v1/operator/ca/rotate", OPERATOR_WRITE, &["force", "drill"], to!(connect_ca::rotate),
         "Rotates the mesh's root certificate; with `drill` only tests whether a rotation would succeed.", "weft"),
     route(PUT, "/v1/operator/ca/cut-off/", OPERATOR_WRITE, NONE, to!(connect_ca::cut_off),
@@ -352,6 +364,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the leaf certificates that the leader signed, the first to expire first.", "weft"),
     route(PUT, "/v1/internal/connect/ca/sign/", RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write)]), NONE, to!(connect_ca::sign),
         "Signs the leaf certificate of an agent's service.", "weft"),
+    route(PUT, "/v1/internal/connect/ca/agent/", RequiredPermission::PathName(AclResource::Node, AclAccess::Write), &["names"], to!(connect_ca::sign_agent),
+        "Signs the certificate of the ports of a client agent with `auto_encrypt`.", "weft"),
     route(PUT, "/v1/internal/connect/ca/key/", RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write)]), &["certificate"], to!(acme::gateway_key),
         "Shows the private key of a certificate to a gateway that serves it, encrypted for its agent.", "weft"),
     route(PUT, "/v1/internal/connect/ca/intermediate/", OPERATOR_WRITE, NONE, to!(connect_ca::sign_intermediate),
@@ -422,7 +436,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
     // Prepared queries
     route(GET, "/v1/query", QUERIES_SEEN, CONSISTENCY, to!(prepared_query::list),
         "Lists the prepared queries.", "api-docs/query#list-prepared-queries"),
-    route(POST, "/v1/query", QUERY_WRITE, NONE, to!(prepared_query::create),
+    route(POST, "/v1/query", QUERY_CREATE, IMPORT, to!(prepared_query::create),
         "Creates a prepared query.", "api-docs/query#create-prepared-query"),
     route(GET, "/v1/query/", QUERIES_SEEN, &["stale", "consistent", "max_stale", "near", "limit", "connect"], to!(prepared_query::get),
         "Shows a prepared query by id. `/execute` after the id or name returns its instances, `/explain` the query with its template filled in.", "api-docs/query#execute-prepared-query"),
@@ -544,23 +558,23 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Returns the address at which a browser begins a login.", "api-docs/acl#oidc-authorization-url-request"),
     route(POST, "/v1/acl/oidc/callback", LOGIN, NONE, to!(acl::login::oidc_callback),
         "Completes a login in a browser, and returns its ACL token.", "api-docs/acl#oidc-callback"),
-    route(PUT, "/v1/acl/token", ACL_WRITE, NONE, to!(acl::token::create),
+    route(PUT, "/v1/acl/token", ACL_WRITE, IMPORT, to!(acl::token::create),
         "Creates a token.", "api-docs/acl/tokens#create-a-token"),
-    route(GET, "/v1/acl/token/", ACL_READ, ACL_TOKEN, to!(acl::token::get),
-        "Shows a token by its accessor id, without its secret.", "api-docs/acl/tokens#read-a-token"),
+    route(GET, "/v1/acl/token/", TOKENS_READ, ACL_TOKEN, to!(acl::token::get),
+        "Shows a token by its accessor id; with `acl:write` also its secret, if that is stored.", "api-docs/acl/tokens#read-a-token"),
     route(PUT, "/v1/acl/token/", ACL_WRITE, NONE, to!(acl::token::update),
         "Changes a token. `/clone` after the accessor id creates a copy instead.", "api-docs/acl/tokens#update-a-token"),
     route(DELETE, "/v1/acl/token/", ACL_WRITE, NONE, to!(acl::token::delete),
         "Deletes a token.", "api-docs/acl/tokens#delete-a-token"),
     route(GET, "/v1/acl/token/self", RequiredPermission::Public("it shows the token that the request has"), READ, to!(acl::token::get_own),
         "Shows the request's token.", "api-docs/acl/tokens#read-self-token"),
-    route(GET, "/v1/acl/tokens", ACL_READ, ACL_TOKENS, to!(acl::token::list),
-        "Lists the tokens, without their secrets.", "api-docs/acl/tokens#list-tokens"),
+    route(GET, "/v1/acl/tokens", TOKENS_READ, ACL_TOKENS, to!(acl::token::list),
+        "Lists the tokens; with `acl:write` also their secrets, if these are stored.", "api-docs/acl/tokens#list-tokens"),
     route(PUT, "/v1/acl/policy", ACL_WRITE, NONE, to!(acl::policy::create),
         "Creates a policy.", "api-docs/acl/policies#create-a-policy"),
     route(GET, "/v1/acl/policy/", ACL_READ, READ, to!(acl::policy::get),
         "Shows a policy by id.", "api-docs/acl/policies#read-a-policy"),
-    route(PUT, "/v1/acl/policy/", ACL_WRITE, NONE, to!(acl::policy::update),
+    route(PUT, "/v1/acl/policy/", ACL_WRITE, IMPORT, to!(acl::policy::update),
         "Changes a policy.", "api-docs/acl/policies#update-a-policy"),
     route(DELETE, "/v1/acl/policy/", ACL_WRITE, NONE, to!(acl::policy::delete),
         "Deletes a policy.", "api-docs/acl/policies#delete-a-policy"),
@@ -572,7 +586,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Creates a role.", "api-docs/acl/roles#create-a-role"),
     route(GET, "/v1/acl/role/", ACL_READ, READ, to!(acl::role::get),
         "Shows a role by id.", "api-docs/acl/roles#read-a-role"),
-    route(PUT, "/v1/acl/role/", ACL_WRITE, NONE, to!(acl::role::update),
+    route(PUT, "/v1/acl/role/", ACL_WRITE, IMPORT, to!(acl::role::update),
         "Changes a role.", "api-docs/acl/roles#update-a-role"),
     route(DELETE, "/v1/acl/role/", ACL_WRITE, NONE, to!(acl::role::delete),
         "Deletes a role.", "api-docs/acl/roles#delete-a-role"),
@@ -594,7 +608,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Creates a binding rule, which determines what a login grants.", "api-docs/acl/binding-rules#create-a-binding-rule"),
     route(GET, "/v1/acl/binding-rule/", ACL_READ, READ, to!(acl::binding_rule::get),
         "Shows a binding rule.", "api-docs/acl/binding-rules#read-a-binding-rule"),
-    route(PUT, "/v1/acl/binding-rule/", ACL_WRITE, NONE, to!(acl::binding_rule::update),
+    route(PUT, "/v1/acl/binding-rule/", ACL_WRITE, IMPORT, to!(acl::binding_rule::update),
         "Changes a binding rule.", "api-docs/acl/binding-rules#update-a-binding-rule"),
     route(DELETE, "/v1/acl/binding-rule/", ACL_WRITE, NONE, to!(acl::binding_rule::delete),
         "Deletes a binding rule.", "api-docs/acl/binding-rules#delete-a-binding-rule"),

@@ -3,14 +3,14 @@
 //! Owns: the refusals of tokens that cannot be verified, in words for the one who logs in.
 //! Never: verifies a signature, as [`SignedToken`] does; judges claims, as [`crate::claim_rules`] does.
 
-use weft_identity::jwt::{Algorithm, SignedToken, TokenFormError};
+use weft_identity::jwt::{SignatureAlgorithm, SignedToken, TokenFormError};
 
 use crate::error::LoginError;
 
 /// Reads the header of a token. `allowed`: algorithms that the auth method accepts; empty: all that use a public key.
 pub(crate) fn parse_bearer<'t>(
     text: &'t str,
-    allowed: &[Algorithm],
+    allowed: &[SignatureAlgorithm],
 ) -> Result<SignedToken<'t>, LoginError> {
     let token = SignedToken::parse(text).map_err(|error| refused_form(&error, allowed))?;
     if !allowed.is_empty() && !allowed.contains(&token.algorithm()) {
@@ -40,7 +40,7 @@ pub(crate) fn unverified(token: &SignedToken<'_>) -> LoginError {
     )
 }
 
-fn refused_form(error: &TokenFormError, allowed: &[Algorithm]) -> LoginError {
+fn refused_form(error: &TokenFormError, allowed: &[SignatureAlgorithm]) -> LoginError {
     match error {
         TokenFormError::Malformed(why) => LoginError::denied(
             "login.token.malformed",
@@ -50,7 +50,7 @@ fn refused_form(error: &TokenFormError, allowed: &[Algorithm]) -> LoginError {
     }
 }
 
-fn refused_algorithm(name: &str, allowed: &[Algorithm]) -> LoginError {
+fn refused_algorithm(name: &str, allowed: &[SignatureAlgorithm]) -> LoginError {
     let accepted = if allowed.is_empty() {
         "signatures by RSA, ECDSA (P-256, P-384) and Ed25519 keys".to_owned()
     } else {

@@ -9,7 +9,7 @@ mod reader;
 use std::collections::BTreeSet;
 
 use weft_identity::Secret;
-use weft_identity::jwt::{Algorithm, KeySet, VerificationKey, parse_algorithm};
+use weft_identity::jwt::{KeySet, SignatureAlgorithm, VerificationKey, parse_algorithm};
 use weft_proto::v1;
 
 use crate::bearer_token::check_form;
@@ -36,7 +36,7 @@ pub(crate) enum MethodSettings {
 /// Settings that all methods with tokens have.
 pub(crate) struct TokenSettings {
     /// `JWTSupportedAlgs`; empty: all algorithms with a public key.
-    pub(crate) algorithms: Vec<Algorithm>,
+    pub(crate) algorithms: Vec<SignatureAlgorithm>,
     pub(crate) rules: ClaimRules,
     pub(crate) mappings: ClaimMappings,
 }
@@ -192,7 +192,7 @@ fn token(reader: &SettingsReader<'_>) -> Result<TokenSettings, LoginError> {
         parse_algorithm(name).ok_or_else(|| {
             LoginError::invalid_method(format!(
                 "Invalid supported algorithm: {name}. weft verifies RS256, RS384, RS512, PS256, PS384, PS512, ES256, \
-                 ES384 and EdDSA"
+                 ES384, ES512 and EdDSA"
             ))
         })
     });

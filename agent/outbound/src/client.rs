@@ -4,16 +4,22 @@ use std::error::Error;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use http::Uri;
 use http::header::{HOST, HeaderValue, USER_AGENT};
 use http::uri::Scheme;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::address_policy::AddressPolicy;
@@ -21,6 +27,17 @@ use crate::connector::{connect, parse_roots, system_roots, tls_config};
 
 /// Maximum size of a provider's response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+const PROXY_HEAD_BYTES_MAX: usize = 8_192;
+
+/// An extension of a request for [`fetch`] that does not go straight to the host of its URL.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectionOptions {
+    /// A forward proxy. It resolves the name, so no [`AddressPolicy`] applies.
+    pub proxy: Option<Uri>,
+    /// The name in the server's certificate.
+    pub server_name: Option<String>,
+}
 
 /// Sends HTTP requests to providers of logins and of keys. Replaced in tests by a provider in memory.
 #[async_trait]
@@ -80,11 +97,20 @@ pub async fn fetch(
         .unwrap_or_default()
         .trim_matches(['[', ']'])
         .to_owned();
-    let stream = connect((host.as_str(), port), |to| {
-        policy.check(to.ip(), is_encrypted).err()
-    })
-    .await
-    .map_err(|why| format!("cannot connect to {host} port {port}: {why}"))?;
+    let route = request
+        .extensions()
+        .get::<ConnectionOptions>()
+        .cloned()
+        .unwrap_or_default();
+    let stream = match &route.proxy {
+        Some(proxy) => tunnel(proxy, &format!("{}:{port}", uri.host().unwrap_or_default())).await?,
+        None => connect((host.as_str(), port), |to| {
+            policy.check(to.ip(), is_encrypted).err()
+        })
+        .await
+        .map_err(|why| format!("cannot connect to {host} port {port}: {why}"))?,
+    };
+    let host = route.server_name.unwrap_or(host);
     let request = in_origin_form(request)?;
     let response = if is_encrypted {
         let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
@@ -102,6 +128,46 @@ pub async fn fetch(
         head,
         read_body(body, body_bytes_max).await?,
     ))
+}
+
+/// Opens a connection to `target` through a forward proxy (RFC 9110 §9.3.6).
+async fn tunnel(proxy: &Uri, target: &str) -> Result<TcpStream, String> {
+    let (host, port) = (
+        proxy.host().unwrap_or_default().trim_matches(['[', ']']),
+        proxy.port_u16().unwrap_or(80),
+    );
+    let failed = |why: &dyn std::fmt::Display| {
+        format!("the proxy {host} port {port} does not connect to {target}: {why}")
+    };
+    let mut stream = connect((host, port), |_| None)
+        .await
+        .map_err(|why| failed(&why))?;
+    let user = proxy
+        .authority()
+        .and_then(|authority| authority.as_str().rsplit_once('@'));
+    let credentials = user.map(|(user, _)| {
+        format!(
+            "Proxy-Authorization: Basic {}\r\n",
+            STANDARD.encode(percent_decode_str(user).collect::<Vec<_>>())
+        )
+    });
+    let request = format!(
+        "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{}\r\n",
+        credentials.unwrap_or_default()
+    );
+    stream
+        .write_all(request.as_bytes())
+        .await
+        .map_err(|why| failed(&why))?;
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") && head.len() < PROXY_HEAD_BYTES_MAX {
+        head.push(stream.read_u8().await.map_err(|why| failed(&why))?);
+    }
+    let head = String::from_utf8_lossy(&head);
+    match head.split(' ').nth(1) {
+        Some("200") => Ok(stream),
+        _ => Err(failed(&head.lines().next().unwrap_or_default())),
+    }
 }
 
 /// Sends a request as it is over an open connection, which closes when the response is dropped.

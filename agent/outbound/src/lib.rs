@@ -10,6 +10,8 @@ mod connector;
 mod form;
 
 pub use address_policy::{AddressPolicy, CredentialSource};
-pub use client::{HttpProviderClient, ProviderClient, exchange, fetch, read_body};
+pub use client::{
+    ConnectionOptions, HttpProviderClient, ProviderClient, exchange, fetch, read_body,
+};
 pub use connector::{ClientIdentity, ConnectError, connect, parse_roots, system_roots, tls_config};
 pub use form::{escape, form_encoded};

@@ -31,6 +31,7 @@ use weft_server::{Server, ServerConfig};
 use weft_xds::XdsDependencies;
 
 use crate::activation::ActivatedSockets;
+use crate::auto_encrypt::AutomaticCertificate;
 use crate::cloud_join::JoinAddresses;
 use crate::datacenters::{DatacenterLinks, LinkDependencies};
 use crate::enrolment::server_certificate::{self, ServerCertificateRenewal};
@@ -102,6 +103,7 @@ impl RunningAgent {
         let sealing = sealing_key(&config)?;
         let id = node::node_id(&config)?;
         server_certificate::renew_before_start(&config, clock.wall());
+        let automatic = AutomaticCertificate::open(&config, &sealing, clock.clone())?;
         let tls = ConfiguredTls::load(&config, &sealing, clock.clone())?;
         let seed = seed_of(&id, clock.as_ref());
         let base = AgentBase {
@@ -139,6 +141,10 @@ impl RunningAgent {
         };
         let dns = start_dns(listen, &base.config, &dns_deps, seed, &base.stop).await?;
         let leaves = start_leaves(&base, &parts);
+        if let Some(certificate) = automatic {
+            let renewing = certificate.run(leaves.clone(), parts.access.clone(), base.tls.clone());
+            tokio::spawn(base.stop.clone().run_until_cancelled_owned(renewing));
+        }
         report_clear_text(
             base.config.data_dir.as_deref(),
             &base.sealing,
@@ -149,6 +155,7 @@ impl RunningAgent {
         let deps = http_dependencies(&base, &parts, leaves, &mesh, primary.clone(), control);
         let settings = http_config(&base.config, &base.tls, &sockets, seed)?;
         let http = HttpServer::start(settings, deps, base.stop.clone()).await?;
+        crate::socket_owner::apply(&base.config)?;
         parts.role.attach_api(http.in_process());
         start_reporter(&base, &parts, &mesh, http.in_process());
         let viewing = start_role_tasks(&base, &parts, primary);
@@ -446,7 +453,7 @@ fn http_dependencies(
         views: backends.views.clone(),
         operator: backends.operator.clone(),
         observer: backends.observer.clone(),
-        peerings: backends.peerings.clone(),
+        peerings: backends.peerings.clone().filter(|_| config.peering_enabled),
         membership: Arc::new(server_backend::GossipMembership(gossip.clone())),
         wan: datacenters.membership(),
         datacenters: Some(datacenters.remote.clone()),

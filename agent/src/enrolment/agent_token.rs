@@ -117,6 +117,7 @@ fn command(op: Op) -> Command {
     Command::Acl(v1::AclCommand {
         op: Some(op),
         update: false,
+        secret: String::new(),
     })
 }
 

@@ -35,6 +35,18 @@ pub fn gets_keys(config: &RuntimeConfig) -> bool {
     !config.server && (has_token || has_settings(config))
 }
 
+/// Checks the join token of an agent that has not used one yet.
+pub(crate) fn check_token(config: &RuntimeConfig) -> anyhow::Result<()> {
+    let text = match (&config.enrolment.token, &config.enrolment.token_file) {
+        _ if has_settings(config) => return Ok(()),
+        (Some(text), _) => text.clone(),
+        (None, Some(path)) => read_token(path)?,
+        (None, None) => return Ok(()),
+    };
+    JoinToken::parse(&text, SystemClock::new().wall())?;
+    Ok(())
+}
+
 /// Returns the settings that came with the agent's certificate, in JSON, as an additional source of its configuration. An
 /// agent with a join token that it has not used yet requests a certificate first.
 ///
@@ -124,7 +136,7 @@ fn saved_settings(files: &IdentityFiles) -> anyhow::Result<Secret<String>> {
 }
 
 fn read_token(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path)
+    weft_config::read_value(path)
         .with_context(|| format!("join_token_file: cannot read {}", path.display()))
 }
 
@@ -326,6 +338,7 @@ mod tests {
 
     fn machine() -> MachineFacts {
         MachineFacts {
+            resolve: Default::default(),
             host_name: "web-1".into(),
             interfaces: Vec::new(),
         }

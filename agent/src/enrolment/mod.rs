@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use weft_identity::{SealingKey, SecretFile};
 
+pub(crate) use first_certificate::check_token;
 pub use first_certificate::{enrolled, gets_keys};
 pub(crate) use renewal::CertificateRenewal;
 pub(crate) use service::EnrolmentService;

@@ -72,26 +72,27 @@ pub(super) fn sign(
 
 /// Renews a certificate that has expired while the server was down, which would prevent its start.
 pub(crate) fn renew_before_start(config: &RuntimeConfig, now: UnixMillis) {
+    // If it fails, loading the certificate says that it has expired.
+    if renewal_of_expired(config, now).is_some_and(|(file, pem)| store(&file, &pem).is_ok()) {
+        tracing::info!("this server's certificate had expired, and was renewed");
+    }
+}
+
+/// A new certificate and its place; `None`: the current one is valid, or this server cannot sign.
+pub(crate) fn renewal_of_expired(
+    config: &RuntimeConfig,
+    now: UnixMillis,
+) -> Option<(PathBuf, String)> {
     let tls = &config.tls.internal_rpc;
-    let (Some(renewed), Some(configured), Some(key_file)) =
-        (renewed_file(config), &tls.cert_file, &tls.key_file)
-    else {
-        return;
-    };
+    let (renewed, configured) = (renewed_file(config)?, tls.cert_file.as_ref()?);
     let current = if is_renewal_of(&renewed, configured) {
         &renewed
     } else {
         configured
     };
-    let Some(old) = read_certificate_facts(current).filter(|old| seconds_left(old, now) <= 0)
-    else {
-        return;
-    };
-    let signed = public_key(key_file).and_then(|key| sign(tls.ca_file.as_deref(), &old, &key, now));
-    // If it fails, loading the certificate says that it has expired.
-    if signed.and_then(|pem| store(&renewed, &pem)).is_ok() {
-        tracing::info!("this server's certificate had expired, and was renewed");
-    }
+    let old = read_certificate_facts(current).filter(|old| seconds_left(old, now) <= 0)?;
+    let key = public_key(tls.key_file.as_ref()?).ok()?;
+    Some((renewed, sign(tls.ca_file.as_deref(), &old, &key, now).ok()?))
 }
 
 /// Renews the certificate of a running server after half of its lifetime.

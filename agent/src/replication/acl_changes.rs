@@ -26,6 +26,32 @@ pub(super) fn acl_changes(here: AclRows, local: &[AclToken], primary: AclRows) -
     changes.writes
 }
 
+/// Prepares the comparison without token replication. The primary's tokens are valid here all the same, so they are copied,
+/// too; but those that were not copied, and auth methods that only this datacenter has, are left alone.
+pub(super) fn keep_own_tokens(here: &mut AclRows, primary: &mut AclRows) {
+    let ids: BTreeSet<_> = primary.tokens.iter().map(folded_id).collect();
+    let secrets: BTreeSet<_> = primary
+        .tokens
+        .iter()
+        .map(|token| &token.secret_hash)
+        .collect();
+    here.tokens.retain(|token| {
+        token.copied || ids.contains(&folded_id(token)) || secrets.contains(&token.secret_hash)
+    });
+    let methods: BTreeSet<_> = primary
+        .auth_methods
+        .iter()
+        .map(|method| &method.name)
+        .collect();
+    here.auth_methods
+        .retain(|method| methods.contains(&method.name));
+    here.binding_rules
+        .retain(|rule| methods.contains(&rule.auth_method));
+    for token in &mut primary.tokens {
+        token.copied = true;
+    }
+}
+
 /// A row of `here` that the primary datacenter does not have, so that following it would delete it. The same secret counts as
 /// the same token.
 pub(super) fn lost_row(here: &AclRows, primary: &AclRows) -> Option<String> {
@@ -176,6 +202,7 @@ fn command(op: Op, update: bool) -> AclCommand {
     AclCommand {
         op: Some(op),
         update,
+        ..AclCommand::default()
     }
 }
 
@@ -292,5 +319,31 @@ mod tests {
             let changes = shown(rows(here), &tokens(local), rows(primary));
             assert_eq!(changes, expected, "{here} and {local} to {primary}");
         }
+    }
+
+    #[test]
+    fn without_token_replication_only_copies_are_deleted() {
+        let token = |id: &str, copied| AclToken {
+            accessor_id: id.into(),
+            secret_hash: id.to_owned().into(),
+            copied,
+            ..AclToken::default()
+        };
+        let rows = |tokens| AclRows {
+            tokens,
+            ..AclRows::default()
+        };
+        let mut here = rows(vec![
+            token("own", false),
+            token("gone", true),
+            token("kept", true),
+        ]);
+        let mut primary = rows(vec![token("kept", false), token("new", false)]);
+        keep_own_tokens(&mut here, &mut primary);
+        let expected = [
+            command(Op::TokenSet(token("new", true)), false),
+            delete_tokens(vec!["gone".into()]),
+        ];
+        assert_eq!(acl_changes(here, &[], primary), expected);
     }
 }

@@ -26,7 +26,7 @@ use weft_proto::v1::{self, AclToken};
 use weft_raft::RaftRole;
 use weft_server::Server;
 
-use acl_changes::{acl_changes, lost_row};
+use acl_changes::{acl_changes, keep_own_tokens, lost_row};
 use config_changes::{check_not_lost, config_changes, lost_entry};
 pub(crate) use primary::PrimaryServers;
 use primary::PrimarySource;
@@ -46,7 +46,7 @@ pub(crate) struct PrimaryFollower {
     source: PrimarySource,
     /// Whether policies and roles are followed (`acl.enabled`).
     follows_acl: bool,
-    /// Whether global tokens and auth methods are followed, too (`acl.enable_token_replication`).
+    /// Whether global tokens and auth methods that the primary datacenter lacks are deleted (`acl.enable_token_replication`).
     follows_tokens: bool,
     monitor: ReplicationMonitor,
     /// Held during each write.
@@ -85,9 +85,6 @@ impl PrimaryFollower {
     }
 
     async fn follow_as_leader(&self) {
-        if self.follows_acl && !self.follows_tokens {
-            tracing::warn!(datacenter = %self.source.servers.name, "tokens of the primary datacenter are not valid here: set acl.enable_token_replication");
-        }
         let mut status = self.server.watch_status();
         loop {
             let leading = status
@@ -227,11 +224,7 @@ impl PrimaryFollower {
         let reader = state.read(&trace);
         let mut here = reader.shared_acl().rows;
         if !self.follows_tokens {
-            for rows in [&mut here, &mut wanted] {
-                rows.tokens.clear();
-                rows.binding_rules.clear();
-                rows.auth_methods.clear();
-            }
+            keep_own_tokens(&mut here, &mut wanted);
         }
         let local = reader.acl_tokens().rows.into_iter();
         let local = local.filter(|token| token.local);

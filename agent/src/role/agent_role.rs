@@ -166,6 +166,8 @@ impl AgentRole {
         let access = access.clone();
         match self {
             Self::Client(role) => {
+                // Called once, right after the start.
+                let _ = role.access.set(access.clone());
                 let token = move || access.token(TokenSlot::Agent);
                 role.client.set_agent_token(Arc::new(token));
             }

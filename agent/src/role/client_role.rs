@@ -25,6 +25,7 @@ use weft_cluster::{
     TokenDirectory, WriteError,
 };
 use weft_config::RuntimeConfig;
+use weft_config::runtime::AutoEncryptRole;
 use weft_gossip::Gossip;
 use weft_local::LocalState;
 use weft_proto::clock::Clock;
@@ -50,7 +51,9 @@ pub(crate) fn create_client_role(
 ) -> ClientRole {
     let gossip = Arc::<OnceLock<Arc<Gossip>>>::default();
     let (revoked, _) = tokio::sync::watch::channel(None);
+    let access = Arc::<OnceLock<AccessControl>>::default();
     let dialer = AgentDialer {
+        access: sends_token(config).then(|| access.clone()),
         gossip: gossip.clone(),
         revoked: revoked.clone(),
         transport: ServerTransport::new(tls.rpc(), config.limits.rpc_handshake_timeout),
@@ -64,8 +67,14 @@ pub(crate) fn create_client_role(
     ClientRole {
         client: ServerClient::new(client_config(config, seed), Arc::new(dialer), clock),
         gossip,
+        access,
         revoked,
     }
+}
+
+/// Whether the agent token stands in for a certificate (`auto_encrypt`).
+pub(crate) const fn sends_token(config: &RuntimeConfig) -> bool {
+    matches!(config.tls.auto_encrypt, AutoEncryptRole::Client { .. })
 }
 
 pub(crate) fn client_config(config: &RuntimeConfig, seed: u64) -> ClientConfig {
@@ -81,6 +90,7 @@ pub(crate) fn client_config(config: &RuntimeConfig, seed: u64) -> ClientConfig {
 #[derive(Clone)]
 pub(crate) struct ClientRole {
     pub(crate) client: ServerClient,
+    pub(crate) access: Arc<OnceLock<AccessControl>>,
     gossip: Arc<OnceLock<Arc<Gossip>>>,
     /// The text with which a server has refused this machine as revoked.
     revoked: tokio::sync::watch::Sender<Option<String>>,
@@ -112,6 +122,8 @@ impl ClientRole {
 }
 
 struct AgentDialer {
+    /// Has the token for the greeting; `None`: none is sent.
+    access: Option<Arc<OnceLock<AccessControl>>>,
     transport: ServerTransport,
     greeting: v1::AgentGreeting,
     gossip: Arc<OnceLock<Arc<Gossip>>>,
@@ -122,7 +134,11 @@ impl ServerDialer for AgentDialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, DialResult> {
         let (transport, address) = (self.transport.clone(), address.to_owned());
         let own = self.gossip.get().map(|gossip| gossip.local());
+        let access = self.access.as_ref().and_then(|access| access.get());
         let greeting = v1::AgentGreeting {
+            token: access
+                .map(|access| access.token(TokenSlot::Agent).to_string())
+                .unwrap_or_default(),
             cluster_id: own.map(|own| own.cluster().to_owned()).unwrap_or_default(),
             ..self.greeting.clone()
         };

@@ -51,6 +51,12 @@ pub(crate) struct ServerBackend {
 
 #[async_trait]
 impl Backend for ServerBackend {
+    fn token_secret(&self, token: &v1::AclToken) -> Option<String> {
+        self.server
+            .token_secret(token)
+            .map(|secret| secret.reveal().clone())
+    }
+
     async fn write(&self, command: v1::stamped::Command) -> Result<v1::Outcome, WriteError> {
         self.server.write(command).await.map_err(write_failed)
     }

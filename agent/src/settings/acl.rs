@@ -33,6 +33,7 @@ pub(crate) fn server_acl(config: &RuntimeConfig) -> ServerAclConfig {
         defaults: acl_defaults(config),
         initial_management: config.acl.tokens.initial_management.clone(),
         initial_tokens: config.acl.initial_tokens.clone(),
+        readable_secrets: config.acl.readable_secrets,
     }
 }
 
@@ -61,6 +62,7 @@ mod tests {
             ..ConfigSources::default()
         };
         let machine = MachineFacts {
+            resolve: Default::default(),
             host_name: "n1".into(),
             interfaces: Vec::new(),
         };

@@ -25,6 +25,8 @@ pub(crate) fn dns_options(config: &RuntimeConfig) -> DnsOptions {
         alt_domain: config.alt_domain.clone(),
         datacenter: config.datacenter.clone(),
         node: config.node.name.clone(),
+        translate_wan_addrs: config.translate_wan_addrs,
+        uses_wan_addresses: false,
         node_ttl: dns.node_ttl,
         service_ttl: TtlRules::new(dns.service_ttl.clone()),
         only_passing: dns.only_passing,

@@ -28,6 +28,7 @@ pub(crate) fn http_config(
     Ok(HttpApiConfig {
         addresses,
         always_pretty: config.dev,
+        translate_wan_addrs: config.translate_wan_addrs,
         response_headers: headers.collect::<anyhow::Result<_>>()?,
         block_endpoints: config.http.block_endpoints.clone(),
         allow_write_from: config.http.allow_write_from.clone(),

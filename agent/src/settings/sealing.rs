@@ -16,7 +16,7 @@ use weft_identity::server_key::ServerKey;
 use weft_identity::{SealingKey, SecretFile};
 
 /// Files with secrets, below the data directory.
-const SECRET_FILES: [&str; 7] = [
+const SECRET_FILES: [&str; 8] = [
     // Opens the mesh CA's key in Raft's log and snapshots.
     "raft/server-key.pem",
     "serf/local.keyring",
@@ -25,6 +25,7 @@ const SECRET_FILES: [&str; 7] = [
     // Opens the leaf certificates beside it.
     "leaves/sealing-key.pem",
     "acl-tokens.json",
+    "auto-encrypt/agent-key.pem",
     // Of an agent that joined with a token: the key of its certificate, the gossip key and its ACL token.
     "identity/agent-key.pem",
     "identity/enrolled.json",
@@ -162,6 +163,7 @@ mod tests {
                 ..ConfigSources::default()
             };
             let machine = MachineFacts {
+                resolve: Default::default(),
                 host_name: "n1".into(),
                 interfaces: Vec::new(),
             };

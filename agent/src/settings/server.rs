@@ -49,6 +49,7 @@ pub(crate) fn server_config(config: &RuntimeConfig, id: &str, seed: u64) -> Serv
         wal_segment_bytes: config.raft.segment_size_bytes,
         cleanup_dead_servers: config.autopilot.cleanup_dead_servers,
         acl: server_acl(config),
+        auto_encrypt: config.tls.auto_encrypt == weft_config::runtime::AutoEncryptRole::Server,
         seed,
     }
 }

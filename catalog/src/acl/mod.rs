@@ -174,6 +174,12 @@ pub trait Authorizer: Send + Sync {
     /// Whether `access` to every resource of this kind is allowed.
     fn allows_all(&self, resource: AclResource, access: AclAccess) -> bool;
 
+    /// Whether services or nodes that are imported from peers may be read. Their names are the peer's, so no rule names them.
+    fn reads_imported(&self, resource: AclResource) -> bool {
+        self.allows_any(AclResource::Service, AclAccess::Write)
+            || self.allows_all(resource, AclAccess::Read)
+    }
+
     /// Whether some, and whether all, of the keys with this prefix may be read, whichever exist.
     fn reads_keys_below(&self, _prefix: &[u8]) -> (bool, bool) {
         let (key, read) = (AclResource::Key, AclAccess::Read);

@@ -43,7 +43,7 @@ use crate::topics::TouchedTopics;
 pub use version::{
     ACL_MIN_VERSION, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX, NODE_REPLACEMENT_MIN_VERSION,
     PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION, REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION,
-    required_cluster_version,
+    TOKEN_SECRETS_MIN_VERSION, required_cluster_version,
 };
 
 /// Number of recent state hashes that a replica keeps for comparison with the leader's.

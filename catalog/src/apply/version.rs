@@ -78,6 +78,19 @@ pub const REVOCATION_MIN_VERSION: u32 = 5;
 /// Lowest cluster version in which the CA's row names the recovery key, and a restore can replace the CA.
 pub const RECOVERY_KEY_MIN_VERSION: u32 = 5;
 
+/// Lowest cluster version in which the secrets of tokens can be stored, and tokens can be marked as copies.
+pub const TOKEN_SECRETS_MIN_VERSION: u32 = 5;
+
+fn has_token_fields_of_version_5(command: &v1::AclCommand) -> bool {
+    match &command.op {
+        Some(v1::acl_command::Op::SecretsKey(_)) => true,
+        Some(v1::acl_command::Op::TokenSet(token)) => {
+            token.copied || !token.sealed_secret.is_empty()
+        }
+        _ => false,
+    }
+}
+
 fn names_recovery_key(command: &v1::MeshCaCommand) -> bool {
     command
         .wanted
@@ -92,9 +105,13 @@ pub fn required_cluster_version(command: &Command) -> u32 {
     match command {
         Command::LeaderStart(start) if only_advances_time(start) => 2,
         Command::ConfigEntry(command) if is_canary(command) => CANARY_MIN_VERSION,
+        Command::ConfigEntry(command) if names_acme_profile(command) => 5,
         Command::ConfigEntry(command) if is_about_acme(command) => ACME_MIN_VERSION,
         Command::RestoreCommit(commit) if commit.takes_ca => RECOVERY_KEY_MIN_VERSION,
         Command::MeshCa(command) if names_recovery_key(command) => RECOVERY_KEY_MIN_VERSION,
+        Command::Acl(command) if has_token_fields_of_version_5(command) => {
+            TOKEN_SECRETS_MIN_VERSION
+        }
         Command::RevokeNode(_) => REVOCATION_MIN_VERSION,
         Command::Intention(_) => 5,
         Command::MeshCa(command) if has_intermediate(command) => INTERMEDIATE_MIN_VERSION,
@@ -133,6 +150,14 @@ const INTERMEDIATE_MIN_VERSION: u32 = 4;
 fn has_intermediate(command: &v1::MeshCaCommand) -> bool {
     let mut roots = command.wanted.iter().flat_map(|wanted| &wanted.roots);
     roots.any(|root| !root.intermediate.is_empty())
+}
+
+fn names_acme_profile(command: &v1::ConfigEntryCommand) -> bool {
+    is_about_acme(command)
+        && command
+            .entry
+            .iter()
+            .any(|entry| entry.json.contains("\"Profile\":"))
 }
 
 fn is_about_acme(command: &v1::ConfigEntryCommand) -> bool {

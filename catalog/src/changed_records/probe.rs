@@ -191,7 +191,8 @@ fn acl_changes(state: &CatalogState, command: &v1::AclCommand) -> Vec<AclRecordC
         }
         Some(Op::BindingRuleSet(rule)) => Some(change("binding rule", &rule.id, set)),
         Some(Op::BindingRuleDelete(id)) => Some(change("binding rule", id, RecordAction::Deleted)),
-        Some(Op::Initialize(_) | Op::TokenSet(_) | Op::TokensDelete(_)) | None => None,
+        Some(Op::Initialize(_) | Op::SecretsKey(_) | Op::TokenSet(_) | Op::TokensDelete(_))
+        | None => None,
     };
     Vec::from_iter(changed)
 }

@@ -33,6 +33,8 @@ form! {
         /// `mailto:` addresses that the authority may write to.
         contacts: Vec<String> = "Contacts",
         external_account: Option<ExternalAccount> = "EAB",
+        /// One of the authority's kinds of certificates, such as `shortlived`; empty: its default.
+        profile: String = "Profile",
         /// Path on the servers. The CA certificates that verify the directory; by default those of the operating system.
         directory_ca_file: String = "DirectoryCAFile",
         /// These CA certificates as PEM text.

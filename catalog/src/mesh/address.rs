@@ -5,6 +5,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use sha2::{Digest as _, Sha256};
+
 /// `240.0.0.0/4`, which is not assigned to hosts.
 const NET: u32 = 0xf000_0000;
 /// Number of the last usable address; the one after it is the broadcast address.
@@ -13,6 +15,24 @@ pub(crate) const NUMBER_MAX: u64 = 0x0fff_fffe;
 /// The address with this number, from 1 to [`NUMBER_MAX`].
 pub(crate) const fn of_number(number: u64) -> Ipv4Addr {
     Ipv4Addr::from_bits(NET | (number as u32 & !NET))
+}
+
+/// First number of the upper half, `248.0.0.0/5`. Own services reach it only after that many have come and gone.
+const IMPORTED_MIN: u64 = 0x0800_0000;
+
+/// The address of a service that is imported from a peer. It follows from the names, so that it needs no record; users must
+/// allow for two services with the same one.
+#[must_use]
+pub fn imported_address(peer: &str, service: &str) -> Ipv4Addr {
+    let hash = Sha256::digest(format!("{peer}/{service}").to_ascii_lowercase());
+    let number = u64::from(u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]));
+    of_number(IMPORTED_MIN + number % (NUMBER_MAX - IMPORTED_MIN))
+}
+
+/// Whether [`imported_address`] can return this address.
+#[must_use]
+pub fn is_imported_address(address: IpAddr) -> bool {
+    number(address).is_some_and(|number| number >= IMPORTED_MIN)
 }
 
 /// The inverse of [`of_number`]; `None` for addresses outside the range.

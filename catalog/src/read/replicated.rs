@@ -53,7 +53,13 @@ impl StateReader<'_> {
             policies: copied(policies.rows),
             roles: copied(roles.rows),
             binding_rules: copied(binding_rules),
-            tokens: copied(tokens),
+            // Only the servers of this datacenter could open the secrets.
+            tokens: tokens
+                .map(|token| v1::AclToken {
+                    sealed_secret: bytes::Bytes::new(),
+                    ..v1::AclToken::clone(token)
+                })
+                .collect(),
             auth_methods: copied(methods),
         };
         self.answer(index.unwrap_or_default(), rows)

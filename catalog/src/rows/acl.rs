@@ -155,13 +155,30 @@ impl StateChange<'_> {
 
     /// Records that the built-in rows exist; with `bootstrapped`, also that there is a first management token.
     pub(crate) fn set_acl_initialized(&mut self, bootstrapped: bool) {
-        let mut indexes = self.state.acl.indexes;
+        let mut indexes = self.state.acl.indexes.clone();
         indexes.initialized = true;
         if bootstrapped {
             indexes.bootstrap = self.index;
         }
         if indexes != self.state.acl.indexes {
             self.acl_tables().indexes = indexes;
+        }
+    }
+
+    /// Sets the key for the secrets of tokens. Without a key, the secrets are removed.
+    pub(crate) fn set_acl_secrets_key(&mut self, sealed: &str) {
+        sealed.clone_into(&mut self.acl_tables().indexes.secrets_key);
+        let tokens = self.state.acl.tokens.values();
+        let unreadable: Vec<_> = tokens
+            .filter(|token| sealed.is_empty() && !token.sealed_secret.is_empty())
+            .cloned()
+            .collect();
+        for token in unreadable {
+            self.put_acl_token(v1::AclToken {
+                sealed_secret: bytes::Bytes::new(),
+                modify_index: self.index,
+                ..v1::AclToken::clone(&token)
+            });
         }
     }
 }

@@ -140,7 +140,7 @@ impl CatalogState {
                 binding_rules
                     .map(|row| SnapshotRecord::AclBindingRule(v1::AclBindingRule::clone(row))),
             )
-            .chain((!acl.is_unused()).then_some(SnapshotRecord::AclIndexes(acl.indexes)))
+            .chain((!acl.is_unused()).then(|| SnapshotRecord::AclIndexes(acl.indexes.clone())))
     }
 
     /// Boxed, because what is imported from a peer has records of its own.

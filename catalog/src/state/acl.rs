@@ -60,7 +60,7 @@ pub(crate) enum AclLink {
 impl AclTables {
     /// Whether nothing was ever stored here.
     pub(crate) fn is_unused(&self) -> bool {
-        self.indexes.last_change() == 0
+        self.indexes.last_change() == 0 && self.indexes.secrets_key.is_empty()
     }
 
     /// Adds the tables to the state hash. Without ACL data this does nothing, so that clusters without access control
@@ -117,6 +117,12 @@ impl CatalogState {
         self.acl.indexes.last_change()
     }
 
+    /// The key for the secrets of tokens, sealed for the servers; empty: only hashes are stored.
+    #[must_use]
+    pub fn acl_secrets_key(&self) -> &str {
+        &self.acl.indexes.secrets_key
+    }
+
     /// Whether an `AclInitialize` or `AclBootstrap` command was applied.
     #[must_use]
     pub fn acl_initialized(&self) -> bool {
@@ -159,7 +165,7 @@ impl CatalogState {
             roles: index,
             auth_methods: index,
             binding_rules: index,
-            ..*indexes
+            ..indexes.clone()
         };
     }
 }

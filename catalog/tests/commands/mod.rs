@@ -259,6 +259,7 @@ pub fn acl(rng: &mut CommandRng, index: u64) -> v1::AclCommand {
         _ => AclOp::AuthMethodDelete(name),
     };
     v1::AclCommand {
+        secret: Default::default(),
         op: Some(op),
         update: rng.roll(2) == 0,
     }

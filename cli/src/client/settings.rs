@@ -195,7 +195,7 @@ fn read_token(file: &Path) -> Result<String, CliFailure> {
     let text = if file == Path::new("-") {
         std::io::read_to_string(std::io::stdin().lock())
     } else {
-        std::fs::read_to_string(file)
+        weft_config::read_value(file)
     };
     let text = text.map_err(|error| {
         CliFailure::usage(format!(

@@ -100,7 +100,7 @@ fn parse_meta(pairs: &[String]) -> Result<Value, CliFailure> {
 }
 
 fn read_credential(file: &Path) -> Result<String, CliFailure> {
-    let text = std::fs::read_to_string(file)
+    let text = weft_config::read_value(file)
         .map_err(|error| CliFailure::usage(format!("cannot read {}: {error}", file.display())))?;
     match text.trim() {
         "" => Err(CliFailure::usage(format!(

@@ -66,6 +66,7 @@ pub(super) fn spawn(
         known_path: config.known_path.clone(),
         rejoin_after_leave: config.rejoin_after_leave,
         port: config.core.advertise.port(),
+        allowed_networks: config.allowed_networks.clone(),
         incoming_permits: Arc::new(Semaphore::new(INCOMING_EXCHANGES_MAX)),
         outgoing_permits: Arc::new(Semaphore::new(OUTGOING_EXCHANGES_MAX)),
         seed_names: Vec::new(),
@@ -92,6 +93,7 @@ struct GossipEventLoop {
     known_path: Option<PathBuf>,
     rejoin_after_leave: bool,
     port: u16,
+    allowed_networks: Vec<ipnet::IpNet>,
     incoming_permits: Arc<Semaphore>,
     outgoing_permits: Arc<Semaphore>,
     seed_names: Vec<String>,
@@ -260,7 +262,25 @@ impl GossipEventLoop {
         LoopControl::Go
     }
 
+    fn admits(&mut self, from: SocketAddr) -> bool {
+        const REASON: &str = "gossip.network";
+        let (networks, address) = (&self.allowed_networks, from.ip().to_canonical());
+        let is_allowed =
+            networks.is_empty() || networks.iter().any(|network| network.contains(&address));
+        if !is_allowed
+            && self
+                .datagram_warnings
+                .should_log(self.clock.monotonic(), (address, REASON))
+        {
+            tracing::warn!(peer.addr = %from, reason = REASON, "gossip from outside serf_lan_allowed_cidrs or serf_wan_allowed_cidrs dropped");
+        }
+        is_allowed
+    }
+
     fn datagram(&mut self, from: SocketAddr, frame: &[u8]) {
+        if !self.admits(from) {
+            return;
+        }
         let metrics = &self.published.metrics;
         metrics.packets_received.add(1);
         metrics.bytes_received.add(frame.len() as u64);
@@ -292,7 +312,7 @@ impl GossipEventLoop {
     }
 
     fn accepted(&mut self, accepted: std::io::Result<(TcpStream, SocketAddr)>) -> LoopControl {
-        let Ok((stream, peer)) = accepted else {
+        let Some((stream, peer)) = accepted.ok().filter(|(_, peer)| self.admits(*peer)) else {
             return LoopControl::Go;
         };
         self.published.metrics.streams_accepted.add(1);

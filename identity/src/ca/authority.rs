@@ -386,7 +386,10 @@ impl Authority {
         params.serial_number = Some(SerialNumber::from(serial.clone()));
         params.subject_alt_names = vec![uri(id)?];
         for name in host_names {
-            let name = SanType::DnsName(name.as_str().try_into()?);
+            let name = match name.parse() {
+                Ok(address) => SanType::IpAddress(address),
+                Err(_) => SanType::DnsName(name.as_str().try_into()?),
+            };
             params.subject_alt_names.push(name);
         }
         params.is_ca = IsCa::ExplicitNoCa;
@@ -400,6 +403,10 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
             ExtendedKeyUsagePurpose::ServerAuth,
         ];
+        if matches!(id, SpiffeId::Agent { .. }) {
+            // Envoy would accept it from a caller.
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        }
         params.use_authority_key_identifier_extension = true;
         params.key_identifier_method = key_id(public_key);
         let (not_before, not_after) = (params.not_before, params.not_after);

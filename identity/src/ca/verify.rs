@@ -287,6 +287,11 @@ impl TrustBundle {
         if matches!(id, SpiffeId::Authority { .. }) {
             return Err(RefusalReason::AuthorityAsPeer.into());
         }
+        // With `auto_encrypt` every agent has such a certificate, and no intention can name it.
+        if matches!(id, SpiffeId::Agent { .. }) {
+            return Err(RefusalReason::Spiffe(SpiffeRefusal(SpiffeError::Form))
+                .with_detail("it is that of an agent"));
+        }
         Ok(id)
     }
 

@@ -77,6 +77,7 @@ acl {{
   enabled                  = true
   default_policy           = "deny"
   enable_token_persistence = true
+  readable_secrets         = false
   tokens {{
     agent = {own}
     dns   = {own}

@@ -15,6 +15,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
+use super::{SignatureAlgorithm, parse_algorithm};
+
 /// Sizes of RSA keys that may be used, in bytes of the modulus: 2048 to 8192 bits.
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 /// Object identifier of Ed25519 keys (RFC 8410).
@@ -23,7 +25,7 @@ const ED25519: &str = "1.3.101.112";
 /// A public key with its id and the algorithms it may be used with.
 pub struct VerificationKey {
     id: Option<String>,
-    algorithms: Vec<Algorithm>,
+    algorithms: Vec<SignatureAlgorithm>,
     key: DecodingKey,
 }
 
@@ -90,7 +92,7 @@ impl KeySet {
     /// The keys that a token with this algorithm and key id may be signed with. Keys without an id always count.
     pub(super) fn candidates(
         &self,
-        algorithm: Algorithm,
+        algorithm: SignatureAlgorithm,
         key_id: Option<&str>,
     ) -> impl Iterator<Item = &DecodingKey> {
         let fitting = self.0.iter().filter(move |key| {
@@ -164,11 +166,12 @@ impl VerificationKey {
             ("RSA", _) => Self::rsa(&decode(&jwk.n)?, &decode(&jwk.e)?).ok()?,
             ("EC", Some("P-256")) => Self::elliptic(&point(jwk, 32)?).ok()?,
             ("EC", Some("P-384")) => Self::elliptic(&point(jwk, 48)?).ok()?,
+            ("EC", Some("P-521")) => Self::elliptic(&point(jwk, 66)?).ok()?,
             ("OKP", Some("Ed25519")) => Self::edwards(&decode(&jwk.x)?),
             _ => return None,
         };
         if let Some(name) = &jwk.alg {
-            let only: Option<Algorithm> = name.parse().ok();
+            let only = parse_algorithm(name);
             key.algorithms.retain(|algorithm| Some(*algorithm) == only);
         }
         key.id.clone_from(&jwk.kid);
@@ -196,24 +199,31 @@ impl VerificationKey {
             Algorithm::PS512,
         ];
         let key = DecodingKey::from_rsa_raw_components(modulus, exponent);
-        Ok(Self::new(algorithms.to_vec(), key))
+        Ok(Self::new(
+            algorithms.map(SignatureAlgorithm::Common).to_vec(),
+            key,
+        ))
     }
 
     /// `point`: uncompressed, as in SEC 1 §2.3.3.
     fn elliptic(point: &[u8]) -> Result<Self, String> {
         let algorithm = match point.len() {
-            65 => Algorithm::ES256,
-            97 => Algorithm::ES384,
-            _ => return Err("an ECDSA key must be on the curve P-256 or P-384".to_owned()),
+            65 => SignatureAlgorithm::Common(Algorithm::ES256),
+            97 => SignatureAlgorithm::Common(Algorithm::ES384),
+            133 => SignatureAlgorithm::Es512,
+            _ => return Err("an ECDSA key must be on the curve P-256, P-384 or P-521".to_owned()),
         };
         Ok(Self::new(vec![algorithm], DecodingKey::from_ec_der(point)))
     }
 
     fn edwards(x: &[u8]) -> Self {
-        Self::new(vec![Algorithm::EdDSA], DecodingKey::from_ed_der(x))
+        Self::new(
+            vec![SignatureAlgorithm::Common(Algorithm::EdDSA)],
+            DecodingKey::from_ed_der(x),
+        )
     }
 
-    fn new(algorithms: Vec<Algorithm>, key: DecodingKey) -> Self {
+    fn new(algorithms: Vec<SignatureAlgorithm>, key: DecodingKey) -> Self {
         Self {
             id: None,
             algorithms,

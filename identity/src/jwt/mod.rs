@@ -9,6 +9,5 @@ mod key_set;
 mod signed_token;
 
 pub use claims::{audiences, time_claim};
-pub use jsonwebtoken::Algorithm;
 pub use key_set::{KeySet, VerificationKey};
-pub use signed_token::{SignedToken, TokenFormError, parse_algorithm};
+pub use signed_token::{SignatureAlgorithm, SignedToken, TokenFormError, parse_algorithm};

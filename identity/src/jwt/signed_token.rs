@@ -4,6 +4,7 @@
 //! Never: judges claims.
 //! Source: RFC 7515 §7.1, RFC 8725.
 
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation};
@@ -17,10 +18,27 @@ const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of keys to try for a token that does not name its key.
 const KEYS_TRIED_MAX: usize = 32;
 
+/// An algorithm of signatures with a public key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SignatureAlgorithm {
+    Common(Algorithm),
+    /// `jsonwebtoken` does not have it.
+    Es512,
+}
+
+impl std::fmt::Debug for SignatureAlgorithm {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Common(algorithm) => algorithm.fmt(f),
+            Self::Es512 => f.write_str("ES512"),
+        }
+    }
+}
+
 /// A token whose signature is not verified yet.
 pub struct SignedToken<'t> {
     text: &'t str,
-    algorithm: Algorithm,
+    algorithm: SignatureAlgorithm,
     key_id: Option<String>,
 }
 
@@ -95,7 +113,7 @@ impl<'t> SignedToken<'t> {
 
     /// Algorithm of the signature, which always has a public key.
     #[must_use]
-    pub const fn algorithm(&self) -> Algorithm {
+    pub const fn algorithm(&self) -> SignatureAlgorithm {
         self.algorithm
     }
 
@@ -117,14 +135,25 @@ impl<'t> SignedToken<'t> {
     /// Returns the claims if one of the keys verifies the signature.
     #[must_use]
     pub fn verify(&self, keys: &KeySet) -> Option<Value> {
-        let mut validation = Validation::new(self.algorithm);
+        let mut candidates = keys
+            .candidates(self.algorithm, self.key_id.as_deref())
+            .take(KEYS_TRIED_MAX);
+        let SignatureAlgorithm::Common(algorithm) = self.algorithm else {
+            let (signed, signature) = self.text.rsplit_once('.')?;
+            let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+            let is_valid = candidates.any(|key| {
+                let point = key.try_get_as_bytes().unwrap_or_default();
+                UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point)
+                    .verify(signed.as_bytes(), &signature)
+                    .is_ok()
+            });
+            return self.unverified_claims().filter(|_| is_valid);
+        };
+        let mut validation = Validation::new(algorithm);
         // The callers check claims: here, that would read the system's clock.
         validation.required_spec_claims.clear();
         validation.validate_exp = false;
         validation.validate_aud = false;
-        let mut candidates = keys
-            .candidates(self.algorithm, self.key_id.as_deref())
-            .take(KEYS_TRIED_MAX);
         candidates.find_map(|key| {
             let verified = jsonwebtoken::decode::<Value>(self.text, key, &validation);
             verified.ok().map(|token| token.claims)
@@ -134,9 +163,12 @@ impl<'t> SignedToken<'t> {
 
 /// An algorithm with a public key; `None` for others, such as `none` and `HS256`.
 #[must_use]
-pub fn parse_algorithm(name: &str) -> Option<Algorithm> {
+pub fn parse_algorithm(name: &str) -> Option<SignatureAlgorithm> {
     let algorithm: Option<Algorithm> = name.parse().ok();
-    algorithm.filter(|algorithm| algorithm.family() != AlgorithmFamily::Hmac)
+    let public = algorithm.filter(|algorithm| algorithm.family() != AlgorithmFamily::Hmac);
+    public
+        .map(SignatureAlgorithm::Common)
+        .or((name == "ES512").then_some(SignatureAlgorithm::Es512))
 }
 
 fn malformed(why: &str) -> TokenFormError {

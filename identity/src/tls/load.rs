@@ -29,7 +29,7 @@ const EXPIRY_WARNING_SECONDS: i64 = 30 * 86_400;
 
 pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, TlsError> {
     let now = i64::try_from(now.get() / 1_000).unwrap_or(i64::MAX);
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let provider = Arc::new(provider_with(&material.cipher_suites));
     let (roots, root_certificates) = match roots(&material, now)? {
         Some((store, certificates)) => (Some(Arc::new(store)), certificates),
         None => (None, Vec::new()),
@@ -72,6 +72,19 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
         own_certificate: own,
         roots: root_certificates,
     })
+}
+
+/// As in Go, the suites of TLS 1.3 cannot be restricted.
+fn provider_with(suites: &[String]) -> CryptoProvider {
+    let mut provider = aws_lc_rs::default_provider();
+    provider.cipher_suites.retain(|suite| {
+        let name = suite.suite().as_str().unwrap_or_default();
+        // Go leaves out the hash in its names of the ChaCha20 suites.
+        let is_named =
+            |wanted: &String| name == wanted || name.strip_suffix("_SHA256") == Some(wanted);
+        suites.is_empty() || suite.tls13().is_some() || suites.iter().any(is_named)
+    });
+    provider
 }
 
 fn check_requirements(material: &TlsSettings, has_roots: bool) -> Result<(), TlsError> {

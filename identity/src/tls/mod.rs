@@ -68,6 +68,8 @@ pub struct TlsSettings {
     /// Decrypts `key_file`, if it is encrypted: that of an agent that joined with a token is.
     pub sealing: SealingKey,
     pub min_version: TlsMinVersion,
+    /// The only cipher suites of TLS 1.2, by their IANA names; empty: all.
+    pub cipher_suites: Vec<String>,
     /// Clients must present a certificate signed by the CA.
     pub verify_incoming: bool,
     /// Servers must present a certificate signed by the CA.

@@ -38,6 +38,8 @@ pub enum DecodeError {
 
 /// Parses a body. An empty one is an error, as in Go (`EOF`).
 pub fn parse(body: &[u8]) -> Result<Value, DecodeError> {
+    // Files that an editor has saved with a byte-order mark are sent as they are.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     if body.iter().all(u8::is_ascii_whitespace) {
         return Err(DecodeError::Syntax("EOF".to_owned()));
     }
@@ -144,6 +146,7 @@ impl<'a> JsonObject<'a> {
             None => Ok(0),
             Some(value) => value
                 .as_u64()
+                .or_else(|| u64::try_from(whole_float(value)?).ok())
                 .ok_or_else(|| self.wrong(name, value, "unsigned integer")),
         }
     }
@@ -160,6 +163,7 @@ impl<'a> JsonObject<'a> {
             None => Ok(0),
             Some(value) => value
                 .as_i64()
+                .or_else(|| whole_float(value))
                 .ok_or_else(|| self.wrong(name, value, "integer")),
         }
     }
@@ -172,7 +176,10 @@ impl<'a> JsonObject<'a> {
             Some(Value::String(text)) => duration::parse(text)
                 .map(Some)
                 .map_err(|error| self.bad_value(name, error)),
-            Some(value) => match value.as_u64() {
+            Some(value) => match value
+                .as_u64()
+                .or_else(|| u64::try_from(whole_float(value)?).ok())
+            {
                 Some(nanos) => Ok(Some(Duration::from_nanos(nanos))),
                 None => Err(self.wrong(name, value, "duration")),
             },
@@ -253,6 +260,12 @@ pub fn rows(value: &Value) -> Result<Vec<JsonObject<'_>>, DecodeError> {
             .collect(),
         other => Err(mismatch("(body)".to_owned(), other, "list")),
     }
+}
+
+/// Clients with only one type of number write `8080.0`.
+fn whole_float(value: &Value) -> Option<i64> {
+    let float = value.as_f64()?;
+    (float.fract() == 0.0 && float.abs() < 9e15).then_some(float as i64)
 }
 
 fn mismatch(field: String, found: &Value, wanted: &'static str) -> DecodeError {

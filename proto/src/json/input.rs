@@ -87,7 +87,9 @@ pub fn service(object: &JsonObject<'_>) -> Result<v1::Service, DecodeError> {
         weights: object
             .object("Weights")?
             .map(|weights| weights_of(&weights))
-            .transpose()?,
+            .transpose()?
+            // Consul's Go client sends this if they are not set.
+            .filter(|weights| *weights != v1::Weights::default()),
         enable_tag_override: object.flag("EnableTagOverride")?,
         kind: object.text("Kind")?,
         socket_path: object.text("SocketPath")?,

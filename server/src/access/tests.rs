@@ -57,6 +57,7 @@ pub(crate) fn collect_reports(server: &Server) -> Arc<Mutex<Vec<String>>> {
 /// Changes the ACL tables, as the HTTP API does.
 async fn change_acl(server: &Server, op: Op) {
     let command = Command::Acl(v1::AclCommand {
+        secret: Default::default(),
         op: Some(op),
         update: false,
     });

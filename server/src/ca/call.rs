@@ -77,6 +77,8 @@ impl CertificateAuthority {
             Op::Sign(_)
                 | Op::SignIntermediate(_)
                 | Op::SignPeeringPort(_)
+                | Op::SignAgent(_)
+                | Op::Import(_)
                 | Op::Report(_)
                 | Op::CertificateKey(_)
         );
@@ -127,6 +129,7 @@ impl CertificateAuthority {
             | Op::Rotate(_)
             | Op::CutOff(_)
             | Op::Retire(_)
+            | Op::Import(_)
             | Op::SignIntermediate(_)
                 if self.is_secondary() =>
             {
@@ -141,6 +144,8 @@ impl CertificateAuthority {
             Op::Rotate(rotate) => self.rotate_root(&rotate).await.map(Reply::Done),
             Op::CutOff(cut_off) => self.revoke_service(&cut_off).await.map(Reply::Done),
             Op::Retire(retire) => self.retire(&retire.root_id).await.map(Reply::Done),
+            Op::SignAgent(sign) => self.sign_agent(&sign).await.map(Reply::Leaf),
+            Op::Import(import) => self.import(&import).await.map(Reply::Done),
             Op::Report(_) => Ok(Reply::Issued(self.issued.report())),
             Op::SignPeeringPort(sign) => self.sign_peering_port(&sign).await.map(Reply::Leaf),
             Op::CertificateKey(wanted) => self.certificate_key(&wanted).map(Reply::CertificateKey),
@@ -163,14 +168,7 @@ impl CertificateAuthority {
 
     async fn sign(&self, sign: &v1::CaSign) -> Result<v1::CaLeaf, CaError> {
         let config = CaConfig::from_stored(&self.row().ok_or_else(|| self.no_row())?.config_json);
-        let limit = &self.limit;
-        let permit = limit
-            .acquire(
-                config.csr_max_per_second,
-                config.csr_max_concurrent,
-                self.server.clock.monotonic(),
-            )
-            .map_err(|full| too_many(full, &config))?;
+        let permit = self.signing_permit(&config)?;
         let public_key = csr_public_key(&sign.csr)
             .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
         // A server that has lost the leadership may not know of a newer root or a shorter TTL.
@@ -219,6 +217,15 @@ impl CertificateAuthority {
             index,
             root_id: signing.root_id.clone(),
         })
+    }
+
+    pub(super) fn signing_permit(&self, config: &CaConfig) -> Result<impl Send + '_, CaError> {
+        let permit = self.limit.acquire(
+            config.csr_max_per_second,
+            config.csr_max_concurrent,
+            self.server.clock.monotonic(),
+        );
+        permit.map_err(|full| too_many(full, config))
     }
 
     /// Host names for the certificate of a gateway; none for other services. They come from config entries, so a service
@@ -429,7 +436,7 @@ impl CertificateAuthority {
         })
     }
 
-    fn ca_done(&self, report: String) -> v1::CaDone {
+    pub(super) fn ca_done(&self, report: String) -> v1::CaDone {
         let root_id = self
             .row()
             .and_then(|row| active_root(&row).map(|root| root.id.clone()));

@@ -6,6 +6,7 @@
 //! text; returns a leaf certificate before leadership is confirmed.
 //! Docs: docs/adr/0021.
 
+mod agent_ports;
 mod call;
 mod certificate_key;
 mod config;
@@ -13,6 +14,7 @@ mod config;
 mod gateway_key_tests;
 mod gateway_keys;
 mod host_names;
+mod import;
 mod issued_leaves;
 mod metrics;
 mod peering_port;

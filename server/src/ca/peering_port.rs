@@ -32,20 +32,26 @@ impl CertificateAuthority {
             trust_domain: name.trust_domain.clone(),
             datacenter: name.datacenter.clone(),
         };
-        let signing = open_active_root(self, &row)?;
+        let leaf = self.sign_port(&row, (&id, &[name.to_string()]), &public_key)?;
+        tracing::info!(ca.serial = %leaf.serial, ca.root = %leaf.root_id, caller = %sign.caller, "certificate of a peering port signed");
+        Ok(leaf)
+    }
+
+    /// Signs a certificate with host names that belongs to no service.
+    pub(super) fn sign_port(
+        &self,
+        row: &v1::MeshCa,
+        (id, names): (&SpiffeId, &[String]),
+        public_key: &[u8],
+    ) -> Result<v1::CaLeaf, CaError> {
+        let signing = open_active_root(self, row)?;
         let lifetime = CaConfig::from_stored(&row.config_json).leaf_ttl;
         let leaf = signing
             .authority
-            .sign_gateway_leaf(
-                (&id, &[name.to_string()]),
-                &public_key,
-                lifetime,
-                self.now(),
-            )
+            .sign_gateway_leaf((id, names), public_key, lifetime, self.now())
             .map_err(|why| temporary_error(why.reason(), why.to_string()))?;
         self.metrics.signed.inc();
-        tracing::info!(ca.serial = %leaf.serial, ca.root = %signing.root_id, caller = %sign.caller, "certificate of a peering port signed");
-        let issuers = active_root(&row);
+        let issuers = active_root(row);
         let issuers =
             issuers.map(|root| format!("{}{}", root.intermediate, root.cross_signed.concat()));
         Ok(v1::CaLeaf {

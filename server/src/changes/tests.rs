@@ -166,6 +166,7 @@ fn no_secret_is_shown() {
         ..v1::AclToken::default()
     };
     let command = v1::AclCommand {
+        secret: Default::default(),
         op: Some(v1::acl_command::Op::TokenSet(token)),
         update: false,
     };

@@ -51,6 +51,7 @@ async fn create_first_tokens(server: &ServerCore) {
     }
     let mut initialized_epoch = None;
     loop {
+        maintain_secrets_key(server).await;
         let state = server.state();
         let epoch = Some(state.restore_epoch());
         if initialized_epoch != epoch && initialize(server, &state).await {
@@ -65,16 +66,35 @@ async fn create_first_tokens(server: &ServerCore) {
     }
 }
 
+async fn maintain_secrets_key(server: &ServerCore) {
+    if let Some(command) = server.secrets_key_change()
+        && super::propose(server, "acl_tokens", command)
+            .await
+            .is_some()
+    {
+        let readable = !server.state().acl_secrets_key().is_empty();
+        tracing::info!(readable, "updated the key for the secrets of tokens");
+    }
+}
+
 /// Creates the first tokens if they are missing. Returns `false` if that has to be tried again.
 async fn initialize(server: &ServerCore, state: &CatalogState) -> bool {
-    let tokens = missing_tokens(server, state);
+    let mut tokens = missing_tokens(server, state);
     if state.acl_initialized() && tokens.is_empty() {
         return true;
+    }
+    // The cluster version may have been raised since the last check, and the key must be there first.
+    maintain_secrets_key(server).await;
+    if let Some(secret) = &server.config.acl.initial_management {
+        let hash = secret_hash(secret.reveal());
+        for token in tokens.iter_mut().filter(|token| *token.secret_hash == hash) {
+            server.add_sealed_secret(token, secret.reveal());
+        }
     }
     let count = tokens.len();
     let command = Command::Acl(v1::AclCommand {
         op: Some(Op::Initialize(v1::AclInitialize { tokens })),
-        update: false,
+        ..v1::AclCommand::default()
     });
     // Some servers may still be of a version without ACLs.
     if state.cluster_version() < weft_catalog::required_cluster_version(&command) {
@@ -143,7 +163,7 @@ async fn delete_expired(server: &ServerCore) {
             });
             let command = Command::Acl(v1::AclCommand {
                 op: Some(delete),
-                update: false,
+                ..v1::AclCommand::default()
             });
             let deleted = super::propose(server, "acl_tokens", command).await;
             tracing::debug!(count, deleted = deleted.is_some(), "expired tokens");

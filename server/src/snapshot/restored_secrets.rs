@@ -76,6 +76,11 @@ impl RestoredSecrets {
                 ));
             }
         }
+        if text_is_lost(archive.acl_secrets_key()) {
+            lost.push(
+                "The secrets of tokens stay valid, but can no longer be read back.".to_owned(),
+            );
+        }
         if own.peerings().rows.is_empty() {
             let peerings = theirs
                 .peerings()

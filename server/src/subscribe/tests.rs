@@ -152,7 +152,11 @@ impl World {
 
     fn change_acl(&mut self, op: Op, update: bool) {
         let op = Some(op);
-        self.apply(Command::Acl(v1::AclCommand { op, update }));
+        self.apply(Command::Acl(v1::AclCommand {
+            secret: Default::default(),
+            op,
+            update,
+        }));
     }
 
     fn apply(&mut self, command: Command) {

@@ -41,6 +41,7 @@ pub(super) fn missing_permission(
         | ViewTopic::Query(_)
         | ViewTopic::Destinations
         | ViewTopic::Peerings => all(AclResource::Service),
+        ViewTopic::Peer(..) if permissions.may_write_any(AclResource::Service) => return None,
         ViewTopic::Peer(_, inner) => return missing_permission(permissions, inner),
         ViewTopic::Node(name) => {
             let is_allowed = permissions.may_read_node(name);

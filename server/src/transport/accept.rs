@@ -25,7 +25,7 @@ use super::{
     AGENT, DETOUR, ENROL, RAFT, RPC, RPC_DETOUR, RpcTls, ServerPortConnection, ServerTransport,
     TLS_HANDSHAKE, datacenters, detour, greeting, prepare,
 };
-use super::{AgentAdmission, AgentCertificate};
+use super::{AgentAdmission, AgentCredential};
 
 /// Accepts connections on the server port and dispatches them by protocol.
 pub(crate) struct ServerPortAcceptor {
@@ -146,18 +146,18 @@ impl ServerPortAcceptor {
                             ConnectionKind::Raft => raft(Box::new(seated)),
                             // If the RPC service has ended, the connection closes, too.
                             ConnectionKind::Rpc => drop(rpc.send(Ok(seated)).await),
-                            ConnectionKind::Agent(greeting, certificate) => {
-                                let refused = admission.until_refused(greeting.clone(), certificate);
+                            ConnectionKind::Agent(greeting, credential) => {
+                                let refused = admission.until_refused(greeting.clone(), credential);
                                 agents(seated, greeting, Box::pin(refused));
                             }
                             ConnectionKind::RemoteServer(greeting) => {
                                 agents(seated, greeting, Box::pin(std::future::pending()));
                             }
-                            ConnectionKind::Datacenter(greeting, certificate) => tokio::select! {
-                                () = admission.until_refused(greeting.clone(), certificate) => {}
+                            ConnectionKind::Datacenter(greeting, credential) => tokio::select! {
+                                () = admission.until_refused(greeting.clone(), credential) => {}
                                 () = datacenters::forward(&transport, seated, greeting) => {}
                             },
-ConnectionKind::Enrol => enrol(seated),
+                            ConnectionKind::Enrol => enrol(seated),
                             ConnectionKind::Detour { to, is_rpc } => {
                                 detour::forward(&transport, Box::new(seated), &to, is_rpc).await;
                             }
@@ -183,11 +183,11 @@ ConnectionKind::Enrol => enrol(seated),
 enum ConnectionKind {
     Raft,
     Rpc,
-    Agent(v1::AgentGreeting, Option<AgentCertificate>),
+    Agent(v1::AgentGreeting, AgentCredential),
     /// A server of another datacenter, for itself or for one of its agents.
     RemoteServer(v1::AgentGreeting),
     /// An agent that is connected to a server of another datacenter.
-    Datacenter(v1::AgentGreeting, Option<AgentCertificate>),
+    Datacenter(v1::AgentGreeting, AgentCredential),
     Enrol,
     /// Forwarded to the server at this address.
     Detour {
@@ -213,13 +213,13 @@ async fn identify_protocol(
         tcp.read_exact(&mut first).await?;
         return Ok((ConnectionKind::Enrol, Box::new(tcp)));
     }
-    let (mut server_of, mut certificate) = (None, None);
+    let (mut server_of, mut credential) = (None, AgentCredential::NotRequired);
     let (mut stream, no_server): (ServerPortConnection, _) = match (tls, first[0] == TLS_HANDSHAKE)
     {
         (Some(tls), true) => {
             let accepted = tls.accept(tcp).await?;
             server_of = accepted.server_of;
-            certificate = accepted.certificate;
+            credential = accepted.credential;
             (accepted.stream, accepted.not_a_server)
         }
         (Some(tls), false) if tls.required() => {
@@ -247,14 +247,13 @@ async fn identify_protocol(
             ConnectionKind::Detour { to, is_rpc }
         }
         AGENT => {
-            let refusal =
-                |greeting: &v1::AgentGreeting| admission.refusal(greeting, certificate.as_ref());
+            let refusal = |greeting: &v1::AgentGreeting| admission.refusal(greeting, &credential);
             let greeting =
                 greeting::accept_greeting(&mut stream, us, server_of.as_deref(), refusal).await?;
             let kind = if greeting.datacenter != us.datacenter {
-                ConnectionKind::Datacenter(greeting, certificate)
+                ConnectionKind::Datacenter(greeting, credential)
             } else if greeting.origin.is_empty() || greeting.origin == us.datacenter {
-                ConnectionKind::Agent(greeting, certificate)
+                ConnectionKind::Agent(greeting, credential)
             } else {
                 ConnectionKind::RemoteServer(greeting)
             };
@@ -441,6 +440,14 @@ mod tests {
     }
 
     fn admission() -> AgentAdmission {
-        AgentAdmission::new(Arc::new(crate::PublishedState::new(Arc::default())))
+        let published = Arc::new(crate::PublishedState::new(Arc::default()));
+        let clock = Arc::new(weft_proto::clock::SystemClock::new());
+        let tokens = crate::token_permissions::TokenPermissionReader::new(
+            None,
+            "dc1".into(),
+            published.clone(),
+            clock,
+        );
+        AgentAdmission::new(published, Arc::new(tokens))
     }
 }

@@ -1,14 +1,17 @@
-//! Which client agents this server serves: none of another cluster, and none that was revoked.
+//! Which client agents this server serves: none of another cluster, none that was revoked, and none without a certificate
+//! or a token that stands in for it.
 //!
 //! Owns: that decision, for new connections and for open ones.
-//! Never: verifies a certificate, or checks a token.
+//! Never: verifies a certificate, or authorizes a request.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_catalog::acl::{AclAccess, AclResource};
 use weft_proto::v1;
 
 use crate::state_machine::published::PublishedState;
+use crate::token_permissions::TokenPermissionReader;
 
 /// Reason id with which a revoked machine is refused.
 pub const REVOKED_REASON: &str = "rpc.revoked";
@@ -16,31 +19,45 @@ pub const REVOKED_REASON: &str = "rpc.revoked";
 /// Pause between two checks of an open connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a verified certificate says about a client agent.
+/// What authenticates a client agent.
 #[derive(Clone, Debug, Default)]
-pub struct AgentCertificate {
-    /// The node that it was issued for; `None`: it names none.
-    pub node: Option<String>,
-    /// SHA-256 of its public key.
-    pub key_hash: Vec<u8>,
+pub enum AgentCredential {
+    /// Nothing: the port does not verify its clients.
+    #[default]
+    NotRequired,
+    /// A verified certificate.
+    Certificate {
+        /// The node that it was issued for; `None`: it names none.
+        node: Option<String>,
+        /// SHA-256 of its public key.
+        key_hash: Vec<u8>,
+    },
+    /// The ACL token in its greeting, which must have write access to its node (`auto_encrypt`).
+    Token,
 }
 
 /// Decides by the newest state.
 #[derive(Clone)]
-pub(crate) struct AgentAdmission(Arc<PublishedState>);
+pub(crate) struct AgentAdmission {
+    published: Arc<PublishedState>,
+    tokens: Arc<TokenPermissionReader>,
+}
 
 impl AgentAdmission {
-    pub(crate) const fn new(published: Arc<PublishedState>) -> Self {
-        Self(published)
+    pub(crate) const fn new(
+        published: Arc<PublishedState>,
+        tokens: Arc<TokenPermissionReader>,
+    ) -> Self {
+        Self { published, tokens }
     }
 
     /// Reason id and text, if the agent is refused.
     pub(super) fn refusal(
         &self,
         greeting: &v1::AgentGreeting,
-        certificate: Option<&AgentCertificate>,
+        credential: &AgentCredential,
     ) -> Option<(&'static str, String)> {
-        let state = self.0.load();
+        let state = self.published.load();
         let (theirs, ours) = (&greeting.cluster_id, state.cluster_id());
         if !theirs.is_empty() && !ours.is_empty() && theirs != ours {
             let text = format!(
@@ -49,9 +66,29 @@ impl AgentAdmission {
             );
             return Some(("rpc.wrong_cluster", text));
         }
+        let (named, key_hash) = match credential {
+            AgentCredential::NotRequired => (None, None),
+            AgentCredential::Certificate { node, key_hash } => {
+                (node.as_deref(), Some(&key_hash[..]))
+            }
+            AgentCredential::Token => {
+                let (permissions, node) = (
+                    self.tokens.permissions(&greeting.token),
+                    &greeting.node_name,
+                );
+                if !permissions.allows(AclResource::Node, node, AclAccess::Write) {
+                    let why = permissions.refusal(AclResource::Node, node, AclAccess::Write);
+                    return Some((
+                        "rpc.agent_token",
+                        format!(
+                            "an agent without a certificate needs auto_encrypt.tls, and an acl.tokens.agent that may write its node: {why}"
+                        ),
+                    ));
+                }
+                (None, None)
+            }
+        };
         // The name in the greeting proves nothing, but certificates of operators may have no other.
-        let named = certificate.and_then(|certificate| certificate.node.as_deref());
-        let key_hash = certificate.map(|certificate| &certificate.key_hash[..]);
         let mut names = named.into_iter().chain([greeting.node_name.as_str()]);
         let node = names.find(|node| state.is_revoked(node, key_hash))?;
         let text = format!(
@@ -64,11 +101,11 @@ impl AgentAdmission {
     pub(super) async fn until_refused(
         self,
         greeting: v1::AgentGreeting,
-        certificate: Option<AgentCertificate>,
+        credential: AgentCredential,
     ) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            if let Some((reason, error)) = self.refusal(&greeting, certificate.as_ref()) {
+            if let Some((reason, error)) = self.refusal(&greeting, &credential) {
                 return tracing::warn!(reason, node.name = %greeting.node_name, error, "closing the connection of an agent");
             }
         }

@@ -66,6 +66,7 @@ impl ServerTransport {
         let name = &greeting.datacenter;
         let greeting = &v1::AgentGreeting {
             forwarded: true,
+            token: String::new(),
             ..greeting.clone()
         };
         let servers = self.remote.of(name).ok_or_else(|| DatacenterRefusal {

@@ -1,7 +1,7 @@
 //! The greeting that opens a client agent's connection: node name, and the datacenter that it wants to reach.
 //!
 //! Owns: the frames (length, then protobuf) and their size limit, and which datacenters' callers are served.
-//! Never: trusts the greeting for authentication; the TLS certificate identifies the agent.
+//! Never: trusts a name in the greeting; the TLS certificate or an ACL token identifies the agent.
 
 use std::io;
 
@@ -47,7 +47,7 @@ fn connection_closed(cause: io::Error) -> io::Error {
     }
     io::Error::new(
         io::ErrorKind::ConnectionAborted,
-        "the server closed the connection before its greeting: it requires a certificate of its CA from this agent (tls.internal_rpc), has too many connections of this address (limits.rpc_max_conns_per_client), or is no weft server that serves agents; its log says which",
+        "the server closed the connection before its greeting: it requires a certificate of its CA from this agent (tls.internal_rpc, or auto_encrypt.allow_tls there), has too many connections of this address (limits.rpc_max_conns_per_client), or is no weft server that serves agents; its log says which",
     )
 }
 

@@ -27,7 +27,7 @@ use weft_proto::v1;
 use weft_raft::{Peer, RaftDialer, RaftId, RaftStream};
 
 pub(crate) use admission::AgentAdmission;
-pub use admission::{AgentCertificate, REVOKED_REASON};
+pub use admission::{AgentCredential, REVOKED_REASON};
 pub(crate) use connection_limit::{
     AddressPermit, ConnectionsByAddress, MaxConns, PermittedConnection,
 };
@@ -87,8 +87,7 @@ pub struct AcceptedTls {
     /// The datacenters to whose servers the client's certificate belongs. `None`: clients need no certificate, so their
     /// greeting counts.
     pub server_of: Option<Vec<String>>,
-    /// `None`: the client has shown none.
-    pub certificate: Option<AgentCertificate>,
+    pub credential: AgentCredential,
 }
 
 /// Connects to other servers at their current addresses.

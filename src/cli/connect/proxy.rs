@@ -98,6 +98,7 @@ fn level(text: &str) -> Result<MinimumLogLevel, String> {
 
 pub(crate) fn run(args: ConnectProxyArgs) -> CliResult {
     let log = LogConfig {
+        syslog_facility: None,
         level: args.log_level,
         json: args.log_json,
         file: None,

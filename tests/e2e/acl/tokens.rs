@@ -312,3 +312,32 @@ fn weft_acl_why_names_the_cause_of_each_confusion() {
     api.put("/v1/agent/token/default", set).unwrap().ok();
     why("", &read, "the `default` token of agent s1");
 }
+
+#[test]
+fn secrets_can_be_read_back_until_the_configuration_forbids_it() {
+    let mut w = acl::denying(1).start();
+    let token = acl::token(&w.at(1), "acl = \"read\"");
+    let path = format!("/v1/acl/token/{}", token.accessor);
+    let secret = |api: &Api| api.get(&path).unwrap().ok().json()["SecretID"].clone();
+    assert_eq!(secret(&w.at(1).with_token(&token.secret)), "<hidden>");
+    w.stop(1);
+    w.restart(1);
+    assert_eq!(secret(&w.at(1)), *token.secret);
+    let search = std::process::Command::new("grep")
+        .args(["-rqF", &token.secret])
+        .arg(w.data_dir(1))
+        .status();
+    assert_eq!(
+        search.unwrap().code(),
+        Some(1),
+        "it is on disk in clear text"
+    );
+
+    w.stop(1);
+    w.argument(1, "-hcl=acl { readable_secrets = false }");
+    w.restart(1);
+    w.until("the secret to be deleted", || {
+        (secret(&w.at(1)) == "<hidden>").then_some(())
+    });
+    w.at(1).with_token(&token.secret).get(&path).unwrap().ok();
+}

@@ -179,3 +179,31 @@ fn the_other_datacenter_checks_the_token_of_the_call() {
     assert_eq!(text, "red");
     assert_ne!(first.at(1).get(path).unwrap().status, 200);
 }
+
+#[test]
+fn wan_addresses_are_returned_for_other_datacenters_only() {
+    let world = || {
+        World::plain(1)
+            .with(FAST)
+            .with("-hcl=translate_wan_addrs = true")
+    };
+    let first = world().start();
+    let second = world()
+        .with("-datacenter=dc2")
+        .with(format!("-retry-join-wan={}", first.address(1)))
+        .start();
+    let node = json!({"Node": "n9", "Address": "10.2.0.9", "TaggedAddresses": {"wan": "192.0.2.9"}, "Service": {"Service": "web"}});
+    second
+        .at(1)
+        .put("/v1/catalog/register", node.to_string())
+        .unwrap()
+        .ok();
+    for (w, address) in [(&first, "192.0.2.9"), (&second, "10.2.0.9")] {
+        let rows = w.until("the instance", || {
+            read(&w.at(1), "/v1/health/service/web?dc=dc2")
+        });
+        assert_eq!(rows[0]["Node"]["Address"], address);
+        let answers = dns::udp(&w.address(1), "web.service.dc2.consul", A, None).answers;
+        assert_eq!(answers, [format!("web.service.dc2.consul. 0 A {address}")]);
+    }
+}

@@ -7,7 +7,7 @@ use weft_identity::ca::{TrustDomain, verify_client_chain};
 use weft_proto::clock::{Clock as _, SystemClock};
 
 /// A server of `dc2`. All its tokens come from `primary`, also its own.
-fn secondary(primary: &World) -> World {
+fn secondary(primary: &World, replicates_tokens: bool) -> World {
     World::plain(1)
         .with("-datacenter=dc2")
         .with("-hcl=primary_datacenter = \"dc1\"")
@@ -16,7 +16,7 @@ fn secondary(primary: &World) -> World {
             primary.address(1)
         ))
         .with(format!(
-            "-hcl=acl {{ enabled = true default_policy = \"deny\" enable_token_replication = true \
+            "-hcl=acl {{ enabled = true default_policy = \"deny\" enable_token_replication = {replicates_tokens} \
              tokens {{ replication = \"{MANAGEMENT}\" agent = \"{MANAGEMENT}\" }} }}"
         ))
         .with_token(MANAGEMENT)
@@ -42,7 +42,7 @@ fn is_allowed(api: &Api) -> bool {
 #[test]
 fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
     let mut first = acl::denying(1).start();
-    let second = secondary(&first);
+    let second = secondary(&first, true);
     let (dc1, dc2) = (first.at(1), second.at(1));
 
     // What is written in the primary datacenter holds in the other one.
@@ -102,4 +102,23 @@ fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
     assert_eq!(refused.status, 500);
     assert!(refused.text().contains("\"dc1\""), "{}", refused.text());
     assert_eq!(status(&dc2, "/v1/config/service-defaults/web"), 404);
+}
+
+#[test]
+fn tokens_of_the_primary_datacenter_are_valid_without_token_replication() {
+    let first = acl::denying(1).start();
+    let second = secondary(&first, false);
+    let token = acl::token(&first.at(1), "key_prefix \"\" { policy = \"read\" }");
+    let user = second.at(1).with_token(&token.secret);
+    second.until("the token", || {
+        (status(&user, "/v1/kv/none") == 404).then_some(())
+    });
+    first
+        .at(1)
+        .delete(&format!("/v1/acl/token/{}", token.accessor))
+        .unwrap()
+        .ok();
+    second.until("its deletion", || {
+        (status(&user, "/v1/kv/none") == 403).then_some(())
+    });
 }

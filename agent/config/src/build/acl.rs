@@ -8,6 +8,7 @@ use weft_proto::v1;
 use super::values::ConfigBuilder;
 use crate::problem::ProblemCode;
 use crate::raw::{RawAcl, RawAclTokens, RawInitialToken, RawNodeIdentity};
+use crate::runtime::AutoEncryptRole;
 use crate::runtime::{AclConfig, AclDefaultPolicy, AclDownPolicy, AclTokensConfig, RuntimeConfig};
 
 /// Maximum length of a token's secret, in characters.
@@ -46,6 +47,7 @@ impl ConfigBuilder<'_> {
             key_list_policy: raw.enable_key_list_policy.unwrap_or(false),
             token_persistence: raw.enable_token_persistence.unwrap_or(false),
             token_replication: raw.enable_token_replication.unwrap_or(false),
+            readable_secrets: raw.readable_secrets,
             tokens: self.acl_tokens(raw.tokens.unwrap_or_default()),
             initial_tokens: self
                 .definitions(&[("acl.initial_tokens", raw.initial_tokens)], |token| {
@@ -114,6 +116,12 @@ impl ConfigBuilder<'_> {
             let hint = Some("`weft init` creates certificates and sets it");
             self.problem(ProblemCode::Advice, "acl.enabled", message, hint);
         }
+        if config.tls.auto_encrypt == AutoEncryptRole::Server
+            && !(acl.enabled && acl.default_policy == AclDefaultPolicy::Deny)
+        {
+            let message = "auto_encrypt.allow_tls admits every machine that reaches the server port, because ACLs do not deny by default";
+            self.problem(ProblemCode::Advice, "auto_encrypt.allow_tls", message, None);
+        }
         let key_file = config.sealing_key_file.as_ref();
         let is_in_data_dir = key_file
             .zip(config.data_dir.as_ref())
@@ -129,7 +137,7 @@ impl ConfigBuilder<'_> {
 /// An entry of `acl.initial_tokens`, as the leader writes it. Only built-in policies can be named: a new cluster has no
 /// others.
 fn initial_token(raw: &RawInitialToken, datacenter: &str) -> Result<v1::AclToken, String> {
-    let accessor_id = raw.accessor_id.clone().unwrap_or_default().to_lowercase();
+    let accessor_id = raw.accessor_id.clone().unwrap_or_default();
     if accessor_id.len() != 36 || uuid::Uuid::try_parse(&accessor_id).is_err() {
         return Err("accessor_id is not a UUID".to_owned());
     }

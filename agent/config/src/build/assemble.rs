@@ -1,11 +1,17 @@
 //! Gives each key of the merged files to the part of the builder that checks it.
 
+use std::net::IpAddr;
+use std::path::Path;
+
 use weft_catalog::intention::DefaultPolicy;
 
 use super::values::ConfigBuilder;
 use super::{implied_intention_policy, network, proxy};
+use crate::address_template::parse_network;
 use crate::definition::ScriptCheckPolicy;
+use crate::problem::ProblemCode;
 use crate::raw::{RawConfig, RawPerformance};
+use crate::runtime::AutoEncryptRole;
 use crate::runtime::{
     AclConfig, BootstrapSetting, ChecksConfig, EnrolmentConfig, JoinConfig, LeaveConfig, LogConfig,
     NetworkConfig, NodeConfig, RuntimeConfig, RuntimeGossipConfig, RuntimeRaftConfig, TlsConfig,
@@ -14,12 +20,12 @@ use crate::runtime::{
 
 pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> RuntimeConfig {
     let server = raw.server.unwrap_or(false);
-    let tls = values.tls(raw.tls.take().unwrap_or_default());
     let (gossip, gossip_wan) = gossip_pools(values, &mut raw);
     let allow_unencrypted = raw.allow_unencrypted.unwrap_or(false);
-    let is_encrypted = gossip.key.is_some() && tls.internal_rpc.has_certificate();
-    let mut network = addresses(values, &mut raw, is_encrypted || allow_unencrypted);
-    values.disable_tls_without_certificate(&mut network, &tls);
+    let data_dir = values.data_dir(raw.data_dir.take());
+    let (tls, network) =
+        tls_and_network(values, &mut raw, gossip.key.is_some(), data_dir.as_deref());
+    refuse_unsupported(values, &raw);
     let own_dns = network.dns.clone();
     let datacenter = values
         .datacenter("datacenter", raw.datacenter.as_deref())
@@ -31,7 +37,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
 
     let (bootstrap, read_replica) = server_role(values, &raw);
     let node = node(values, &mut raw);
-    let (join, join_wan, enrolment) = joining(values, &mut raw, &network, &tls);
+    let (join, join_wan, enrolment) = joining(values, &mut raw, &network);
     let performance = raw.performance.take().unwrap_or_default();
     let raft = raft(values, &mut raw, &performance);
     let leave = leaving(values, &raw, &performance);
@@ -69,7 +75,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
         domain,
         alt_domain,
         node,
-        data_dir: values.data_dir(raw.data_dir),
+        data_dir,
         network,
         join,
         join_wan,
@@ -109,6 +115,9 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
         telemetry: values.telemetry(telemetry),
         unix_sockets: values.unix_sockets(raw.unix_sockets.unwrap_or_default()),
         pid_file: ConfigBuilder::path(raw.pid_file),
+        watched_paths: Vec::new(),
+        translate_wan_addrs: raw.translate_wan_addrs.unwrap_or(false),
+        peering_enabled: raw.peering.and_then(|peering| peering.enabled) != Some(false),
         allow_unencrypted,
         allow_open_http: raw.allow_open_http.unwrap_or(false),
         warnings: Vec::new(),
@@ -124,7 +133,7 @@ fn gossip_pools(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
 ) -> (RuntimeGossipConfig, RuntimeGossipConfig) {
-    let gossip = values.gossip(
+    let mut gossip = values.gossip(
         raw.gossip_lan.take().unwrap_or_default(),
         raw.encrypt.as_deref(),
         [raw.encrypt_verify_incoming, raw.encrypt_verify_outgoing],
@@ -134,12 +143,124 @@ fn gossip_pools(
             !raw.disable_keyring_file.unwrap_or(false),
         ],
     );
-    let gossip_wan = values.gossip_wan(
+    let mut gossip_wan = values.gossip_wan(
         raw.gossip_wan.take().unwrap_or_default(),
         &gossip,
         raw.reconnect_timeout_wan.as_deref(),
     );
+    gossip.allowed_networks = networks(
+        values,
+        "serf_lan_allowed_cidrs",
+        raw.serf_lan_allowed_cidrs.take(),
+    );
+    gossip_wan.allowed_networks = networks(
+        values,
+        "serf_wan_allowed_cidrs",
+        raw.serf_wan_allowed_cidrs.take(),
+    );
     (gossip, gossip_wan)
+}
+
+fn networks(
+    values: &mut ConfigBuilder<'_>,
+    key: &str,
+    given: Option<Vec<String>>,
+) -> Vec<(IpAddr, u8)> {
+    let parsed = given.into_iter().flatten().filter_map(|text| {
+        let network = parse_network(&text);
+        if network.is_none() {
+            values.problem(
+                ProblemCode::BadValue,
+                key,
+                format!("{key} {text:?} is not a network such as 10.0.0.0/8"),
+                None,
+            );
+        }
+        network
+    });
+    parsed.collect()
+}
+
+/// These depend on each other: encryption decides the default address, and the ports decide which certificates are needed.
+fn tls_and_network(
+    values: &mut ConfigBuilder<'_>,
+    raw: &mut RawConfig,
+    has_gossip_key: bool,
+    data_dir: Option<&Path>,
+) -> (TlsConfig, NetworkConfig) {
+    let given = raw.tls.take().unwrap_or_default();
+    let for_grpc = given.grpc.as_ref().and_then(|grpc| grpc.use_auto_cert) != Some(false);
+    let mut tls = values.tls(given);
+    let mut auto = raw.auto_encrypt.take().unwrap_or_default();
+    let server = raw.server.unwrap_or(false);
+    if !server && (raw.join_token.is_some() || raw.join_token_file.is_some()) {
+        // The join token brings a certificate.
+        auto.tls = None;
+    }
+    values.auto_encrypt(auto, server, &mut tls);
+    let has_identity = tls.internal_rpc.has_certificate()
+        || matches!(tls.auto_encrypt, AutoEncryptRole::Client { .. });
+    let mut network = addresses(
+        values,
+        raw,
+        (has_gossip_key && has_identity) || raw.allow_unencrypted == Some(true),
+    );
+    for (name, address) in raw.tagged_addresses.take().unwrap_or_default() {
+        // As in Consul, the advertised addresses decide `lan` and `wan`.
+        network.tagged_addresses.entry(name).or_insert(address);
+    }
+    ConfigBuilder::use_automatic_certificate(&mut tls, &network, data_dir, for_grpc);
+    for (name, options) in [
+        ("internal_rpc", &tls.internal_rpc),
+        ("https", &tls.https),
+        ("grpc", &tls.grpc),
+    ] {
+        values.tls_rules(name, options);
+    }
+    values.disable_tls_without_certificate(&mut network, &tls);
+    if raw.peering.as_ref().and_then(|peering| peering.enabled) == Some(false) {
+        network.peering.clear();
+    }
+    (tls, network)
+}
+
+/// Refuses settings that would separate or route traffic, and that weft does not have.
+fn refuse_unsupported(values: &mut ConfigBuilder<'_>, raw: &RawConfig) {
+    let is_named = |name: &Option<String>| {
+        name.as_deref()
+            .is_some_and(|name| !matches!(name, "" | "default"))
+    };
+    let through_gateways = raw
+        .connect
+        .as_ref()
+        .and_then(|connect| connect.enable_mesh_gateway_wan_federation);
+    let apart = "remove it, or run a cluster of its own and peer it";
+    let direct = "remove it, and let the servers of all datacenters reach each other (retry_join_wan), or peer the clusters";
+    for (key, is_set, hint) in [
+        ("partition", is_named(&raw.partition), apart),
+        ("segment", is_named(&raw.segment), apart),
+        (
+            "primary_gateways",
+            raw.primary_gateways
+                .as_ref()
+                .is_some_and(|all| !all.is_empty()),
+            direct,
+        ),
+        (
+            "connect.enable_mesh_gateway_wan_federation",
+            through_gateways == Some(true),
+            direct,
+        ),
+    ] {
+        if is_set {
+            values.problem(
+                ProblemCode::Unsupported,
+                key,
+                format!("{key} is not supported"),
+                Some(hint),
+            );
+        }
+    }
 }
 
 fn addresses(
@@ -197,7 +318,6 @@ fn joining(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
     network: &NetworkConfig,
-    tls: &TlsConfig,
 ) -> (JoinConfig, JoinConfig, EnrolmentConfig) {
     let server = raw.server.unwrap_or(false);
     let own_gossip = [network.advertise_serf_lan(), network.serf_lan];
@@ -210,12 +330,6 @@ fn joining(
         server,
         &mut join_token,
         &mut retry_join,
-    );
-    values.auto_encrypt(
-        raw.auto_encrypt.take().unwrap_or_default(),
-        server,
-        join_tokens.cert_file.is_some(),
-        tls.internal_rpc.has_certificate() || join_token.0.is_some() || join_token.1.is_some(),
     );
     let join_lists = (raw.start_join.take().unwrap_or_default(), retry_join);
 
@@ -272,14 +386,38 @@ fn leaving(
 }
 
 fn log(values: &mut ConfigBuilder<'_>, raw: &mut RawConfig) -> LogConfig {
-    values.log(
+    let log = values.log(
         (raw.log_level.as_deref(), raw.log_json, raw.log_file.take()),
         (
             raw.log_rotate_bytes,
             raw.log_rotate_duration.as_deref(),
             raw.log_rotate_max_files,
         ),
-    )
+    );
+    let system = [
+        "KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON",
+        "AUTHPRIV", "FTP",
+    ];
+    let local = [
+        "LOCAL0", "LOCAL1", "LOCAL2", "LOCAL3", "LOCAL4", "LOCAL5", "LOCAL6", "LOCAL7",
+    ];
+    let facilities: Vec<_> = system
+        .into_iter()
+        .zip(0..)
+        .chain(local.into_iter().zip(16..))
+        .collect();
+    let syslog_facility = (raw.enable_syslog == Some(true)).then(|| {
+        values.choice(
+            "syslog_facility",
+            raw.syslog_facility.as_deref(),
+            &facilities,
+            16,
+        )
+    });
+    LogConfig {
+        syslog_facility,
+        ..log
+    }
 }
 
 fn checks(values: &mut ConfigBuilder<'_>, raw: &RawConfig) -> (ScriptCheckPolicy, ChecksConfig) {

@@ -1,12 +1,14 @@
-//! Consul's keys for obtaining certificates automatically, translated to weft's join tokens; and the settings of
-//! metrics receivers.
+//! Consul's keys for obtaining certificates automatically; and the settings of metrics receivers.
 //!
-//! Owns: the meaning of `auto_config` and `auto_encrypt`, and the warnings where they have no effect.
+//! Owns: the meaning of `auto_config`, which is translated to weft's join tokens, and of `auto_encrypt`.
+
+use std::net::IpAddr;
+use std::path::Path;
 
 use super::values::ConfigBuilder;
 use crate::problem::ProblemCode;
 use crate::raw::{RawAutoConfig, RawAutoEncrypt, RawTelemetry};
-use crate::runtime::TelemetryConfig;
+use crate::runtime::{AutoEncryptRole, NetworkConfig, TelemetryConfig, TlsConfig};
 
 const MAKE_TOKEN: &str = "create a join token for this node with: weft join-token create";
 
@@ -23,10 +25,10 @@ impl ConfigBuilder<'_> {
             .authorization
             .is_some_and(|one| one.enabled == Some(true))
         {
-            let message = "auto_config.authorization has no effect: weft's servers accept join tokens instead of JWTs";
-            let hint = "run `weft init` to let servers issue certificates, and `weft join-token create` to create a token";
+            let message = "auto_config.authorization is not supported: weft's servers accept join tokens instead of JWTs";
+            let hint = "remove the block, set join_tokens.cert_file and key_file (`weft init` creates both), and give each client agent the result of `weft join-token create` as its intro_token";
             self.problem(
-                ProblemCode::Advice,
+                ProblemCode::Unsupported,
                 "auto_config.authorization",
                 message,
                 Some(hint),
@@ -86,28 +88,12 @@ impl ConfigBuilder<'_> {
         retry_join.extend(servers.into_iter().map(host));
     }
 
-    /// `auto_encrypt`: has no effect by itself; adds warnings if a join token or a signing certificate is missing.
-    pub(super) fn auto_encrypt(
-        &mut self,
-        raw: RawAutoEncrypt,
-        server: bool,
-        gives_certificates: bool,
-        has_certificate: bool,
-    ) {
+    /// `auto_encrypt`. A client agent with a certificate of its own does not need it.
+    pub(super) fn auto_encrypt(&mut self, raw: RawAutoEncrypt, server: bool, tls: &mut TlsConfig) {
         if raw.tls == Some(true) && server {
             let message = "auto_encrypt.tls is for client agents, not for servers";
             self.problem(ProblemCode::Conflict, "auto_encrypt.tls", message, None);
-        }
-        if raw.tls == Some(true) && !server && !has_certificate {
-            let message = "auto_encrypt.tls has no effect without a join token; this agent keeps the certificate that it already has, if any";
-            self.problem(
-                ProblemCode::Advice,
-                "auto_encrypt.tls",
-                message,
-                Some(MAKE_TOKEN),
-            );
-        }
-        if raw.allow_tls == Some(true) && !server {
+        } else if raw.allow_tls == Some(true) && !server {
             let message = "auto_encrypt.allow_tls is for servers";
             self.problem(
                 ProblemCode::Conflict,
@@ -115,15 +101,56 @@ impl ConfigBuilder<'_> {
                 message,
                 None,
             );
+        } else if raw.allow_tls == Some(true) {
+            tls.auto_encrypt = AutoEncryptRole::Server;
+        } else if raw.tls == Some(true) && !tls.internal_rpc.has_certificate() {
+            // A client agent has no server port, and its token must not go to any other machine than a server.
+            tls.internal_rpc.verify_incoming = false;
+            tls.internal_rpc.verify_outgoing = true;
+            let mut names = raw.dns_san.unwrap_or_default();
+            for address in raw.ip_san.unwrap_or_default() {
+                match address.parse::<IpAddr>() {
+                    Ok(_) => names.push(address),
+                    Err(_) => {
+                        let message = format!(
+                            "auto_encrypt.ip_san {address:?} is not an IP address, and is left out"
+                        );
+                        self.problem(ProblemCode::Advice, "auto_encrypt.ip_san", message, None);
+                    }
+                }
+            }
+            tls.auto_encrypt = AutoEncryptRole::Client { names, files: None };
         }
-        if raw.allow_tls == Some(true) && server && !gives_certificates {
-            let message = "auto_encrypt.allow_tls: this server cannot issue certificates, because join_tokens has no cert_file and key_file";
-            self.problem(
-                ProblemCode::Advice,
-                "auto_encrypt.allow_tls",
-                message,
-                Some("`weft init` creates both"),
-            );
+    }
+
+    /// Gives the certificate of `auto_encrypt` to the ports that have none. `for_grpc`: `tls.grpc.use_auto_cert` is not off.
+    pub(super) fn use_automatic_certificate(
+        tls: &mut TlsConfig,
+        network: &NetworkConfig,
+        data_dir: Option<&Path>,
+        for_grpc: bool,
+    ) {
+        let AutoEncryptRole::Client { files, .. } = &mut tls.auto_encrypt else {
+            return;
+        };
+        let ports = [
+            (&mut tls.https, !network.https.is_empty()),
+            (&mut tls.grpc, for_grpc && !network.grpc_tls.is_empty()),
+        ];
+        for (options, is_on) in ports
+            .into_iter()
+            .filter(|(options, _)| !options.has_certificate())
+        {
+            let Some(directory) = data_dir
+                .filter(|_| is_on)
+                .map(|dir| dir.join("auto-encrypt"))
+            else {
+                options.verify_incoming = false;
+                continue;
+            };
+            let (certificate, key) =
+                files.insert((directory.join("agent.pem"), directory.join("agent-key.pem")));
+            (options.cert_file, options.key_file) = (Some(certificate.clone()), Some(key.clone()));
         }
     }
 

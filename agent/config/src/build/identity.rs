@@ -13,6 +13,7 @@ use crate::address_template;
 use crate::cloud_join::CloudJoinQuery;
 use crate::problem::ProblemCode;
 use crate::raw::{RawGossip, RawJoinTokens, RawLocality, RawTls, RawTlsOptions};
+use crate::runtime::AutoEncryptRole;
 use crate::runtime::{
     ConfiguredGossipKey, EnrolmentConfig, JoinConfig, NodeConfig, RuntimeGossipConfig, TlsConfig,
     TlsOptions, TlsVersion,
@@ -309,6 +310,7 @@ impl ConfigBuilder<'_> {
             ),
             reconnect_timeout: self.duration_at_least("reconnect_timeout", reconnect, "72h", "8h"),
             coordinates,
+            allowed_networks: Vec::new(),
         };
         if config.probe_timeout > config.probe_interval {
             let message = "gossip_lan.probe_timeout is above probe_interval; no probe could be answered in time";
@@ -348,6 +350,7 @@ impl ConfigBuilder<'_> {
             internal_rpc: part("internal_rpc", raw.internal_rpc),
             https: part("https", raw.https),
             grpc: part("grpc", raw.grpc),
+            auto_encrypt: AutoEncryptRole::Off,
         }
     }
 
@@ -355,7 +358,7 @@ impl ConfigBuilder<'_> {
         let pick = |own: Option<String>, default: &Option<String>| {
             Self::path(own.or_else(|| default.clone()))
         };
-        let options = TlsOptions {
+        TlsOptions {
             ca_file: pick(own.ca_file, &defaults.ca_file),
             ca_path: pick(own.ca_path, &defaults.ca_path),
             cert_file: pick(own.cert_file, &defaults.cert_file),
@@ -388,9 +391,7 @@ impl ConfigBuilder<'_> {
                 .verify_server_hostname
                 .or(defaults.verify_server_hostname)
                 .unwrap_or(false),
-        };
-        self.tls_rules(name, &options);
-        options
+        }
     }
 
     fn tls_version(&mut self, name: &str, own: Option<&str>, default: Option<&str>) -> TlsVersion {
@@ -426,7 +427,7 @@ impl ConfigBuilder<'_> {
         self.choice(&key, given, &words, TlsVersion::V12)
     }
 
-    fn tls_rules(&mut self, name: &str, options: &TlsOptions) {
+    pub(super) fn tls_rules(&mut self, name: &str, options: &TlsOptions) {
         let key = |option: &str| match self.merged.span(&format!("tls.{name}.{option}")) {
             Some(_) => format!("tls.{name}.{option}"),
             None => format!("tls.defaults.{option}"),

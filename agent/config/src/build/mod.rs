@@ -37,11 +37,13 @@ use assemble::assemble;
 use values::ConfigBuilder;
 
 /// Facts about the machine that defaults and address templates depend on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct MachineFacts {
     /// Default of `node_name`.
     pub host_name: String,
     pub interfaces: Vec<InterfaceAddress>,
+    /// Looks up `host:port`; `None`: no name is known.
+    pub resolve: Option<fn(&str) -> Option<std::net::SocketAddr>>,
 }
 
 /// Builds the configuration, or returns every problem: errors first, then warnings.

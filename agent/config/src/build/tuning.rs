@@ -188,7 +188,12 @@ impl ConfigBuilder<'_> {
         let mut out = Vec::new();
         for text in given {
             let expanded = address_template::expand(text, &self.machine.interfaces);
-            match expanded.as_deref().map(parse_recursor) {
+            let by_name = |name: &str| {
+                self.machine
+                    .resolve
+                    .and_then(|resolve| resolve(name).or_else(|| resolve(&format!("{name}:53"))))
+            };
+            match expanded.as_deref().map(|text| parse_recursor(text).or_else(|| by_name(text))) {
                 Ok(Some(address)) if self.is_own(address, own) => self.problem(
                     ProblemCode::BadValue,
                     "recursors",
@@ -198,7 +203,7 @@ impl ConfigBuilder<'_> {
                 Ok(Some(address)) => out.push(address),
                 Ok(None) => {
                     let message = format!(
-                        "recursors: {text:?} is not an address such as 9.9.9.9 or 9.9.9.9:53"
+                        "recursors: {text:?} is not an address such as 9.9.9.9 or 9.9.9.9:53, nor a name that resolves"
                     );
                     self.problem(ProblemCode::BadValue, "recursors", message, None);
                 }
@@ -438,6 +443,7 @@ impl ConfigBuilder<'_> {
         LogConfig {
             level: self.choice("log_level", level, &levels, MinimumLogLevel::Info),
             json: json.unwrap_or(false),
+            syslog_facility: None,
             file: Self::path(file),
             rotate_bytes: (rotate_bytes > 0).then_some(rotate_bytes),
             rotate_duration: self.duration("log_rotate_duration", duration, "24h"),

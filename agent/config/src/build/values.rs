@@ -104,7 +104,7 @@ impl ConfigBuilder<'_> {
         })
     }
 
-    /// A duration of at least `least`.
+    /// A duration of at least `least`. Consul accepts shorter ones, so they are raised with a warning.
     pub(super) fn duration_at_least(
         &mut self,
         key: &str,
@@ -117,13 +117,13 @@ impl ConfigBuilder<'_> {
         if value < floor {
             let shown = weft_proto::duration::format(value);
             self.problem(
-                ProblemCode::BadValue,
+                ProblemCode::Advice,
                 key,
-                format!("{key} is {shown}; it must be at least {least}"),
+                format!("{key} is {shown}; weft uses its minimum, {least}"),
                 None,
             );
         }
-        value
+        value.max(floor)
     }
 
     /// A timeout; zero means none.

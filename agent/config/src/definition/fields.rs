@@ -170,10 +170,9 @@ impl<'a> ObjectReader<'a> {
         let mut out = BTreeMap::new();
         for map in objects(&self.path_of(names[0]), value)? {
             for (key, value) in map {
-                let Value::String(text) = value else {
-                    return Err(self.wrong(names[0], "a map of strings", value));
-                };
-                out.insert(key.clone(), text.clone());
+                let text = text_of(value)
+                    .ok_or_else(|| self.wrong(names[0], "a map of strings", value))?;
+                out.insert(key.clone(), text);
             }
         }
         Ok(out)
@@ -298,13 +297,19 @@ fn objects<'a>(
     Ok(maps)
 }
 
+/// In a list or map, Go reads `null` as an empty text.
+fn text_of(value: &Value) -> Option<String> {
+    value
+        .as_str()
+        .or(value.is_null().then_some(""))
+        .map(str::to_owned)
+}
+
 fn texts_of(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::String(text) => Some(vec![text.clone()]),
-        Value::Array(items) if items.len() <= ENTRIES_MAX => items
-            .iter()
-            .map(|item| item.as_str().map(str::to_owned))
-            .collect(),
+        Value::Array(items) if items.len() <= ENTRIES_MAX => items.iter().map(text_of).collect(),
+        Value::Null => Some(Vec::new()),
         _ => None,
     }
 }

@@ -29,6 +29,9 @@ pub struct AclConfig {
     pub token_persistence: bool,
     /// Whether a secondary datacenter follows the tokens of the primary one, besides its policies and roles.
     pub token_replication: bool,
+    /// Whether the secrets of tokens are stored, so that they can be read back. `None`: they are in a new cluster, and an
+    /// existing one stays as it is.
+    pub readable_secrets: Option<bool>,
     pub tokens: AclTokensConfig,
     /// Tokens that the leader creates in a cluster without ACL data. They have the hash of their secret, not the secret.
     pub initial_tokens: Vec<v1::AclToken>,

@@ -12,6 +12,7 @@ use crate::{AgentConfigProblems, ConfigSources, FlagSetting, MachineFacts, Runti
 
 fn machine() -> MachineFacts {
     let one = |name: &str, address: &str, prefix, has_default_route| InterfaceAddress {
+        link_flags: Default::default(),
         name: name.into(),
         address: address.parse().unwrap(),
         prefix,
@@ -19,6 +20,7 @@ fn machine() -> MachineFacts {
         has_default_route,
     };
     MachineFacts {
+        resolve: Some(|name| (name == "dns.example:53").then(|| ([192, 0, 2, 53], 53).into())),
         host_name: "vm-7".into(),
         interfaces: vec![
             one("lo", "127.0.0.1", 8, false),

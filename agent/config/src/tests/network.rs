@@ -133,6 +133,10 @@ fn recursors_are_taken_with_their_order_and_never_ourselves() {
         ));
         assert!(refused.contains("own DNS port"), "{refused}");
     }
+    assert_eq!(
+        ok("recursors = [\"dns.example\"]").dns.recursors[0].to_string(),
+        "192.0.2.53:53"
+    );
     let elsewhere = ok("client_addr = \"127.0.0.1\"\nrecursors = [\"127.0.0.2:8600\"]");
     assert_eq!(elsewhere.dns.recursors.len(), 1);
 }

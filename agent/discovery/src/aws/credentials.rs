@@ -3,7 +3,7 @@
 //! Owns: the places where they are searched, in the order of AWS's SDKs.
 //! Source: AWS docs, "AWS SDKs and Tools standardized credential providers".
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use http::Request;
 use serde::Deserialize;
@@ -11,10 +11,14 @@ use weft_config::cloud_join::CloudJoinQuery;
 use weft_identity::Secret;
 
 use super::metadata::InstanceMetadata;
+use super::profile;
+use super::roles::{self, RoleProof};
 use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
 use crate::http_client::CloudHttpClient;
 
+/// Maximum number of profiles that take their credentials from each other.
+const PROFILE_CHAIN_MAX: usize = 4;
 const ROLES: &str = "iam/security-credentials/";
 
 #[derive(Debug)]
@@ -35,7 +39,11 @@ struct TemporaryCredentials {
 }
 
 impl AwsCredentials {
-    fn new(id: Option<&str>, secret: Option<&str>, session_token: Option<&str>) -> Option<Self> {
+    pub(super) fn new(
+        id: Option<&str>,
+        secret: Option<&str>,
+        session_token: Option<&str>,
+    ) -> Option<Self> {
         Some(Self {
             access_key_id: id?.to_owned(),
             secret_access_key: secret?.to_owned().into(),
@@ -54,32 +62,64 @@ impl From<TemporaryCredentials> for AwsCredentials {
     }
 }
 
-/// The first credentials of: parameters, environment, file, container, instance.
+/// The first credentials of: parameters, environment, web identity, profile, container, instance.
 pub(super) async fn find(
     context: &DiscoveryContext,
     query: &CloudJoinQuery,
-    metadata: &InstanceMetadata<'_>,
+    (metadata, region): (&InstanceMetadata<'_>, &str),
 ) -> Result<AwsCredentials, DiscoveryError> {
     let parameters = AwsCredentials::new(
         query.get("access_key_id"),
         query.get("secret_access_key"),
         query.get("session_token"),
     );
-    let variables = || {
-        AwsCredentials::new(
-            context.variable(&["AWS_ACCESS_KEY_ID"]),
-            context.variable(&["AWS_SECRET_ACCESS_KEY"]),
-            context.variable(&["AWS_SESSION_TOKEN"]),
+    if let Some(found) = parameters.or_else(|| of_environment(context)) {
+        return Ok(found);
+    }
+    if let Some((role, file)) = context
+        .variable(&["AWS_ROLE_ARN"])
+        .zip(context.variable(&["AWS_WEB_IDENTITY_TOKEN_FILE"]))
+    {
+        return roles::assume(
+            context,
+            region,
+            role,
+            RoleProof::WebIdentity(Path::new(file)),
         )
-    };
-    if let Some(found) = parameters.or_else(variables) {
-        return Ok(found);
+        .await;
     }
-    if let Some(found) = of_file(context)? {
-        return Ok(found);
+    let named = context.variable(&["AWS_PROFILE"]);
+    match (
+        of_profile(context, (metadata, region), named.unwrap_or("default"), 0).await?,
+        named,
+    ) {
+        (Some(found), _) => Ok(found),
+        (None, Some(name)) => Err(no_profile(name)),
+        (None, None) => of_machine(context, metadata).await,
     }
-    if let Some(path) = context.variable(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]) {
-        return of_container(context, path).await;
+}
+
+fn of_environment(context: &DiscoveryContext) -> Option<AwsCredentials> {
+    AwsCredentials::new(
+        context.variable(&["AWS_ACCESS_KEY_ID"]),
+        context.variable(&["AWS_SECRET_ACCESS_KEY"]),
+        context.variable(&["AWS_SESSION_TOKEN"]),
+    )
+}
+
+/// The credentials of the container, or else of the instance.
+async fn of_machine(
+    context: &DiscoveryContext,
+    metadata: &InstanceMetadata<'_>,
+) -> Result<AwsCredentials, DiscoveryError> {
+    let of_ecs = context
+        .variable(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"])
+        .map(|path| format!("{}{path}", context.endpoints.aws_container_credentials));
+    if let Some(url) = of_ecs
+        .as_deref()
+        .or(context.variable(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"]))
+    {
+        return of_container(context, url).await;
     }
     of_instance(metadata)
         .await
@@ -92,59 +132,80 @@ pub(super) async fn find(
         })
 }
 
-fn of_file(context: &DiscoveryContext) -> Result<Option<AwsCredentials>, DiscoveryError> {
-    let named = context.variable(&["AWS_SHARED_CREDENTIALS_FILE"]);
-    let path = named
-        .map(PathBuf::from)
-        .or_else(|| context.in_home(".aws/credentials"));
-    let Some(path) = path.filter(|path| named.is_some() || path.exists()) else {
-        return Ok(None);
-    };
-    let profile = context.variable(&["AWS_PROFILE"]);
-    let found = profile_credentials(&read_file(&path)?, profile.unwrap_or("default"));
-    match (found, profile) {
-        (None, Some(profile)) => Err(no_profile(&path, profile)),
-        (found, _) => Ok(found),
-    }
-}
-
-fn no_profile(path: &Path, profile: &str) -> DiscoveryError {
-    let cause = format!("it has no access key for the profile {profile:?} (AWS_PROFILE)");
-    DiscoveryError::file(path, cause)
-}
-
-/// Reads a profile of an INI file.
-fn profile_credentials(text: &str, profile: &str) -> Option<AwsCredentials> {
-    let header = format!("[{profile}]");
-    let lines = text.lines().map(str::trim);
-    let section: Vec<(&str, &str)> = lines
-        .skip_while(|line| *line != header)
-        .skip(1)
-        .take_while(|line| !line.starts_with('['))
-        .filter_map(|line| line.split_once('='))
-        .map(|(key, value)| (key.trim(), value.trim()))
-        .collect();
-    let value = |name: &str| {
-        let mut same = section.iter().filter(|(key, _)| *key == name);
-        same.next().map(|(_, value)| *value)
-    };
-    AwsCredentials::new(
+/// `depth`: number of profiles that have led to this one.
+async fn of_profile(
+    context: &DiscoveryContext,
+    (metadata, region): (&InstanceMetadata<'_>, &str),
+    name: &str,
+    depth: usize,
+) -> Result<Option<AwsCredentials>, DiscoveryError> {
+    let settings = profile::read(context, name)?;
+    let value = |key: &str| settings.get(key).map(String::as_str);
+    let keys = AwsCredentials::new(
         value("aws_access_key_id"),
         value("aws_secret_access_key"),
         value("aws_session_token"),
-    )
+    );
+    let Some(role) = value("role_arn") else {
+        return Ok(keys);
+    };
+    let source = match (
+        value("web_identity_token_file"),
+        value("source_profile"),
+        value("credential_source"),
+    ) {
+        (Some(file), ..) => {
+            return roles::assume(
+                context,
+                region,
+                role,
+                RoleProof::WebIdentity(Path::new(file)),
+            )
+            .await
+            .map(Some);
+        }
+        (_, Some(other), _) if other != name && depth < PROFILE_CHAIN_MAX => {
+            Box::pin(of_profile(context, (metadata, region), other, depth + 1)).await?
+        }
+        (_, _, Some("Environment")) => of_environment(context),
+        (_, _, Some(_)) => Some(of_machine(context, metadata).await?),
+        _ => keys,
+    };
+    let proof = RoleProof::Credentials(
+        source.ok_or_else(|| no_profile(name))?,
+        value("external_id"),
+    );
+    roles::assume(context, region, role, proof).await.map(Some)
+}
+
+fn no_profile(name: &str) -> DiscoveryError {
+    DiscoveryError::Setting(format!(
+        "the files in ~/.aws have no access key for the profile {name:?} (AWS_PROFILE)"
+    ))
 }
 
 async fn of_container(
     context: &DiscoveryContext,
-    path: &str,
+    url: &str,
 ) -> Result<AwsCredentials, DiscoveryError> {
-    let url = format!("{}{path}", context.endpoints.aws_container_credentials);
-    let client = CloudHttpClient::for_metadata()?;
-    let response = client.send(Request::get(url), "").await?;
+    let token = match context.variable(&["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]) {
+        Some(file) => Some(read_file(Path::new(file))?),
+        None => context
+            .variable(&["AWS_CONTAINER_AUTHORIZATION_TOKEN"])
+            .map(str::to_owned),
+    };
+    let mut request = Request::get(url);
+    if let Some(token) = token {
+        request = request.header(http::header::AUTHORIZATION, token.trim());
+    }
+    let client = match url.starts_with("https://") {
+        true => CloudHttpClient::for_api(context)?,
+        false => CloudHttpClient::for_metadata()?,
+    };
+    let response = client.send(request, "").await?;
     let found: TemporaryCredentials = response
         .json("the request for the container's credentials", |_| {
-            "Give the ECS task a role that allows ec2:DescribeInstances".to_owned()
+            "Give the task or pod a role that allows ec2:DescribeInstances".to_owned()
         })?;
     Ok(found.into())
 }
@@ -157,28 +218,4 @@ async fn of_instance(metadata: &InstanceMetadata<'_>) -> Result<AwsCredentials, 
         DiscoveryError::unusable("the request for the credentials of the instance", error)
     })?;
     Ok(found.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_profile_has_its_own_keys() {
-        let file = "[default]\naws_access_key_id = one\naws_secret_access_key=a=b\n\n[ci]\n# none\nregion = x\n\
-                    [ops]\naws_access_key_id=two\naws_secret_access_key=c\naws_session_token = d\n";
-        let keys = |profile: &str| {
-            let found = profile_credentials(file, profile)?;
-            let token = found.session_token.map(|token| token.reveal().clone());
-            let secret = found.secret_access_key.reveal().clone();
-            Some((found.access_key_id, secret, token))
-        };
-        let owned = str::to_owned;
-        assert_eq!(keys("default"), Some((owned("one"), owned("a=b"), None)));
-        assert_eq!(
-            keys("ops"),
-            Some((owned("two"), owned("c"), Some(owned("d"))))
-        );
-        assert_eq!((keys("ci"), keys("none")), (None, None));
-    }
 }

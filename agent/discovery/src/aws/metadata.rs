@@ -19,10 +19,17 @@ pub(super) struct InstanceMetadata<'a> {
 
 impl<'a> InstanceMetadata<'a> {
     pub(super) fn new(context: &'a DiscoveryContext) -> Result<Self, DiscoveryError> {
+        let mode = context.variable(&["AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE"]);
+        let usual = match mode.is_some_and(|mode| mode.eq_ignore_ascii_case("ipv6")) {
+            true => &context.endpoints.aws_metadata_ipv6,
+            false => &context.endpoints.aws_metadata,
+        };
         let disabled = context.variable(&["AWS_EC2_METADATA_DISABLED"]);
         Ok(Self {
             client: CloudHttpClient::for_metadata()?,
-            base: &context.endpoints.aws_metadata,
+            base: context
+                .variable(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"])
+                .map_or(usual, |url| url.trim_end_matches('/')),
             is_disabled: disabled.is_some_and(|value| value.eq_ignore_ascii_case("true")),
         })
     }

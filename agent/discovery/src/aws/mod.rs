@@ -4,6 +4,8 @@
 
 mod credentials;
 mod metadata;
+mod profile;
+mod roles;
 mod signature;
 
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
@@ -29,18 +31,15 @@ pub(crate) async fn addresses(
 ) -> Result<Vec<String>, DiscoveryError> {
     let metadata = InstanceMetadata::new(context)?;
     let region = region(context, query, &metadata).await?;
-    let caller = Ec2Caller {
-        client: CloudHttpClient::for_api()?,
-        credentials: credentials::find(context, query, &metadata).await?,
+    let caller = AwsCaller {
+        client: CloudHttpClient::for_api(context)?,
+        credentials: credentials::find(context, query, (&metadata, &region)).await?,
         url: match query.get("endpoint") {
             Some(endpoint) => endpoint.to_owned(),
-            None => context
-                .endpoints
-                .aws_ec2
-                .replace("{region}", &region)
-                .replace("{domain}", partition_domain(&region)),
+            None => api_url(context, "EC2", &context.endpoints.aws_ec2, &region),
         },
         region,
+        service: "ec2",
     };
     let tag = format!("tag:{}", query.get("tag_key").unwrap_or_default());
     let address_type = query.get("addr_type").unwrap_or("private_v4");
@@ -63,6 +62,9 @@ pub(crate) async fn addresses(
         }
         let now = timestamp(context.clock.wall());
         let response = caller.call(&form_encoded(&fields), &now).await?;
+        if !response.status.is_success() {
+            return Err(refusal(OPERATION, &response));
+        }
         let page = Ec2Page::parse(&response, address_type)?;
         found.extend(page.addresses);
         match page.next_token {
@@ -92,21 +94,39 @@ async fn region(
 
 /// Domain of the API in the region's partition.
 fn partition_domain(region: &str) -> &'static str {
-    if region.starts_with("cn-") {
-        "amazonaws.com.cn"
-    } else {
-        "amazonaws.com"
+    let others = [
+        ("cn-", "amazonaws.com.cn"),
+        ("eusc-", "amazonaws.eu"),
+        ("us-iso-", "c2s.ic.gov"),
+        ("us-isob-", "sc2s.sgov.gov"),
+        ("eu-isoe-", "cloud.adc-e.uk"),
+        ("us-isof-", "csp.hci.ic.gov"),
+    ];
+    let found = others
+        .into_iter()
+        .find(|(prefix, _)| region.starts_with(prefix));
+    found.map_or("amazonaws.com", |(_, domain)| domain)
+}
+
+/// The URL of a service: from the environment, or by the `usual` pattern.
+fn api_url(context: &DiscoveryContext, service: &str, usual: &str, region: &str) -> String {
+    match context.variable(&[&format!("AWS_ENDPOINT_URL_{service}"), "AWS_ENDPOINT_URL"]) {
+        Some(url) => url.to_owned(),
+        None => usual
+            .replace("{region}", region)
+            .replace("{domain}", partition_domain(region)),
     }
 }
 
-struct Ec2Caller {
+struct AwsCaller {
     client: CloudHttpClient,
     credentials: AwsCredentials,
     url: String,
     region: String,
+    service: &'static str,
 }
 
-impl Ec2Caller {
+impl AwsCaller {
     async fn call(&self, form: &str, now: &str) -> Result<CloudResponse, DiscoveryError> {
         let invalid = || DiscoveryError::Setting(format!("{:?} is not a URL", self.url));
         let uri: Uri = self.url.parse().map_err(|_| invalid())?;
@@ -125,7 +145,7 @@ impl Ec2Caller {
         };
         let scope = SigningScope {
             region: &self.region,
-            service: "ec2",
+            service: self.service,
             timestamp: now,
         };
         let mut request = Request::post(uri.clone())
@@ -139,15 +159,11 @@ impl Ec2Caller {
         if let Some(token) = session_token {
             request = request.header("x-amz-security-token", token.reveal().as_str());
         }
-        let response = self.client.send(request, form.to_owned()).await?;
-        if response.status.is_success() {
-            return Ok(response);
-        }
-        Err(refusal(&response))
+        self.client.send(request, form.to_owned()).await
     }
 }
 
-fn refusal(response: &CloudResponse) -> DiscoveryError {
+fn refusal(operation: &'static str, response: &CloudResponse) -> DiscoveryError {
     let text = response.text();
     let document = Document::parse(&text).ok();
     let field = |name: &str| {
@@ -162,6 +178,7 @@ fn refusal(response: &CloudResponse) -> DiscoveryError {
         "UnauthorizedOperation" => {
             "Allow ec2:DescribeInstances for these credentials, in a policy of their user or role"
         }
+        "AccessDenied" | "InvalidIdentityToken" => "Check the trust policy of the role",
         "RequestExpired" => "Correct the clock of this machine",
         "RequestLimitExceeded" => "Retry later, or raise retry_interval",
         "AuthFailure" | "SignatureDoesNotMatch" | "InvalidClientTokenId" => {
@@ -173,7 +190,7 @@ fn refusal(response: &CloudResponse) -> DiscoveryError {
         Some(message) => format!("{code}: {message}"),
         None => text.clone(),
     };
-    response.refused(OPERATION, shortened(&answer), remedy.to_owned())
+    response.refused(operation, shortened(&answer), remedy.to_owned())
 }
 
 struct Ec2Page {

@@ -84,7 +84,9 @@ impl FakeCloud {
         let context = DiscoveryContext {
             endpoints: CloudEndpoints {
                 aws_ec2: below("ec2/{region}"),
+                aws_sts: below("sts"),
                 aws_metadata: below("aws"),
+                aws_metadata_ipv6: below("aws6"),
                 aws_container_credentials: below("ecs"),
                 azure_login: below("login"),
                 azure_management: below("azure"),

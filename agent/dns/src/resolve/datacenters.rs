@@ -40,6 +40,7 @@ impl CompiledOptions {
         Arc::new(Self {
             options: DnsOptions {
                 datacenter: name.to_owned(),
+                uses_wan_addresses: self.options.translate_wan_addrs,
                 ..self.options.clone()
             },
             domains: self.domains.clone(),
@@ -63,6 +64,33 @@ impl CompiledOptions {
 }
 
 impl DnsResolver {
+    /// In `<service>.virtual.<label>`, a label that is no datacenter names a peer.
+    pub(super) fn with_peer(&self, target: QueriedName, here: &str) -> QueriedName {
+        let is_datacenter = |label: &str| {
+            // While the datacenters are not known, the label may be one.
+            let names = self
+                .datacenters
+                .as_ref()
+                .map_or(Some(Vec::new()), |directory| directory.names());
+            label.eq_ignore_ascii_case(here)
+                || names
+                    .is_none_or(|names| names.iter().any(|name| name.eq_ignore_ascii_case(label)))
+        };
+        match target {
+            QueriedName::Virtual {
+                name,
+                datacenter: Some(peer),
+            } if !is_datacenter(&peer) => QueriedName::Imported {
+                peer,
+                target: Box::new(QueriedName::Virtual {
+                    name,
+                    datacenter: None,
+                }),
+            },
+            target => target,
+        }
+    }
+
     /// The settings for a name: with the catalog of another datacenter, if it is one of its names. An unknown one has no
     /// names. `None`: the datacenters are not known yet.
     pub(super) fn options_for(

@@ -27,6 +27,8 @@ pub(crate) struct RouteAuthorization {
     enforcement: Option<Box<TokenEnforcement>>,
     /// Receives the checks if there is an audit log.
     trail: Option<Arc<AuditTrail>>,
+    /// The rows are imported from a peer.
+    pub(crate) reads_imports: bool,
 }
 
 /// State of the checks of one request while ACLs are enabled.
@@ -91,6 +93,7 @@ impl RouteAuthorization {
             authorizer,
             enforcement: enforcement.map(Box::new),
             trail,
+            reads_imports: false,
         }
     }
 
@@ -149,7 +152,10 @@ impl RouteAuthorization {
 
     /// Whether a row may be shown. Counts the row as hidden if not, so call it once for each row.
     pub(crate) fn may_read(&self, resource: AclResource, name: &[u8]) -> bool {
-        let allowed = self.allows(resource, name, AclAccess::Read);
+        let allowed = match self.reads_imports && self.is_enforced() {
+            true => self.authorizer().reads_imported(resource),
+            false => self.allows(resource, name, AclAccess::Read),
+        };
         if !allowed {
             self.count_hidden();
         }

@@ -164,10 +164,10 @@ fn with_json(mut reply: ApiReply, write: impl FnOnce(&mut JsonWriter)) -> ApiRep
     reply
 }
 
-/// Errors: this agent is not a server.
+/// Errors: peering is off.
 fn operator(call: &ApiCall) -> Result<&dyn PeeringOperator, ApiError> {
     call.api.deps.peerings.as_deref().ok_or_else(|| {
-        let text = "this agent is not a server, and has no peerings";
+        let text = "peering is off on this server: its configuration has peering.enabled = false";
         let status = StatusCode::SERVICE_UNAVAILABLE;
         ApiError::new(status, "peering.unavailable", text)
     })

@@ -35,11 +35,16 @@ const TOKEN_CHANGES_MAX: usize = 3;
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json().await?;
     let mut query = parse(&JsonObject::root(&body)?)?;
-    if !query.id.is_empty() {
+    if query.id.is_empty() {
+        query.id = ids::new_uuid();
+    } else if call.query.has("import") && query.id.len() == ID_BYTES {
+        // Clients may still use the id of a deleted query, so not every author of queries may choose one.
+        call.guard
+            .require(AclResource::Acl, b"", AclAccess::Write)?;
+    } else {
         let text = "ID must be empty when creating a new prepared query";
         return Err(ApiError::internal("query.id.given", text));
     }
-    query.id = ids::new_uuid();
     let id = query.id.clone();
     may_write(&call, &query)?;
     valid(&query)?;

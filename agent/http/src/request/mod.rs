@@ -15,3 +15,4 @@ pub(crate) mod relay;
 pub(crate) mod reply;
 pub(crate) mod request_checks;
 pub(crate) mod rows;
+pub(crate) mod wan_addresses;

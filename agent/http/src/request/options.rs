@@ -44,6 +44,7 @@ impl ReadOptions {
         let cached = query.has("cached");
         let max_stale = match query.get("max_stale") {
             None | Some("") => None,
+            Some(text) if is_negative(text) => None,
             Some(text) => Some(duration::parse(text).map_err(|_| {
                 ApiError::bad_request(
                     "http.max_stale",
@@ -88,9 +89,15 @@ fn index(query: &QueryString) -> Result<u64, ApiError> {
 pub(crate) fn wait(query: &QueryString) -> Result<Duration, ApiError> {
     match query.get("wait") {
         None | Some("") => Ok(Duration::ZERO),
+        Some(text) if is_negative(text) => Ok(Duration::ZERO),
         Some(text) => duration::parse(text)
             .map_err(|_| ApiError::bad_request("http.wait", "Invalid wait time")),
     }
+}
+
+/// Consul takes such a duration as absent. Clients send one when they subtract from a deadline that has passed.
+fn is_negative(text: &str) -> bool {
+    duration::parse_nanos(text).is_ok_and(|nanos| nanos < 0)
 }
 
 fn cache_control(headers: &HeaderMap) -> CacheControl {
@@ -175,7 +182,7 @@ mod tests {
             ("index=x", "Invalid index"),
             ("index=-1", "Invalid index"),
             ("wait=10", "Invalid wait time"),
-            ("wait=-1s", "Invalid wait time"),
+            ("wait=-x", "Invalid wait time"),
             ("max_stale=x", "Invalid max_stale value \"x\""),
         ] {
             assert_eq!(parse(text).unwrap_err().text, refusal, "{text}");

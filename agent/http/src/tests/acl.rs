@@ -144,6 +144,7 @@ impl AclWorld {
 
 fn apply(backend: &TestBackend, op: Op) {
     let command = v1::AclCommand {
+        secret: Default::default(),
         op: Some(op),
         update: false,
     };

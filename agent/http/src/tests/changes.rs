@@ -61,6 +61,7 @@ async fn a_change_names_its_author() {
         ..v1::AclToken::default()
     };
     world.backend.apply(Command::Acl(v1::AclCommand {
+        secret: Default::default(),
         op: Some(Op::Initialize(v1::AclInitialize {
             tokens: vec![token],
         })),

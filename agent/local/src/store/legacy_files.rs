@@ -108,8 +108,27 @@ fn unseal(bytes: &[u8]) -> Result<Value, String> {
     match map.remove("Sum") {
         Some(Value::String(sum)) if sum == checksum(&object) => Ok(object),
         Some(_) => Err("its checksum does not match".to_owned()),
-        None => Ok(object),
+        None => Ok(from_consul(object)),
     }
+}
+
+/// Consul saves the definition of a check apart from its names, and the expiry of a status in seconds.
+fn from_consul(mut object: Value) -> Value {
+    if let Some(seconds) = object["Expires"].as_u64() {
+        object["Expires"] = seconds.saturating_mul(1_000).into();
+    }
+    match (object.get("ChkType").cloned(), &object["Check"]) {
+        (Some(Value::Null), _) => object["Maintenance"] = true.into(),
+        (Some(mut definition @ Value::Object(_)), check) => {
+            for name in ["CheckID", "Name", "Notes", "Status", "ServiceID"] {
+                definition[name] = check[name].clone();
+            }
+            definition["Token"] = object["Token"].clone();
+            object["Check"] = definition;
+        }
+        _ => {}
+    }
+    object
 }
 
 /// Checksum of an object without its `Sum` member. Keys are sorted, so the text is canonical.

@@ -273,6 +273,45 @@ async fn a_saved_ttl_runs_on_after_a_restart() {
     assert_eq!(local.check("c").unwrap().record.status, "critical");
 }
 
+#[tokio::test(start_paused = true)]
+async fn checks_that_consul_has_saved_are_taken_over() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("checks/state")).unwrap();
+    std::fs::create_dir(dir.path().join("services")).unwrap();
+    let names = |id: &str| json!({"CheckID": id, "Name": "n", "Status": "critical", "Notes": "", "ServiceID": "web", "Definition": {}});
+    let ttl = json!({"CheckID": "", "Name": "", "ScriptArgs": null, "HTTP": "", "Interval": 0, "TTL": 3_600_000_000_000_u64});
+    for (file, content) in [
+        (
+            "services/1",
+            json!({"Token": "t", "Service": {"ID": "web", "Service": "web", "Meta": null}}),
+        ),
+        (
+            "checks/1",
+            json!({"Check": names("job"), "ChkType": ttl, "Token": "t"}),
+        ),
+        (
+            "checks/2",
+            json!({"Check": names("_service_maintenance:web"), "ChkType": null, "Token": ""}),
+        ),
+        (
+            "checks/state/1",
+            json!({"CheckID": "job", "Output": "", "Status": "passing", "Expires": 4_000_000_000_u64}),
+        ),
+    ] {
+        std::fs::write(dir.path().join(file), content.to_string()).unwrap();
+    }
+    let local = open(Some(dir.path()));
+    assert_eq!(local.check("job").unwrap().record.status, "passing");
+    assert_eq!(
+        local
+            .check("_service_maintenance:web")
+            .unwrap()
+            .record
+            .status,
+        "critical"
+    );
+}
+
 #[test]
 fn the_node_id_is_kept_and_checked() {
     let dir = tempfile::tempdir().unwrap();

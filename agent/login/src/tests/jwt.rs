@@ -2,7 +2,7 @@ use super::*;
 
 #[tokio::test]
 async fn a_token_that_a_key_of_the_provider_signed_is_accepted() {
-    for algorithm in ["RS256", "ES256", "ES384", "EdDSA"] {
+    for algorithm in ["RS256", "ES256", "ES384", "ES512", "EdDSA"] {
         let key = SigningKey::with_algorithm("k1", algorithm);
         let login = TestLogin::new();
         login.provider.publish(&[&SigningKey::new("other"), &key]);

@@ -47,6 +47,8 @@ impl SigningKey {
             _ => {
                 let curve = if algorithm == "ES384" {
                     &ECDSA_P384_SHA384_FIXED_SIGNING
+                } else if algorithm == "ES512" {
+                    &aws_lc_rs::signature::ECDSA_P521_SHA512_FIXED_SIGNING
                 } else {
                     &ECDSA_P256_SHA256_FIXED_SIGNING
                 };
@@ -77,7 +79,7 @@ impl SigningKey {
             }
             PublicKey::EC(point) => {
                 let (x, y) = point.data()[1..].split_at(point.data().len() / 2);
-                let curve = if x.len() == 32 { "P-256" } else { "P-384" };
+                let curve = format!("P-{}", (x.len() * 8).min(521));
                 json!({"kty": "EC", "crv": curve, "x": encode(x), "y": encode(y)})
             }
             PublicKey::Unknown(x) => json!({"kty": "OKP", "crv": "Ed25519", "x": encode(x)}),

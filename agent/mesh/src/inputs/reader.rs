@@ -17,6 +17,7 @@ use weft_catalog::config_entry::authorization::{ExtAuthz, SIDECARS};
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::intention::{ANY_SERVICE, is_in_audit_mode};
+use weft_catalog::mesh::is_imported_address;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::mesh::{CONNECT_PROXY, is_transparent};
 use weft_catalog::view::ViewTopic;
@@ -98,7 +99,19 @@ impl CatalogInputReader {
             return self.with_central(&with_upstreams(service, self.all_virtual_upstreams()));
         };
         let mut more = Vec::new();
+        let mut imported = None;
         for (address, name) in wanted.addresses(&service.id) {
+            if is_imported_address(address) {
+                match imported
+                    .get_or_insert_with(|| self.imported_upstreams())
+                    .as_mut()
+                    .map(|all| all.remove(&address))
+                {
+                    Some(None) => wanted.set_service(&service.id, address, None),
+                    upstream => more.extend(upstream.flatten()),
+                }
+                continue;
+            }
             let found = match &name {
                 None => self.catalog.read(&ViewTopic::Address(address), |reader| {
                     reader.virtual_service(address).rows.map(str::to_owned)
@@ -137,7 +150,14 @@ impl CatalogInputReader {
                 })??;
                 Some(json!({"DestinationName": name, "LocalBindAddress": IpAddr::from(address)}))
             });
-        upstreams.collect()
+        upstreams
+            .chain(
+                self.imported_upstreams()
+                    .unwrap_or_default()
+                    .into_values()
+                    .take(ADDRESSES_MAX),
+            )
+            .collect()
     }
 
     /// The services that must allow the requests to `service`; `None`: not known yet.

@@ -205,6 +205,16 @@ impl LeafCertificates {
         }
     }
 
+    /// Has the certificate of this client agent's own ports signed (`auto_encrypt`). `token`: the agent token.
+    pub async fn sign_agent(
+        &self,
+        names: &[String],
+        token: &str,
+        csr: Vec<u8>,
+    ) -> Result<v1::CaLeaf, LeafError> {
+        self.inner.signer.sign_agent(names, token, csr).await
+    }
+
     /// Registers the metrics. Call it once.
     pub fn register_metrics(&self, registry: &mut Registry) {
         let metrics = &self.inner.metrics;

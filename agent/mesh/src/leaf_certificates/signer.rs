@@ -61,6 +61,27 @@ impl LeafSigner {
         }
     }
 
+    /// Signs the certificate of this client agent's own ports. `token` must have write access to the node.
+    pub(super) async fn sign_agent(
+        &self,
+        names: &[String],
+        token: &str,
+        csr: Vec<u8>,
+    ) -> Result<v1::CaLeaf, LeafError> {
+        let CaAccess::Relay(relay) = &self.ca_access else {
+            return Err(LeafError::Unreachable(
+                "a server has a certificate of its own".to_owned(),
+            ));
+        };
+        let path = format!(
+            "/v1/internal/connect/ca/agent/{}?names={}",
+            escaped(&self.node_name),
+            escaped(&names.join(","))
+        );
+        let answer = self.put(&**relay, path, token, csr).await?;
+        v1::CaLeaf::decode(answer).map_err(|why| LeafError::Unreachable(why.to_string()))
+    }
+
     async fn sign_remotely(
         &self,
         relay: &dyn RequestRelay,

@@ -1,7 +1,7 @@
 //! Sends the proxies' trace spans to an OpenTelemetry collector.
 //!
 //! Owns: which collector a proxy's spans go to ([`plan`]), and one OTLP/HTTP request for each batch.
-//! Never: creates spans, or retries: spans that a collector does not accept are lost, and counted.
+//! Never: creates spans, or keeps them beyond the timeout of their batch: then they are lost, and counted.
 //! Source: OpenTelemetry, "OTLP specification", OTLP/HTTP with JSON.
 
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use weft_base::Backoff;
 use weft_proto::v1;
 use weft_proxy::observe::access_log::ALL;
 use weft_proxy::observe::trace::TracePlan;
@@ -24,6 +25,8 @@ use crate::problem::ProxyProblem;
 const SENDING_MAX: usize = 4;
 /// Timeout for sending a batch.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pauses before a busy collector gets a batch again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 /// The tracing settings of a proxy, from `proxy-defaults` and its registration; `None` if it has no collector.
@@ -62,7 +65,13 @@ fn parse_endpoint(endpoint: &str) -> Result<(String, Uri), &'static str> {
         "" | "/" => "/v1/traces",
         path => path,
     };
-    let path = path.parse().map_err(|_| "the URL has an invalid path")?;
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
+    let path = format!("{path}{query}")
+        .parse()
+        .map_err(|_| "the URL has an invalid path")?;
     Ok((format!("{}:{port}", authority.host()), path))
 }
 
@@ -109,7 +118,7 @@ impl TraceCollector {
         let (spans, lost) = (self.spans.clone(), self.lost.clone());
         tokio::spawn(async move {
             let posting = tokio::time::timeout(SEND_TIMEOUT, post(&endpoint, body)).await;
-            let posted = posting.unwrap_or_else(|_| Err("no response within 5 s".to_owned()));
+            let posted = posting.unwrap_or_else(|_| Err("not accepted within 5 s".to_owned()));
             match posted {
                 Ok((rejected, why)) => {
                     let rejected = rejected.min(count);
@@ -160,13 +169,29 @@ fn request_of(service: &str, lines: &[u8]) -> Bytes {
 /// Returns how many spans the collector rejected, and why.
 async fn post(endpoint: &str, body: Bytes) -> Result<(u64, String), String> {
     let (address, path) = parse_endpoint(endpoint)?;
-    let stream = weft_outbound::connect(&address, |_| None)
+    let mut backoff = BACKOFF;
+    loop {
+        let (status, text) = post_once(&address, path.clone(), body.clone()).await?;
+        match status.as_u16() {
+            200..300 => return Ok(rejected(&text)),
+            429 | 502 | 503 | 504 => tokio::time::sleep(backoff.fail()).await,
+            _ => return Err(format!("{status}: {}", String::from_utf8_lossy(&text))),
+        }
+    }
+}
+
+async fn post_once(
+    address: &str,
+    path: Uri,
+    body: Bytes,
+) -> Result<(http::StatusCode, Bytes), String> {
+    let stream = weft_outbound::connect(address, |_| None)
         .await
         .map_err(|error| error.to_string())?;
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)
-        .header(header::HOST, &address)
+        .header(header::HOST, address)
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(body))
         .map_err(|error| error.to_string())?;
@@ -175,10 +200,7 @@ async fn post(endpoint: &str, body: Bytes) -> Result<(u64, String), String> {
     let text = weft_outbound::read_body(response.into_body(), ANSWER_BYTES_MAX)
         .await
         .unwrap_or_default();
-    match status.is_success() {
-        true => Ok(rejected(&text)),
-        false => Err(format!("{status}: {}", String::from_utf8_lossy(&text))),
-    }
+    Ok((status, text))
 }
 
 /// How many spans a response rejects, and why. A response without details accepts all.

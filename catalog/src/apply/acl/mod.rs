@@ -57,6 +57,12 @@ pub(crate) fn command(
         Some(Op::AuthMethodDelete(name)) => auth_method::delete(change, name),
         Some(Op::BindingRuleSet(rule)) => binding_rule::set(change, rule, update),
         Some(Op::BindingRuleDelete(id)) => binding_rule::delete(change, id),
+        Some(Op::SecretsKey(key)) => {
+            if !(key.only_new && change.state.acl_initialized()) {
+                change.set_acl_secrets_key(&key.sealed);
+            }
+            Ok(crate::refusal::unit())
+        }
         None => Err(invalid("acl.verb", "Nothing to do with access control")),
     }
 }

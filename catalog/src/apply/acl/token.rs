@@ -85,6 +85,10 @@ pub(super) fn new_token(
     }
     check_room("ACL tokens", acl.tokens.len(), ACL_TOKENS_MAX)?;
     let mut token = with_checked_links(acl, wanted)?;
+    // The key may have been removed since the secret was encrypted.
+    if acl.indexes.secrets_key.is_empty() {
+        token.sealed_secret.clear();
+    }
     if token.created_millis == 0 {
         token.created_millis = now.get();
     }
@@ -110,6 +114,7 @@ fn updated_token(
     Ok(v1::AclToken {
         accessor_id: known.accessor_id.clone(),
         secret_hash: known.secret_hash.clone(),
+        sealed_secret: known.sealed_secret.clone(),
         local: known.local,
         auth_method: known.auth_method.clone(),
         created_millis: known.created_millis,

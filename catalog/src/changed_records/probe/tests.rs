@@ -196,7 +196,11 @@ fn acl_records_have_a_name_and_nothing_else() {
     let mut world = World::new();
     let mut change = |op| {
         let op = Some(op);
-        world.changes(Command::Acl(v1::AclCommand { op, update: false }))
+        world.changes(Command::Acl(v1::AclCommand {
+            secret: Default::default(),
+            op,
+            update: false,
+        }))
     };
     let policy = v1::AclPolicy {
         id: "11111111-2222-4333-8444-555555555555".into(),

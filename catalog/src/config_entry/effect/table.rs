@@ -420,7 +420,7 @@ const TCP_ROUTE: &[SettingRow] = &[
 
 const CERTIFICATE: &[SettingRow] = &[applied("Certificate PrivateKey Meta")];
 const ACME_CERTIFICATE: &[SettingRow] = &[
-    applied("Hostnames Directory Contacts DirectoryCAFile DirectoryCA Status Meta"),
+    applied("Hostnames Directory Contacts Profile DirectoryCAFile DirectoryCA Status Meta"),
     applied("KeyID HMACKey").within("EAB"),
 ];
 

@@ -30,6 +30,18 @@ impl CertificateOrders<'_> {
         record: &mut CertificateRecord<'_>,
     ) -> Result<Account, AcmeFailure> {
         if let Some(account) = self.known_account(settings, client, &record.state).await? {
+            // RFC 8555, 7.3.2. A new account could need the external one, which may have been removed from the entry.
+            if let Some(known) = record
+                .state
+                .account
+                .as_mut()
+                .filter(|known| known.contacts != settings.contacts)
+            {
+                let contacts: Vec<&str> = settings.contacts.iter().map(String::as_str).collect();
+                account.update_contacts(&contacts).await?;
+                known.contacts.clone_from(&settings.contacts);
+                record.save().await?;
+            }
             return Ok(account);
         }
         // Only one account is created at a time, so that the next certificate finds it.
@@ -104,7 +116,9 @@ impl CertificateOrders<'_> {
         let mut accounts = states.filter_map(|state| state.account.as_ref());
         let is_usable = |account: &&v1::AcmeAccount| {
             let sealed = &account.credentials;
-            fits(settings, account) && self.ca.open_secret(ACCOUNT, sealed).is_some()
+            fits(settings, account)
+                && account.contacts == settings.contacts
+                && self.ca.open_secret(ACCOUNT, sealed).is_some()
         };
         accounts.find(is_usable).cloned()
     }
@@ -139,7 +153,6 @@ impl CertificateOrders<'_> {
 fn fits(settings: &AcmeCertificate, account: &v1::AcmeAccount) -> bool {
     let external = external_id(settings);
     account.directory == settings.directory
-        && account.contacts == settings.contacts
         && (external.is_empty() || account.external_id == external)
 }
 

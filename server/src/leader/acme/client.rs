@@ -110,6 +110,18 @@ fn requested_pause(response: &Response<Bytes>) -> Option<Duration> {
     ];
     let header = response.headers().get(RETRY_AFTER);
     let header = header.filter(|_| busy.contains(&response.status()))?;
-    let seconds = header.to_str().ok()?.trim().parse().ok()?;
-    Some(Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
+    let date = |header: &http::HeaderValue| httpdate::parse_http_date(header.to_str().ok()?).ok();
+    // A date is compared with the authority's own clock.
+    let until_date = || {
+        date(header)?
+            .duration_since(date(response.headers().get(http::header::DATE)?)?)
+            .ok()
+    };
+    let seconds = header.to_str().ok()?.trim().parse().ok();
+    Some(
+        seconds
+            .map(Duration::from_secs)
+            .or_else(until_date)?
+            .min(RETRY_AFTER_MAX),
+    )
 }

@@ -93,7 +93,12 @@ impl CertificateOrders<'_> {
         record.reserve().await?;
         let names = settings.hostnames.iter().cloned();
         let names: Vec<Identifier> = names.map(Identifier::Dns).collect();
-        let order = new_order(account, &names, replaced(settings, &record.state)).await?;
+        let order = new_order(
+            account,
+            (&names, &settings.profile),
+            replaced(settings, &record.state),
+        )
+        .await?;
         if let Some(open) = &mut record.state.order {
             order.url().clone_into(&mut open.url);
         }
@@ -122,11 +127,15 @@ pub(super) fn certificate_id(chain: &str) -> Option<CertificateIdentifier<'stati
 /// order.
 async fn new_order(
     account: &Account,
-    names: &[Identifier],
+    (names, profile): (&[Identifier], &str),
     replaced: Option<String>,
 ) -> Result<Order, Error> {
+    let order = || match profile {
+        "" => NewOrder::new(names),
+        profile => NewOrder::new(names).profile(profile),
+    };
     if let Some(id) = replaced.and_then(|chain| certificate_id(&chain)) {
-        match account.new_order(&NewOrder::new(names).replaces(id)).await {
+        match account.new_order(&order().replaces(id)).await {
             Ok(order) => return Ok(order),
             Err(Error::Api(problem)) if is_rate_limit(&problem) => return Err(problem.into()),
             Err(error) => {
@@ -134,7 +143,7 @@ async fn new_order(
             }
         }
     }
-    account.new_order(&NewOrder::new(names)).await
+    account.new_order(&order()).await
 }
 
 /// Lets the authority check all host names.

@@ -2,6 +2,9 @@
 //!
 //! Source: Consul HTTP API, "ACLs".
 
+use std::sync::Arc;
+
+use weft_catalog::acl::{AclAccess, AclDefaults, AclResource, Authorizer as _, TokenAuthorizer};
 use weft_proto::json::decode;
 
 use super::endpoint::{decode_failed, require_enabled};
@@ -40,7 +43,19 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         let (resource, access, segment) = (text("Resource")?, text("Access")?, text("Segment")?);
         let (kind, level) = parse_right(&resource, &access)
             .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
-        let allowed = authorizer.allows(kind, segment.as_bytes(), level).allowed;
+        let mut allowed = authorizer.allows(kind, segment.as_bytes(), level).allowed;
+        // Without `enable_key_list_policy` every token may request a list; the question here is about its rules.
+        if let (AclResource::KeyPrefix, AclAccess::List, Some(token)) =
+            (kind, level, authorizer.token())
+        {
+            let defaults = AclDefaults {
+                key_list_policy: true,
+                ..call.api.deps.access.defaults()
+            };
+            allowed = TokenAuthorizer::new(Arc::new(token.clone()), defaults)
+                .allows(kind, segment.as_bytes(), level)
+                .allowed;
+        }
         decided.push(DecidedRight {
             resource,
             segment,

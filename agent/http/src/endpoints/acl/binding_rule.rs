@@ -13,6 +13,7 @@ use weft_proto::json::{DecodeError, JsonObject};
 use weft_proto::v1::{self, acl_command::Op};
 
 use super::auth_method;
+use super::endpoint::is_import;
 use super::endpoint::{
     current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
     show_records, write,
@@ -57,9 +58,22 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
         let text = "BindingRule ID in URL and payload do not match";
         return Err(ApiError::bad_request("acl.id.mismatch", text));
     }
-    let is_update = !id.is_empty();
     let state = current_state(&call).await?;
-    let rule = checked(&state, v1::AclBindingRule { id, ..rule })?;
+    let is_import = is_import(&call, find(&state, &id).is_some()) && is_uuid(&id);
+    let is_update = !id.is_empty() && !is_import;
+    let rule = match is_import {
+        true => v1::AclBindingRule {
+            id,
+            ..checked(
+                &state,
+                v1::AclBindingRule {
+                    id: String::new(),
+                    ..rule
+                },
+            )?
+        },
+        false => checked(&state, v1::AclBindingRule { id, ..rule })?,
+    };
     let id = rule.id.clone();
     let state = write(&call, Op::BindingRuleSet(rule), is_update).await?;
     let written = find(&state, &id).ok_or_else(|| lost_after_write("binding rule"))?;

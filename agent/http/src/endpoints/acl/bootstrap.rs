@@ -13,7 +13,9 @@ use weft_identity::Secret;
 use weft_proto::json::JsonObject;
 use weft_proto::v1::{self, acl_command::Op};
 
-use super::endpoint::{current_state, decode_failed, lost_after_write, require_writable, write};
+use super::endpoint::{
+    current_state, decode_failed, lost_after_write, require_writable, write_with_secret,
+};
 use super::json::token_members;
 use super::names::is_uuid;
 use super::token_change::NewToken;
@@ -44,7 +46,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         token: Some(new.token),
         reset_index,
     };
-    let state = write(&call, Op::Bootstrap(bootstrap), false).await?;
+    let state = write_with_secret(&call, Op::Bootstrap(bootstrap), new.secret.reveal()).await?;
     tracing::info!(acl.accessor = %accessor, "ACL system bootstrapped");
     let trace = ReadTrace::off();
     let reader = state.read(&trace);

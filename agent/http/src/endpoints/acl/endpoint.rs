@@ -116,12 +116,42 @@ pub(super) async fn write(
     op: Op,
     update: bool,
 ) -> Result<Arc<CatalogState>, ApiError> {
-    let command = v1::AclCommand {
-        op: Some(op),
-        update,
-    };
+    send(
+        call,
+        v1::AclCommand {
+            op: Some(op),
+            update,
+            secret: String::new(),
+        },
+    )
+    .await
+}
+
+/// As [`write`], for a new token. The leader encrypts or drops the secret.
+pub(super) async fn write_with_secret(
+    call: &ApiCall,
+    op: Op,
+    secret: &str,
+) -> Result<Arc<CatalogState>, ApiError> {
+    send(
+        call,
+        v1::AclCommand {
+            op: Some(op),
+            update: false,
+            secret: secret.to_owned(),
+        },
+    )
+    .await
+}
+
+async fn send(call: &ApiCall, command: v1::AclCommand) -> Result<Arc<CatalogState>, ApiError> {
     call.write(Command::Acl(command)).await?;
     Ok(call.api.deps.backend.state())
+}
+
+/// Whether the request creates the record with this id, which it has in another cluster (`?import`).
+pub(super) fn is_import(call: &ApiCall, exists: bool) -> bool {
+    call.query.has("import") && !exists
 }
 
 /// An error for a record that was deleted right after it was written.

@@ -11,7 +11,7 @@ use weft_catalog::acl::secret_hash;
 use weft_proto::json::JsonWriter;
 use weft_proto::v1;
 
-use super::json::{HIDDEN, token_members, write_policy, write_role};
+use super::json::{token_members, write_policy, write_role};
 use crate::request::call::ApiCall;
 
 /// Consul's default of `acl.down_policy`.
@@ -54,6 +54,7 @@ pub(super) fn write_expanded_token(
     json: &mut JsonWriter,
     reader: StateReader<'_>,
     token: &v1::AclToken,
+    secret: &str,
     facts: &ResolverFacts,
 ) {
     let mut policies = ExpandedPolicies::default();
@@ -80,7 +81,7 @@ pub(super) fn write_expanded_token(
         );
     }
     json.object(|json| {
-        token_members(json, reader, token, HIDDEN);
+        token_members(json, reader, token, secret);
         json.key("ExpandedPolicies");
         list_or_null(json, policies.0.values(), write_policy);
         json.key("ExpandedRoles");

@@ -29,7 +29,7 @@ pub(super) fn is_expired(token: &v1::AclToken, now: UnixMillis) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct RequestedExpiry {
     ttl_nanos: i64,
-    time: Option<UnixMillis>,
+    pub(super) time: Option<UnixMillis>,
 }
 
 impl RequestedExpiry {

@@ -2,7 +2,7 @@
 //!
 //! Owns: Consul's JSON of tokens, policies, roles, auth methods and binding rules; the ids and secrets of new ones; the
 //! checks that need the request or the clock; and the explanation of a decision (`why`).
-//! Never: keeps a secret, because the state contains only its hash; decides whether a token allows something, which
+//! Never: keeps or encrypts a secret; decides whether a token allows something, which
 //! [`weft_catalog::acl`] does; verifies a login, which [`weft_login`] does.
 //! Source: Consul HTTP API, "ACLs".
 

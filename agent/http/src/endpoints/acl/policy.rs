@@ -11,6 +11,7 @@ use weft_proto::ids;
 use weft_proto::json::{DecodeError, JsonObject};
 use weft_proto::v1::{self, acl_command::Op};
 
+use super::endpoint::is_import;
 use super::endpoint::{
     current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
     show_records, write,
@@ -57,9 +58,29 @@ pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 
 /// Creates the policy, or changes it if it has an id.
 async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError> {
-    let is_update = !policy.id.is_empty();
     let state = current_state(call).await?;
-    let policy = checked(&state, policy)?;
+    let is_import = is_import(
+        call,
+        state
+            .read(&ReadTrace::off())
+            .acl_policy(&policy.id)
+            .rows
+            .is_some(),
+    ) && is_uuid(&policy.id);
+    let is_update = !policy.id.is_empty() && !is_import;
+    let policy = match is_import {
+        true => v1::AclPolicy {
+            id: policy.id.clone(),
+            ..checked(
+                &state,
+                v1::AclPolicy {
+                    id: String::new(),
+                    ..policy
+                },
+            )?
+        },
+        false => checked(&state, policy)?,
+    };
     let id = policy.id.clone();
     let state = write(call, Op::PolicySet(policy), is_update).await?;
     let trace = ReadTrace::off();

@@ -8,6 +8,7 @@ use weft_proto::ids;
 use weft_proto::json::{DecodeError, JsonObject};
 use weft_proto::v1::{self, acl_command::Op};
 
+use super::endpoint::is_import;
 use super::endpoint::{
     current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
     show_records, write,
@@ -56,8 +57,18 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
         return Err(ApiError::bad_request("acl.id.mismatch", text));
     }
     let state = current_state(&call).await?;
-    let is_update = !id.is_empty();
-    let role = checked(&state, id, request)?;
+    let is_import = is_import(
+        &call,
+        state.read(&ReadTrace::off()).acl_role(&id).rows.is_some(),
+    ) && is_uuid(&id);
+    let is_update = !id.is_empty() && !is_import;
+    let role = match is_import {
+        true => v1::AclRole {
+            id,
+            ..checked(&state, String::new(), request)?
+        },
+        false => checked(&state, id, request)?,
+    };
     let id = role.id.clone();
     let state = write(&call, Op::RoleSet(role), is_update).await?;
     let trace = ReadTrace::off();

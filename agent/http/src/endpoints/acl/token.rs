@@ -1,17 +1,19 @@
 //! `/v1/acl/token*` and `/v1/acl/tokens`.
 //!
 //! Owns: the endpoints of tokens. A secret is shown to the caller who created or copied the token, and to the token
-//! itself; later it cannot be shown, because the state has only its hash.
+//! itself; if it is stored (`acl.readable_secrets`), also to callers with `acl:write`.
 //! Source: Consul HTTP API, "ACL Tokens".
 
 use std::sync::Arc;
 
 use http::StatusCode;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, secret_hash};
+use weft_catalog::acl::{ANONYMOUS_SECRET, AclAccess, AclResource};
 use weft_catalog::{CatalogState, IndexedResult, ReadTrace};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, acl_command::Op};
 
+use super::endpoint::write_with_secret;
 use super::endpoint::{
     current_state, decode_body, lost_after_write, require_enabled, require_writable, show_record,
     show_records, write,
@@ -49,21 +51,25 @@ pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if name.is_empty() {
         return insert_requested(&call, request).await;
     }
-    let shown = if request.has_secret() {
-        request.secret_id.clone()
-    } else {
-        HIDDEN.to_owned().into()
-    };
+    let given = request
+        .has_secret()
+        .then(|| request.secret_id.reveal().clone());
     let state = current_state(&call).await?;
     let token = changed_token(&state, &name, request, call.api.deps.clock.wall())?;
+    let shown = given.unwrap_or_else(|| stored_secret(&call, &token));
     let accessor = token.accessor_id.clone();
     let state = write(&call, Op::TokenSet(token), true).await?;
-    written_token(&state, &accessor, shown.reveal())
+    written_token(&state, &accessor, &shown)
 }
 
 async fn insert_requested(call: &ApiCall, request: RequestedToken) -> Result<ApiReply, ApiError> {
     let state = current_state(call).await?;
-    let new = NewToken::create(&state, request, call.api.deps.clock.wall())?;
+    let new = NewToken::create(
+        &state,
+        request,
+        call.api.deps.clock.wall(),
+        call.query.has("import"),
+    )?;
     insert(call, new).await
 }
 
@@ -83,7 +89,7 @@ async fn copy(
 /// Writes a new token, and responds with it and its secret.
 pub(super) async fn insert(call: &ApiCall, new: NewToken) -> Result<ApiReply, ApiError> {
     let accessor = new.token.accessor_id.clone();
-    let state = write(call, Op::TokenSet(new.token), false).await?;
+    let state = write_with_secret(call, Op::TokenSet(new.token), new.secret.reveal()).await?;
     written_token(&state, &accessor, new.secret.reveal())
 }
 
@@ -108,8 +114,34 @@ pub(super) fn unknown() -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, "acl.token.unknown", "ACL not found")
 }
 
+/// The secret for a caller with `acl:write`.
+fn stored_secret(call: &ApiCall, token: &v1::AclToken) -> String {
+    if token.accessor_id == ANONYMOUS_ACCESSOR {
+        return ANONYMOUS_SECRET.to_owned();
+    }
+    call.api
+        .deps
+        .backend
+        .token_secret(token)
+        .unwrap_or_else(|| HIDDEN.to_owned())
+}
+
+/// Requires `acl:read`, and returns what the caller gets as the secret of a token.
+fn secret_reader(call: &ApiCall) -> Result<impl Fn(&v1::AclToken) -> String, ApiError> {
+    call.guard.require(AclResource::Acl, b"", AclAccess::Read)?;
+    require_enabled(call)?;
+    let may_see = call.guard.allows(AclResource::Acl, b"", AclAccess::Write);
+    Ok(move |token: &v1::AclToken| {
+        if may_see {
+            stored_secret(call, token)
+        } else {
+            HIDDEN.to_owned()
+        }
+    })
+}
+
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
-    require_enabled(&call)?;
+    let secret = secret_reader(&call)?;
     let accessor = call.required_name("Missing token AccessorID")?;
     let clock = &call.api.deps.clock;
     let expanded = call.query.has("expanded").then(|| ResolverFacts::of(&call));
@@ -118,8 +150,8 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
         |pass| unexpired(pass.reader.acl_token(&accessor), clock.wall()),
         unknown,
         |json, reader, token| match &expanded {
-            Some(facts) => write_expanded_token(json, reader, token, facts),
-            None => write_token(json, reader, token, HIDDEN),
+            Some(facts) => write_expanded_token(json, reader, token, &secret(token), facts),
+            None => write_token(json, reader, token, &secret(token)),
         },
     )
     .await
@@ -151,14 +183,14 @@ fn unexpired(
 }
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
-    require_enabled(&call)?;
+    let secret = secret_reader(&call)?;
     let filter = TokenFilter::parse(&call.query)?;
     let clock = &call.api.deps.clock;
     show_records(
         &call,
         |reader| reader.acl_tokens(),
         |token| filter.matches(token) && !is_expired(token, clock.wall()),
-        |json, reader, token| write_token(json, reader, token, HIDDEN),
+        |json, reader, token| write_token(json, reader, token, &secret(token)),
     )
     .await
 }

@@ -73,30 +73,38 @@ impl NewToken {
         Self { token, secret }
     }
 
-    /// The token that a request describes.
+    /// The token that a request describes. `is_import`: it exists in another cluster, where it may come from a login, have a
+    /// secret that is no UUID, or be about to expire.
     pub(super) fn create(
         state: &CatalogState,
         request: RequestedToken,
         now: UnixMillis,
+        is_import: bool,
     ) -> Result<Self, ApiError> {
         let trace = ReadTrace::off();
         let reader = state.read(&trace);
-        if !request.auth_method.is_empty() {
+        if !request.auth_method.is_empty() && !is_import {
             let text = "AuthMethod field is disallowed outside of login";
             return Err(ApiError::internal("acl.token.auth_method", text));
         }
         let secret = request.secret_id.reveal();
         check_new_id(reader, "AccessorID", &request.accessor_id)?;
-        check_new_id(reader, "SecretID", secret)?;
+        if !is_import {
+            check_new_id(reader, "SecretID", secret)?;
+        }
         let mut new = if secret.is_empty() {
             Self::random(now)
         } else {
             Self::with_secret(request.secret_id.clone(), now)
         };
         if !request.accessor_id.is_empty() {
-            new.token.accessor_id = request.accessor_id.to_ascii_lowercase();
+            new.token.accessor_id = request.accessor_id;
         }
-        new.token.expires_millis = request.expiry.for_new_token(now)?;
+        new.token.expires_millis = match request.expiry.time.filter(|_| is_import) {
+            Some(time) => time.get(),
+            None => request.expiry.for_new_token(now)?,
+        };
+        new.token.auth_method = request.auth_method;
         new.token.local = request.local;
         new.token.description = request.description;
         let owner = GrantOwner::Token {
@@ -123,6 +131,7 @@ impl NewToken {
         let mut token = v1::AclToken {
             accessor_id: ids.accessor_id,
             secret_hash: ids.secret_hash,
+            sealed_secret: ids.sealed_secret,
             created_millis: ids.created_millis,
             create_index: 0,
             modify_index: 0,

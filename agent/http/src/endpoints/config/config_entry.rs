@@ -234,7 +234,10 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiError> {
-    if let Some(resource) = kind.read_resource() {
+    if let Some(resource) = kind
+        .read_resource()
+        .filter(|_| !is_read_by_services(call, kind, name))
+    {
         call.guard
             .require(resource, name.as_bytes(), AclAccess::Read)?;
     }
@@ -349,8 +352,26 @@ async fn list(call: &ApiCall, kinds: &[Kind]) -> Result<ApiReply, ApiError> {
     .await
 }
 
+/// Whether rights on services are enough for an entry that otherwise needs `mesh:read`, as in Consul.
+fn is_read_by_services(call: &ApiCall, kind: Kind, name: &str) -> bool {
+    match kind {
+        Kind::ApiGateway => {
+            call.guard
+                .allows(AclResource::Service, name.as_bytes(), AclAccess::Read)
+        }
+        Kind::JwtProvider => call
+            .guard
+            .authorizer()
+            .allows_any(AclResource::Service, AclAccess::Write),
+        _ => false,
+    }
+}
+
 fn may_see(call: &ApiCall, entry: &ParsedConfigEntry) -> bool {
-    let resource = entry.kind.read_resource();
+    let resource = entry
+        .kind
+        .read_resource()
+        .filter(|_| !is_read_by_services(call, entry.kind, &entry.name));
     resource.is_none_or(|resource| call.guard.may_read(resource, entry.name.as_bytes()))
 }
 

@@ -183,6 +183,18 @@ fn member<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
         .map(|(_, value)| value)
 }
 
+/// `PUT /v1/operator/ca/import`: replaces the CA by that of a Consul cluster.
+pub(crate) async fn import(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let body = call.json().await?;
+    let object = JsonObject::root(&body)?;
+    let op = Op::Import(v1::CaImport {
+        config_json: object.get("Config").unwrap_or(&Value::Null).to_string(),
+        cross_signed: object.texts("IntermediateCerts")?,
+        older_roots: object.texts("OlderRoots")?,
+    });
+    action_reply(call_ca(&call, op).await?)
+}
+
 /// `PUT /v1/operator/ca/rotate`: replaces the root certificate.
 pub(crate) async fn rotate(call: ApiCall) -> Result<ApiReply, ApiError> {
     let flag = |name: &str| call.query.get(name).is_some_and(|text| text != "false");
@@ -294,6 +306,35 @@ pub(crate) async fn sign(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     )
     .await?;
     let CaResult::Leaf(leaf) = leaf else {
+        return Err(ApiError::internal(
+            "ca.reply",
+            "unexpected type of reply from the leader",
+        ));
+    };
+    Ok(ApiReply::bytes(
+        "application/octet-stream",
+        prost::Message::encode_to_vec(&leaf).into(),
+    ))
+}
+
+/// `PUT /v1/internal/connect/ca/agent/:node`: signs the certificate of a client agent's own ports. The body is as for [`sign`].
+pub(crate) async fn sign_agent(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let node = call.required_name("Missing node name")?;
+    check_clock(&call)?;
+    let names = call.query.get("names").unwrap_or_default().split(',');
+    let names = names
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect();
+    let csr = call
+        .body(
+            weft_identity::ca::CSR_BYTES_MAX as u64,
+            "the bound on a certificate request",
+        )
+        .await?;
+    let CaResult::Leaf(leaf) =
+        call_ca(&call, Op::SignAgent(v1::CaSignAgent { node, csr, names })).await?
+    else {
         return Err(ApiError::internal(
             "ca.reply",
             "unexpected type of reply from the leader",

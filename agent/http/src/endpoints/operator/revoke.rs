@@ -153,6 +153,7 @@ async fn delete_tokens(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiErr
             expired: false,
         };
         call.write(Command::Acl(v1::AclCommand {
+            secret: String::new(),
             op: Some(v1::acl_command::Op::TokensDelete(delete)),
             update: false,
         }))

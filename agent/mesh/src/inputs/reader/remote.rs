@@ -4,15 +4,16 @@
 //! Owns: which peers may call a service, and whose roots are trusted. Never: decides how a target is called;
 //! [`crate::chain::remote_cluster`] does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::exported_routes::{is_routed_service_available, resolver_targets};
 use weft_catalog::intention::ANY_SERVICE;
+use weft_catalog::mesh::imported_address;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::peering::instance_label;
 use weft_catalog::view::ViewTopic;
@@ -61,6 +62,31 @@ impl CatalogInputReader {
         let topic = ViewTopic::Peerings;
         self.catalog
             .optionally(|catalog| catalog.read(&topic, read))
+    }
+
+    /// An upstream for each imported service, by its virtual address; `None`: not known yet. Services that share an address get
+    /// none, so that no call reaches the wrong one.
+    pub(super) fn imported_upstreams(&self) -> Option<BTreeMap<IpAddr, Value>> {
+        let (mut upstreams, mut shared) = (BTreeMap::new(), Vec::new());
+        for peering in self.peerings()? {
+            let names = self.catalog.read(
+                &ViewTopic::of_peer(&peering.name, ViewTopic::Services),
+                |reader| {
+                    // Only the proxies of a service may be imported.
+                    let names = reader.services().rows.into_keys();
+                    names
+                        .map(|name| name.trim_end_matches("-sidecar-proxy").to_ascii_lowercase())
+                        .collect::<BTreeSet<_>>()
+                },
+            )?;
+            for name in names {
+                let address = IpAddr::from(imported_address(&peering.name, &name));
+                let upstream = json!({"DestinationName": name, "DestinationPeer": peering.name, "LocalBindAddress": address});
+                shared.extend(upstreams.insert(address, upstream).map(|_| address));
+            }
+        }
+        upstreams.retain(|address, _| !shared.contains(address));
+        Some(upstreams)
     }
 
     /// A peering; inner `None`: there is none. Outer `None`: not known yet.

@@ -1,10 +1,8 @@
-//! `weft migrate scan`: compares a running Consul cluster with what weft supports. See `acls` for `weft migrate acls`.
+//! `weft migrate scan`: compares a running Consul cluster with what weft supports.
 //!
 //! Owns: the requests to Consul, and the evaluation of the responses.
 //! Never: changes anything in either cluster, or guesses: config entries are checked by the code that would import
 //! them.
-
-mod acls;
 
 use std::collections::BTreeMap;
 
@@ -13,34 +11,18 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 
-use super::client::{AgentHttpClient, ClientArgs};
-use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use crate::client::{AgentHttpClient, ClientArgs};
+use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::output::{self, OutputFormat, field_text, row};
 
-/// Migrate from Consul
+/// Check a running Consul cluster for features that weft lacks or handles differently
+///
+/// Only reads. The exit code is 1 if the cluster uses a feature that weft does not have yet.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft migrate scan -http-addr=10.0.0.1:8500\n  weft migrate acls -from=10.0.0.1:8500 -from-token-file=consul.token"
+    after_help = "Examples:\n  weft migrate scan -http-addr=10.0.0.1:8500\n  weft migrate scan -o json"
 )]
-pub struct MigrateArgs {
-    #[command(subcommand)]
-    what: MigrateSubcommand,
-}
-
-#[derive(clap::Subcommand)]
-enum MigrateSubcommand {
-    Acls(acls::MigrateAclsArgs),
-    /// Check a running Consul cluster for features that weft lacks or handles differently
-    ///
-    /// Only reads. The exit code is 1 if the cluster uses a feature that weft does not have yet.
-    #[command(
-        after_help = "Examples:\n  weft migrate scan -http-addr=10.0.0.1:8500\n  weft migrate scan -o json"
-    )]
-    Scan(ScanArgs),
-}
-
-#[derive(clap::Args)]
-struct ScanArgs {
+pub(super) struct ScanArgs {
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -72,11 +54,8 @@ const UNKNOWN_KIND: &str = "invalid config entry kind";
 /// Names of all keys, without their values.
 const KEYS: &str = "/v1/kv/";
 
-pub fn run(args: MigrateArgs) -> CliResult {
-    match args.what {
-        MigrateSubcommand::Acls(args) => acls::run(&args),
-        MigrateSubcommand::Scan(args) => super::with_client(&args.client, scan),
-    }
+pub(super) fn run(args: &ScanArgs) -> CliResult {
+    crate::with_client(&args.client, scan)
 }
 
 async fn scan(client: AgentHttpClient) -> CliResult {
@@ -292,40 +271,40 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
 
 /// Path of each list that can be moved, its name, and how to move it.
 const MOVED_DATA: [(&str, &str, &str); 10] = [
-    (KEYS, "keys", "consul kv export, then weft kv import"),
-    ("/v1/acl/policies", "policies", "weft migrate acls"),
-    ("/v1/acl/roles", "roles", "weft migrate acls"),
+    (KEYS, "keys", "weft migrate import"),
+    ("/v1/acl/policies", "policies", "weft migrate import"),
+    ("/v1/acl/roles", "roles", "weft migrate import"),
     (
         "/v1/acl/tokens",
         "tokens",
-        "weft migrate acls; they keep their secrets",
+        "weft migrate import; they keep their secrets",
     ),
-    ("/v1/acl/auth-methods", "auth methods", "weft migrate acls"),
+    (
+        "/v1/acl/auth-methods",
+        "auth methods",
+        "weft migrate import",
+    ),
     (
         "/v1/acl/binding-rules",
         "binding rules",
-        "weft migrate acls",
+        "weft migrate import",
     ),
     (
         "/v1/catalog/services",
         "services",
-        "each agent registers its own services again",
+        "they move with their hosts; those without an agent are imported",
     ),
     (
         "/v1/catalog/nodes",
         "nodes",
-        "one agent after the other; see \"Move from Consul\" in the guide",
+        "weft migrate host, on one after the other",
     ),
     (
         "/v1/connect/intentions",
         "intentions",
-        "read /v1/connect/intentions, post each to weft's",
+        "weft migrate import",
     ),
-    (
-        "/v1/query",
-        "prepared queries",
-        "read /v1/query, post each to weft's",
-    ),
+    ("/v1/query", "prepared queries", "weft migrate import"),
 ];
 
 /// Checks the config entries with the code that would import them.
@@ -350,7 +329,7 @@ fn entries(answers: &ConsulResponses, say: &mut impl FnMut(MigrationEffect, Stri
         say(
             MigrationEffect::Same,
             format!("config entries: {taken}"),
-            "consul config read, then weft config write",
+            "weft migrate import",
         );
     }
 }

@@ -1,0 +1,108 @@
+//! Blocks of IP addresses: their notation, and those that RFCs reserve.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// Parses a network such as `10.0.0.0/8` into its address and prefix length.
+#[must_use]
+pub fn parse_network(text: &str) -> Option<(IpAddr, u8)> {
+    let (address, bits) = text.trim().split_once('/')?;
+    let address: IpAddr = address.parse().ok()?;
+    let bits: u8 = bits.parse().ok()?;
+    (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, bits))
+}
+
+/// Whether `address` is in the network; always false if the two are of different IP versions.
+#[must_use]
+pub fn contains((network, bits): (IpAddr, u8), address: IpAddr) -> bool {
+    match (network, address) {
+        (IpAddr::V4(n), IpAddr::V4(a)) => {
+            (u32::from(n) ^ u32::from(a))
+                .checked_shr(32 - u32::from(bits))
+                .unwrap_or(0)
+                == 0
+        }
+        (IpAddr::V6(n), IpAddr::V6(a)) => {
+            (u128::from(n) ^ u128::from(a))
+                .checked_shr(128 - u32::from(bits))
+                .unwrap_or(0)
+                == 0
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn link_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(a) => a.is_link_local(),
+        IpAddr::V6(a) => a.segments()[0] & 0xffc0 == 0xfe80,
+    }
+}
+
+pub(super) fn forwardable(address: IpAddr) -> bool {
+    let reserved = matches!(address, IpAddr::V4(a) if a.octets()[0] >= 240 || a.octets()[0] == 0);
+    !(address.is_loopback()
+        || address.is_unspecified()
+        || address.is_multicast()
+        || link_local(address)
+        || reserved)
+}
+
+const fn v4(a: u8, b: u8, c: u8, bits: u8) -> (IpAddr, u8) {
+    (IpAddr::V4(Ipv4Addr::new(a, b, c, 0)), bits)
+}
+
+const fn v6(a: u16, b: u16, bits: u8) -> (IpAddr, u8) {
+    (IpAddr::V6(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0)), bits)
+}
+
+const PRIVATE: [(IpAddr, u8); 3] = [v4(10, 0, 0, 8), v4(172, 16, 0, 12), v4(192, 168, 0, 16)];
+/// Special-purpose address blocks of IANA (RFC 6890), besides [`PRIVATE`], that do not count as public.
+const SPECIAL: [(IpAddr, u8); 16] = [
+    v4(0, 0, 0, 8),
+    v4(100, 64, 0, 10),
+    v4(127, 0, 0, 8),
+    v4(169, 254, 0, 16),
+    v4(192, 0, 0, 24),
+    v4(192, 0, 2, 24),
+    v4(192, 88, 99, 24),
+    v4(198, 18, 0, 15),
+    v4(198, 51, 100, 24),
+    v4(203, 0, 113, 24),
+    v4(240, 0, 0, 4),
+    v6(0x100, 0, 64),
+    v6(0x2001, 0xdb8, 32),
+    v6(0xfc00, 0, 7),
+    v6(0xfe80, 0, 10),
+    (IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
+];
+
+pub(super) fn in_rfc(address: IpAddr, rfc: u32) -> bool {
+    let any = |list: &[(IpAddr, u8)]| list.iter().any(|net| contains(*net, address));
+    match rfc {
+        1918 => any(&PRIVATE),
+        4193 => any(&[v6(0xfc00, 0, 7)]),
+        4291 => any(&[
+            v6(0xfe80, 0, 10),
+            v6(0xff00, 0, 8),
+            (IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
+        ]),
+        3927 => any(&[v4(169, 254, 0, 16)]),
+        1112 => any(&[v4(224, 0, 0, 4)]),
+        6598 => any(&[v4(100, 64, 0, 10)]),
+        919 => address == Ipv4Addr::BROADCAST,
+        1122 => any(&[v4(0, 0, 0, 8), v4(127, 0, 0, 8)]),
+        2544 => any(&[v4(198, 18, 0, 15)]),
+        2928 => any(&[v6(0x2001, 0, 16)]),
+        3056 => any(&[v6(0x2002, 0, 16)]),
+        3068 => any(&[v4(192, 88, 99, 24)]),
+        3171 => any(&[v4(224, 0, 0, 4)]),
+        3849 => any(&[v6(0x2001, 0xdb8, 32)]),
+        4380 => any(&[v6(0x2001, 0, 32)]),
+        6052 => any(&[v6(0x64, 0xff9b, 96)]),
+        6333 => any(&[v4(192, 0, 0, 29)]),
+        6666 => any(&[v6(0x100, 0, 64)]),
+        5737 => any(&[v4(192, 0, 2, 24), v4(198, 51, 100, 24), v4(203, 0, 113, 24)]),
+        3330 | 5735 | 6890 => any(&PRIVATE) || any(&SPECIAL),
+        _ => false,
+    }
+}

@@ -1,0 +1,137 @@
+//! The certificate of a client agent's HTTPS and gRPC ports with `auto_encrypt`. As in Consul, the mesh's CA signs it.
+//!
+//! Owns: its files, and when it is requested.
+//! Never: authenticates the agent to the servers; its ACL token does (ADR 50).
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use weft_acl::{AccessControl, TokenSlot};
+use weft_base::Backoff;
+use weft_config::RuntimeConfig;
+use weft_config::runtime::AutoEncryptRole;
+use weft_identity::ca::{Authority, TrustDomain, create_request};
+use weft_identity::tls::TlsSettings;
+use weft_identity::{SealingKey, SecretFile, TlsContext, files, pki};
+use weft_mesh::leaf_certificates::LeafCertificates;
+use weft_proto::clock::Clock;
+
+use crate::tls::ConfiguredTls;
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+const PLACEHOLDER_LIFETIME: Duration = Duration::from_hours(365 * 24);
+
+pub(crate) struct AutomaticCertificate {
+    certificate: PathBuf,
+    key: SecretFile,
+    node: String,
+    names: Vec<String>,
+    clock: Arc<dyn Clock>,
+}
+
+impl AutomaticCertificate {
+    /// `None`: no port needs the certificate. Without a usable one in the data directory, the ports open with one that no client
+    /// trusts, because DNS and the proxies must not wait for a server.
+    pub(crate) fn open(
+        config: &RuntimeConfig,
+        sealing: &SealingKey,
+        clock: Arc<dyn Clock>,
+    ) -> anyhow::Result<Option<Self>> {
+        let AutoEncryptRole::Client {
+            names,
+            files: Some((certificate, key)),
+        } = &config.tls.auto_encrypt
+        else {
+            return Ok(None);
+        };
+        let saved = TlsSettings {
+            cert_file: Some(certificate.clone()),
+            key_file: Some(key.clone()),
+            sealing: sealing.clone(),
+            ..TlsSettings::default()
+        };
+        let own = Self {
+            certificate: certificate.clone(),
+            key: SecretFile::new(key.clone(), sealing),
+            node: config.node.name.clone(),
+            names: names.clone(),
+            clock,
+        };
+        if TlsContext::load(saved, own.clock.wall()).is_err() {
+            let (key, _) = pki::create_key()?;
+            let domain = TrustDomain::parse("not-signed-yet")?;
+            let placeholder = Authority::create_with_key(
+                key.reveal(),
+                &domain,
+                PLACEHOLDER_LIFETIME,
+                own.clock.wall(),
+            )?;
+            own.save(&placeholder.certificate, key.reveal())?;
+        }
+        Ok(Some(own))
+    }
+
+    fn save(&self, certificate: &str, key: &str) -> anyhow::Result<()> {
+        files::create_directory(self.certificate.parent().unwrap_or(Path::new(".")), 0o700)?;
+        self.key.write(key.as_bytes())?;
+        Ok(files::write(
+            &self.certificate,
+            certificate.as_bytes(),
+            0o600,
+        )?)
+    }
+
+    /// Requests a certificate at every start, since its names may have changed, and after half of its lifetime.
+    pub(crate) async fn run(
+        self,
+        leaves: LeafCertificates,
+        access: AccessControl,
+        tls: ConfiguredTls,
+    ) {
+        let (mut backoff, mut logged) = (BACKOFF, String::new());
+        loop {
+            let pause = match self.renew(&leaves, &access, &tls).await {
+                Ok(remaining) => {
+                    tracing::info!(node.name = %self.node, "auto_encrypt: the ports of this agent have a new certificate");
+                    (backoff, logged) = (BACKOFF, String::new());
+                    (remaining / 2).max(BACKOFF.max())
+                }
+                Err(cause) => {
+                    let error = format!("{cause:#}");
+                    if error != logged {
+                        tracing::warn!(
+                            reason = "ca.agent_certificate",
+                            error,
+                            "auto_encrypt: no new certificate for the ports of this agent; retrying"
+                        );
+                    }
+                    logged = error;
+                    backoff.fail()
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Returns how long the new certificate is valid.
+    async fn renew(
+        &self,
+        leaves: &LeafCertificates,
+        access: &AccessControl,
+        tls: &ConfiguredTls,
+    ) -> anyhow::Result<Duration> {
+        let request = create_request("spiffe://agent").context("cannot make a key")?;
+        let token = access.token(TokenSlot::Agent);
+        let signed = leaves
+            .sign_agent(&self.names, &token, request.request)
+            .await?;
+        self.save(&signed.chain, request.key.reveal())?;
+        tls.use_renewed(&self.certificate)?;
+        let not_after = u64::try_from(signed.not_after).unwrap_or_default();
+        Ok(Duration::from_secs(
+            not_after.saturating_sub(self.clock.wall().get() / 1_000),
+        ))
+    }
+}

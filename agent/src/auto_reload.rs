@@ -1,0 +1,76 @@
+//! Reloads the configuration when one of its files changes (`auto_reload_config`).
+//!
+//! The files are polled: notifications would miss a link that now leads elsewhere, which is how Kubernetes and many
+//! deployment tools replace files.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_http::ProcessControl as _;
+
+use crate::agent::RunningAgent;
+use crate::process_control::AgentProcess;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Inode, size, and time of the last change.
+type FileVersion = (u64, u64, i64, i64);
+
+/// Runs until a configuration without `auto_reload_config` is in effect.
+pub(crate) async fn run(agent: Arc<RunningAgent>, process: Arc<AgentProcess>) {
+    let (mut loaded, mut seen) = (None, None);
+    while !agent.config().watched_paths.is_empty() {
+        let config = agent.config();
+        let current = tokio::task::spawn_blocking(move || versions(&config.watched_paths))
+            .await
+            .ok();
+        // Not while files still change: a certificate and its key are written one after the other.
+        if loaded.is_some() && current != loaded && current == seen {
+            match process.reload().await {
+                Ok(()) => tracing::info!("a file has changed: configuration reloaded"),
+                Err(why) => {
+                    tracing::error!(reason = %why, "a file has changed: reload refused, the old configuration stays in force")
+                }
+            }
+            loaded = None;
+        }
+        loaded = loaded.or_else(|| current.clone());
+        seen = current;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn versions(paths: &[PathBuf]) -> Vec<(PathBuf, Option<FileVersion>)> {
+    let mut files: Vec<_> = paths.iter().flat_map(|path| files_of(path)).collect();
+    files.sort();
+    let version = |file: &Path| {
+        file.metadata()
+            .ok()
+            .map(|facts| (facts.ino(), facts.size(), facts.ctime(), facts.ctime_nsec()))
+    };
+    files
+        .into_iter()
+        .map(|file| (file.clone(), version(&file)))
+        .collect()
+}
+
+fn files_of(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(path) else {
+        return vec![path.to_owned()];
+    };
+    // A log or a data directory beside the configuration changes all the time.
+    let is_read = |file: &PathBuf| {
+        file.extension().is_some_and(|ending| {
+            ["hcl", "json", "pem", "crt"]
+                .iter()
+                .any(|known| ending.eq_ignore_ascii_case(known))
+        })
+    };
+    entries
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(is_read)
+        .collect()
+}

@@ -1,0 +1,66 @@
+//! What can be checked before an agent starts. `weft validate` and the start both call it.
+//!
+//! Never: writes a file, opens a port, or calls a server.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use weft_config::RuntimeConfig;
+use weft_config::runtime::AutoEncryptRole;
+use weft_identity::SealingKey;
+use weft_proto::clock::{Clock as _, SystemClock};
+
+use crate::tls::ConfiguredTls;
+use crate::{enrolment, socket_owner};
+
+/// Errors: why the agent would refuse to start, with the remedy.
+pub fn check_start(config: &RuntimeConfig) -> Result<(), String> {
+    let exposed = weft_config::exposed_after_join(config, enrolment::gets_keys(config));
+    if !exposed.is_empty() {
+        let mut refusals: Vec<_> = exposed.iter().map(ToString::to_string).collect();
+        let keys: BTreeSet<_> = exposed
+            .iter()
+            .filter_map(|listener| listener.fix.rsplit(": ").next())
+            .collect();
+        if keys.len() > 1 {
+            refusals.push(format!(
+                "one line allows all of this: {}",
+                Vec::from_iter(keys).join(", ")
+            ));
+        }
+        return Err(refusals.join("\n"));
+    }
+    check_files(config).map_err(|cause| format!("error: {cause:#}"))
+}
+
+fn check_files(config: &RuntimeConfig) -> anyhow::Result<()> {
+    enrolment::check_token(config)?;
+    socket_owner::ids(&config.unix_sockets)?;
+    let sealing = match (&config.sealing_key_file, &config.data_dir) {
+        (Some(path), Some(data_dir)) => SealingKey::load(path, data_dir).map_err(|error| {
+            let reason = error.reason();
+            anyhow::Error::new(error).context(reason)
+        })?,
+        _ => SealingKey::none(),
+    };
+    // The start renews an expired certificate of a server if the CA's key is at hand.
+    let clock = Arc::new(SystemClock::new());
+    if enrolment::server_certificate::renewal_of_expired(config, clock.wall()).is_some() {
+        return Ok(());
+    }
+    let mut config = config.clone();
+    if let AutoEncryptRole::Client {
+        files: Some((certificate, _)),
+        ..
+    } = &config.tls.auto_encrypt
+    {
+        // The start creates this certificate.
+        for options in [&mut config.tls.https, &mut config.tls.grpc] {
+            if options.cert_file.as_ref() == Some(certificate) {
+                (options.cert_file, options.key_file, options.verify_incoming) =
+                    (None, None, false);
+            }
+        }
+    }
+    ConfiguredTls::load(&config, &sealing, clock).map(drop)
+}

@@ -1,0 +1,89 @@
+//! Which records the bridge has copied from Consul, and in which version.
+//!
+//! By it the bridge tells a record that Consul has deleted from one that was created in weft, and leaves what was changed in
+//! weft alone. It is kept in weft's keys, so that a restart of the bridge misses no deletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::Method;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use super::lease::json_value;
+use crate::client::AgentHttpClient;
+use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::migrate::records::OWN_KEYS;
+use crate::migrate::{change, get, items};
+
+pub(super) struct CopyLedger {
+    path: String,
+    /// Versions by id, in 256 parts: one key could not hold them all.
+    parts: BTreeMap<u8, BTreeMap<String, u64>>,
+    unsaved: BTreeSet<u8>,
+}
+
+impl CopyLedger {
+    pub(super) async fn load(weft: &AgentHttpClient, name: &str) -> Result<Self, CliFailure> {
+        let path = format!("/v1/kv/{OWN_KEYS}copied/{}/", name.replace(' ', "-"));
+        let mut ledger = Self {
+            parts: BTreeMap::new(),
+            unsaved: BTreeSet::new(),
+            path,
+        };
+        for key in items(&get(weft, &ledger.path, &[("recurse", "")]).await?) {
+            let versions: BTreeMap<String, u64> =
+                serde_json::from_value(json_value(&json!([key]))).unwrap_or_default();
+            ledger.parts.extend(
+                versions
+                    .keys()
+                    .next()
+                    .map(|id| part_of(id))
+                    .map(|part| (part, versions)),
+            );
+        }
+        Ok(ledger)
+    }
+
+    pub(super) fn version(&self, id: &str) -> Option<u64> {
+        self.parts.get(&part_of(id))?.get(id).copied()
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = &String> {
+        self.parts.values().flat_map(BTreeMap::keys)
+    }
+
+    /// `None`: the record is no copy any more.
+    pub(super) fn set(&mut self, id: &str, version: Option<u64>) {
+        let part = self.parts.entry(part_of(id)).or_default();
+        let before = match version {
+            Some(version) => part.insert(id.to_owned(), version),
+            None => part.remove(id),
+        };
+        self.unsaved
+            .extend((before != version).then(|| part_of(id)));
+    }
+
+    pub(super) async fn save(&mut self, weft: &AgentHttpClient) -> CliResult {
+        while let Some(part) = self.unsaved.pop_first() {
+            if let Some(why) = change(
+                weft,
+                Method::PUT,
+                &format!("{}{part}", self.path),
+                &[],
+                &json!(self.parts.get(&part)),
+            )
+            .await?
+            {
+                return Err(CliFailure::new(
+                    CliExit::Negative,
+                    format!("cannot record what was copied: {why}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn part_of(id: &str) -> u8 {
+    Sha256::digest(id)[0]
+}

@@ -1,0 +1,265 @@
+//! Nodes with their services and checks, and their copies in the other cluster.
+//!
+//! A *mirror* stands for a node of the other cluster, with its health. It has no agent, and a mark in its metadata.
+//!
+//! Owns: what a copy contains, and the requests that make a node equal to one. Never: decides which nodes are copied.
+
+use std::collections::BTreeMap;
+
+use http::Method;
+use serde_json::{Value, json};
+
+use super::portable::{contains, selected};
+use super::{change, items};
+use crate::client::AgentHttpClient;
+use crate::failure::CliFailure;
+use crate::output::field_text;
+
+/// The list of all nodes with their services and checks.
+pub(super) const NODES_PATH: &str = "/v1/internal/ui/nodes";
+/// Key in the metadata of a mirror; its value is `server` or `host`.
+const MIRROR_MARK: &str = "weft-migrate-mirror";
+const AGENT_CHECK: &str = "serfHealth";
+/// [`AGENT_CHECK`] on a mirror. A leader would remove a node with that check if it is no member.
+pub(super) const MIRRORED_AGENT_CHECK: &str = "weft-migrate-agent";
+
+/// What callers need of a service. Consul 1.8 refuses the fields of later versions.
+const CALLER_FIELDS: [&str; 9] = [
+    "ID",
+    "Service",
+    "Kind",
+    "Tags",
+    "Address",
+    "Port",
+    "Meta",
+    "Weights",
+    "TaggedAddresses",
+];
+const PROXY_FIELDS: [&str; 4] = [
+    "DestinationServiceName",
+    "DestinationServiceID",
+    "LocalServiceAddress",
+    "LocalServicePort",
+];
+const CHECK_FIELDS: [&str; 5] = ["CheckID", "Name", "Output", "Notes", "ServiceID"];
+
+/// Nodes by their names in lower case.
+pub(super) type NodesByName = BTreeMap<String, CatalogNode>;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct CatalogNode {
+    /// The node's own fields, as a registration has them.
+    record: Value,
+    /// By their ids.
+    pub(super) services: BTreeMap<String, Value>,
+    pub(super) checks: BTreeMap<String, Value>,
+    pub(super) is_server: bool,
+}
+
+impl CatalogNode {
+    /// The nodes in a response of [`NODES_PATH`], without those that are imported from peers.
+    pub(super) fn all_of(dump: &Value) -> NodesByName {
+        let own = items(dump)
+            .iter()
+            .filter(|node| field_text(node, "PeerName").is_empty());
+        own.map(|node| (field_text(node, "Node").to_lowercase(), Self::of(node)))
+            .collect()
+    }
+
+    fn of(node: &Value) -> Self {
+        let mut record = selected(node, &["ID", "Node", "Address", "TaggedAddresses"]);
+        record["NodeMeta"] = without_reserved(&node["Meta"]);
+        let services = items(&node["Services"]).iter().map(|given| {
+            let mut service = selected(
+                given,
+                &[
+                    &CALLER_FIELDS[..],
+                    &[
+                        "Proxy",
+                        "EnableTagOverride",
+                        "SocketPath",
+                        "Ports",
+                        "Locality",
+                    ],
+                ]
+                .concat(),
+            );
+            service["Connect"] = selected(&given["Connect"], &["Native"]);
+            for map in ["Meta", "TaggedAddresses"] {
+                service[map] = without_reserved(&given[map]);
+            }
+            (field_text(given, "ID"), service)
+        });
+        let checks = items(&node["Checks"]).iter().map(|given| {
+            let mut check = selected(given, &[&CHECK_FIELDS[..], &["Definition"]].concat());
+            check["Status"] = given["Status"].clone();
+            (field_text(given, "CheckID"), check)
+        });
+        let mut services: BTreeMap<_, _> = services.collect();
+        let is_server =
+            services.remove("consul").is_some() || record["NodeMeta"][MIRROR_MARK] == "server";
+        Self {
+            record,
+            services,
+            checks: checks.collect(),
+            is_server,
+        }
+    }
+
+    pub(super) fn name(&self) -> String {
+        field_text(&self.record, "Node")
+    }
+
+    /// Whether both are the same machine.
+    pub(super) fn has_id_of(&self, other: &Self) -> bool {
+        self.record["ID"].is_string() && self.record["ID"] == other.record["ID"]
+    }
+
+    pub(super) fn has_agent(&self) -> bool {
+        self.checks.contains_key(AGENT_CHECK)
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        [AGENT_CHECK, MIRRORED_AGENT_CHECK]
+            .iter()
+            .find_map(|id| self.checks.get(*id))
+            .is_some_and(|check| check["Status"] == "passing")
+    }
+
+    /// An agent that takes over a mirror may not have replaced its metadata yet.
+    pub(super) fn is_mirror(&self) -> bool {
+        self.record["NodeMeta"].get(MIRROR_MARK).is_some() && !self.has_agent()
+    }
+
+    pub(super) fn mirror(&self) -> Self {
+        // Without the id, an agent can take over the name.
+        let mut record = selected(
+            &self.record,
+            &["Node", "Address", "TaggedAddresses", "NodeMeta"],
+        );
+        record["NodeMeta"][MIRROR_MARK] = (if self.is_server { "server" } else { "host" }).into();
+        let services = self.services.iter().map(|(id, given)| {
+            let mut service = selected(given, &[&CALLER_FIELDS[..], &["Connect"]].concat());
+            service["Proxy"] = selected(&given["Proxy"], &PROXY_FIELDS);
+            (id.clone(), service)
+        });
+        let checks = self
+            .checks
+            .iter()
+            .filter(|(id, _)| *id != MIRRORED_AGENT_CHECK)
+            .map(|(id, given)| {
+                let id = if id == AGENT_CHECK {
+                    MIRRORED_AGENT_CHECK
+                } else {
+                    id
+                };
+                let mut check = selected(given, &CHECK_FIELDS);
+                (check["CheckID"], check["Status"]) = (id.into(), given["Status"].clone());
+                (id.to_owned(), check)
+            });
+        Self {
+            record,
+            services: services.collect(),
+            checks: checks.collect(),
+            is_server: self.is_server,
+        }
+    }
+
+    /// The requests that turn `known` into this node: path and body. A service comes with its checks, and after those of the
+    /// node, so that it is never healthy for lack of them.
+    pub(super) fn requests(&self, known: Option<&Self>) -> Vec<(&'static str, Value)> {
+        let nothing = Self::default();
+        let known = known.unwrap_or(&nothing);
+        let differs = |known: Option<&Value>, wanted: &Value| {
+            known.is_none_or(|known| !contains(known, wanted) || !contains(wanted, known))
+        };
+        let changed_checks = |service: &str| -> Vec<Value> {
+            let changed = self.checks.iter().filter(|(id, check)| {
+                field_text(check, "ServiceID") == service && differs(known.checks.get(*id), check)
+            });
+            changed.map(|(_, check)| check.clone()).collect()
+        };
+        let register = |service: Option<&Value>, checks: Vec<Value>| {
+            let mut body = self.record.clone();
+            (body["Service"], body["Checks"]) = (service.cloned().into(), checks.into());
+            ("/v1/catalog/register", body)
+        };
+        let deregister = |field: &str, id: &String| {
+            (
+                "/v1/catalog/deregister",
+                json!({"Node": self.record["Node"], field: id}),
+            )
+        };
+        let mut requests = Vec::new();
+        let of_node = changed_checks("");
+        if !of_node.is_empty() || differs(Some(&known.record), &self.record) {
+            requests.push(register(None, of_node));
+        }
+        for (id, service) in &self.services {
+            let checks = changed_checks(id);
+            if !checks.is_empty() || differs(known.services.get(id), service) {
+                requests.push(register(Some(service), checks));
+            }
+        }
+        requests.extend(
+            known
+                .services
+                .keys()
+                .filter(|id| !self.services.contains_key(*id))
+                .map(|id| deregister("ServiceID", id)),
+        );
+        requests.extend(
+            known
+                .checks
+                .keys()
+                .filter(|id| !self.checks.contains_key(*id))
+                .map(|id| deregister("CheckID", id)),
+        );
+        requests
+    }
+
+    /// Whether this node has everything of `wanted`.
+    pub(super) fn contains(&self, wanted: &Self) -> bool {
+        let has_all = |own: &BTreeMap<String, Value>, wanted: &BTreeMap<String, Value>| {
+            wanted
+                .iter()
+                .all(|(id, wanted)| own.get(id).is_some_and(|own| contains(own, wanted)))
+        };
+        contains(&self.record, &wanted.record)
+            && has_all(&self.services, &wanted.services)
+            && has_all(&self.checks, &wanted.checks)
+    }
+
+    pub(super) fn removal(&self) -> (&'static str, Value) {
+        (
+            "/v1/catalog/deregister",
+            json!({"Node": self.record["Node"]}),
+        )
+    }
+}
+
+/// Sends the requests for one node, and returns the first refusal. A refused service does not keep the others from being copied.
+pub(super) async fn send_all(
+    client: &AgentHttpClient,
+    requests: &[(impl AsRef<str>, Value)],
+) -> Result<Option<String>, CliFailure> {
+    let mut first = None;
+    for (path, body) in requests {
+        first = first.or(change(client, Method::PUT, path.as_ref(), &[], body).await?);
+    }
+    Ok(first)
+}
+
+/// Each cluster sets these keys itself, and refuses them in requests.
+fn without_reserved(map: &Value) -> Value {
+    let members = map
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| !name.starts_with("consul-"));
+    Value::Object(
+        members
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect(),
+    )
+}

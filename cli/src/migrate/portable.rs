@@ -1,0 +1,169 @@
+//! Records without what differs between Consul's snapshots, its API and weft's: indexes, empty fields, and the notation of
+//! durations and times.
+
+use serde_json::{Map, Value};
+use weft_proto::clock::from_rfc3339;
+use weft_proto::duration;
+
+/// Fields that each cluster computes for itself.
+const COMPUTED: [&str; 6] = [
+    "CreateIndex",
+    "ModifyIndex",
+    "Hash",
+    "Status",
+    "Precedence",
+    "EnterpriseMeta",
+];
+/// Maps whose content is the user's: an empty value there is a value.
+const OPAQUE: [&str; 9] = [
+    "Meta",
+    "LegacyMeta",
+    "NodeMeta",
+    "ServiceMeta",
+    "Config",
+    "Arguments",
+    "Add",
+    "Set",
+    "Header",
+];
+/// Fields for which 0 is not the default.
+const ZERO_COUNTS: [&str; 2] = ["EnforcingConsecutive5xx", "MaxEjectionPercent"];
+
+/// The value without computed and empty fields.
+pub(super) fn pruned(value: &Value) -> Value {
+    match value {
+        Value::Array(items) => items.iter().map(pruned).collect(),
+        Value::Object(members) => {
+            let is_kept = |name: &str, value: &Value| match value {
+                Value::Object(_) => true,
+                _ => !is_empty(value) || (value.is_number() && ZERO_COUNTS.contains(&name)),
+            };
+            let kept = members
+                .iter()
+                .filter(|(name, value)| !COMPUTED.contains(&name.as_str()) && is_kept(name, value));
+            let kept = kept.map(|(name, value)| {
+                (
+                    name.clone(),
+                    if OPAQUE.contains(&name.as_str()) {
+                        value.clone()
+                    } else {
+                        pruned(value)
+                    },
+                )
+            });
+            Value::Object(kept.collect())
+        }
+        other => other.clone(),
+    }
+}
+
+/// These members of an object, pruned.
+pub(super) fn selected(record: &Value, names: &[&str]) -> Value {
+    let members = names
+        .iter()
+        .filter_map(|name| Some(((*name).to_owned(), record.get(name)?.clone())));
+    pruned(&Value::Object(members.collect::<Map<_, _>>()))
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty() || text == "0s",
+        Value::Array(items) => items.is_empty(),
+        Value::Object(members) => members.values().all(is_empty),
+    }
+}
+
+/// Whether `stored` has everything of `wanted`. It may have more, such as defaults, and may hide secrets.
+pub(super) fn contains(stored: &Value, wanted: &Value) -> bool {
+    match (stored, wanted) {
+        _ if stored == wanted
+            || (is_empty(stored) && is_empty(wanted))
+            || *stored == "<hidden>" =>
+        {
+            true
+        }
+        (Value::Object(stored), Value::Object(wanted)) => wanted.iter().all(|(name, wanted)| {
+            let other_case = || {
+                stored
+                    .iter()
+                    .find(|(other, _)| other.eq_ignore_ascii_case(name))
+                    .map(|(_, value)| value)
+            };
+            contains(
+                stored.get(name).or_else(other_case).unwrap_or(&Value::Null),
+                wanted,
+            )
+        }),
+        // Each cluster sorts some lists in its own way.
+        (Value::Array(stored), Value::Array(wanted)) => {
+            stored.len() == wanted.len()
+                && wanted
+                    .iter()
+                    .all(|wanted| stored.iter().any(|one| contains(one, wanted)))
+        }
+        (Value::Number(a), Value::Number(b)) => {
+            (a.is_f64() || b.is_f64())
+                && a.as_f64()
+                    .zip(b.as_f64())
+                    .is_some_and(|(a, b)| (a - b).abs() < 0.005)
+        }
+        _ => {
+            let time = |value: &Value| from_rfc3339(value.as_str()?);
+            let nanos = |value: &Value| {
+                value
+                    .as_u64()
+                    .map(u128::from)
+                    .or_else(|| Some(duration::parse(value.as_str()?).ok()?.as_nanos()))
+            };
+            time(stored).is_some_and(|at| time(wanted) == Some(at))
+                || nanos(stored).is_some_and(|span| nanos(wanted) == Some(span))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn empty_fields_are_removed_unless_they_mean_something() {
+        let entry = json!({
+            "Name": "web", "Protocol": "", "ModifyIndex": 7, "Routes": null, "Subsets": {"all": {"Filter": ""}}, "Meta": {"a": ""},
+            "PassiveHealthCheck": {"MaxFailures": 0, "EnforcingConsecutive5xx": 0},
+        });
+        let expected = json!({"Name": "web", "Subsets": {"all": {}}, "Meta": {"a": ""}, "PassiveHealthCheck": {"EnforcingConsecutive5xx": 0}});
+        assert_eq!(pruned(&entry), expected);
+    }
+
+    #[test]
+    fn notations_do_not_count_as_differences() {
+        for (stored, wanted, expected) in [
+            (
+                json!({"Timeout": "1m30s", "More": 1}),
+                json!({"Timeout": 90_000_000_000_u64}),
+                true,
+            ),
+            (
+                json!("2030-01-01T01:00:00.5+01:00"),
+                json!("2030-01-01T00:00:00.500Z"),
+                true,
+            ),
+            (json!([33.33, 66.67]), json!([66.669_998, 33.330_001]), true),
+            (
+                json!({"SecretID": "<hidden>"}),
+                json!({"SecretID": "s"}),
+                true,
+            ),
+            (json!({}), json!({"Protocol": "http"}), false),
+            (json!([1, 2]), json!([1]), false),
+            (json!(u64::MAX), json!(u64::MAX - 1), false),
+        ] {
+            assert_eq!(contains(&stored, &wanted), expected, "{stored} {wanted}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! `weft migrate status`: which hosts have moved, and what the bridge reports.
+
+use serde_json::json;
+
+use super::bridge::lease;
+use super::get;
+use super::nodes::{CatalogNode, NODES_PATH};
+use crate::client::{AgentHttpClient, ClientArgs};
+use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::output::{self, OutputFormat, row};
+
+/// Show which hosts still run Consul, and whether the bridge works
+///
+/// The exit code is 1 if the bridge does not run or has a problem.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  weft migrate status\n  weft migrate status -o json")]
+pub(super) struct MigrateStatusArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
+    crate::with_client(&args.client, async |weft: AgentHttpClient| {
+        // A list without the rows that the token may not read would look like a finished move.
+        super::bridge::has_all_rights(&weft, "weft").await?;
+        let Some(seen) = lease::observe(&weft).await? else {
+            return Err(CliFailure::new(
+                CliExit::Negative,
+                "no bridge has run in this cluster, or it has finished",
+            )
+            .hint("start it with weft migrate bridge -from=ADDRESS"));
+        };
+        let (report, nodes) = (
+            seen.report,
+            CatalogNode::all_of(&get(&weft, NODES_PATH, &[]).await?),
+        );
+        let hosts = nodes
+            .values()
+            .filter(|node| node.has_agent() || node.is_mirror());
+        let (left, moved): (Vec<_>, Vec<_>) = hosts.partition(|node| node.is_mirror());
+        if weft.format() == OutputFormat::Json {
+            let names =
+                |nodes: &[&CatalogNode]| nodes.iter().map(|node| node.name()).collect::<Vec<_>>();
+            output::json(
+                &json!({"Running": seen.is_running, "Bridge": report, "Consul": names(&left), "Weft": names(&moved)}),
+            )?;
+        } else {
+            let state = if seen.is_running {
+                "runs"
+            } else {
+                "does not run; it last ran"
+            };
+            output::line(format!(
+                "The bridge {state} on {}. Hosts left in Consul: {}; in weft: {}.\n",
+                report.host,
+                left.len(),
+                moved.len()
+            ))?;
+            let mut rows = vec![row(["Node", "Runs", "Role", "Agent", "Services"])];
+            for (program, node) in left
+                .iter()
+                .map(|node| ("consul", node))
+                .chain(moved.iter().map(|node| ("weft", node)))
+            {
+                let (role, agent) = (
+                    if node.is_server { "server" } else { "client" },
+                    if node.is_alive() { "alive" } else { "failed" },
+                );
+                rows.push(row([
+                    &node.name(),
+                    program,
+                    role,
+                    agent,
+                    &node.services.len().to_string(),
+                ]));
+            }
+            output::table(&rows)?;
+            let problems: Vec<_> = report.problems.values().flatten().cloned().collect();
+            for (title, lines) in [
+                (
+                    "Locks that cannot span both clusters; move all hosts that compete for one together",
+                    &report.locks,
+                ),
+                (
+                    "Only in weft; hosts that run Consul do not see these",
+                    &report.only_in_weft,
+                ),
+                ("Problems", &problems),
+            ] {
+                if !lines.is_empty() {
+                    output::line(format!("\n{title}:\n  {}", lines.join("\n  ")))?;
+                }
+            }
+        }
+        match (seen.is_running, report.problems.is_empty()) {
+            (true, true) => Ok(()),
+            (true, false) => Err(CliFailure::new(
+                CliExit::Negative,
+                "the bridge has problems",
+            )),
+            (false, _) => Err(CliFailure::new(
+                CliExit::Negative,
+                "the bridge does not run: each cluster shows the other's hosts as they last were",
+            )),
+        }
+    })
+}

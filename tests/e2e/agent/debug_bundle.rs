@@ -1,0 +1,285 @@
+//! `weft debug` records an agent, also one that hangs.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use weft_harness::fake::FakeAgent;
+use weft_harness::{World, output_text, weft};
+
+#[test]
+fn a_bundle_has_the_requested_parts_and_no_secret() {
+    let token = "11111111-2222-3333-4444-555555555555";
+    let (gossip_key, hook_token) = ("c2l4dGVlbiBieXRlcyEhIQ==", "the-hooks-own");
+    // Nobody listens at port 1: the agent's log then says what it tried to reach.
+    let watch = format!(
+        "watches = [{{ type = \"key\", key = \"poke\", handler_type = \"http\", http_handler_config {{ \
+         path = \"http://127.0.0.1:1/hook?token={hook_token}&from={token}\" }} }}]"
+    );
+    let w = World::plain(1)
+        .with(format!("-encrypt={gossip_key}"))
+        .with(format!("-node-meta=owner:{token}"))
+        .with(format!("-hcl={watch}"))
+        .start();
+    let out = w.path("incident");
+    let flag = format!("-output={}/", out.display());
+    let address = format!("-http-addr={}:8500", w.address(1));
+    let mut recording = Command::new(weft())
+        .args([
+            "debug",
+            "-duration=1h",
+            "-interval=1s",
+            &flag,
+            &address,
+            "-token",
+            token,
+        ])
+        .args(["-o", "json"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let size = |name: &str| std::fs::metadata(out.join(name)).map_or(0, |meta| meta.len());
+    w.until("a sample of metrics", || {
+        (size("metrics.ndjson") > 0).then_some(())
+    });
+    // Something to be logged, with secrets in it.
+    let mut pokes = 0;
+    w.until("a line of the log about the hook", || {
+        pokes += 1;
+        w.at(1).kv_put("poke", pokes.to_string());
+        let log = std::fs::read_to_string(out.join("agent.log")).unwrap_or_default();
+        log.contains("/hook?").then_some(())
+    });
+    for secret in [token, hook_token] {
+        assert!(
+            w.log(1).contains(secret),
+            "{secret} is not what the agent logs"
+        );
+    }
+    rustix::process::kill_process(rustix::process::Pid::from_child(&recording), Signal::INT)
+        .unwrap();
+    assert_eq!(
+        recording.wait().unwrap().code(),
+        Some(0),
+        "an early end is no failure"
+    );
+    assert!(!out.exists(), "the directory became the archive");
+
+    let archive = out.with_extension("tar.gz");
+    assert_eq!(
+        std::fs::metadata(&archive).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    let unpacked = Command::new("tar")
+        .arg("xzf")
+        .arg(&archive)
+        .arg("-C")
+        .arg(w.path(""))
+        .status();
+    assert!(unpacked.unwrap().success());
+    let read = |name: &str| std::fs::read_to_string(out.join(name)).unwrap();
+    let index: Value = serde_json::from_str(&read("index.json")).unwrap();
+    assert_eq!(
+        (&index["Node"], &index["Interrupted"]),
+        (&json!("s1"), &json!(true))
+    );
+    let named = |list: &str, key: &str, name: &str| {
+        index[list]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|one| one[key] == name)
+    };
+    for (target, file) in [
+        ("agent", "agent.json"),
+        ("host", "host.json"),
+        ("config", "config.json"),
+        ("members", "members.json"),
+        ("raft", "raft.json"),
+        ("raft", "autopilot.json"),
+        ("metrics", "metrics.ndjson"),
+        ("logs", "agent.log"),
+    ] {
+        let (there, missing) = (out.join(file).exists(), named("Missing", "Target", target));
+        assert!(
+            there || missing,
+            "{file} is neither there nor said to be missing"
+        );
+        assert_eq!(there, named("Files", "Name", file), "{file}");
+    }
+    assert!(read("members.json").contains("\"s1\""));
+    for file in std::fs::read_dir(&out).unwrap() {
+        let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+        for secret in [token, hook_token, gossip_key] {
+            assert!(!text.contains(secret), "{secret} in {text}");
+        }
+    }
+    let log = read("agent.log");
+    assert!(
+        log.contains("/hook?token=<redacted>&from=<redacted>"),
+        "{log}"
+    );
+    let about: Value = serde_json::from_str(&read("config.json")).unwrap();
+    assert_eq!(about["NodeMeta"]["owner"], "<redacted>");
+    assert!(index["Masked"].as_u64().unwrap() >= 3, "{index}");
+}
+
+/// `weft debug …` of a made-up agent, whose bundle stays a directory.
+fn record(agent: &FakeAgent, out: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(weft());
+    command
+        .args(["debug", "-archive=false"])
+        .arg(format!("-http-addr={}", agent.address()))
+        .arg(format!("-output={}", out.display()))
+        .args(arguments)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
+    command
+}
+
+/// Runs it to its end, which a test waits for as for anything else.
+fn finish(w: &World, mut command: Command) -> Output {
+    let mut running = command.spawn().unwrap();
+    w.until("its end", || running.try_wait().unwrap());
+    running.wait_with_output().unwrap()
+}
+
+fn index_of(out: &Path) -> Value {
+    serde_json::from_slice(&std::fs::read(out.join("index.json")).unwrap()).unwrap()
+}
+
+#[test]
+fn a_recording_of_a_hanging_agent_can_be_interrupted() {
+    let w = World::plain(0);
+    let hanging = FakeAgent::start(|_| None);
+    let half = FakeAgent::start(|request| {
+        let about = json!({"Config": {"NodeName": "half"}}).to_string();
+        request
+            .starts_with("GET /v1/agent/self")
+            .then_some((200, about))
+    });
+    // Where it hangs, what is captured, the exit code, and what is missing then.
+    for (nth, (agent, hangs_at, capture, code, missing)) in [
+        (&hanging, "self", "agent", 1, None),
+        (
+            &half,
+            "host",
+            "agent,host,members,metrics",
+            0,
+            Some(json!(["host", "members", "metrics"])),
+        ),
+        (&half, "monitor", "agent,logs", 0, Some(json!([]))),
+        (
+            &half,
+            "metrics",
+            "agent,metrics",
+            0,
+            Some(json!(["metrics"])),
+        ),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let (out, path) = (
+            w.path(&nth.to_string()),
+            format!("GET /v1/agent/{hangs_at}"),
+        );
+        let before = agent.requests(&path);
+        let capture = format!("-capture={capture}");
+        let mut recording = record(agent, &out, &[&capture, "-duration=1h"])
+            .spawn()
+            .unwrap();
+        w.until(&path, || (agent.requests(&path) > before).then_some(()));
+        let requested_at = w.now();
+        let process = rustix::process::Pid::from_child(&recording);
+        rustix::process::kill_process(process, Signal::INT).unwrap();
+        let status = w.until("its end", || recording.try_wait().unwrap());
+        assert_eq!(status.code(), Some(code), "{hangs_at}");
+        // The limit of a request is longer.
+        assert!((w.now() - requested_at).as_secs() < 8, "{hangs_at}");
+        assert_eq!(out.exists(), missing.is_some(), "{hangs_at}");
+        let Some(missing) = missing else { continue };
+        let index = index_of(&out);
+        let names: Vec<_> = index["Missing"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|one| &one["Target"])
+            .collect();
+        assert_eq!(
+            (json!(names), &index["Interrupted"]),
+            (missing, &json!(true))
+        );
+        assert!(out.join("agent.json").exists());
+    }
+}
+
+#[test]
+fn an_agent_that_hangs_is_not_waited_for_without_end() {
+    let w = World::plain(0);
+    let agent = FakeAgent::start(|_| None);
+    let output = finish(&w, record(&agent, &w.path("out"), &[]));
+    assert_eq!(output.status.code(), Some(7), "{}", output_text(&output));
+    let printed = output_text(&output);
+    assert!(
+        printed.contains("/v1/agent/self: no answer within 10s"),
+        "{printed}"
+    );
+    assert!(!w.path("out").exists());
+
+    let agent = FakeAgent::start(|request| {
+        let about = json!({"Config": {"NodeName": "half"}}).to_string();
+        request
+            .starts_with("GET /v1/agent/self")
+            .then_some((200, about))
+    });
+    let out = w.path("out");
+    let arguments = ["-capture=logs,metrics", "-duration=1s", "-interval=1s"];
+    let output = finish(&w, record(&agent, &out, &arguments));
+    assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+    let index = index_of(&out);
+    let reasons = index["Missing"].to_string();
+    for path in ["/v1/agent/monitor", "/v1/agent/metrics"] {
+        assert!(
+            reasons.contains(&format!("{path}: no answer within 10s")),
+            "{reasons}"
+        );
+    }
+}
+
+#[test]
+fn metrics_are_missing_only_if_no_sample_was_answered() {
+    let w = World::plain(0);
+    for (failing, missing) in [(1, false), (usize::MAX, true)] {
+        let requested = AtomicUsize::new(0);
+        let agent = FakeAgent::start(move |request| {
+            let failed = request.starts_with("GET /v1/agent/metrics")
+                && requested.fetch_add(1, Ordering::Relaxed) < failing;
+            Some(if failed {
+                (500, "not now".to_owned())
+            } else {
+                (200, "{}".to_owned())
+            })
+        });
+        let out = w.path(if missing { "none" } else { "some" });
+        let arguments = ["-capture=metrics", "-duration=4s", "-interval=1s"];
+        let output = record(&agent, &out, &arguments).output().unwrap();
+        assert_eq!(output.status.code(), Some(0), "{}", output_text(&output));
+        let index = index_of(&out);
+        let failed = index["MetricsFailed"].as_u64().unwrap();
+        assert!(if missing { failed >= 1 } else { failed == 1 }, "{index}");
+        assert!(
+            index["MetricsFailedReason"]
+                .as_str()
+                .unwrap()
+                .contains("not now"),
+            "{index}"
+        );
+        assert_eq!(index["Missing"] != json!([]), missing, "{index}");
+        assert_eq!(!out.join("metrics.ndjson").exists(), missing);
+    }
+}
