@@ -32,5 +32,5 @@ export default tseslint.config(
     files: ["**/*.test.ts"],
     rules: { "@typescript-eslint/no-non-null-assertion": "off" },
   },
-  { files: ["mock/**/*.mjs", "tools/**/*.mjs", "e2e/**/*.mjs"], extends: [tseslint.configs.recommended] },
+  { files: ["tools/**/*.mjs", "e2e/**/*.mjs"], extends: [tseslint.configs.recommended] },
 );

@@ -26,36 +26,27 @@ function notice(): Plugin {
   };
 }
 
-/** In development, answers the API from `mock/`, or forwards it to the agent at `WEFT`. */
-function api(): Plugin {
+/** The agent whose API the pages use in development. */
+const AGENT = process.env.WEFT_HTTP_ADDR ?? "http://127.0.0.1:8500";
+const agent = new URL(AGENT.includes("://") ? AGENT : `http://${AGENT}`);
+
+/** In development, fills the agent's settings into the page, as the agent does with its own. */
+function agentSettings(): Plugin {
   return {
-    name: "weft-api",
+    name: "weft-settings",
     apply: "serve",
-    async configureServer(server) {
-      const { createApi } = (await import("./mock/api.mjs")) as { createApi: (agent?: string) => DevelopmentApi };
-      const api = createApi(process.env.WEFT);
-      server.middlewares.use((request, response, next) => {
-        api.handle(request, response).then((isHandled) => isHandled || next(), next);
-      });
-      server.config.logger.info(`  API: ${process.env.WEFT ?? "mock/ (WEFT=http://127.0.0.1:8500 for an agent)"}`);
-      settings = () => api.settings();
-    },
     async transformIndexHtml(html) {
-      const { withSettings } = (await import("./mock/page.mjs")) as { withSettings: (html: string, settings: unknown) => string };
-      return withSettings(html, await settings?.());
+      const page = await fetch(new URL("/ui/", agent)).then((response) => response.text(), () => "");
+      const settings = /name="weft" content="([^"]*)"/.exec(page)?.[1];
+      if (settings === undefined) throw new Error(`${agent.origin}/ui/ is not the page of an agent: start one with its UI, and name it in WEFT_HTTP_ADDR`);
+      return html.replace("__WEFT_SETTINGS__", () => settings);
     },
   };
 }
 
-interface DevelopmentApi {
-  handle(request: unknown, response: unknown): Promise<boolean>;
-  settings(): Promise<unknown>;
-}
-let settings: (() => Promise<unknown>) | undefined;
-
 export default defineConfig({
   base: "/ui/",
-  plugins: [notice(), api()],
+  plugins: [notice(), agentSettings()],
   build: {
     target: "es2023",
     // The agent embeds these files by name, and compresses them.
@@ -71,5 +62,10 @@ export default defineConfig({
       },
     },
   },
-  server: { host: "127.0.0.1", port: 5173 },
+  server: {
+    host: "127.0.0.1",
+    port: 5173,
+    // The agent refuses requests of pages from another origin.
+    proxy: { "/v1/": { target: agent.origin, changeOrigin: true, headers: { origin: agent.origin, referer: `${agent.origin}/ui/` } } },
+  },
 });

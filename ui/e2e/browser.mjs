@@ -1,37 +1,66 @@
-// Starts the built UI with the mock API, and a browser. Needs `npm run build` and Debian's chromium (or CHROMIUM).
-import { spawn } from "node:child_process";
-import { join } from "node:path";
-
+// A browser, and the clusters that it shows. Needs `npm run build`, Debian's chromium (or CHROMIUM), and WEFT.
 import { chromium } from "playwright-core";
+
+import { Machines } from "./cluster/machines.mjs";
+import { SHOP_HOST, startShop } from "./cluster/shop.mjs";
 
 /** Messages of the browser about statuses that stories expect, and about pages without HTTPS. */
 const EXPECTED = /the server responded with a status|Cross-Origin-Opener-Policy header has been ignored/;
-const MAIN = join(import.meta.dirname, "../mock/main.mjs");
 
-/**
- * Calls `story` with a page and the address of the datacenter, such as `http://127.0.0.1:8655/ui/dc1/`. Fails if the page
- * reports an error, breaks its security policy, or sends a request elsewhere. `host`: a name that stands for 127.0.0.1;
- * browsers trust pages of other machines less. `agent`: address of a running agent instead of the mock cluster.
- */
-export async function withPage({ scenario = "shop", token = "", width = 1_440, height = 900, host = "127.0.0.1", agent = "" }, story) {
-  const server = spawn(process.execPath, [MAIN, "0"], { env: { ...process.env, MOCK: scenario, WEFT: agent }, stdio: ["ignore", "pipe", "inherit"] });
-  const address = await new Promise((resolve) => server.stdout.once("data", (text) => resolve(String(text).trim().replace("127.0.0.1", host))));
-  const args = ["--no-sandbox", `--host-resolver-rules=MAP ${host} 127.0.0.1`];
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
-  const faults = [];
+/** All stories share one browser and one shop, which start when the first one needs them. */
+let browser, shopMachines, shop;
+
+export async function stopAll() {
+  await Promise.all([browser?.then((started) => started.close()), shopMachines?.stop()]);
+}
+
+/** Calls `story` with a page. Fails if the page reports an error, breaks its security policy, or sends a request beyond `origin`. */
+export async function withBrowser({ origin, token = "", width = 1_440, height = 900, theme = "light" }, story) {
+  const args = ["--no-sandbox", `--host-resolver-rules=MAP ${SHOP_HOST} ${Machines.address(1)}`];
+  browser ??= chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
+  const context = await (await browser).newContext({ viewport: { width, height }, colorScheme: theme });
+  const faults = new Set();
   try {
-    const context = await browser.newContext({ viewport: { width, height }, colorScheme: "light" });
-    await context.addInitScript((secret) => secret && sessionStorage.setItem("weft-token", secret), token);
+    await context.addInitScript((secret) => secret && location.protocol === "http:" && sessionStorage.setItem("weft-token", secret), token);
     const page = await context.newPage();
     // Only a page that hangs takes this long, also on a busy machine.
-    page.setDefaultTimeout(20_000);
-    page.on("pageerror", (error) => faults.push(error.stack));
-    page.on("console", (message) => message.type() === "error" && !EXPECTED.test(message.text()) && faults.push(message.text()));
-    page.on("request", (request) => request.url().startsWith("http") && !request.url().startsWith(new URL(address).origin) && faults.push(`foreign request: ${request.url()}`));
-    await story(page, `${address}dc1/`);
+    page.setDefaultTimeout(30_000);
+    page.on("pageerror", (error) => faults.add(error.stack));
+    page.on("console", (message) => message.type() === "error" && !EXPECTED.test(message.text()) && faults.add(message.text()));
+    page.on("request", (request) => request.url().startsWith("http") && new URL(request.url()).origin !== origin && faults.add(`foreign request: ${request.url()}`));
+    await story(page).catch(async (error) => {
+      const text = await page.locator("body").innerText({ timeout: 2_000 }).catch(() => "");
+      throw new Error(`${error.message}\n${page.url()} shows:\n${text.replace(/\s+/g, " ").slice(0, 2_000)}`, { cause: error });
+    });
   } finally {
-    await browser.close();
-    server.kill();
+    await context.close();
   }
-  if (faults.length > 0) throw new Error(faults.join("\n"));
+  if (faults.size > 0) throw new Error([...faults].join("\n"));
+}
+
+/**
+ * Calls `story` with a page, the address of the shop's datacenter such as `http://127.0.53.1:8500/ui/dc1/`, and the shop.
+ * `user`: `admin`, `reader` or `anonymous`.
+ */
+export async function withPage({ user = "admin", host, ...options }, story) {
+  shop ??= startShop((shopMachines = new Machines()));
+  const started = await shop;
+  const ui = host ? started.ui.replace(started.api.address, host) : started.ui;
+  const token = { admin: started.token, reader: started.readerToken, anonymous: "" }[user];
+  try {
+    await withBrowser({ ...options, token, origin: new URL(ui).origin }, (page) => story(page, ui, started));
+  } finally {
+    await started.reset();
+  }
+}
+
+/** For stories that need another cluster, or break one. `start` returns it with `ui`, the address of its datacenter. */
+export async function withCluster(start, options, story) {
+  const machines = new Machines();
+  try {
+    const cluster = await start(machines);
+    await withBrowser({ ...options, origin: new URL(cluster.ui).origin }, (page) => story(page, cluster.ui, cluster));
+  } finally {
+    await machines.stop();
+  }
 }

@@ -2,8 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { withPage } from "./browser.mjs";
-
-const isAllowed = async (page, ui, source, destination) => (await (await page.request.get(new URL(`/v1/connect/intentions/check?source=${source}&destination=${destination}`, ui).href)).json()).Allowed;
+import { until } from "./cluster/machines.mjs";
 
 test("the list has the order in which intentions decide, and the default last", () =>
   withPage({}, async (page, ui) => {
@@ -23,7 +22,7 @@ test("the list has the order in which intentions decide, and the default last", 
   }));
 
 test("a sentence becomes an intention, with its effect before it is saved", () =>
-  withPage({}, async (page, ui) => {
+  withPage({}, async (page, ui, { callFromWeb }) => {
     await page.goto(`${ui}intentions`);
     await page.getByRole("link", { name: "New intention" }).focus();
     await page.keyboard.press("Enter");
@@ -33,30 +32,36 @@ test("a sentence becomes an intention, with its effect before it is saved", () =
     const effect = page.getByRole("list", { name: "Calls that would be decided in another way" });
     await effect.getByText("refused → allowed").waitFor();
     await page.getByLabel("Called service", { exact: true }).press("Enter");
-    await page.getByText("Saved. In 6 of 6 proxies after 0.4 s.").waitFor();
+    await page.getByText(/Saved\. In \d+ of \d+ prox/).waitFor();
     await page.waitForURL(`${ui}intentions`);
-    assert.equal(await isAllowed(page, ui, "web", "stock"), true);
+    assert.equal(await callFromWeb("stock"), 200);
   }));
 
 test("rules for requests are made from what was seen", () =>
-  withPage({}, async (page, ui) => {
+  withPage({}, async (page, ui, { api }) => {
+    // Proxies count the paths of requests that pass.
+    await api.put("/v1/config", { Kind: "mesh", Meta: { "weft-mode": "audit" } });
+    await until("the paths are known", async () => (await api.get("/v1/internal/ui/calls")).Calls.some(({ Source, Destination, Paths }) => Source === "web" && Destination === "stock" && Paths.length === 2));
+    await api.delete("/v1/config/mesh/mesh");
     await page.goto(`${ui}intentions/create?source=web&destination=stock`);
     await page.getByLabel("Whether it may").selectOption("by request");
     await page.getByRole("button", { name: "Only what was seen" }).click();
-    assert.equal(await page.getByLabel("Path of rule 2", { exact: true }).inputValue(), "/orders");
-    await page.getByLabel("Methods of rule 2").fill("get, put");
+    const paths = [await page.getByLabel("Path of rule 1", { exact: true }).inputValue(), await page.getByLabel("Path of rule 2", { exact: true }).inputValue()];
+    assert.deepEqual([...paths].sort(), ["/items/", "/orders"]);
+    const orders = paths.indexOf("/orders");
+    await page.getByLabel(`Methods of rule ${orders + 1}`).fill("get, put");
     const seen = page.getByRole("list", { name: "Requests that were seen, and what the rules decide" });
     await seen.getByRole("listitem").filter({ hasText: "POST /orders" }).getByText("refused").waitFor();
     await seen.getByRole("listitem").filter({ hasText: "GET /items" }).getByText("allowed").waitFor();
     await page.getByRole("button", { name: "Save" }).click();
-    await page.getByText("Saved. In 6 of 6").waitFor();
-    const entry = await (await page.request.get(new URL("/v1/config/service-intentions/stock", ui).href)).json();
-    assert.deepEqual(entry.Sources.find((source) => source.Name === "web").Permissions[1], { Action: "allow", HTTP: { PathPrefix: "/orders", Methods: ["GET", "PUT"] } });
+    await page.getByText(/Saved\. In \d+ of \d+ prox/).waitFor();
+    const entry = await api.get("/v1/config/service-intentions/stock");
+    assert.deepEqual(entry.Sources.find((source) => source.Name === "web").Permissions[orders], { Action: "allow", HTTP: { PathPrefix: "/orders", Methods: ["GET", "PUT"] } });
     assert.ok(entry.Sources.some((source) => source.Name === "api"));
   }));
 
 test("calls without an intention are allowed together", () =>
-  withPage({}, async (page, ui) => {
+  withPage({}, async (page, ui, { callFromWeb }) => {
     await page.goto(`${ui}intentions`);
     await page.getByRole("heading", { name: "1 call without an intention" }).waitFor();
     await page.getByText("They are refused, because calls are denied by default.").waitFor();
@@ -64,7 +69,7 @@ test("calls without an intention are allowed together", () =>
     await page.getByRole("button", { name: "Allow 1 call" }).click();
     await page.getByText("1 call is allowed by intentions now.").waitFor();
     await page.getByRole("heading", { name: "1 call without an intention" }).waitFor({ state: "detached" });
-    assert.equal(await isAllowed(page, ui, "web", "stock"), true);
+    assert.equal(await callFromWeb("stock"), 200);
   }));
 
 test("audit mode is turned on and off", () =>
@@ -79,13 +84,15 @@ test("audit mode is turned on and off", () =>
   }));
 
 test("addresses of Consul's UI open the same intentions", () =>
-  withPage({}, async (page, ui) => {
-    const rows = await (await page.request.get(new URL("/v1/connect/intentions", ui).href)).json();
-    const old = rows.find((row) => row.DestinationName === "currency");
-    for (const id of ["default:default:api:default:default:currency", "default:api:default:currency", old.ID]) {
+  withPage({}, async (page, ui, { api }) => {
+    for (const id of ["default:default:api:default:default:currency", "default:api:default:currency"]) {
       await page.goto(`${ui}intentions/${id}`);
       await page.getByRole("heading", { level: 1, name: "api → currency" }).waitFor();
     }
+    const { ID } = await api.post("/v1/connect/intentions", { SourceName: "api", DestinationName: "archive", Action: "allow" });
+    await page.goto(`${ui}intentions/${ID}`);
+    await page.getByRole("heading", { level: 1, name: "api → archive" }).waitFor();
+    await api.delete(`/v1/connect/intentions/${ID}`);
     await page.goto(`${ui}intentions?access=deny&filter=web`);
     await page.waitForURL(`${ui}intentions?filter=web&status=deny`);
   }));

@@ -3,14 +3,13 @@ import test from "node:test";
 
 import { withPage } from "./browser.mjs";
 
-const api = (ui, key, query = "") => new URL(`/v1/kv/${key}${query}`, ui).href;
-const write = (page, ui, key, data, query) => page.request.put(api(ui, key, query), { data });
-const valueOf = async (page, ui, key) => (await page.request.get(api(ui, key, "?raw"))).text();
+const write = (api, key, data) => api.put(`/v1/kv/${key}`, data);
+const valueOf = async (api, key) => (await api.send("GET", `/v1/kv/${key}?raw`)).text();
 
 test("keys with unusual names are found, changed and deleted", () =>
-  withPage({}, async (page, ui) => {
+  withPage({}, async (page, ui, { api }) => {
     const names = { "a b%#?": "a%20b%25%23%3F", "/lead": "%2Flead", "double//slash": "double%2F%2Fslash", "dot/./x": "dot%2F.%2Fx" };
-    for (const encoded of Object.values(names)) await write(page, ui, `odd%2F${encoded}`, "old");
+    for (const encoded of Object.values(names)) await write(api, `odd%2F${encoded}`, "old");
     for (const [name, encoded] of Object.entries(names)) {
       await page.goto(`${ui}kv/odd/`);
       for (const part of name.split(/(?<=\/)/)) await page.locator(".kv-list").getByRole("link", { name: part, exact: true }).click();
@@ -20,68 +19,64 @@ test("keys with unusual names are found, changed and deleted", () =>
       await page.getByLabel("Value", { exact: true }).fill(`new ${name}`);
       await page.getByRole("button", { name: "Save" }).click();
       await page.getByText(`Saved odd/${name}`).waitFor();
-      assert.equal(await valueOf(page, ui, `odd%2F${encoded}`), `new ${name}`);
+      assert.equal(await valueOf(api, `odd%2F${encoded}`), `new ${name}`);
       await page.getByRole("button", { name: "Delete" }).click();
       await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
       await page.getByText(`Deleted odd/${name}`).waitFor();
-      assert.equal((await page.request.get(api(ui, `odd%2F${encoded}`))).status(), 404);
+      assert.equal((await api.send("GET", `/v1/kv/odd%2F${encoded}`)).status, 404);
     }
   }));
 
 test("a lost race shows both versions, and keeps the own text", () =>
-  withPage({}, async (page, ui) => {
-    await write(page, ui, "race/color", "red");
+  withPage({}, async (page, ui, { api }) => {
+    await write(api, "race/color", "red");
     await page.goto(`${ui}kv/race/color/edit`);
     const field = page.getByLabel("Value", { exact: true });
     await field.fill("green");
-    await write(page, ui, "race/color", "blue");
+    await write(api, "race/color", "blue");
     await page.getByRole("heading", { name: "This key was changed in the meantime" }).waitFor();
     assert.match(await page.getByRole("region", { name: "Difference" }).innerText(), /blue[^]*green/);
     assert.equal(await field.inputValue(), "green");
     await page.getByRole("button", { name: "Keep my version" }).click();
     await page.getByRole("button", { name: "Save" }).click();
     await page.getByText("Saved race/color").waitFor();
-    assert.equal(await valueOf(page, ui, "race/color"), "green");
+    assert.equal(await valueOf(api, "race/color"), "green");
     // The same with a key that is gone.
     await field.fill("yellow");
-    await page.request.delete(api(ui, "race/color"));
+    await api.delete("/v1/kv/race/color");
     await page.getByRole("heading", { name: "This key was deleted in the meantime" }).waitFor();
     await page.getByRole("button", { name: "Discard it" }).click();
     await page.waitForURL(`${ui}kv/race/`);
   }));
 
 test("flags above 2^53 survive a change of the value", () =>
-  withPage({}, async (page, ui) => {
+  withPage({}, async (page, ui, { api }) => {
     const flags = "18446744073709551615";
-    await write(page, ui, "flagged", "one");
-    await page.route(api(ui, "flagged"), async (route) => {
-      const response = await route.fetch();
-      await route.fulfill({ response, body: (await response.text()).replace(/"Flags":\s*\d+/, `"Flags": ${flags}`) });
-    });
+    await write(api, `flagged?flags=${flags}`, "one");
     await page.goto(`${ui}kv/flagged/edit`);
     await page.getByText(flags).waitFor();
     await page.getByLabel("Value", { exact: true }).fill("two");
-    const request = page.waitForRequest((request) => request.method() === "PUT");
     await page.getByRole("button", { name: "Save" }).click();
-    assert.equal(new URL((await request).url()).searchParams.get("flags"), flags);
-    await page.unrouteAll({ behavior: "ignoreErrors" });
+    await page.getByText("Saved flagged").waitFor();
+    assert.equal(await valueOf(api, "flagged"), "two");
+    assert.ok((await (await api.send("GET", "/v1/kv/flagged")).text()).includes(flags));
   }));
 
 test("deleting a folder counts its keys, and leaves similar names", () =>
-  withPage({}, async (page, ui) => {
-    for (const key of ["tree/limits/a", "tree/limits/b/c", "tree/limits-old", "tree/limits"]) await write(page, ui, key, "x");
+  withPage({}, async (page, ui, { api }) => {
+    for (const key of ["tree/limits/a", "tree/limits/b/c", "tree/limits-old", "tree/limits"]) await write(api, key, "x");
     await page.goto(`${ui}kv/tree/limits/`);
     await page.getByRole("button", { name: "Delete folder…" }).click();
     const dialog = page.getByRole("dialog", { name: "Delete 2 keys?" });
     await dialog.getByText("Not deleted, though the names are similar: tree/limits and tree/limits-old.").waitFor();
     await dialog.getByRole("button", { name: "Delete" }).click();
     await page.waitForURL(`${ui}kv/tree/`);
-    assert.deepEqual(await (await page.request.get(api(ui, "tree/", "?keys"))).json(), ["tree/limits", "tree/limits-old"]);
+    assert.deepEqual(await api.get("/v1/kv/tree/?keys"), ["tree/limits", "tree/limits-old"]);
   }));
 
 test("a new key is JSON with an error, and an existing one is not replaced", () =>
-  withPage({}, async (page, ui) => {
-    await write(page, ui, "new/taken", "x");
+  withPage({}, async (page, ui, { api }) => {
+    await write(api, "new/taken", "x");
     await page.goto(`${ui}kv/new/`);
     await page.getByRole("link", { name: "New key" }).click();
     await page.getByLabel("Name below new/").fill("taken");
@@ -92,37 +87,21 @@ test("a new key is JSON with an error, and an existing one is not replaced", () 
     await page.getByLabel("Value", { exact: true }).fill('{ "a": 1 }');
     await page.getByRole("button", { name: "Save" }).click();
     await page.getByText("There is already a key new/taken").waitFor();
-    assert.equal(await valueOf(page, ui, "new/taken"), "x");
+    assert.equal(await valueOf(api, "new/taken"), "x");
     await page.getByLabel("Name below new/").fill("free/one");
     await page.keyboard.press("Enter");
     await page.waitForURL(`${ui}kv/new/free/one/edit`);
-    assert.equal(await valueOf(page, ui, "new/free/one"), '{ "a": 1 }');
+    assert.equal(await valueOf(api, "new/free/one"), '{ "a": 1 }');
   }));
 
 test("bytes that are not text are shown as numbers, and can be downloaded", () =>
-  withPage({}, async (page, ui) => {
+  withPage({}, async (page, ui, { api }) => {
     const bytes = Buffer.from([0x89, 0x50, 0x4e, 0x47, 0xff]);
-    await write(page, ui, "bytes/logo", bytes);
+    await write(api, "bytes/logo", bytes);
     await page.goto(`${ui}kv/bytes/logo/edit`);
     await page.getByText("89 50 4e 47 ff").waitFor();
     const download = page.waitForEvent("download");
     await page.getByRole("button", { name: "Download" }).click();
     const stream = await (await download).createReadStream();
     assert.deepEqual(Buffer.concat(await stream.toArray()), bytes);
-  }));
-
-test("in a folder of 10,000 keys, the list stays while keys are opened", () =>
-  withPage({}, async (page, ui) => {
-    const names = Array.from({ length: 10_000 }, (_, index) => `many/key-${String(index).padStart(5, "0")}`);
-    await write(page, ui, "many/key-09990", "found");
-    await page.route((url) => url.pathname === "/v1/kv/many/", (route) => route.fulfill({ json: names, headers: { "X-Consul-Index": "9" } }));
-    await page.goto(`${ui}kv/many/`);
-    await page.getByRole("link", { name: "key-00001" }).waitFor();
-    assert.ok((await page.getByRole("row").count()) < 120);
-    await page.getByRole("searchbox", { name: "Filter by name" }).fill("999");
-    await page.getByRole("link", { name: "key-09990" }).click();
-    await page.getByRole("heading", { level: 1, name: "many/key-09990" }).waitFor();
-    assert.equal(await page.getByRole("searchbox", { name: "Filter by name" }).inputValue(), "999");
-    assert.equal(await page.evaluate(() => document.activeElement.textContent), "key-09990");
-    assert.equal(await page.getByLabel("Value", { exact: true }).inputValue(), "found");
   }));

@@ -2,30 +2,41 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { withPage } from "./browser.mjs";
+import { until } from "./cluster/machines.mjs";
+
+/** What the agent says about the latest of these requests. */
+const causeOf = (api, isWanted) => until("the agent names a cause", async () => (await api.get("/v1/internal/ui/refusals")).Refusals.find(isWanted)?.Cause);
 
 test("the cause of refusals is found, its requests are shown, and the call is allowed", () =>
-  withPage({}, async (page, ui) => {
-    await page.goto(`${ui}refusals`);
-    await page.getByRole("button", { name: "web → stock", exact: true }).click();
+  withPage({}, async (page, ui, { api, callFromWeb }) => {
+    await page.goto(`${ui}refusals?status=refused`);
+    await page.getByRole("button", { name: "web → stock", exact: true }).first().click();
     await page.getByRole("columnheader", { name: "Requests web → stock" }).waitFor();
     await page.getByRole("button", { name: /^GET \/items/ }).first().click();
     const details = page.getByRole("dialog");
     await details.getByText("Refused with status 403").waitFor();
-    await details.getByText("intention: default policy denies").waitFor();
+    await details.getByText(await causeOf(api, ({ Reason }) => Reason === "intention.default_deny")).first().waitFor();
     await details.getByRole("button", { name: "Allow…" }).click();
     await page.getByRole("dialog", { name: "Allow web to call stock?" }).getByRole("button", { name: "Allow", exact: true }).click();
     await page.getByText("web may call stock.").waitFor();
-    await page.getByRole("heading", { name: "No refusals" }).waitFor({ timeout: 10_000 });
+    assert.equal(await callFromWeb("stock"), 200);
+  }));
+
+test("an application's error is not blamed on the intention that allows the call", () =>
+  withPage({}, async (page, ui, { api }) => {
+    const cause = await causeOf(api, ({ Destination, Status }) => Destination === "payments" && Status === 500);
+    await page.goto(`${ui}refusals?service=payments`);
+    const row = page.getByRole("table", { name: "Causes" }).getByRole("row").filter({ hasText: cause }).first();
+    assert.match(await row.innerText(), /application.*500/);
+    assert.doesNotMatch(await row.innerText(), /intention|Allow/);
   }));
 
 test("requests that audit mode lets through are marked", () =>
-  withPage({}, async (page, ui) => {
-    const request = { Node: "app-4", AtMillis: Date.now(), Outbound: false, Source: "web", Destination: "stock", Instance: "stock", Method: "GET", Path: "/a", Status: 200, Reason: "intention.audited", Detail: "", TookMicros: 12, RequestID: "7", TraceID: "", Rule: "* => stock", RuleIndex: 36, Audited: true, Upstream: "", Trail: [], Skipped: 0 };
-    const failed = { ...request, Source: "api", Path: "/b", Status: 500, Reason: "", Rule: "", RequestID: "8", Audited: false };
-    await page.route("**/v1/internal/ui/refusals*", (route) => route.fulfill({ json: { Refusals: [request, failed] } }));
+  withPage({}, async (page, ui, { api }) => {
+    await api.put("/v1/config", { Kind: "mesh", Meta: { "weft-mode": "audit" } });
     await page.goto(`${ui}refusals?status=audited`);
-    await page.getByRole("cell", { name: "audited", exact: true }).waitFor();
-    assert.equal(await page.getByRole("button", { name: "GET /b" }).count(), 0);
-    await page.getByRole("button", { name: "GET /a" }).click();
+    await page.getByRole("cell", { name: "audited", exact: true }).first().waitFor();
+    assert.equal(await page.getByRole("cell", { name: "api → payments" }).count(), 0);
+    await page.getByRole("button", { name: /^GET \/items/ }).first().click();
     await page.getByText("Without audit mode it would be refused").waitFor();
   }));

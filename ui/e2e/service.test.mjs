@@ -2,23 +2,38 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { withPage } from "./browser.mjs";
+import { until } from "./cluster/machines.mjs";
+import { loaded } from "./inspect.mjs";
 
 test("the faulty version of a service is found from its callers to its instance", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}services`);
     await page.getByText("of v2").waitFor();
-    await page.getByRole("link", { name: "payments" }).click();
+    await page.getByRole("link", { name: "payments" }).first().click();
     const row = page.getByRole("row", { name: "api v2" });
     await row.getByText(/^\d[\d.]* %$/).waitFor();
     await row.getByRole("button", { name: "Why? api calls payments" }).click();
     await page.getByRole("heading", { name: "api calls payments" }).waitFor();
     await page.keyboard.press("Escape");
     await page.getByRole("link", { name: "Routing" }).click();
-    await page.getByText("20 %").waitFor();
+    await page.getByText("20 %", { exact: true }).waitFor();
     await page.getByRole("link", { name: "payments-2" }).click();
     await page.getByRole("heading", { level: 1, name: "payments-2" }).waitFor();
+    await page.getByText(/200 OK/).first().waitFor();
+  }));
+
+test("a check shows its earlier states", () =>
+  withPage({}, async (page, ui, { back }) => {
+    await back.put("/v1/agent/service/register", { Name: "batch", Check: { TTL: "10m", Status: "passing" } });
+    const status = async () => (await back.get("/v1/health/checks/batch"))[0].Status;
+    for (const [Status, Output] of [["passing", "idle"], ["critical", "the queue is full"], ["passing", "the queue is empty"]]) {
+      await back.put("/v1/agent/check/update/service:batch", { Status, Output });
+      await until(`the check is ${Status}`, async () => (await status()) === Status);
+    }
+    await page.goto(`${ui}services/batch/instances/app-2/batch`);
     await page.getByText("Earlier states").first().click();
-    await page.getByText("500 Internal Server Error").first().waitFor();
+    await page.getByText("the queue is full").first().waitFor();
+    await back.put("/v1/agent/service/deregister/batch");
   }));
 
 test("a refused caller is allowed on the page of the service that refuses it", () =>
@@ -40,7 +55,7 @@ test("maintenance is offered where it works, else its command", () =>
     await page.getByLabel("Reason").fill("new kernel");
     await page.keyboard.press("Enter");
     await page.getByText("server-1 gets no new requests.").waitFor();
-    await page.getByText("new kernel").waitFor();
+    await page.getByText("new kernel").first().waitFor();
     await page.getByRole("button", { name: "End maintenance…" }).click();
     await page.getByRole("button", { name: "End maintenance", exact: true }).click();
     await page.getByRole("button", { name: "Maintenance…" }).waitFor();
@@ -73,11 +88,17 @@ test("addresses of Consul's UI open the parts of a service", () =>
   }));
 
 test("markup in names, tags and check output stays text", () =>
-  withPage({}, async (page, ui) => {
+  withPage({}, async (page, ui, { api }) => {
     const name = "<img src=x onerror=alert(1)>";
-    for (const path of ["", "/instances", "/intentions", "/routing"]) {
+    await api.put("/v1/catalog/register", { Node: "outside", Address: api.address, Service: { ID: "markup", Service: name, Tags: [name] }, Check: { Name: name, ServiceID: "markup", Status: "passing", Output: name } });
+    for (const path of ["", "/tags", "/instances", "/intentions", "/routing"]) {
       await page.goto(`${ui}services/${encodeURIComponent(name)}${path}`);
       await page.getByRole("heading", { level: 1, name }).waitFor();
+      await loaded(page);
+      assert.equal(await page.locator("img").count(), 0);
     }
+    await page.goto(`${ui}nodes/outside`);
+    await page.getByText(name).first().waitFor();
     assert.equal(await page.locator("img").count(), 0);
+    await api.put("/v1/catalog/deregister", { Node: "outside" });
   }));

@@ -40,7 +40,7 @@ export function LoadedData<T>({ of: resource, empty, children }: LoadedDataProps
     <>
       {staleSince > 0 && <StaleNotice since={staleSince} at={at} error={error} />}
       <PartialNotice data={data} />
-      {info?.isFiltered && <HiddenNotice rows={info.hiddenRows} />}
+      {info?.isFiltered && !(isEmpty && empty && isSignedOut()) && <HiddenNotice rows={info.hiddenRows} />}
       {isEmpty && empty ? <EmptyList {...empty} info={info} /> : children(data)}
     </>
   );

@@ -99,14 +99,13 @@ export function TimeMarks({ window }: { window: TimeWindow }) {
     <svg ref={axis} class="marks" height="34" role="group" aria-label="Changes">
       {marks.map((mark, index) => (
         <a key={mark.index} href={link`changes?index=${mark.index}`}>
+          <title>{`${clock(mark.atMillis)} ${mark.text}`}</title>
           <rect class="target" x={percents(mark.place)} y="0" width="24" height="34" />
           <line class="mark" x1={percents(mark.place)} x2={percents(mark.place)} y1="19" y2="34" />
-          {sides[index] ? (
+          {sides[index] && (
             <text x={percents(mark.place)} y="13" text-anchor={sides[index] === "before" ? "end" : "start"}>
               {mark.label}
             </text>
-          ) : (
-            <title>{`${clock(mark.atMillis)} ${mark.text}`}</title>
           )}
         </a>
       ))}

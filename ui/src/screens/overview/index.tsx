@@ -35,7 +35,7 @@ function OverviewScreen() {
       <div class="overview">
         <AttentionList findings={findings} calls={rows} />
         <TrafficMap traffic={traffic} services={services} />
-        {rows.length > 0 && <BusiestCalls traffic={traffic} />}
+        {(rows.length > 0 || traffic.window.at !== undefined) && <BusiestCalls traffic={traffic} />}
       </div>
     </Page>
   );
@@ -54,6 +54,8 @@ function TrafficMap({ traffic: { minute, rows, window }, services }: { traffic: 
         {() =>
           rows.length > 0 ? (
             (graph ?? <Loading />)
+          ) : window.at ? (
+            <p class="soft">No calls in this minute.</p>
           ) : (
             <EmptyList info={minute.info} title="No calls yet" text="Services with connect { sidecar_service {} } in their definition appear here, once they call each other." command="weft services register web.hcl" />
           )

@@ -1,0 +1,102 @@
+import assert from "node:assert/strict";
+import test from "node:test";
+
+import { withCluster, withPage } from "./browser.mjs";
+import { until } from "./cluster/machines.mjs";
+import { startEmpty, startPair } from "./cluster/others.mjs";
+
+const entries = (page) => page.getByRole("region", { name: "What needs a look" }).getByRole("listitem");
+const entryOf = (page, name) => entries(page).filter({ has: page.getByRole("link", { name, exact: true }) });
+/** Figures change between two reads. */
+const withoutFigures = (text) => text.toLowerCase().replace(/[\d.,]+/g, "#");
+
+/** Records each heading that the page ever has. */
+async function recordHeadings(page) {
+  await page.addInitScript(() => {
+    window.headings = new Set();
+    new MutationObserver(() => window.headings.add(document.querySelector("h1")?.textContent)).observe(document, { childList: true, subtree: true, characterData: true });
+  });
+  return () => page.evaluate(() => [...window.headings]);
+}
+
+test("the overview and the diagnostics show the agents' findings, and no others", () =>
+  withPage({}, async (page, ui, { api }) => {
+    const headings = await recordHeadings(page);
+    for (const [screen, texts] of [["overview", ".attention .detail"], ["diagnostics", ".diagnostic-problems h3"]]) {
+      await page.goto(ui + screen);
+      await until(`${screen} has the findings`, async () => {
+        const more = page.getByRole("button", { name: /^\d+ more$/ });
+        if (await more.isVisible()) await more.evaluate((button) => button.click());
+        const { Findings } = await api.get("/v1/internal/ui/diagnostics");
+        assert.ok(Findings.some(({ Subject }) => Subject.Source === "web" && Subject.Name === "stock"));
+        assert.deepEqual(new Set((await page.locator(texts).allInnerTexts()).map(withoutFigures)), new Set(Findings.map(({ Detail }) => withoutFigures(Detail))));
+        return true;
+      });
+      assert.ok(!(await headings()).includes("All is well"));
+    }
+  }));
+
+test("a refused call is explained, allowed, and then succeeds", () =>
+  withPage({}, async (page, ui, { callFromWeb }) => {
+    await page.goto(`${ui}overview`);
+    const entry = entryOf(page, "web → stock");
+    await entry.getByRole("button", { name: "Why?" }).click();
+    await page.getByRole("heading", { name: "web calls stock" }).waitFor();
+    await page.locator(".verdict.fails").getByText(/intention/).waitFor();
+    await page.keyboard.press("Escape");
+    await entry.getByRole("button", { name: "Allow…" }).click();
+    await page.getByRole("button", { name: "Allow", exact: true }).click();
+    await page.getByText(/web may call stock\. In \d+ of \d+ prox/).waitFor();
+    assert.equal(await callFromWeb("stock"), 200);
+  }));
+
+test("a verdict that is not known looks like neither success nor failure", () =>
+  withPage({}, async (page, ui) => {
+    const looks = [];
+    // The agent's own explanation with each verdict in turn, since only the look is in question.
+    let explanation;
+    for (const [Verdict, word] of [["works", "Works."], ["fails", "Fails."], ["unknown", "Not known."]]) {
+      await page.route("**/v1/agent/explain/call*", async (route) => route.fulfill({ json: { ...(explanation ??= await (await route.fetch()).json()), Verdict } }));
+      await page.goto(`${ui}traffic?source=web&destination=api`);
+      await page.getByRole("button", { name: "Why?" }).click();
+      const verdict = page.locator(".verdict", { hasText: word });
+      looks.push(await verdict.evaluate((box) => [getComputedStyle(box).borderColor, box.querySelector("svg").innerHTML]));
+      await page.unrouteAll({ behavior: "ignoreErrors" });
+    }
+    for (const part of [0, 1]) assert.equal(new Set(looks.map((look) => look[part])).size, 3);
+  }));
+
+test("a token that may not read all findings is not told that all is well", async () => {
+  for (const user of ["reader", "anonymous"]) {
+    await withPage({ user }, async (page, ui) => {
+      const headings = await recordHeadings(page);
+      await page.goto(`${ui}overview`);
+      await page.getByRole("status").filter({ hasText: /may not read all findings|findings cannot be read/ }).getByRole("button", { name: "Sign in…" }).waitFor();
+      assert.ok(!(await headings()).includes("All is well"));
+    });
+  }
+});
+
+test("all is well when the agents find nothing", () =>
+  withCluster(startEmpty, {}, async (page, ui, { api }) => {
+    await page.goto(`${ui}overview`);
+    await page.getByRole("heading", { level: 1, name: "All is well" }).waitFor();
+    const { Findings, Nodes } = await api.get("/v1/internal/ui/diagnostics");
+    assert.deepEqual([Findings, Nodes.Pending, Nodes.Reported], [[], [], 1]);
+  }));
+
+test("an agent that is gone is named, and only then can its node be removed", () =>
+  withCluster(startPair, {}, async (page, ui, { api, client }) => {
+    await page.goto(`${ui}nodes/app-1`);
+    await page.getByText(/alive for/).waitFor();
+    assert.equal(await page.getByRole("button", { name: "Remove…" }).count(), 0);
+    await client.crash();
+    await page.goto(`${ui}overview`);
+    await entryOf(page, "app-1").first().getByRole("link", { name: "app-1", exact: true }).click({ timeout: 60_000 });
+    await page.getByRole("button", { name: "Remove…" }).click();
+    await page.getByRole("button", { name: "Remove", exact: true }).click();
+    await page.getByText("app-1 is removed.").waitFor();
+    await until("the node is gone", async () => (await api.get("/v1/catalog/nodes")).length === 1);
+    await page.goto(`${ui}nodes/app-1`);
+    await page.getByText("There is no node app-1").waitFor();
+  }));

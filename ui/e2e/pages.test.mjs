@@ -1,0 +1,58 @@
+import assert from "node:assert/strict";
+import test from "node:test";
+
+import { withPage } from "./browser.mjs";
+import { accessibilityProblems, coveredLabels, cutOffParts, loaded } from "./inspect.mjs";
+
+/** One address of each screen. */
+const SCREENS = [
+  "overview", "overview/server-status", "traffic", "traffic?source=api&destination=payments", "refusals", "changes",
+  "services", "services/web/topology", "services/payments/instances", "services/api/intentions", "services/search/routing", "services/payments/tags",
+  "services/search/canary", "services/edge/gateway", "nodes", "nodes/app-1/health-checks", "kv/", "kv/app/name/edit", "sessions", "intentions",
+  "config", "config/proxy-defaults/global", "acls/tokens", "proxies", "certificates", "peers", "diagnostics",
+];
+/** Further tabs and forms, which are made of the same parts. */
+const PARTS = [
+  "services/stock/intentions", "services/payments/instances/app-2/payments-1/health-checks", "services/payments/instances/app-2/payments-1/tags-and-meta",
+  "nodes/app-1/service-instances", "nodes/app-1/round-trip-time", "nodes/app-1/lock-sessions", "nodes/app-1/metadata", "routing-config/search", "config/create",
+  "intentions/create?source=web&destination=stock", "intentions/peer:west:default:report:default:default:api", "kv/create",
+  "acls/policies", "acls/roles", "acls/auth-methods", "acls/tokens/create", "acls/policies/create", "proxies/app-1/web-sidecar-proxy",
+];
+
+/** The problems that `inspect` finds on these screens. */
+async function problemsOf(options, screens, inspect) {
+  const problems = [];
+  await withPage(options, async (page, ui, { api }) => {
+    await api.put("/v1/kv/app/name", "value");
+    const { ID } = await api.put("/v1/session/create", { Name: "nightly-report", Node: "app-1" });
+    for (const screen of screens) {
+      await page.goto(ui + screen);
+      await loaded(page);
+      problems.push(...(await inspect(page)).map((problem) => `${screen}: ${problem}`));
+    }
+    await api.put(`/v1/session/destroy/${ID}`);
+  });
+  return problems;
+}
+
+for (const theme of ["light", "dark"]) {
+  for (const width of [360, 1_440]) {
+    test(`each screen is accessible and keeps its security policy: ${theme}, ${width} pixels`, async () => {
+      assert.deepEqual(await problemsOf({ theme, width }, SCREENS, async (page) => [...(await accessibilityProblems(page)), ...(await coveredLabels(page))]), []);
+    });
+  }
+}
+
+test("at 360 pixels, nothing is cut off, and the current screen and tab are in view", async () => {
+  assert.deepEqual(await problemsOf({ width: 360 }, [...SCREENS, ...PARTS], cutOffParts), []);
+});
+
+test("the search for cut text finds some", () =>
+  withPage({ width: 360 }, async (page, ui) => {
+    await page.goto(`${ui}diagnostics`);
+    await loaded(page);
+    await page.getByRole("navigation", { name: "Screens" }).evaluate((bar) => (bar.scrollLeft = 0));
+    await page.getByRole("link", { name: "State of the servers" }).evaluate((link) => Object.assign(link.style, { width: "30px", overflow: "hidden", whiteSpace: "nowrap" }));
+    const found = await cutOffParts(page);
+    for (const text of ["Diagnostics", "State of the servers"]) assert.ok(found.includes(`cut off: ${text}`), found.join());
+  }));
