@@ -82,7 +82,7 @@ test("all is well when the agents find nothing", () =>
     await page.goto(`${ui}overview`);
     await page.getByRole("heading", { level: 1, name: "All is well" }).waitFor();
     const { Findings, Nodes } = await api.get("/v1/internal/ui/diagnostics");
-    assert.deepEqual([Findings, Nodes.Pending, Nodes.Reported], [[], [], 1]);
+    assert.deepEqual([Findings, Nodes.Pending ?? [], Nodes.Reported], [[], [], 1]);
   }));
 
 test("an agent that is gone is named, and only then can its node be removed", () =>

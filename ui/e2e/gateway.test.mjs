@@ -27,12 +27,11 @@ test("a route that the gateway cannot serve has the servers' reason, also among 
     await page.getByRole("heading", { level: 1, name: "http-route lost" }).waitFor();
   }));
 
-test("a gateway's certificate that expires first is the next one, and a finding", () =>
+test("a gateway's certificate that expires is a finding, and counts as the next one", () =>
   withPage({}, async (page, ui, shop) => {
-    await shop.serveCertificate("short", 1);
+    await shop.serveCertificate("short", 8);
     await page.goto(`${ui}overview`);
-    await page.getByRole("link", { name: "next certificate expires in 24 h" }).click();
-    await section(page, "Gateways").getByRole("listitem").filter({ hasText: "inline-certificate short" }).getByText("expires in 24 h").waitFor();
-    await page.getByRole("link", { name: /^Diagnostics/ }).click();
-    await page.getByText("ca.gateways").waitFor();
+    await page.getByRole("region", { name: "What needs a look" }).getByText(/gateway edge serves the inline-certificate short, which expire/).waitFor();
+    await page.getByRole("link", { name: /^a certificate expired/ }).click();
+    await section(page, "Gateways").getByRole("listitem").filter({ hasText: "inline-certificate short" }).getByText(/^expired .* ago$/).waitFor();
   }));

@@ -13,7 +13,7 @@ export async function loaded(page) {
 /** Accessibility problems of these impacts. The page refuses foreign scripts, so axe comes in through the debugger. */
 export async function accessibilityProblems(page, impacts = ["serious", "critical"]) {
   const session = await page.context().newCDPSession(page);
-  const expression = `${AXE}; axe.run(document).then(({ violations }) => JSON.stringify(violations))`;
+  const expression = `${(await page.evaluate(() => "axe" in window)) ? "" : AXE}; axe.run(document).then(({ violations }) => JSON.stringify(violations))`;
   const { result, exceptionDetails } = await session.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
   await session.detach();
   if (exceptionDetails) throw new Error(exceptionDetails.exception?.description ?? exceptionDetails.text);

@@ -35,16 +35,23 @@ async function problemsOf(options, screens, inspect) {
   return problems;
 }
 
-for (const theme of ["light", "dark"]) {
-  for (const width of [360, 1_440]) {
-    test(`each screen is accessible and keeps its security policy: ${theme}, ${width} pixels`, async () => {
-      assert.deepEqual(await problemsOf({ theme, width }, SCREENS, async (page) => [...(await accessibilityProblems(page)), ...(await coveredLabels(page))]), []);
-    });
+/** Problems of accessibility in both themes, and covered labels. */
+async function visibleProblems(page) {
+  const problems = await coveredLabels(page);
+  for (const colorScheme of ["light", "dark"]) {
+    await page.emulateMedia({ colorScheme });
+    problems.push(...(await accessibilityProblems(page)).map((problem) => `${colorScheme}: ${problem}`));
   }
+  return problems;
 }
 
-test("at 360 pixels, nothing is cut off, and the current screen and tab are in view", async () => {
-  assert.deepEqual(await problemsOf({ width: 360 }, [...SCREENS, ...PARTS], cutOffParts), []);
+test("each screen is accessible and keeps its security policy", async () => {
+  assert.deepEqual(await problemsOf({}, SCREENS, visibleProblems), []);
+});
+
+test("at 360 pixels too, where nothing is cut off, and the current screen and tab are in view", async () => {
+  assert.deepEqual(await problemsOf({ width: 360 }, SCREENS, async (page) => [...(await cutOffParts(page)), ...(await visibleProblems(page))]), []);
+  assert.deepEqual(await problemsOf({ width: 360 }, PARTS, cutOffParts), []);
 });
 
 test("the search for cut text finds some", () =>

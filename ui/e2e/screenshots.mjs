@@ -22,9 +22,11 @@ async function save(page, name) {
 }
 
 try {
-  await withPage({ width: 1_280, height: 900 }, async (page, ui) => {
-    await page.goto(`${ui}overview`);
+  await withPage({ width: 1_280, height: 1_000 }, async (page, ui) => {
     await page.waitForTimeout(minutes * 60_000);
+    await page.goto(`${ui}overview`);
+    // The agents report only while somebody looks.
+    await page.waitForTimeout(20_000);
     const refused = page.getByRole("listitem").filter({ has: page.getByRole("link", { name: "web → stock" }) });
     await refused.waitFor();
     await save(page, "web-ui-overview.webp");

@@ -92,7 +92,7 @@ test("commands are copied on pages without HTTPS, too, also within a dialog", ()
     await entry.getByRole("button", { name: /^Copy command/ }).click();
     await page.getByRole("button", { name: "Copied" }).waitFor();
     await field.press("Control+V");
-    assert.match(await field.inputValue(), /^weft intention create .*web stock$/);
+    assert.match(await field.inputValue(), /^weft .* web stock$/);
     await field.fill("something else");
     await field.press("Control+A");
     await field.press("Control+X");

@@ -1,6 +1,6 @@
 // Agents and applications on loopback addresses, and their end. Needs WEFT, the path of the program.
 import { execFile, spawn } from "node:child_process";
-import { mkdtempSync, openSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, openSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
@@ -80,6 +80,12 @@ export class Machines {
   /** Runs a command of weft in the cluster's folder, and returns its output. */
   async weft(...args) {
     return (await promisify(execFile)(Machines.program, args, { cwd: this.folder })).stdout.trim();
+  }
+
+  /** Writes a key, and returns the flag with which agents encrypt their secrets. Without it, they have a finding. */
+  async sealingFlag() {
+    writeFileSync(join(this.folder, "sealing.key"), await this.weft("keygen"), { mode: 0o600 });
+    return '-hcl=sealing_key_file = "sealing.key"';
   }
 
   /** Starts an agent. `crash` of the result ends it as a power cut does. */

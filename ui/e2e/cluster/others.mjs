@@ -6,7 +6,7 @@ const server = (...more) => ["-server", "-bootstrap-expect=1", ...more];
 
 /** One server with nothing in it. */
 export async function startEmpty(machines) {
-  const api = machines.agent("server-1", 11, ["-dev"]);
+  const api = machines.agent("server-1", 11, ["-dev", await machines.sealingFlag()]);
   await api.hasLeader();
   return { api, ui: api.ui };
 }

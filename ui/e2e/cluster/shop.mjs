@@ -5,6 +5,7 @@
 //                    web → search v1 and v2 (a canary)
 //
 // Two things are wrong: payments v2 answers every third request with status 500, and no intention allows web to call stock.
+import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -50,9 +51,10 @@ const ENTRIES = [
 
 /** Starts the shop, and returns when its calls have reached the servers. `api` has a token that may do everything. */
 export async function startShop(machines) {
-  const servers = await startServers(machines);
+  const sealing = await machines.sealingFlag();
+  const servers = await startServers(machines, sealing);
   const [api] = servers;
-  const [front, back] = await Promise.all([joinClient(machines, api, "app-1", 4), joinClient(machines, api, "app-2", 5)]);
+  const [front, back] = await Promise.all([joinClient(machines, api, "app-1", 4, sealing), joinClient(machines, api, "app-2", 5, sealing)]);
   await api.put("/v1/config", await certificateEntry(machines, "shop", 90));
   for (const entry of ENTRIES) await api.put("/v1/config", entry);
   await Promise.all([startServices(machines, front, back), startGateway(api, front), startPeer(machines, api, back)]);
@@ -80,9 +82,10 @@ export async function startShop(machines) {
     startCanary,
     /** The status of a request of web to one of its upstreams. */
     callFromWeb: (service) => call(front.address, UPSTREAMS[service], "/items/1"),
-    /** Gives the gateway a new certificate that is valid for so many days. */
-    async serveCertificate(name, days) {
-      await api.put("/v1/config", await certificateEntry(machines, name, days));
+    /** Gives the gateway a new certificate that expires after so many seconds. */
+    async serveCertificate(name, seconds) {
+      const entry = await certificateEntry(machines, name, 1);
+      await api.put("/v1/config", { ...entry, Certificate: expiringAt(entry.Certificate, Date.now() + seconds * 1_000) });
       await api.put("/v1/config", gatewayEntry(name));
     },
     /** Undoes what a story has changed in the config entries. */
@@ -93,7 +96,7 @@ export async function startShop(machines) {
   };
 }
 
-async function startServers(machines) {
+async function startServers(machines, sealing) {
   const installed = "/installed";
   const named = SERVERS.map((name, index) => `-server=${name}=${Machines.address(index + 1)}`);
   await machines.weft("init", "-directory=weft.d", `-install-directory=${installed}`, "-token-sink-file=first.token", ...named);
@@ -103,16 +106,16 @@ async function startServers(machines) {
     const folder = [join(machines.folder, "weft.d", name), join(machines.folder, "weft.d")].find((place) => existsSync(place));
     const file = join(folder, "weft.hcl");
     writeFileSync(file, readFileSync(file, "utf8").replaceAll(installed, folder));
-    return Object.assign(machines.agent(name, index + 1, [`-config-file=${file}`, `-hcl=http_config { allowed_hosts = ["${SHOP_HOST}"] }`]), { token });
+    return Object.assign(machines.agent(name, index + 1, [`-config-file=${file}`, sealing, `-hcl=http_config { allowed_hosts = ["${SHOP_HOST}"] }`]), { token });
   });
   await until("the first token works", () => servers[0].get("/v1/acl/token/self"));
   return servers;
 }
 
-async function joinClient(machines, server, name, host) {
+async function joinClient(machines, server, name, host, sealing) {
   const joinToken = await until(`${name} has a join token`, () => machines.weft("join-token", "create", `-node=${name}`, `-http-addr=${server.origin}`, `-token=${server.token}`));
   writeFileSync(join(machines.folder, `${name}.token`), joinToken, { mode: 0o600 });
-  const client = Object.assign(machines.agent(name, host, [`-join-token-file=${name}.token`]), { token: server.token });
+  const client = Object.assign(machines.agent(name, host, [`-join-token-file=${name}.token`, sealing]), { token: server.token });
   await client.hasLeader();
   return client;
 }
@@ -144,6 +147,15 @@ async function certificateEntry(machines, Name, days) {
   await machines.weft("tls", "cert", "create", "-server", "-domain=shop", `-dc=${Name}`, `-days=${days}`, "-additional-dnsname=shop.example");
   const read = (end) => readFileSync(join(machines.folder, `${Name}-server-shop-0${end}.pem`), "utf8");
   return { Kind: "inline-certificate", Name, Certificate: read(""), PrivateKey: read("-key") };
+}
+
+/** The certificate with another end: `weft tls` counts in days. Its signature is void then, which a gateway does not check. */
+function expiringAt(pem, millis) {
+  const { raw, validTo } = new X509Certificate(pem);
+  const utcTime = (time) => `${new Date(time).toISOString().replace(/\D/g, "").slice(2, 14)}Z`;
+  const changed = Buffer.from(raw);
+  changed.write(utcTime(millis), raw.indexOf(utcTime(validTo)));
+  return new X509Certificate(changed).toString();
 }
 
 async function startGateway(api, agent) {

@@ -17,6 +17,12 @@ test("each version is a row, and trouble comes first", () => {
   assert.equal(rows[1]!.perSecond, 0.5);
 });
 
+test("the rates of the versions add up to that of the call, also within the first minute", () => {
+  const subset = (Subset: string, Requests: number) => ({ Subset, Requests, Failures: 0, P50Millis: 1, P95Millis: 2, Series: [] });
+  const rows = callRows(report(call({ Requests: 100, PerSecond: 5, Subsets: [subset("v1", 80), subset("v2", 20)] })));
+  assert.deepEqual(rows.map((row) => row.perSecond), [4, 1]);
+});
+
 test("the sum of all other calls is last", () => {
   const rows = callRows(report(call({ Source: "", Destination: "", PerSecond: 900, Failures: 60 }), call({})));
   assert.deepEqual(rows.map((row) => row.source), ["a", ""]);

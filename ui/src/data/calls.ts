@@ -37,11 +37,13 @@ function rowsOf(call: TrafficCall, seconds: number): CallRow[] {
     const key = callKey(call.Source, call.Destination);
     return [{ ...base, key, subset: "", perSecond: call.PerSecond, failed, refused, p50: call.P50Millis, p95: call.P95Millis }];
   }
+  // The agent's rate is about the time in which it has counted, which is shorter than the window.
+  const countedSeconds = call.Requests > 0 && call.PerSecond > 0 ? call.Requests / call.PerSecond : seconds;
   const ofSubset = (subset: TrafficSubset): CallRow => ({
     ...base,
     key: callKey(call.Source, call.Destination, subset.Subset),
     subset: subset.Subset,
-    perSecond: subset.Requests / seconds,
+    perSecond: subset.Requests / countedSeconds,
     failed: subset.Failures / (subset.Requests || 1),
     refused,
     p50: subset.P50Millis,

@@ -24,7 +24,8 @@ export function RemedyText({ text }: { text: string }) {
           {commands[index] && <code>{commands[index]}</code>}
         </span>
       ))}
-      . <CopyButton text={commands.join("\n") || text} label={commands.length > 1 ? "Copy commands" : commands.length === 1 ? "Copy command" : "Copy"} />
+      {commands[0] === text ? " " : ". "}
+      <CopyButton text={commands.join("\n") || text} label={commands.length > 1 ? "Copy commands" : commands.length === 1 ? "Copy command" : "Copy"} />
     </p>
   );
 }
