@@ -4,10 +4,10 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-OTHERS=(packages differential traffic ui demo docs migrate clients mesh observability explain powercut try)
+OTHERS=(packages differential traffic ui demo docs migrate clients mesh observability diagnosis explain powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
-LONG_OTHERS=(long_unit chaos clusters away gateways streams upgrade oldest)
+LONG_OTHERS=(long_unit diagnoses chaos clusters away gateways streams upgrade oldest)
 
 # Whatever `main` held at these commits counts as released.
 LAST_RELEASE=ed9a91be
@@ -78,6 +78,9 @@ install_for() {
       need_node
       (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund) ;;
     explain | properties) need_deb python3:python3 ;;
+    diagnosis | diagnoses)
+      need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
+      need_namespaces ;;
     demo)
       need_root
       need_deb dockerd:docker.io docker-compose:docker-compose iptables:iptables curl:curl dig:bind9-dnsutils \
@@ -200,12 +203,15 @@ stage_ui() {
   cd ui || return
   npm run --silent check
   npm run --silent same
-  npm run --silent e2e
-  WEFT=$WEFT npm run --silent e2e:agent
+  WEFT=$WEFT npm run --silent e2e
 }
 
 stage_explain() {
   python_test explain "$WEFT"
+}
+
+stage_diagnosis() {
+  python_test diagnosis "$WEFT" 0 9
 }
 
 stage_mesh() {
@@ -266,6 +272,10 @@ stage_clusters() {
 
 stage_gateways() {
   long_test edge
+}
+
+stage_diagnoses() {
+  python_test diagnosis "$INSTALLED" 0 $((100 * SCALE - 1))
 }
 
 stage_streams() {

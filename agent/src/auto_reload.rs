@@ -17,10 +17,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Inode, size, and time of the last change.
 type FileVersion = (u64, u64, i64, i64);
+type FileVersions = Vec<(PathBuf, Option<FileVersion>)>;
 
-/// Runs until a configuration without `auto_reload_config` is in effect.
-pub(crate) async fn run(agent: Arc<RunningAgent>, process: Arc<AgentProcess>) {
-    let (mut loaded, mut seen) = (None, None);
+/// Runs until a configuration without `auto_reload_config` is in effect. `at_start`: files may change while the agent starts.
+pub(crate) async fn run(
+    agent: Arc<RunningAgent>,
+    process: Arc<AgentProcess>,
+    at_start: FileVersions,
+) {
+    let (mut loaded, mut seen) = (Some(at_start), None);
     while !agent.config().watched_paths.is_empty() {
         let config = agent.config();
         let current = tokio::task::spawn_blocking(move || versions(&config.watched_paths))
@@ -42,7 +47,7 @@ pub(crate) async fn run(agent: Arc<RunningAgent>, process: Arc<AgentProcess>) {
     }
 }
 
-fn versions(paths: &[PathBuf]) -> Vec<(PathBuf, Option<FileVersion>)> {
+pub(crate) fn versions(paths: &[PathBuf]) -> FileVersions {
     let mut files: Vec<_> = paths.iter().flat_map(|path| files_of(path)).collect();
     files.sort();
     let version = |file: &Path| {

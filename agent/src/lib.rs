@@ -11,6 +11,7 @@ pub mod cloud_join;
 mod coordinate_reporter;
 mod datacenters;
 mod debug_config;
+mod diagnosis;
 pub mod enrolment;
 mod envoy_ports;
 mod gossip_metrics;
@@ -21,9 +22,7 @@ mod join;
 pub mod logging;
 mod memory;
 mod node;
-mod observation_reporter;
 mod offline;
-mod own_facts;
 mod process_control;
 pub mod proxy_process;
 mod replication;
@@ -109,6 +108,7 @@ async fn run_async(
         return ExitCode::from(EXIT_CONFIG);
     }
     log_identity(&config);
+    let file_versions = auto_reload::versions(&config.watched_paths);
     log_config_warnings(&config);
     let pid_file = config.pid_file.clone();
     sockets.log_sockets();
@@ -162,7 +162,11 @@ async fn run_async(
         &notifications,
     );
     tokio::spawn(memory::release_periodically());
-    tokio::spawn(auto_reload::run(parts.clone(), process.clone()));
+    tokio::spawn(auto_reload::run(
+        parts.clone(),
+        process.clone(),
+        file_versions,
+    ));
     let stopping = async {
         notifications.cancel();
         manager.stopping().await;

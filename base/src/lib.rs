@@ -7,7 +7,9 @@ mod backoff;
 pub mod durable_file;
 mod log_throttle;
 mod nearest_name;
+mod shell;
 
 pub use backoff::{Backoff, jittered};
 pub use log_throttle::LogThrottle;
 pub use nearest_name::{edit_distance, likely_edits, nearest_name};
+pub use shell::shell_word;

@@ -47,6 +47,15 @@ impl<'a> CallingService<'a> {
     pub const fn local(service: &'a str) -> Self {
         Self { service, peer: "" }
     }
+
+    /// The caller by the name that observations give it: `service`, or `service.peer-name.peer`.
+    #[must_use]
+    pub fn from_label(label: &'a str) -> Self {
+        let of_peer = label
+            .strip_suffix(".peer")
+            .and_then(|rest| rest.rsplit_once('.'));
+        of_peer.map_or(Self::local(label), |(service, peer)| Self { service, peer })
+    }
 }
 
 /// Decision for connections that no intention matches.

@@ -237,7 +237,17 @@ fn next_steps(
         let Some(after) = state.apply(step.request, step.outcome) else {
             continue;
         };
-        if step.never_changes_a_key() {
+        // A read that shows the index of a value may belong to a later write of the same value.
+        let is_written_again = |value| {
+            let mut unplaced = steps
+                .iter()
+                .enumerate()
+                .filter(|(other, _)| !placed.contains(*other));
+            unplaced.any(|(_, other)| other.request.value() == Some(value))
+        };
+        let is_ambiguous = after != state
+            && matches!(step.outcome, KvOutcome::Read(Some(record)) if is_written_again(record.value));
+        if step.never_changes_a_key() && !is_ambiguous {
             // If there is an order with this step later, there is one with it here.
             return vec![(number, after)];
         }

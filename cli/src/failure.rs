@@ -28,6 +28,8 @@ pub enum CliExit {
     Conflict = 6,
     /// The operation timed out.
     Timeout = 7,
+    /// It is not known whether the subject works.
+    Unknown = 8,
     /// A bug in weft.
     Internal = 70,
     /// Invalid configuration, or a refused start.
@@ -44,6 +46,7 @@ impl CliExit {
             Self::Unreachable => "unreachable",
             Self::Conflict => "conflict",
             Self::Timeout => "timeout",
+            Self::Unknown => "unknown",
             Self::Internal => "internal",
             Self::Config => "config",
         }

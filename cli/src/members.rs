@@ -54,6 +54,13 @@ async fn list(client: AgentHttpClient, args: &MembersArgs) -> CliResult {
     query.extend(args.segment.as_deref().map(|segment| ("segment", segment)));
     let answer = client.get("/v1/agent/members", &query).await?;
     let mut members: Vec<Value> = answer.as_array().cloned().unwrap_or_default();
+    // An agent is always a member of its own pool.
+    if members.is_empty() && query.iter().all(|(name, _)| *name == "why") {
+        let why = "the agent shows no member: you have no token, or it may read no node";
+        return Err(
+            CliFailure::new(CliExit::Denied, why).hint("set WEFT_HTTP_TOKEN, or use -token-file")
+        );
+    }
     members.retain(|member| wanted.is_match(status(member)));
     members.sort_by_cached_key(|member| {
         (member["Tags"]["dc"].to_string(), field_text(member, "Name"))

@@ -8,6 +8,7 @@ mod endpoint_states;
 mod external;
 mod gateway;
 mod passthrough;
+pub mod probe;
 mod rate_states;
 mod trust;
 

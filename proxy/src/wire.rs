@@ -27,6 +27,14 @@ const CONTROL_BYTES_MAX: usize = 256;
 /// Maximum length of a port's name.
 pub const PORT_BYTES_MAX: usize = CONTROL_BYTES_MAX - 4;
 const SKIPPABLE: u8 = 0x80;
+/// Begins the port's name in the OPEN frame of a probe. No port of a service has such a name.
+pub(crate) const PROBE_PORT: &str = "?probe:";
+
+/// The port that a probe is about, which is `None` for the default one; `None`: the stream is no probe.
+pub(crate) fn probed_port(name: &str) -> Option<Option<&str>> {
+    let port = name.strip_prefix(PROBE_PORT)?;
+    Some(Some(port).filter(|port| !port.is_empty()))
+}
 
 /// Why a stream or a tunnel ended early. One byte on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use weft_catalog::TOKEN_SECRETS_MIN_VERSION;
+use weft_catalog::acl::{ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET};
 use weft_identity::{SealedText, SealingKey, Secret};
 use weft_proto::v1::{self, acl_command::Op, stamped::Command};
 
@@ -99,6 +100,11 @@ impl ServerCore {
 
     /// `None`: the secret is not stored, or this server cannot open it.
     pub(crate) fn token_secret(&self, token: &v1::AclToken) -> Option<Secret<String>> {
+        if token.accessor_id == ANONYMOUS_ACCESSOR {
+            return self
+                .opened_secrets_key()
+                .map(|_| Secret::new(ANONYMOUS_SECRET.to_owned()));
+        }
         if token.sealed_secret.is_empty() {
             return None;
         }

@@ -62,6 +62,8 @@ struct AccessState {
 struct TokenChecks {
     resolver: Arc<TokenResolver>,
     agent_recovery: Arc<dyn Authorizer>,
+    /// Secret, its key and its permissions; see [`AccessControl::diagnostics_secret`].
+    diagnostics: (Arc<str>, TokenKey, Arc<dyn Authorizer>),
     clock: Arc<dyn Clock>,
     report: DefaultPolicyReport,
     metrics: AclMetrics,
@@ -101,7 +103,13 @@ impl AccessControl {
             Arc::clone(&clock),
             metrics.clone(),
         );
+        let secret = weft_proto::ids::new_uuid();
         let checks = TokenChecks {
+            diagnostics: (
+                secret.as_str().into(),
+                key_of(&secret),
+                diagnostics_authorizer(defaults),
+            ),
             resolver: Arc::new(resolver),
             agent_recovery: agent_recovery_authorizer(&settings.node_name, defaults),
             clock,
@@ -146,7 +154,32 @@ impl AccessControl {
         if self.state.tokens.is_agent_recovery(&key) {
             return Ok(Arc::clone(&checks.agent_recovery));
         }
+        if key == checks.diagnostics.1 {
+            return Ok(Arc::clone(&checks.diagnostics.2));
+        }
         checks.resolver.authorizer(key).await
+    }
+
+    /// As [`Self::authorizer`], but never from the cache, so that a deleted token is noticed at once.
+    pub async fn current_authorizer(
+        &self,
+        secret: &str,
+    ) -> Result<Arc<dyn Authorizer>, TokenError> {
+        match &self.state.checks {
+            Some(checks) => checks.resolver.current_authorizer(key_of(secret)).await,
+            None => Ok(Arc::clone(&self.state.allow_all)),
+        }
+    }
+
+    /// The secret with which this agent's diagnostics read its API. They must work when its tokens are gone, and without servers.
+    /// It exists only in the memory of this process, and no other agent accepts it.
+    #[must_use]
+    pub fn diagnostics_secret(&self) -> Arc<str> {
+        self.state
+            .checks
+            .as_ref()
+            .map(|checks| Arc::clone(&checks.diagnostics.0))
+            .unwrap_or_default()
     }
 
     /// Permissions of the token with this secret if they are known without waiting.
@@ -160,6 +193,9 @@ impl AccessControl {
         let key = key_of(secret);
         if self.state.tokens.is_agent_recovery(&key) {
             return Some(Arc::clone(&checks.agent_recovery));
+        }
+        if key == checks.diagnostics.1 {
+            return Some(Arc::clone(&checks.diagnostics.2));
         }
         checks.resolver.cached_authorizer(key)
     }
@@ -380,4 +416,40 @@ fn agent_recovery_authorizer(node_name: &str, defaults: AclDefaults) -> Arc<dyn 
         ..defaults
     };
     Arc::new(TokenAuthorizer::new(Arc::new(token), deny))
+}
+
+/// May read everything except the values of keys.
+fn diagnostics_authorizer(defaults: AclDefaults) -> Arc<dyn Authorizer> {
+    use v1::AclRuleResource as Resource;
+    let rule = |resource: Resource, prefix| v1::AclRule {
+        resource: resource.into(),
+        prefix,
+        access: v1::AclRuleAccess::Read.into(),
+        ..Default::default()
+    };
+    let named = [
+        Resource::Agent,
+        Resource::Node,
+        Resource::Service,
+        Resource::Session,
+    ]
+    .map(|resource| rule(resource, true));
+    let whole = [Resource::Operator, Resource::Acl].map(|resource| rule(resource, false));
+    let source = v1::AclRuleSource {
+        name: "diagnostics".to_owned(),
+        rules: named.into_iter().chain(whole).collect(),
+        ..Default::default()
+    };
+    let token = v1::AclResolvedToken {
+        accessor_id: "diagnostics".to_owned(),
+        sources: vec![source],
+        ..Default::default()
+    };
+    Arc::new(TokenAuthorizer::new(
+        Arc::new(token),
+        AclDefaults {
+            allow: false,
+            ..defaults
+        },
+    ))
 }

@@ -100,6 +100,20 @@ impl TokenResolver {
         resolved.inspect_err(|error| self.metrics.count_refused_token(error))
     }
 
+    /// Permissions of a token as a server has them now, whatever the cache has.
+    pub(crate) async fn current_authorizer(
+        self: &Arc<Self>,
+        key: TokenKey,
+    ) -> Result<Arc<dyn Authorizer>, TokenError> {
+        let unavailable = || TokenError::Unavailable("no server has answered".to_owned());
+        let fetched =
+            tokio::time::timeout(EXTEND_AFTER, self.fetch(key).ok_or_else(unavailable)?).await;
+        let Ok(Ok(Ok(token))) = fetched else {
+            return Err(unavailable());
+        };
+        self.permissions(&token)
+    }
+
     /// Permissions of a token if the cache has a valid entry.
     pub(crate) fn cached_authorizer(
         self: &Arc<Self>,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::Value;
+use weft_base::shell_word;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{
@@ -12,6 +13,8 @@ use super::facts::{
 use super::servers::program_version;
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::facts::{OWN_FINDINGS, UNRESOLVED};
+use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
 
 /// Minimum share of free memory, disk space or inodes, in percent.
 const FREE_MIN_PERCENT: f64 = 5.0;
@@ -24,6 +27,8 @@ const FAILED_ATTEMPTS_MIN: f64 = 5.0;
 
 /// Id of the check that all others depend on.
 pub const ANSWERS: &str = "agent.answers";
+/// Ids of the checks that matter if the agent does not accept the token.
+pub(crate) const WITHOUT_ACCESS: [&str; 2] = ["agent.permissions", "agent.own_findings"];
 
 /// Checks of the request and of the program that sends it.
 pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
@@ -38,6 +43,12 @@ pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
         condition: "the token may read what the checks need",
         hint: "use -token-file or CONSUL_HTTP_TOKEN; weft acl token create -policy-name=builtin/global-read-only creates such a token",
         evaluate: permissions,
+    },
+    DiagnosticCheck {
+        id: "agent.own_findings",
+        condition: "an agent that does not accept the token finds no problem itself",
+        hint: "run weft check with a token for the details",
+        evaluate: own_findings,
     },
     DiagnosticCheck {
         id: "agent.version",
@@ -197,7 +208,7 @@ fn answers(facts: &CheckFacts) -> CheckResult {
             };
             Ok(CheckVerdict::Passed(format!("{kind} {name}")))
         }
-        Err(CheckVerdict::Skipped(why)) if is_denied(&why) => {
+        Err(_) if facts.access_error().is_some() => {
             Ok(CheckVerdict::Passed("it requires a token".to_owned()))
         }
         Err(CheckVerdict::Skipped(why)) => Ok(CheckVerdict::failed(why)),
@@ -206,11 +217,20 @@ fn answers(facts: &CheckFacts) -> CheckResult {
 }
 
 fn permissions(facts: &CheckFacts) -> CheckResult {
-    if let Err(CheckVerdict::Skipped(why)) = facts.response(SELF)
-        && !is_denied(&why)
-    {
-        return Err(CheckVerdict::Skipped(why));
+    if let Some(why) = facts.access_error() {
+        let (cause, remedy) = match why {
+            _ if why.contains(UNRESOLVED) => (
+                "the agent reaches no server that could check the token",
+                "restore its connection to port 8300 of the servers, or use the token of acl.tokens.agent_recovery",
+            ),
+            _ if why.contains("ACL not found") => ("the token does not exist", ""),
+            _ if why.contains("anonymous token") => ("you have no token", ""),
+            _ => ("the token may not read this agent", ""),
+        };
+        let problem = CheckProblem::new(format!("{cause}, so most checks cannot run"));
+        return Ok(CheckVerdict::Failed(vec![problem.with_remedy(remedy)]));
     }
+    facts.response(SELF)?;
     facts.wait_for_others()?;
     let errors = facts.responses.iter();
     let denied = errors.filter_map(|(path, answer)| {
@@ -219,13 +239,33 @@ fn permissions(facts: &CheckFacts) -> CheckResult {
     });
     let denied: Vec<&str> = denied.collect();
     let text = format!("no permission to read {}", denied.join(", "));
-    Ok(if denied.contains(&SELF) {
-        CheckVerdict::failed(text)
-    } else if denied.is_empty() {
+    Ok(if denied.is_empty() {
         CheckVerdict::passed()
     } else {
         CheckVerdict::warning(text)
     })
+}
+
+/// With a token, this run does the same checks, and has more details.
+fn own_findings(facts: &CheckFacts) -> CheckResult {
+    if facts.access_error().is_none() {
+        return facts.response(SELF).map(|_| CheckVerdict::passed());
+    }
+    let found = facts.response(OWN_FINDINGS)?["Findings"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    fail_if_marked(found.map(|finding| {
+        let text = format!(
+            "{} ({})",
+            field_text(finding, "Detail"),
+            field_text(finding, "ID")
+        );
+        (
+            finding["Status"] == "critical",
+            CheckProblem::new(text).with_remedy(field_text(finding, "Hint")),
+        )
+    }))
 }
 
 fn version(facts: &CheckFacts) -> CheckResult {
@@ -292,22 +332,25 @@ fn checks(facts: &CheckFacts) -> CheckResult {
 }
 
 fn maintenance(facts: &CheckFacts) -> CheckResult {
-    let rows = facts.rows(CHECKS_PATH)?.into_iter();
-    let closed = rows.filter(|check| is_maintenance(check)).map(|check| {
-        match field_text(check, "ServiceID") {
-            service if service.is_empty() => {
-                format!(
-                    "this node is in maintenance: {}",
-                    field_text(check, "Notes")
-                )
-            }
-            service => format!(
-                "{service} is in maintenance: {}",
+    let closed = facts
+        .rows(CHECKS_PATH)?
+        .into_iter()
+        .filter(|check| is_maintenance(check))
+        .map(|check| {
+            let (subject, flag) = match field_text(check, "ServiceID") {
+                service if service.is_empty() => ("this node".to_owned(), String::new()),
+                service => (
+                    service.clone(),
+                    format!(" -service={}", shell_word(&service)),
+                ),
+            };
+            CheckProblem::new(format!(
+                "{subject} is in maintenance: {}",
                 field_text(check, "Notes")
-            ),
-        }
-    });
-    pass_if_empty(closed.collect(), CheckVerdict::Warning)
+            ))
+            .with_remedy(format!("weft maint -disable{flag}"))
+        });
+    pass_without(closed, CheckVerdict::Warning)
 }
 
 fn free(facts: &CheckFacts, what: &str, free: &str) -> CheckResult {

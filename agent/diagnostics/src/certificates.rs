@@ -2,11 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use weft_base::shell_word;
+use weft_proto::clock::rfc3339;
+use weft_proto::ids::UnixMillis;
+
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, ENTRIES, ROOTS, SELF};
 use super::local_test::LocalTest;
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::facts::PROXIES;
+use crate::verdict::{CheckProblem, fail_if_marked};
 
 /// Minimum remaining validity of the active root certificate in days.
 const ROOT_MIN_DAYS: u64 = 60;
@@ -63,6 +69,12 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         condition: "the certificates in the agent's configuration are replaced in time",
         hint: "make a new one with weft tls cert create, or ca create, and load it with weft reload",
         evaluate: files,
+    },
+    DiagnosticCheck {
+        id: "ca.gateways",
+        condition: "the certificates that the agent's gateways serve are replaced in time",
+        hint: "put a new certificate into its config entry or its file",
+        evaluate: gateways,
     },
 ];
 
@@ -211,4 +223,42 @@ fn files(facts: &CheckFacts) -> CheckResult {
             pass_if_empty(expired, CheckVerdict::Failed)
         }
     }
+}
+
+/// As for files, the minimum is a part of the validity.
+fn gateways(facts: &CheckFacts) -> CheckResult {
+    let proxies = facts.rows(PROXIES)?.into_iter();
+    let served = proxies.flat_map(|proxy| {
+        proxy["Certificates"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(move |one| (proxy, one))
+    });
+    let now = facts.now.get();
+    fail_if_marked(served.filter_map(|(proxy, certificate)| {
+        let (begin, end) = (
+            certificate["BeginsMillis"].as_u64()?,
+            certificate["ExpiresMillis"].as_u64()?,
+        );
+        let notice = (end.saturating_sub(begin) / FILE_MIN_PART.unsigned_abs())
+            .min((FILE_MIN_DAYS * SECONDS_PER_DAY).unsigned_abs() * 1_000);
+        let (source, verb) = (
+            field_text(certificate, "Source"),
+            if end < now { "expired" } else { "expires" },
+        );
+        let text = format!(
+            "the gateway {} serves the {source}, which {verb} {}",
+            field_text(proxy, "ID"),
+            rfc3339(UnixMillis(end))
+        );
+        let remedy = match source.strip_prefix("acme-certificate ") {
+            Some(name) => format!("weft acme renew {}", shell_word(name)),
+            None => format!("put a new certificate into the {source}"),
+        };
+        let problem = CheckProblem::new(text)
+            .with_remedy(remedy)
+            .about("entry", &source.replacen(' ', "/", 1));
+        (end < now + notice).then_some((end < now, problem))
+    }))
 }

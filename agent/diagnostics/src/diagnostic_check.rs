@@ -1,6 +1,7 @@
 //! A check, and its result with the remedy.
 
 use super::verdict::{CheckResult, CheckVerdict};
+use crate::verdict::CheckProblem;
 
 /// A check of one possible problem. `F`: the facts that it evaluates.
 pub struct DiagnosticCheck<F> {
@@ -20,6 +21,18 @@ pub struct CheckOutcome {
     pub condition: &'static str,
     pub hint: &'static str,
     pub verdict: CheckVerdict,
+}
+
+impl CheckOutcome {
+    /// What removes one of its problems.
+    #[must_use]
+    pub fn remedy<'a>(&'a self, problem: &'a CheckProblem) -> &'a str {
+        if problem.remedy.is_empty() {
+            self.hint
+        } else {
+            &problem.remedy
+        }
+    }
 }
 
 /// Results of one group of checks.

@@ -7,6 +7,7 @@ use super::facts::{AgentCheck, CheckFacts, SELF};
 use super::local_test::LocalTest;
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::facts::OWN_TOKENS;
 
 /// Queries that failed, below which nothing is reported.
 const FAILURES_MIN: f64 = 50.0;
@@ -71,6 +72,19 @@ fn own_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
 
 fn answers(facts: &CheckFacts) -> CheckResult {
     let (server, name) = own_server(facts)?;
+    let tokens = facts.rows(OWN_TOKENS).unwrap_or_default();
+    if let Some(token) = tokens.into_iter().find(|token| token["Use"] == "dns") {
+        if token["State"] == "gone" {
+            return Err(CheckVerdict::skipped("its token does not exist"));
+        }
+        if token["State"] == "insufficient" {
+            let node = field_text(&facts.response(SELF)?["Config"], "NodeName");
+            let fault = "may read no service or no node, so every name gets NXDOMAIN: acl.tokens.dns is not set, or lacks rules";
+            return Ok(CheckVerdict::Failed(vec![crate::own_tokens::problem(
+                token, &node, fault,
+            )]));
+        }
+    }
     let Err(why) = facts.test(LocalTest::DnsQuery { server, name })? else {
         return Ok(CheckVerdict::passed());
     };

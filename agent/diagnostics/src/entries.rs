@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use weft_base::shell_word;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CHAIN, CheckFacts, ENTRIES};
@@ -10,6 +11,7 @@ use super::known_services::KnownServices;
 use super::services::services_without_instances;
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::verdict::{CheckProblem, fail_if_marked};
 
 /// Maximum number of services whose routes are checked.
 const CHAINS_MAX: usize = 100;
@@ -41,6 +43,12 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         condition: "the intentions are enforced",
         hint: "see what would be denied with weft intention audit, then end the audit mode with weft intention enforce",
         evaluate: audit_mode,
+    },
+    DiagnosticCheck {
+        id: "config.status",
+        condition: "all gateways and routes are accepted",
+        hint: "correct the entry with weft config write",
+        evaluate: status,
     },
 ];
 
@@ -155,4 +163,40 @@ fn audit_mode(facts: &CheckFacts) -> CheckResult {
         }
     });
     pass_if_empty(audited.collect(), CheckVerdict::Warning)
+}
+
+/// Certificates from certificate authorities have a check of their own.
+fn status(facts: &CheckFacts) -> CheckResult {
+    let entries = facts
+        .rows(ENTRIES)?
+        .into_iter()
+        .filter(|entry| entry["Kind"] != "acme-certificate");
+    let conditions = entries.flat_map(|entry| {
+        items(&entry["Status"], "Conditions").map(move |condition| (entry, condition))
+    });
+    fail_if_marked(conditions.filter_map(|(entry, condition)| {
+        let fault = match (condition["Type"].as_str()?, condition["Status"].as_str()?) {
+            ("Accepted", "False") => "is not accepted",
+            ("Bound", "False") => "is not bound to its gateway",
+            ("ResolvedRefs", "False") => "refers to something that cannot be used",
+            ("Conflicted", "True") => "has a conflict",
+            _ => return None,
+        };
+        let (kind, name) = (field_text(entry, "Kind"), field_text(entry, "Name"));
+        let text = format!(
+            "{kind} {name} {fault}: {} ({})",
+            field_text(condition, "Message"),
+            field_text(condition, "Reason")
+        );
+        let remedy = format!(
+            "weft config read -kind {kind} -name {} # correct it, then: weft config write FILE",
+            shell_word(&name)
+        );
+        Some((
+            true,
+            CheckProblem::new(text)
+                .with_remedy(remedy)
+                .about("entry", &format!("{kind}/{name}")),
+        ))
+    }))
 }

@@ -28,6 +28,9 @@ pub(crate) const CHECKS: &str = "/v1/agent/checks";
 pub(crate) const SERVICES: &str = "/v1/agent/services";
 pub(crate) const VIEWS: &str = "/v1/agent/views";
 pub(crate) const PROXIES: &str = "/v1/agent/connect/proxies";
+pub(crate) const OWN_TOKENS: &str = "/v1/agent/own-tokens";
+/// What the agent finds itself. It needs neither a token nor a server.
+pub(crate) const OWN_FINDINGS: &str = "/v1/agent/findings";
 /// Config entries of all kinds.
 pub(crate) const ENTRIES: &str = "/v1/config/";
 pub(crate) const LEADER: &str = "/v1/status/leader";
@@ -60,6 +63,11 @@ const REPORTS: [&str; 4] = [TRAFFIC, REFUSALS, MESH_PROXIES, FINDINGS];
 const REPORTS_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of repetitions. Some agents may not report at all.
 const REPORTS_REPEATED_MAX: usize = 6;
+/// Maximum number of repetitions while agents that report have not finished their checks.
+const PENDING_REPEATED_MAX: usize = 20;
+
+/// In the error of a request whose token no server can resolve.
+pub(crate) const UNRESOLVED: &str = "the token could not be checked";
 
 /// A check of a running agent.
 pub(crate) type AgentCheck = DiagnosticCheck<CheckFacts>;
@@ -69,9 +77,11 @@ pub(crate) type AgentCheck = DiagnosticCheck<CheckFacts>;
 pub(crate) enum CheckScope {
     /// On every agent, also for the web UI: it needs only what the agent knows itself.
     Agent,
-    /// For the web UI, only on the leader's machine: every agent would find the same problem.
+    /// For the web UI, on one server: every agent would find the same problem.
     Cluster,
-    /// Only in `weft check`: it concerns the user's request, contacts all agents, or finds what lasts for moments.
+    /// For the web UI, on one server, and it makes all agents report.
+    Mesh,
+    /// Only in `weft check`: it concerns the user's request, or finds what lasts for moments.
     #[default]
     Command,
 }
@@ -85,6 +95,16 @@ struct FactRequest {
 
 /// All others have no parameters, and the scope of [`scope_of`].
 const REQUESTS: &[FactRequest] = &[
+    FactRequest {
+        path: FINDINGS,
+        query: &[("agents", "")],
+        scope: CheckScope::Mesh,
+    },
+    FactRequest {
+        path: OWN_FINDINGS,
+        query: &[],
+        scope: CheckScope::Command,
+    },
     FactRequest {
         path: MEMBERS,
         query: &[("why", "1")],
@@ -118,7 +138,9 @@ pub(crate) struct CheckFacts {
     pub(crate) is_complete: bool,
     /// Ids of the checks with the scope [`CheckScope::Cluster`].
     pub(crate) cluster_checks: BTreeSet<&'static str>,
-    scope: CheckScope,
+    /// Tests that another program would notice are skipped.
+    pub(crate) is_passive: bool,
+    pub(crate) scope: CheckScope,
     /// Nothing can be tested here, because the agent runs on another machine or does not answer.
     is_remote: bool,
     missing: Mutex<MissingFacts>,
@@ -154,9 +176,12 @@ impl CheckFacts {
         let missing = std::mem::take(self.missing.get_mut());
         self.now = clock.wall();
         self.is_complete = missing.paths.is_empty() && missing.tests.is_empty();
-        let (silence, scope) = (self.silence(), self.scope);
+        let (silence, locked, scope) = (self.silence(), self.access_error().cloned(), self.scope);
         let responses = missing.paths.into_iter().map(|path| {
-            let silence = silence.clone();
+            // Without a usable token, lists would be empty instead of refused.
+            let silence = silence
+                .clone()
+                .or_else(|| locked.clone().filter(|_| path != OWN_FINDINGS));
             async move {
                 let response = match silence {
                     Some(why) => Err(why),
@@ -179,7 +204,13 @@ impl CheckFacts {
     /// Why the agent does not answer; `None` if it does.
     pub(crate) fn silence(&self) -> Option<String> {
         let why = self.responses.get(SELF)?.as_ref().err()?;
-        (!is_denied(why)).then(|| why.clone())
+        self.access_error().is_none().then(|| why.clone())
+    }
+
+    /// Why the agent does not accept the token: it is refused, or no server can resolve it.
+    pub(crate) fn access_error(&self) -> Option<&String> {
+        let why = self.responses.get(SELF)?.as_ref().err();
+        why.filter(|why| is_denied(why) || why.contains(UNRESOLVED))
     }
 
     /// The agent's response to `path`. Without one, the check is skipped.
@@ -208,6 +239,11 @@ impl CheckFacts {
     pub(crate) fn test(&self, test: LocalTest) -> Result<&LocalTestResult, CheckVerdict> {
         if let Some(result) = self.tests.get(&test) {
             return Ok(result);
+        }
+        if self.is_passive && test.is_noticeable() {
+            return Err(CheckVerdict::skipped(
+                "other programs would notice the test",
+            ));
         }
         if !self.is_remote {
             let mut missing = self.missing.lock();
@@ -268,12 +304,23 @@ async fn request(source: &dyn FactSource, path: &str, scope: CheckScope) -> Resu
     let query = known.map_or(&[][..], |one| one.query);
     let mut answer = send(source, path, query).await?;
     // The first request makes agents report, and most reports arrive within a second.
-    for _ in 0..REPORTS_REPEATED_MAX {
-        if !REPORTS.contains(&path) || !lacks_reports(&answer) {
+    for round in 0..PENDING_REPEATED_MAX {
+        let lacks = |list: &str| {
+            answer["Nodes"][list]
+                .as_array()
+                .is_some_and(|nodes| !nodes.is_empty())
+        };
+        if !REPORTS.contains(&path)
+            || !(lacks("Pending") || (lacks("Missing") && round < REPORTS_REPEATED_MAX))
+        {
             break;
         }
         tokio::time::sleep(REPORTS_INTERVAL).await;
         answer = send(source, path, query).await?;
+    }
+    // An agent is always a member of its own pool.
+    if path == MEMBERS && answer.as_array().is_some_and(Vec::is_empty) {
+        return Err("the agent shows no member, as if it had answered 403".to_owned());
     }
     Ok(answer)
 }
@@ -283,15 +330,10 @@ fn scope_of(path: &str) -> CheckScope {
     if path.starts_with("/v1/agent/") {
         CheckScope::Agent
     } else if REPORTS.contains(&path) {
-        CheckScope::Command
+        CheckScope::Mesh
     } else {
         CheckScope::Cluster
     }
-}
-
-fn lacks_reports(answer: &Value) -> bool {
-    let missing = answer["Nodes"]["Missing"].as_array();
-    missing.is_some_and(|missing| !missing.is_empty())
 }
 
 async fn send(

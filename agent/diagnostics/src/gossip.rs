@@ -12,6 +12,7 @@ use super::facts::{AgentCheck, CheckFacts, KEYRING, MEMBERS};
 use super::servers::program_version;
 use super::text::{field_text, rounded_duration};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::verdict::{CheckProblem, pass_without};
 
 /// Maximum clock difference that certificates and sessions tolerate (reason `clock.skew`).
 const SKEW_MAX: Duration = Duration::from_secs(2);
@@ -25,6 +26,10 @@ const FLAPS_MAX_PER_HOUR: f64 = 1.0;
 const FAILED_EXCHANGES_MIN: f64 = 10.0;
 
 /// Checks of the members, which all agents see in the same way.
+pub(crate) const MEMBERSHIP: &str = "Membership";
+const CLOCKS: &str = "gossip.clocks";
+const CLOCKS_AGREE: &str = "the clocks of all members agree";
+
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "gossip.failed",
@@ -65,8 +70,8 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         },
     },
     DiagnosticCheck {
-        id: "gossip.clocks",
-        condition: "the clocks of all members agree",
+        id: CLOCKS,
+        condition: CLOCKS_AGREE,
         hint: "run chrony or systemd-timesyncd there: certificates fail if clocks differ",
         evaluate: clocks,
     },
@@ -181,9 +186,26 @@ fn members(facts: &CheckFacts, problem: impl Fn(&Value) -> Option<String>) -> Ch
     let found = facts.rows(MEMBERS)?.into_iter().filter_map(|member| {
         let name = field_text(member, "Name");
         let problem = problem(member)?;
-        Some(format!("{name} ({}) {problem}", field_text(member, "Addr")))
+        Some(
+            CheckProblem::new(format!("{name} ({}) {problem}", field_text(member, "Addr")))
+                .about("node", &name),
+        )
     });
-    pass_if_empty(found.collect(), CheckVerdict::Warning)
+    pass_without(found, CheckVerdict::Warning)
+}
+
+/// The finding of an agent whose own clock differs from that of its server.
+#[must_use]
+pub fn clock_finding(node: &str, detail: String) -> weft_proto::v1::ObservedFinding {
+    weft_proto::v1::ObservedFinding {
+        id: CLOCKS.to_owned(),
+        group: MEMBERSHIP.to_owned(),
+        status: "critical".to_owned(),
+        detail,
+        hint: "timedatectl set-ntp true".to_owned(),
+        condition: CLOCKS_AGREE.to_owned(),
+        subject: CheckProblem::default().about("node", node).subject,
+    }
 }
 
 fn clocks(facts: &CheckFacts) -> CheckResult {
@@ -196,10 +218,15 @@ fn clocks(facts: &CheckFacts) -> CheckResult {
             "ahead"
         };
         let name = field_text(member, "Name");
+        let problem = CheckProblem::new(format!(
+            "the clock of {name} is {} {side}",
+            duration::format(size)
+        ))
+        .about("node", &name);
         (size > SKEW_MAX)
-            .then(|| format!("the clock of {name} is {} {side}", duration::format(size)))
+            .then(|| problem.with_remedy(format!("timedatectl set-ntp true # on {name}")))
     });
-    pass_if_empty(skewed.collect(), CheckVerdict::Failed)
+    pass_without(skewed, CheckVerdict::Failed)
 }
 
 fn keys(facts: &CheckFacts) -> CheckResult {

@@ -5,6 +5,7 @@ use super::{
     access, agent, certificates, dns, entries, gossip, locks, mesh, mesh_proxies, other_agents,
     servers, services, traffic, views,
 };
+use crate::gossip::MEMBERSHIP;
 
 /// Checks with a common heading.
 pub(crate) struct CheckGroup {
@@ -27,7 +28,6 @@ const fn group(
 
 const THE_AGENT: &str = "The agent";
 const SERVERS: &str = "Servers";
-const MEMBERSHIP: &str = "Membership";
 const CERTIFICATES: &str = "Certificates";
 const ACCESS: &str = "Access control";
 const DNS: &str = "DNS";
@@ -50,6 +50,7 @@ pub(crate) static GROUPS: &[CheckGroup] = &[
     group(CERTIFICATES, CheckScope::Agent, certificates::CHECKS),
     group(ACCESS, CheckScope::Cluster, access::CLUSTER_CHECKS),
     group(ACCESS, CheckScope::Agent, access::CHECKS),
+    group(ACCESS, CheckScope::Agent, crate::own_tokens::CHECKS),
     group(DNS, CheckScope::Agent, dns::CHECKS),
     group(DNS, CheckScope::Command, dns::COMMAND_CHECKS),
     group("Cached catalog views", CheckScope::Agent, views::CHECKS),
@@ -65,14 +66,15 @@ pub(crate) static GROUPS: &[CheckGroup] = &[
     ),
     group(
         "Calls of the last minute",
-        CheckScope::Command,
-        traffic::COMMAND_CHECKS,
+        CheckScope::Mesh,
+        traffic::MESH_CHECKS,
     ),
     group(
         "Proxies of all machines",
-        CheckScope::Command,
-        mesh_proxies::COMMAND_CHECKS,
+        CheckScope::Mesh,
+        mesh_proxies::MESH_CHECKS,
     ),
+    group("Other agents", CheckScope::Mesh, other_agents::MESH_CHECKS),
     group(
         "Other agents",
         CheckScope::Command,

@@ -27,6 +27,8 @@ pub(crate) type LocalTestResult = Result<Value, String>;
 pub(crate) enum LocalTest {
     /// Something accepts connections at this address.
     Connect(String),
+    /// Connects to the port of a server, which no application notices.
+    ConnectServer(String),
     /// The DNS server at this address finds a name.
     DnsQuery { server: String, name: String },
     /// The machine's own resolver finds a name.
@@ -40,14 +42,22 @@ pub(crate) enum LocalTest {
 }
 
 impl LocalTest {
+    /// Whether another program notices the test, or a metric counts it.
+    pub(crate) const fn is_noticeable(&self) -> bool {
+        matches!(
+            self,
+            Self::Connect(_) | Self::DnsQuery { .. } | Self::Resolve(_) | Self::DnsServer(_)
+        )
+    }
+
     /// Runs the test. Errors: a text for the user.
     pub(crate) async fn run(&self) -> LocalTestResult {
         let tested = async {
             match self {
-                Self::Connect(address) => connect(address).await,
+                Self::Connect(address) | Self::ConnectServer(address) => connect(address).await,
                 Self::DnsQuery { server, name } => find_by_dns(server, name).await,
                 Self::Resolve(name) => resolve(name).await,
-                Self::DnsServer(server) => query_dns(server, ".").await.map(|_| Value::Null),
+                Self::DnsServer(server) => query_dns(server, ".", "A").await.map(|_| Value::Null),
                 Self::NewestFile { directory, suffix } => newest_file(directory, suffix).await,
                 Self::Certificate(file) => certificate_validity(file).await,
             }
@@ -72,28 +82,40 @@ async fn resolve(name: &str) -> LocalTestResult {
 }
 
 async fn find_by_dns(server: &str, name: &str) -> LocalTestResult {
-    match query_dns(server, name).await? {
+    match query_dns(server, name, "A").await?.code {
         ResponseCode::NoError => Ok(Value::Null),
         code => Err(format!("{server} answers {code}")),
     }
 }
 
-/// Queries a DNS server for the addresses of a name.
-async fn query_dns(server: &str, name: &str) -> Result<ResponseCode, String> {
+/// What a DNS server has answered.
+pub struct DnsResponse {
+    pub code: ResponseCode,
+    pub answers: usize,
+}
+
+/// Queries a DNS server for the records of a type, such as `SRV`. It has no timeout. Errors: a text for the user.
+pub async fn query_dns(server: &str, name: &str, kind: &str) -> Result<DnsResponse, String> {
     let at: SocketAddr = server
         .parse()
         .map_err(|_| format!("{server:?} is not an address"))?;
-    let question = encode_question(name)?;
+    let question = encode_question(name, kind)?;
     let answer = exchange(at, &question).await;
     let answer = answer.map_err(|error| format!("no answer from {at}: {error}"))?;
     let answer = Message::from_vec(&answer).map_err(|error| error.to_string())?;
-    Ok(answer.metadata.response_code)
+    Ok(DnsResponse {
+        code: answer.metadata.response_code,
+        answers: answer.answers.len(),
+    })
 }
 
-fn encode_question(name: &str) -> Result<Vec<u8>, String> {
+fn encode_question(name: &str, kind: &str) -> Result<Vec<u8>, String> {
     let name = Name::from_str(name).map_err(|error| error.to_string())?;
     let mut question = Message::new(1, MessageType::Query, OpCode::Query);
-    question.add_query(Query::query(name, RecordType::A));
+    question.add_query(Query::query(
+        name,
+        RecordType::from_str(kind).map_err(|error| error.to_string())?,
+    ));
     question.to_vec().map_err(|error| error.to_string())
 }
 

@@ -11,6 +11,7 @@ use super::local_test::LocalTest;
 use super::settings_without_effect::settings_without_effect;
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
 
 /// Checks of the config entries.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
@@ -163,7 +164,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 /// Reports the problem of each proxy that this agent runs; an empty text means that there is none.
 fn for_each_proxy(
     facts: &CheckFacts,
-    otherwise: fn(Vec<String>) -> CheckVerdict,
+    otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
     problem: impl Fn(&Value) -> Option<String>,
 ) -> CheckResult {
     let ours = facts.rows(PROXIES)?.into_iter();
@@ -182,34 +183,38 @@ fn for_each_proxy(
 
 /// Settings without effect are a warning; problems that block traffic are failures.
 fn problems(facts: &CheckFacts) -> CheckResult {
-    let named = |is_warning: bool| {
-        let proxies = facts.rows(PROXIES)?.into_iter();
-        let found = proxies.filter_map(|proxy| {
-            let problems = proxy["Problems"].as_array()?.iter();
-            let problems = problems.filter(|one| (one["Severity"] == "warning") == is_warning);
-            let problems = problems.map(|one| {
-                format!(
-                    "{} ({})",
-                    field_text(one, "Reason"),
-                    field_text(one, "Detail")
-                )
-            });
-            let problems = problems.collect::<Vec<_>>().join(", ");
-            (!problems.is_empty()).then(|| format!("{}: {problems}", field_text(proxy, "ID")))
-        });
-        Ok::<Vec<String>, CheckVerdict>(found.collect())
-    };
-    if facts.rows(PROXIES)?.is_empty() {
+    let proxies = facts.rows(PROXIES)?;
+    if proxies.is_empty() {
         return Err(CheckVerdict::skipped("the agent runs no proxy"));
     }
-    let (failed, ignored) = (named(false)?, named(true)?);
-    match failed.is_empty() {
-        true => pass_if_empty(ignored, CheckVerdict::Warning),
-        false => pass_if_empty(
-            failed.into_iter().chain(ignored).collect(),
-            CheckVerdict::Failed,
-        ),
-    }
+    let found = proxies.into_iter().flat_map(|proxy| {
+        proxy["Problems"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(move |one| (proxy, one))
+    });
+    fail_if_marked(found.map(|(proxy, one)| {
+        let (reason, service) = (field_text(one, "Reason"), field_text(proxy, "Service"));
+        let remedy = match reason.as_str() {
+            "proxy.process" | "proxy.start" => "systemctl restart weft-proxy".to_owned(),
+            "proxy.listen" => {
+                "find the other program with ss -lntp and stop it, or give the proxy another port"
+                    .to_owned()
+            }
+            "proxy.view_refused" => format!("register {service} with a valid token"),
+            reason => format!("weft explain {reason}"),
+        };
+        let problem = CheckProblem::new(format!(
+            "{}: {reason} ({})",
+            field_text(proxy, "ID"),
+            field_text(one, "Detail")
+        ));
+        (
+            one["Severity"] != "warning",
+            problem.with_remedy(remedy).about("service", &service),
+        )
+    }))
 }
 
 /// Lists all settings without effect, because no other check covers config entries that concern none of this agent's
@@ -222,7 +227,7 @@ fn settings(facts: &CheckFacts) -> CheckResult {
         .collect();
     Ok(match found.is_empty() {
         true => CheckVerdict::passed(),
-        false => CheckVerdict::Warning(found),
+        false => CheckVerdict::Warning(found.into_iter().map(CheckProblem::new).collect()),
     })
 }
 
@@ -244,10 +249,11 @@ fn services(facts: &CheckFacts) -> CheckResult {
     let tests = services.filter_map(|service| {
         let address = application_address(service)?;
         let name = field_text(&service["Proxy"], "DestinationServiceName");
-        let closed = format!("{name} does not accept connections at {address}");
+        let closed = CheckProblem::new(format!("{name} does not accept connections at {address}"))
+            .with_remedy(format!("start {name}, so that it listens at {address}, or register the port on which it listens; if it does, restart it")).about("service", &name);
         Some((closed, LocalTest::Connect(address)))
     });
-    pass_if_empty(failed_tests(facts, tests)?, CheckVerdict::Warning)
+    pass_without(failed_tests(facts, tests)?, CheckVerdict::Warning)
 }
 
 fn listens(facts: &CheckFacts) -> CheckResult {
@@ -262,11 +268,12 @@ fn listens(facts: &CheckFacts) -> CheckResult {
             .collect();
         let id = field_text(proxy, "ID");
         addresses.into_iter().map(move |address| {
-            let closed = format!("{id} does not accept connections at {address}");
+            let closed =
+                CheckProblem::new(format!("{id} does not accept connections at {address}"));
             (closed, LocalTest::Connect(address.to_owned()))
         })
     });
-    pass_if_empty(failed_tests(facts, tests)?, CheckVerdict::Failed)
+    pass_without(failed_tests(facts, tests)?, CheckVerdict::Failed)
 }
 
 /// Upstreams without a healthy instance. A misspelled name is the most frequent cause.
@@ -303,8 +310,8 @@ fn sidecars(facts: &CheckFacts) -> CheckResult {
 /// Descriptions of the tests that fail.
 fn failed_tests(
     facts: &CheckFacts,
-    tests: impl Iterator<Item = (String, LocalTest)>,
-) -> Result<Vec<String>, CheckVerdict> {
+    tests: impl Iterator<Item = (CheckProblem, LocalTest)>,
+) -> Result<Vec<CheckProblem>, CheckVerdict> {
     let results = facts.test_all(tests)?.into_iter();
     let failed = results.filter(|(_, result)| result.is_err());
     Ok(failed.map(|(problem, _)| problem).collect())

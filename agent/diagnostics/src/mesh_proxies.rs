@@ -17,7 +17,7 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 /// Minimum remaining validity of a leaf certificate. It is renewed long before.
 const LEAF_MIN: Duration = Duration::from_mins(10);
 
-pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
+pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "proxies.behind",
         condition: "all proxies have the newest configuration",

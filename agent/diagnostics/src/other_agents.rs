@@ -5,40 +5,80 @@ use serde_json::Value;
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, FINDINGS, SELF};
 use super::text::field_text;
-use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use super::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_without};
 
 /// Checks with a counterpart for the whole mesh.
 const COVERED: [&str; 1] = ["mesh.upstreams"];
+
+pub(crate) const MESH_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
+    id: "others.silent",
+    condition: "every live agent reports its findings",
+    hint: "run weft check on that machine",
+    evaluate: silent,
+}];
 
 pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "others.failures",
         condition: "no other agent reports a failure",
-        hint: "run weft check on that machine; \"Checks\" in the guide has the remedy for each id",
+        hint: "run weft check on that machine",
         evaluate: |facts| findings(facts, "critical"),
     },
     DiagnosticCheck {
         id: "others.warnings",
         condition: "no other agent reports a warning",
-        hint: "run weft check on that machine; \"Checks\" in the guide has the remedy for each id",
+        hint: "run weft check on that machine",
         evaluate: |facts| findings(facts, "warning"),
     },
 ];
 
-/// Problems of other machines are warnings here: `weft check` fails for those of the queried agent.
+fn silent(facts: &CheckFacts) -> CheckResult {
+    let nodes = &facts.response(FINDINGS)?["Nodes"];
+    let named = |list: &str| {
+        nodes[list]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect::<Vec<_>>()
+    };
+    let missing = named("Missing").into_iter().map(|node| {
+        let text = format!("the agent on {node} does not report, although it counts as alive: it has just stopped, or it reaches no server");
+        (true, CheckProblem::new(text).with_remedy(format!("weft check # on {node}")).about("node", node))
+    });
+    let pending = named("Pending").into_iter().map(|node| {
+        (
+            false,
+            CheckProblem::new(format!("the checks on {node} have not ended yet"))
+                .about("node", node),
+        )
+    });
+    fail_if_marked(missing.chain(pending))
+}
+
 fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
     let node = field_text(&facts.response(SELF)?["Config"], "NodeName");
     let rows = facts.response(FINDINGS)?["Findings"].as_array();
     let is_new = |finding: &&Value| {
         let id = finding["ID"].as_str().unwrap_or_default();
-        // The leader's agent also reports what this run has found itself.
-        !facts.cluster_checks.contains(id) && !COVERED.contains(&id)
+        // A leader of an earlier version also reports what this run has found itself.
+        let is_of_own_node =
+            finding["Subject"]["Kind"] == "node" && finding["Subject"]["Name"] == finding["Node"];
+        (is_of_own_node || !facts.cluster_checks.contains(id)) && !COVERED.contains(&id)
     };
     let found = rows.into_iter().flatten().filter(is_new);
     let found = found.filter(|one| one["Status"] == status && one["Node"] != node.as_str());
     let found = found.map(|one| {
         let (node, detail) = (field_text(one, "Node"), field_text(one, "Detail"));
-        format!("{node}: {detail} ({})", field_text(one, "ID"))
+        let problem = CheckProblem::new(format!("{node}: {detail} ({})", field_text(one, "ID")));
+        problem.with_remedy(format!("{} # on {node}", field_text(one, "Hint")))
     });
-    pass_if_empty(found.collect(), CheckVerdict::Warning)
+    pass_without(
+        found,
+        if status == "critical" {
+            CheckVerdict::Failed
+        } else {
+            CheckVerdict::Warning
+        },
+    )
 }

@@ -12,43 +12,85 @@ use super::facts::{AgentCheck, CheckFacts, CheckScope, METRICS, SELF};
 use super::groups::GROUPS;
 use super::source::FactSource;
 use super::verdict::CheckVerdict;
+use crate::agent::WITHOUT_ACCESS;
 
 /// Maximum number of times that missing facts are fetched. One response can show that another one is needed.
 const ROUNDS_MAX: usize = 8;
 /// Time after which a problem must still be there to be reported: a registration or an election takes moments.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 
-/// Runs the checks whose id is wanted, by group. If the agent does not answer, this is always reported.
+/// Runs the checks whose id is wanted, by group. If the agent does not answer, or refuses the token, this is always reported.
 pub async fn run_checks(
     source: &dyn FactSource,
     clock: &dyn Clock,
     is_wanted: &(dyn Fn(&str) -> bool + Sync),
 ) -> Vec<CheckGroupReport> {
-    run(source, clock, CheckScope::Command, is_wanted).await
+    run(
+        source,
+        clock,
+        CheckFacts::new(CheckScope::Command),
+        &|_, id| is_wanted(id),
+    )
+    .await
 }
 
-/// Problems that an agent reports to the web UI: those of the agent itself and, on the leader's machine, those of the
-/// whole cluster. Only problems that last for some seconds count.
-pub async fn findings(source: &dyn FactSource, clock: &dyn Clock) -> Vec<v1::ObservedFinding> {
-    let scope = match is_leader(source, clock).await {
-        true => CheckScope::Cluster,
-        false => CheckScope::Agent,
+/// Which findings an agent looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FindingScope {
+    /// Those of its own machine, for its reports.
+    Machine,
+    /// Those of the cluster and the whole mesh, on the server that is queried. It makes all agents report.
+    Cluster,
+    /// Those of its machine, and on the leader's those of the cluster, as far as no other program notices the tests.
+    Passive,
+}
+
+/// One finding for each problem. Except for [`FindingScope::Passive`], failures count only if they last for some seconds.
+pub async fn findings(
+    source: &dyn FactSource,
+    clock: &dyn Clock,
+    wanted: FindingScope,
+) -> Vec<v1::ObservedFinding> {
+    let scope = match wanted {
+        FindingScope::Cluster => CheckScope::Mesh,
+        FindingScope::Passive if is_leader(source, clock).await => CheckScope::Cluster,
+        FindingScope::Machine | FindingScope::Passive => CheckScope::Agent,
     };
-    let first = run(source, clock, scope, &|_| true).await;
-    let found: BTreeSet<&str> = problems(&first).map(|(_, outcome)| outcome.id).collect();
-    if found.is_empty() {
-        return Vec::new();
+    let facts = || {
+        let mut facts = CheckFacts::new(scope);
+        facts.is_passive = wanted == FindingScope::Passive;
+        facts
+    };
+    let is_meant = |of: CheckScope| wanted != FindingScope::Cluster || of != CheckScope::Agent;
+    let mut reports = run(source, clock, facts(), &|of, _| is_meant(of)).await;
+    let failures = problems(&reports)
+        .filter(|(_, outcome)| matches!(outcome.verdict, CheckVerdict::Failed(_)));
+    let failed: BTreeSet<&str> = failures.map(|(_, outcome)| outcome.id).collect();
+    if !failed.is_empty() && wanted != FindingScope::Passive {
+        tokio::time::sleep(CONFIRMATION_DELAY).await;
+        reports.iter_mut().for_each(|report| {
+            report
+                .outcomes
+                .retain(|outcome| !failed.contains(outcome.id))
+        });
+        reports.extend(run(source, clock, facts(), &|_, id| failed.contains(id)).await);
     }
-    tokio::time::sleep(CONFIRMATION_DELAY).await;
-    let second = run(source, clock, scope, &|id| found.contains(id)).await;
-    let confirmed = problems(&second).map(|(group, outcome)| v1::ObservedFinding {
-        id: outcome.id.to_owned(),
-        group: group.to_owned(),
-        status: outcome.verdict.status().to_owned(),
-        detail: outcome.verdict.detail(),
-        hint: outcome.hint.to_owned(),
+    let found = problems(&reports).flat_map(|(group, outcome)| {
+        outcome
+            .verdict
+            .problems()
+            .iter()
+            .map(move |problem| v1::ObservedFinding {
+                id: outcome.id.to_owned(),
+                group: group.to_owned(),
+                status: outcome.verdict.status().to_owned(),
+                detail: problem.text.clone(),
+                hint: outcome.remedy(problem).to_owned(),
+                condition: outcome.condition.to_owned(),
+                subject: problem.subject.clone(),
+            })
     });
-    confirmed.collect()
+    found.collect()
 }
 
 /// Whether the agent's server leads the cluster.
@@ -83,23 +125,26 @@ fn cluster_checks() -> BTreeSet<&'static str> {
 async fn run(
     source: &dyn FactSource,
     clock: &dyn Clock,
-    scope: CheckScope,
-    is_wanted: &(dyn Fn(&str) -> bool + Sync),
+    mut facts: CheckFacts,
+    is_wanted: &(dyn Fn(CheckScope, &str) -> bool + Sync),
 ) -> Vec<CheckGroupReport> {
-    let mut facts = CheckFacts::new(scope);
+    let scope = facts.scope;
     facts.cluster_checks = cluster_checks();
     // The other requests make sense only if the agent answers this one.
     if facts.response(SELF).is_err() {
         facts.fetch_missing(source, clock).await;
     }
     let is_silent = facts.silence().is_some();
+    let is_locked = facts.access_error().is_some();
     let groups = GROUPS.iter().filter(|group| group.scope <= scope);
     let checks = groups.flat_map(|group| {
-        let checks = group.checks.iter();
+        let checks = group.checks.iter().filter(move |check| {
+            is_wanted(group.scope, check.id)
+                || (is_silent && check.id == ANSWERS)
+                || (is_locked && WITHOUT_ACCESS.contains(&check.id))
+        });
         checks.map(move |check| (group.heading, check))
     });
-    let checks =
-        checks.filter(|(_, check)| is_wanted(check.id) || is_silent && check.id == ANSWERS);
     let checks: Vec<(&'static str, &'static AgentCheck)> = checks.collect();
     let mut verdicts: BTreeMap<&'static str, CheckVerdict> = BTreeMap::new();
     for _ in 0..ROUNDS_MAX {

@@ -12,6 +12,7 @@ use super::facts::{AgentCheck, CONFIRMED_READ, CheckFacts, LEADER, MEMBERS, SELF
 use super::local_test::LocalTest;
 use super::text::{field_text, rounded_duration};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::verdict::{CheckProblem, pass_without};
 
 /// Minimum free disk space as a multiple of the reserve, below which writes are refused.
 const RESERVES_MIN: f64 = 1.5;
@@ -105,6 +106,12 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
 
 /// Checks of the queried agent's own server.
 pub(crate) const CHECKS: &[AgentCheck] = &[
+    DiagnosticCheck {
+        id: "servers.reachable",
+        condition: "the agent can connect to the servers",
+        hint: "allow TCP from this machine to port 8300 of each server",
+        evaluate: |facts| pass_without(unreachable(facts)?.0, CheckVerdict::Failed),
+    },
     DiagnosticCheck {
         id: "servers.disk",
         condition: "the server has enough disk space",
@@ -222,7 +229,47 @@ fn live_servers(facts: &CheckFacts) -> CheckResult {
     })
 }
 
+/// The live servers to which a client agent without a server cannot connect, and whether these are all.
+fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVerdict> {
+    // A server logs a connection without a handshake, so this is only tested after a failure.
+    let is_cut_off = facts.metric("weft_autonomy_seconds").unwrap_or_default() > 0.0;
+    let has_no_answer = facts.response(LEADER).is_err() && facts.response(SELF).is_ok();
+    if !is_cut_off && !has_no_answer {
+        return facts.response(SELF).map(|_| (Vec::new(), false));
+    }
+    let servers = facts
+        .rows(MEMBERS)?
+        .into_iter()
+        .filter(|member| is_live_server(member));
+    let addresses = servers.filter_map(|member| {
+        Some(SocketAddr::new(
+            member["Addr"].as_str()?.parse().ok()?,
+            member["Tags"]["port"].as_str()?.parse().ok()?,
+        ))
+    });
+    let results = facts.test_all(
+        addresses.map(|address| (address, LocalTest::ConnectServer(address.to_string()))),
+    )?;
+    let problems: Vec<_> = results.iter().filter_map(|(address, result)| {
+        let problem = CheckProblem::new(format!("the agent cannot connect to the server at {address}, which answers on its gossip port: {}", result.as_ref().err()?));
+        Some(problem.with_remedy(format!("allow TCP from this machine to port {} of the servers", address.port())))
+    }).collect();
+    let is_all = !problems.is_empty() && problems.len() == results.len();
+    Ok((problems, is_all))
+}
+
+/// Skips a check of the servers if the agent cannot reach any of them, since it would blame them.
+fn require_connection(facts: &CheckFacts) -> Result<(), CheckVerdict> {
+    match unreachable(facts) {
+        Ok((_, true)) => Err(CheckVerdict::skipped("the agent reaches no server")),
+        _ => Ok(()),
+    }
+}
+
 fn leader(facts: &CheckFacts) -> CheckResult {
+    if facts.response(LEADER).is_err() {
+        require_connection(facts)?;
+    }
     match facts.response(LEADER) {
         Ok(Value::String(address)) if !address.is_empty() => {
             Ok(CheckVerdict::Passed(address.clone()))
@@ -237,6 +284,7 @@ fn leader(facts: &CheckFacts) -> CheckResult {
 }
 
 fn quorum(facts: &CheckFacts) -> CheckResult {
+    require_connection(facts)?;
     match facts.response(CONFIRMED_READ) {
         Ok(_) => Ok(CheckVerdict::passed()),
         Err(CheckVerdict::Skipped(why)) if facts.response(SELF).is_ok() => Ok(

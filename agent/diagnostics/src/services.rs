@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::shell_word;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CHECK_CHANGES, CRITICAL_CHECKS, CheckFacts, OVERVIEW};
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::verdict::{CheckProblem, pass_without};
 
 /// Texts in the output of a check that was too slow, before the timeout.
 const TIMEOUT_MARKS: [&str; 3] = [
@@ -69,8 +71,12 @@ pub(crate) fn services_without_instances(
 
 fn healthy(facts: &CheckFacts) -> CheckResult {
     let down = services_without_instances(facts)?.into_iter();
-    let down = down.map(|name| format!("{name} has no healthy instance"));
-    pass_if_empty(down.collect(), CheckVerdict::Warning)
+    let down = down.map(|name| {
+        let problem =
+            CheckProblem::new(format!("{name} has no healthy instance")).about("service", name);
+        problem.with_remedy(format!("weft explain health {}", shell_word(name)))
+    });
+    pass_without(down, CheckVerdict::Warning)
 }
 
 /// The timeout that a check has exceeded, as its output shows it.

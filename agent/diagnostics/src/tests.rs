@@ -134,7 +134,11 @@ fn each_fault_is_found_by_its_check() {
         plant(&mut facts);
         assert_eq!(reporting(&facts), *expected);
     }
-    let meant: BTreeSet<&str> = faults().map(|(ids, _)| ids[0]).collect();
+    // A test in `runs` has the check that needs a refused token.
+    let meant: BTreeSet<&str> = faults()
+        .map(|(ids, _)| ids[0])
+        .chain(["agent.own_findings"])
+        .collect();
     let all: BTreeSet<&str> = check_descriptions().map(|check| check.id).collect();
     assert_eq!(meant, all, "a check without a fault, or the reverse");
     assert_eq!(all.len(), check_descriptions().count(), "an id twice");
@@ -166,8 +170,31 @@ fn each_setting_without_effect_is_named() {
         "service-defaults web: ExternalSNI has no effect: ",
     ] {
         assert!(
-            named.iter().any(|one| one.starts_with(expected)),
+            named.iter().any(|one| one.text.starts_with(expected)),
             "{named:?}"
         );
     }
+}
+
+#[test]
+fn a_call_fails_its_check_once_no_request_succeeds() {
+    let verdict = |last_success_ago: u64| {
+        let mut facts = well();
+        let call = &mut at(&mut facts, facts::TRAFFIC)["Calls"][0];
+        call["LastSuccessMillis"] = (NOW.get() - last_success_ago).into();
+        let failure = json!({"AtMillis": NOW.get() - 2_000, "Source": call["Source"], "Destination": call["Destination"], "Skipped": 2, "Cause": "the application answered with status 500"});
+        at(&mut facts, facts::REFUSALS)["Refusals"] = vec![failure].into();
+        verdicts(&facts)
+            .into_iter()
+            .find(|(id, _)| *id == "calls.failing")
+            .unwrap()
+            .1
+    };
+    assert_eq!(verdict(1_000), CheckVerdict::passed());
+    assert_eq!(verdict(3_000).status(), "critical");
+    assert!(
+        verdict(3_000)
+            .detail()
+            .ends_with("fail: the application answered with status 500")
+    );
 }

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::shell_word;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, REFUSALS, TRAFFIC};
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
 
 /// Minimum number of failed or repeated requests in a minute.
 const EVENTS_MIN: u64 = 5;
@@ -16,6 +18,8 @@ const EVENTS_MIN: u64 = 5;
 const FAILED_MIN_PERCENT: u64 = 1;
 /// Share of repeated requests from which a call is reported, in percent.
 const RETRIED_MIN_PERCENT: u64 = 10;
+/// Number of failures without a success between or after them from which a call always fails.
+const STREAK_MIN: u64 = 3;
 /// Age up to which refused requests are reported.
 const RECENT: Duration = Duration::from_mins(1);
 /// The called service speaks another protocol than its settings say.
@@ -32,7 +36,7 @@ const NORMAL_REASONS: [&str; 8] = [
     "tls.not_tls",
 ];
 
-pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
+pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "calls.failing",
         condition: "calls between services succeed",
@@ -65,8 +69,8 @@ pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Number of refused requests, and the details of the newest one, by call and reason.
-type RefusalCounts = BTreeMap<(String, String), (u64, String)>;
+/// Number of refused requests, and the newest one, by call and reason.
+type RefusalCounts<'a> = BTreeMap<(String, String), (u64, &'a Value)>;
 
 /// Whether `part` is at least this share of the requests of a call, and large enough to count.
 fn is_notable(call: &Value, part: &str, percent_min: u64) -> bool {
@@ -103,17 +107,96 @@ fn is_failing(call: &Value) -> bool {
     is_notable(call, "Failures", FAILED_MIN_PERCENT)
 }
 
-fn failing(facts: &CheckFacts) -> CheckResult {
-    let failing = calls(facts)?.filter(|call| is_failing(call)).map(|call| {
-        let (subject, share) = (describe_call(call), percent(call, "Failures"));
-        let reasons = call["Reasons"].as_object().into_iter().flatten();
-        let reason = reasons.max_by_key(|(_, count)| count.as_u64());
-        match reason {
-            Some((reason, _)) => format!("{share} of the requests from {subject} fail ({reason})"),
-            None => format!("{share} of the requests from {subject} fail"),
-        }
+/// The newest failed requests of a call first.
+fn failures_of<'a>(facts: &'a CheckFacts, call: &'a Value) -> impl Iterator<Item = &'a Value> {
+    let rows = facts
+        .response(REFUSALS)
+        .ok()
+        .and_then(|answer| answer["Refusals"].as_array());
+    let is_usual = |row: &Value| {
+        row["Audited"] == true
+            || (row["Progress"] == "first_byte" && row["Reason"] == "proxy.client_gone")
+    };
+    rows.into_iter().flatten().filter(move |row| {
+        row["Source"] == call["Source"]
+            && row["Destination"] == call["Destination"]
+            && !is_usual(row)
+    })
+}
+
+/// Whether no request of a call succeeds at present.
+fn always_fails(facts: &CheckFacts, call: &Value) -> bool {
+    let number = |value: &Value| value.as_u64().unwrap_or_default();
+    let (success, since) = (
+        number(&call["LastSuccessMillis"]),
+        facts.millis_before(RECENT / 2),
+    );
+    let later = failures_of(facts, call).filter(|row| {
+        number(&row["AtMillis"]) + number(&row["TookMicros"]) / 1_000 > success.max(since)
     });
-    pass_if_empty(failing.collect(), CheckVerdict::Warning)
+    if later.map(|row| 1 + number(&row["Skipped"])).sum::<u64>() < STREAK_MIN {
+        return false;
+    }
+    // For connections, and for callers without a proxy of weft, the time of the last success is not known.
+    let mut steps = call["Series"].as_array().into_iter().flatten().rev();
+    let newest = steps.find(|step| number(&step[0]) > 0);
+    let reasons: u64 = call["Reasons"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(_, count)| number(count))
+        .sum();
+    success > 0
+        || newest.is_some_and(|step| number(&step[1]) + number(&step[2]) >= number(&step[0]))
+        || reasons >= number(&call["Requests"])
+}
+
+fn call_problem(call: &Value, text: String) -> CheckProblem {
+    let (source, destination) = (field_text(call, "Source"), field_text(call, "Destination"));
+    let remedy = match source.as_str() {
+        "" => format!("weft tap {} -failures", shell_word(&destination)),
+        source => format!(
+            "weft explain call {} {}",
+            shell_word(source),
+            shell_word(&destination)
+        ),
+    };
+    CheckProblem::new(text)
+        .with_remedy(remedy)
+        .about_call(source, destination)
+}
+
+fn failing(facts: &CheckFacts) -> CheckResult {
+    let (calls, _) = (calls(facts), facts.response(REFUSALS));
+    fail_if_marked(calls?.filter_map(|call| {
+        let is_total = always_fails(facts, call);
+        let share = if is_total {
+            "all".to_owned()
+        } else {
+            format!("{} of the", percent(call, "Failures"))
+        };
+        let reasons = call["Reasons"].as_object().into_iter().flatten();
+        let reason = reasons
+            .max_by_key(|(_, count)| count.as_u64())
+            .map(|(reason, _)| format!(" ({reason})"));
+        let cause = failures_of(facts, call)
+            .find_map(|row| row["Cause"].as_str())
+            .map(|cause| format!(": {cause}"));
+        let text = format!(
+            "{share} requests from {} fail{}",
+            describe_call(call),
+            cause.or(reason).unwrap_or_default()
+        );
+        (is_total || is_failing(call)).then(|| (is_total, call_problem(call, text)))
+    }))
+}
+
+/// The calls that `calls.failing` reports.
+fn failing_calls(facts: &CheckFacts) -> Result<BTreeSet<String>, CheckVerdict> {
+    Ok(calls(facts)?
+        .filter(|call| is_failing(call) || always_fails(facts, call))
+        .map(describe_call)
+        .collect())
 }
 
 fn retried(facts: &CheckFacts) -> CheckResult {
@@ -130,7 +213,7 @@ fn retried(facts: &CheckFacts) -> CheckResult {
 fn refusals(
     facts: &CheckFacts,
     is_meant: impl Fn(&str) -> bool,
-) -> Result<RefusalCounts, CheckVerdict> {
+) -> Result<RefusalCounts<'_>, CheckVerdict> {
     let since = facts.millis_before(RECENT);
     let mut refusals = BTreeMap::new();
     let rows = facts.response(REFUSALS)?["Refusals"].as_array();
@@ -139,7 +222,11 @@ fn refusals(
         let is_recent = row["AtMillis"].as_u64().is_some_and(|at| at >= since);
         if is_recent && row["Audited"] != true && !reason.is_empty() && is_meant(&reason) {
             let entry = refusals.entry((describe_call(row), reason));
-            let (count, _) = entry.or_insert_with(|| (0, field_text(row, "Detail")));
+            let (count, shown) = entry.or_insert_with(|| (0, row));
+            // Of the two proxies, only the one that has refused knows the details.
+            if shown["Detail"] == "" {
+                *shown = row;
+            }
             *count += 1 + row["Skipped"].as_u64().unwrap_or_default();
         }
     }
@@ -147,19 +234,38 @@ fn refusals(
 }
 
 fn denied(facts: &CheckFacts) -> CheckResult {
-    let denied = refusals(facts, |reason| reason.starts_with("intention."))?.into_iter();
-    let denied = denied.map(|((subject, reason), (count, _))| {
-        format!("{count} calls from {subject} were denied in the last minute ({reason})")
+    let (denied, calls) = (
+        refusals(facts, |reason| reason.starts_with("intention.")),
+        calls(facts),
+    );
+    let total: BTreeSet<String> = calls?
+        .filter(|call| always_fails(facts, call))
+        .map(describe_call)
+        .collect();
+    let denied = denied?
+        .into_iter()
+        .filter(|((subject, _), _)| !total.contains(subject));
+    let denied = denied.map(|((subject, reason), (count, row))| {
+        call_problem(
+            row,
+            format!("{count} calls from {subject} were denied in the last minute ({reason})"),
+        )
     });
-    pass_if_empty(denied.collect(), CheckVerdict::Warning)
+    pass_without(denied, CheckVerdict::Warning)
 }
 
 fn protocol(facts: &CheckFacts) -> CheckResult {
     let wrong = refusals(facts, |reason| reason == WRONG_PROTOCOL)?.into_iter();
-    let wrong = wrong.map(|((subject, _), (_, detail))| {
-        format!("calls from {subject} use another protocol than the settings say: {detail}")
+    let wrong = wrong.map(|((subject, _), (_, row))| {
+        call_problem(
+            row,
+            format!(
+                "calls from {subject} use another protocol than the settings say: {}",
+                field_text(row, "Detail")
+            ),
+        )
     });
-    pass_if_empty(wrong.collect(), CheckVerdict::Warning)
+    pass_without(wrong, CheckVerdict::Warning)
 }
 
 /// All other refusals. Calls that mostly fail have a check of their own.
@@ -168,13 +274,15 @@ fn refused(facts: &CheckFacts) -> CheckResult {
         let has_own_check = reason.starts_with("intention.") || reason == WRONG_PROTOCOL;
         !has_own_check && !NORMAL_REASONS.contains(&reason)
     };
-    let (refusals, calls) = (refusals(facts, is_other), calls(facts));
-    let failing = calls?.filter(|call| is_failing(call));
-    let failing: BTreeSet<String> = failing.map(describe_call).collect();
-    let others = refusals?.into_iter();
-    let others = others.filter(|((subject, _), _)| !failing.contains(subject));
-    let others = others.map(|((subject, reason), (count, _))| {
-        format!("{count} requests from {subject} were refused in the last minute ({reason})")
+    let (refusals, failing) = (refusals(facts, is_other), failing_calls(facts)?);
+    let others = refusals?
+        .into_iter()
+        .filter(|((subject, _), _)| !failing.contains(subject));
+    let others = others.map(|((subject, reason), (count, row))| {
+        call_problem(
+            row,
+            format!("{count} requests from {subject} were refused in the last minute ({reason})"),
+        )
     });
-    pass_if_empty(others.collect(), CheckVerdict::Warning)
+    pass_without(others, CheckVerdict::Warning)
 }

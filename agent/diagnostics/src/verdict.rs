@@ -1,7 +1,60 @@
 //! Results of checks.
 
+use weft_proto::v1;
+
 /// Problems of one check that are shown; the others are counted.
-const SHOWN_PROBLEMS: usize = 5;
+const SHOWN_PROBLEMS: usize = 10;
+
+/// One problem that a check has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CheckProblem {
+    /// One sentence.
+    pub text: String,
+    /// What removes its cause; empty: the hint of the check.
+    pub remedy: String,
+    pub(crate) subject: Option<v1::FindingSubject>,
+}
+
+impl CheckProblem {
+    /// A problem for which the hint of its check is the remedy.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn with_remedy(self, remedy: impl Into<String>) -> Self {
+        Self {
+            remedy: remedy.into(),
+            ..self
+        }
+    }
+
+    /// `kind`: `service`, `node` or `entry`.
+    pub(crate) fn about(self, kind: &str, name: &str) -> Self {
+        let subject = v1::FindingSubject {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            source: String::new(),
+        };
+        Self {
+            subject: Some(subject),
+            ..self
+        }
+    }
+
+    pub(crate) fn about_call(self, source: String, name: String) -> Self {
+        Self {
+            subject: Some(v1::FindingSubject {
+                kind: "call".to_owned(),
+                name,
+                source,
+            }),
+            ..self
+        }
+    }
+}
 
 /// Result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,9 +62,9 @@ pub enum CheckVerdict {
     /// The condition holds. The text has details, or is empty.
     Passed(String),
     /// The cluster tolerates these problems for a while. One sentence each.
-    Warning(Vec<String>),
+    Warning(Vec<CheckProblem>),
     /// Something does not work. One sentence for each problem.
-    Failed(Vec<String>),
+    Failed(Vec<CheckProblem>),
     /// The check does not apply, or its input is missing.
     Skipped(String),
 }
@@ -28,12 +81,12 @@ impl CheckVerdict {
 
     /// A warning about a single problem.
     pub fn warning(problem: impl Into<String>) -> Self {
-        Self::Warning(vec![problem.into()])
+        Self::Warning(vec![CheckProblem::new(problem)])
     }
 
     /// A failure with a single problem.
     pub fn failed(problem: impl Into<String>) -> Self {
-        Self::Failed(vec![problem.into()])
+        Self::Failed(vec![CheckProblem::new(problem)])
     }
 
     /// A check that cannot be evaluated.
@@ -54,7 +107,7 @@ impl CheckVerdict {
 
     /// The problems; empty if there are none.
     #[must_use]
-    pub fn problems(&self) -> &[String] {
+    pub fn problems(&self) -> &[CheckProblem] {
         match self {
             Self::Warning(problems) | Self::Failed(problems) => problems,
             Self::Passed(_) | Self::Skipped(_) => &[],
@@ -66,23 +119,48 @@ impl CheckVerdict {
     pub fn detail(&self) -> String {
         match self {
             Self::Passed(text) | Self::Skipped(text) => text.clone(),
-            Self::Warning(problems) | Self::Failed(problems) => problems.join("; "),
+            Self::Warning(problems) | Self::Failed(problems) => problems
+                .iter()
+                .map(|problem| problem.text.as_str())
+                .collect::<Vec<_>>()
+                .join("; "),
         }
     }
 }
 
 /// Passes if `found` is empty; otherwise returns `otherwise` with the problems. Long lists are shortened.
 pub fn pass_if_empty(
-    mut found: Vec<String>,
-    otherwise: fn(Vec<String>) -> CheckVerdict,
+    found: Vec<String>,
+    otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
 ) -> CheckResult {
+    pass_without(found.into_iter().map(CheckProblem::new), otherwise)
+}
+
+/// As [`pass_if_empty`], for problems with their own remedies.
+pub(crate) fn pass_without(
+    found: impl IntoIterator<Item = CheckProblem>,
+    otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
+) -> CheckResult {
+    let mut found: Vec<_> = found.into_iter().collect();
     if found.is_empty() {
         return Ok(CheckVerdict::passed());
     }
     let more = found.len().saturating_sub(SHOWN_PROBLEMS);
     if more > 0 {
         found.truncate(SHOWN_PROBLEMS);
-        found.push(format!("and {more} more"));
+        found.push(CheckProblem::new(format!("and {more} more")));
     }
     Ok(otherwise(found))
+}
+
+/// Fails if one of the problems is marked as a failure, and lists these first; otherwise warns.
+pub(crate) fn fail_if_marked(found: impl IntoIterator<Item = (bool, CheckProblem)>) -> CheckResult {
+    let mut found: Vec<_> = found.into_iter().collect();
+    found.sort_by_key(|(is_failure, _)| !is_failure);
+    let otherwise = if found.first().is_some_and(|(is_failure, _)| *is_failure) {
+        CheckVerdict::Failed
+    } else {
+        CheckVerdict::Warning
+    };
+    pass_without(found.into_iter().map(|(_, problem)| problem), otherwise)
 }

@@ -1,7 +1,7 @@
 //! What DNS returns for a name, and why it returns nothing.
 //!
 //! Owns: the causes of empty responses, with the reason ids of the DNS server, and the name that was probably meant.
-//! Never: sends a query.
+//! Never: sends a query; an agent does, for [`crate::dns_probe`].
 
 use weft_catalog::{InstanceHealth, ReadTrace, prepared_query};
 use weft_dns::{MeshLookup, QueriedName};
@@ -64,11 +64,13 @@ impl DnsSubject {
 #[must_use]
 pub fn explain_dns(facts: &DnsFacts<'_>) -> Explanation {
     let mut steps = named_steps(facts);
+    let is_answered = crate::dns_probe::compare(&facts.cluster, &mut steps);
     steps.extend(resolver(&facts.cluster));
     let answer = steps.iter().find(|step| step.kind == ANSWER.id);
     let success = answer.map_or_else(String::new, |step| step.text.clone());
     let question = format!("DNS name {}", facts.name);
-    Explanation::conclude(question, steps, true, success)
+    let unseen = format!("{success}, according to the catalog, but no agent has tried the name");
+    Explanation::conclude(question, steps, true, success).require_success(is_answered, || unseen)
 }
 
 fn named_steps(facts: &DnsFacts<'_>) -> Vec<ExplainStep> {

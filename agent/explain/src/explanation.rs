@@ -6,6 +6,9 @@ use std::fmt::Display;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_proto::json::JsonWriter;
 
+/// Reason id of failures of which only the number, or the application's status, is known.
+pub(crate) const COUNTED_FAILURES: &str = "call.failures";
+
 /// Whether what was asked about works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExplainVerdict {
@@ -83,6 +86,8 @@ pub struct ExplainStep {
     pub remedy: String,
     /// Some requests or instances are not affected.
     pub is_partial: bool,
+    /// It explains a failure that a proxy or a probe has seen.
+    pub is_observed: bool,
 }
 
 impl ExplainStep {
@@ -108,6 +113,11 @@ impl ExplainStep {
             name: entry.name.clone(),
             index: entry.modify_index,
         });
+        self
+    }
+
+    pub(crate) fn observed(mut self) -> Self {
+        self.is_observed = true;
         self
     }
 
@@ -152,11 +162,54 @@ impl Explanation {
         explanation
     }
 
-    /// The first step that failed; otherwise the first with a warning.
+    /// The first step that stops everything; otherwise the one that explains what was observed, or the first with a fault.
     #[must_use]
     pub fn cause(&self) -> Option<&ExplainStep> {
-        let first = |verdict: StepVerdict| self.steps.iter().find(|step| step.verdict == verdict);
-        first(StepVerdict::Failed).or_else(|| first(StepVerdict::Warning))
+        let faults = self
+            .steps
+            .iter()
+            .filter(|step| matches!(step.verdict, StepVerdict::Failed | StepVerdict::Warning));
+        faults.min_by_key(|step| {
+            let only_counts = step.reason == COUNTED_FAILURES;
+            match (step.verdict == StepVerdict::Failed, step.is_observed) {
+                (true, _) if !step.is_partial && !only_counts => 0,
+                (true, true) => 1,
+                (true, false) if !only_counts => 2,
+                (false, true) => 3,
+                (true, false) => 4,
+                (false, false) => 5,
+            }
+        })
+    }
+
+    /// Whether it fails, for all requests or for some that were observed.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.verdict == ExplainVerdict::Fails
+            || self
+                .steps
+                .iter()
+                .any(|step| step.is_observed && step.verdict == StepVerdict::Failed)
+    }
+
+    /// Only an observed success shows that something works, even in part. `unseen`: the summary without one.
+    pub(crate) fn require_success(
+        mut self,
+        has_success: bool,
+        unseen: impl FnOnce() -> String,
+    ) -> Self {
+        if has_success || self.verdict == ExplainVerdict::Fails {
+            return self;
+        }
+        self.verdict = if self.is_failing() {
+            ExplainVerdict::Fails
+        } else {
+            ExplainVerdict::Unknown
+        };
+        if self.cause().is_none() {
+            self.summary = unseen();
+        }
+        self
     }
 
     /// Writes the form of the HTTP API.
@@ -164,6 +217,7 @@ impl Explanation {
         json.object(|json| {
             json.key("Question").string(&self.question);
             json.key("Verdict").string(self.verdict.as_str());
+            json.key("Failing").boolean(self.is_failing());
             json.key("Summary").string(&self.summary);
             let cause = self.cause();
             json.key("Cause").string(cause.map_or("", |step| &step.id));

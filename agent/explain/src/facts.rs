@@ -12,6 +12,28 @@ use weft_proto::v1;
 
 use crate::similar;
 
+/// Agents report every five seconds. One with an older report has lost its server.
+const REPORT_AGE_MAX_MILLIS: u64 = 8_000;
+
+/// Whether the agent that has sent a report still does so.
+#[must_use]
+pub const fn is_current(report: &v1::NodeReport, now_millis: u64) -> bool {
+    report.server_time_millis + REPORT_AGE_MAX_MILLIS >= now_millis
+}
+
+/// Smaller differences between clocks do not make a certificate invalid, in milliseconds.
+const SKEW_MIN_MILLIS: u64 = 30_000;
+
+/// What is wrong with the clock of a node, compared with that of its server.
+#[must_use]
+pub fn clock_fault(report: &v1::NodeReport) -> Option<String> {
+    let (node, ahead) = (&report.node_name, report.clock_ahead_millis);
+    let size =
+        weft_proto::duration::format(std::time::Duration::from_secs(ahead.unsigned_abs() / 1_000));
+    let side = if ahead > 0 { "ahead of" } else { "behind" };
+    (ahead.unsigned_abs() > SKEW_MIN_MILLIS).then(|| format!("the clock of {node} is {size} {side} that of its server, so it judges certificates wrongly"))
+}
+
 /// Facts about the cluster, for all explanations.
 #[derive(Clone, Copy)]
 pub struct ClusterFacts<'a> {
@@ -73,10 +95,12 @@ impl<'a> ClusterFacts<'a> {
         similar_services(self.reader, service, self.shows_service)
     }
 
-    /// The report of a node, if its agent has sent one.
+    /// The report of a node, if its agent still sends them.
     pub(crate) fn report(&self, node: &str) -> Option<&'a v1::NodeReport> {
         let mut reports = self.observations.reports.iter();
-        reports.find(|report| report.node_name.eq_ignore_ascii_case(node))
+        reports.find(|report| {
+            report.node_name.eq_ignore_ascii_case(node) && is_current(report, self.now.get())
+        })
     }
 
     /// A node whose agent has a proxy of this service, registered in the catalog or not.
@@ -91,6 +115,16 @@ impl<'a> ClusterFacts<'a> {
     pub(crate) fn proxy(&self, node: &str, id: &str) -> Option<&'a v1::ObservedProxy> {
         let mut proxies = self.report(node)?.proxies.iter();
         proxies.find(|proxy| proxy.id.eq_ignore_ascii_case(id))
+    }
+
+    /// The results of the probe that was run for this explanation, with their nodes.
+    pub(crate) fn probes(&self) -> impl Iterator<Item = (&'a str, &'a v1::ProbeResult)> + use<'a> {
+        self.observations.reports.iter().flat_map(|report| {
+            report
+                .probes
+                .iter()
+                .map(|result| (report.node_name.as_str(), result))
+        })
     }
 
     /// Failed diagnostics with this id, and the nodes that have reported them.

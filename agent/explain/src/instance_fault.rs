@@ -70,7 +70,9 @@ pub(crate) fn of_proxy(
     let fault = fault.or_else(|| of_instance(facts, &proxy.row));
     if let Some(fault) = fault {
         let external = of_external_proxy(facts, proxy).filter(|_| fault.reason == "proxy.listen");
-        return external.or(Some(fault));
+        return external
+            .or_else(|| blocked(facts, proxy, &fault))
+            .or(Some(fault));
     }
     let registered = proxy.row.service;
     let node = facts.node_name(proxy.node());
@@ -97,6 +99,25 @@ pub(crate) fn of_proxy(
         let remedy = format!("set the port of {}", proxy.id());
         InstanceFault::new("instance.address", text, remedy)
     })
+}
+
+/// The check of a proxy's port fails, although the proxy listens.
+fn blocked(
+    facts: &ClusterFacts<'_>,
+    proxy: &RegisteredProxy<'_>,
+    fault: &InstanceFault,
+) -> Option<InstanceFault> {
+    let observed = facts
+        .proxy(proxy.node(), proxy.id())
+        .filter(|_| fault.reason == "proxy.listen")?;
+    let (node, port) = (facts.node_name(proxy.node()), proxy.row.service.port);
+    let text = format!("{}, although it listens at {}", fault.text, observed.listen);
+    let remedy = format!(
+        "allow TCP to port {port} in the firewall of {node}, and check the address of {}",
+        proxy.id()
+    );
+    (observed.problems.is_empty() && observed.applied_index > 0 && !observed.listen.is_empty())
+        .then(|| InstanceFault::new("proxy.connect", text, remedy))
 }
 
 /// The fault that the program that is to run a proxy does not accept connections; `None`: the agent runs the proxy.

@@ -7,8 +7,10 @@
 mod call;
 mod counted_noun;
 mod dns;
+mod dns_probe;
 mod explanation;
 mod facts;
+mod failure_cause;
 mod health;
 mod instance_fault;
 mod lock;
@@ -22,10 +24,11 @@ mod step_kind;
 #[cfg(test)]
 mod tests;
 
-pub use call::{CallFacts, explain_call};
+pub use call::{CallFacts, explain_call, upstream_name};
 pub use dns::{DnsFacts, DnsSubject, explain_dns};
 pub use explanation::{DecidingEntry, ExplainStep, ExplainVerdict, Explanation, StepVerdict};
-pub use facts::{ClusterFacts, similar_services};
+pub use facts::{ClusterFacts, clock_fault, is_current, similar_services};
+pub use failure_cause::failure_cause;
 pub use health::explain_health;
 pub use lock::{LockFacts, explain_lock};
 pub use outside::{OutsideTarget, explain_outside};

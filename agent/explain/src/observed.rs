@@ -21,14 +21,26 @@ const SAME_MILLIS: u64 = 2_000;
 const SAME_INSTANCE_MIN: usize = 3;
 /// Ends of connections that are not a failure of the called service.
 const HARMLESS: [&str; 7] = [
+    "intention.audited",
     "fault.delay",
-    "proxy.client_gone",
     "proxy.idle",
     "proxy.drained",
     "proxy.retiring",
     "proxy.taken_over",
     "proxy.not_captured",
 ];
+
+/// A success shows for this time that a call works, in milliseconds.
+const FRESH_MILLIS: u64 = 15_000;
+/// After this time with successes and without failures, earlier failures are over, in milliseconds.
+const QUIET_MILLIS: u64 = 3_000;
+/// Number of failures since the last success from which the call counts as failing altogether.
+const STREAK_MIN: usize = 2;
+/// A success is not fresh after the time that so many calls usually take.
+const MISSED_CALLS_MAX: u64 = 3;
+const CLIENT_GONE: &str = "proxy.client_gone";
+/// Clients may cancel one request in so many without a fault.
+const CANCELLED_ONE_IN: u64 = 10;
 
 /// A call from one service to another.
 pub(crate) struct CalledPair<'a> {
@@ -69,6 +81,23 @@ pub(crate) struct ObservedTraffic<'a> {
     pub(crate) is_repaired: bool,
     /// Id of the called proxy that has recorded all failures, if there are several.
     pub(crate) failing_proxy: Option<&'a str>,
+    /// Requests that were answered with a status from 400 to 499.
+    pub(crate) client_errors: u64,
+    /// End of the last request with a status below 400, in Unix milliseconds; 0: there was none. `None`: the proxies do not
+    /// record it, as for connections.
+    pub(crate) last_success: Option<u64>,
+    /// Milliseconds since then.
+    pub(crate) success_age: u64,
+    /// Attempts of the probe, one for each endpoint and calling node.
+    pub(crate) attempts: Vec<ObservedFailure<'a>>,
+    /// A request has succeeded since the probe began.
+    pub(crate) succeeds_meanwhile: bool,
+    /// The probe has found a service without HTTP.
+    pub(crate) is_tcp: bool,
+    /// The current step, or the one before it, has traffic.
+    pub(crate) is_recent: bool,
+    /// The highest number of requests in one step.
+    pub(crate) busiest_step: u64,
 }
 
 impl<'a> ObservedTraffic<'a> {
@@ -87,7 +116,7 @@ impl<'a> ObservedTraffic<'a> {
             newest.is_none_or(|(number, (_, failures))| *number <= last || *failures > 0)
         });
         let sum = |of: fn(&(u64, u64)) -> u64| steps.values().map(of).sum::<u64>();
-        Self {
+        let mut traffic = Self {
             requests: sum(|(requests, _)| *requests),
             failures: sum(|(_, failures)| *failures),
             seconds: (STEPS * STEP_MILLIS + now % STEP_MILLIS) / 1_000,
@@ -98,7 +127,134 @@ impl<'a> ObservedTraffic<'a> {
             failure,
             is_repaired: false,
             failing_proxy: only_proxy(&recent),
+            busiest_step: steps
+                .values()
+                .map(|(requests, _)| *requests)
+                .max()
+                .unwrap_or_default(),
+            is_recent: newest.is_some_and(|(number, _)| number + 1 >= now / STEP_MILLIS),
+            client_errors: pair
+                .counts(facts)
+                .map(|(_, counts)| counts.client_errors)
+                .sum(),
+            ..Self::default()
+        };
+        let last_success = pair
+            .counts(facts)
+            .map(|(_, counts)| counts.last_success_millis)
+            .max()
+            .unwrap_or_default();
+        if last_success > 0
+            || (traffic.client_errors > 0
+                && traffic.requests <= traffic.failures + traffic.client_errors)
+        {
+            traffic.order_by_time(
+                &recent,
+                (last_success, now),
+                !pair.method.is_empty() || !pair.path.is_empty(),
+            );
         }
+        traffic.add_probes(facts);
+        traffic
+    }
+
+    /// Steps of 15 seconds cannot tell whether the failures or the successes came last. `is_specific`: the question is about
+    /// certain requests, of which the successes of others prove nothing.
+    fn order_by_time(
+        &mut self,
+        recent: &[ObservedFailure<'a>],
+        (last_success, now): (u64, u64),
+        is_specific: bool,
+    ) {
+        let is_of_caller = |failure: &&ObservedFailure<'_>| failure.request.outbound;
+        let streak = recent
+            .iter()
+            .filter(is_of_caller)
+            .filter(|failure| failure.ended_millis() > last_success)
+            .count();
+        let is_over = |failure: &ObservedFailure<'_>| {
+            let is_cancelled = failure.request.reason == CLIENT_GONE
+                && streak < STREAK_MIN
+                && self.failures * CANCELLED_ONE_IN < self.requests;
+            is_cancelled || (!is_specific && failure.ended_millis() + QUIET_MILLIS < last_success)
+        };
+        self.failure = latest(recent).filter(|failure| !is_over(failure));
+        (self.last_success, self.success_age) =
+            (Some(last_success), now.saturating_sub(last_success));
+        let is_fresh = self.is_success_fresh();
+        self.is_well = is_fresh && self.failure.is_none();
+        self.is_mostly_well = is_fresh && streak < STREAK_MIN;
+    }
+
+    /// Calls that stop before the proxy leave no failure; only their absence shows.
+    fn is_success_fresh(&self) -> bool {
+        let interval = STEP_MILLIS / self.busiest_step.max(1);
+        self.success_age <= (MISSED_CALLS_MAX * interval).clamp(QUIET_MILLIS, FRESH_MILLIS)
+    }
+
+    /// What the probe has seen is newer than all else.
+    fn add_probes(&mut self, facts: &ClusterFacts<'a>) {
+        for (node, result) in facts
+            .probes()
+            .filter(|(_, result)| !result.attempts.is_empty())
+        {
+            self.attempts.extend(
+                result
+                    .attempts
+                    .iter()
+                    .map(|request| ObservedFailure { node, request }),
+            );
+            self.succeeds_meanwhile |= self
+                .last_success
+                .is_some_and(|at| at >= result.began_millis);
+            self.is_tcp |= !result.uses_http;
+        }
+        let is_tested = |failure: &ObservedFailure<'_>| {
+            let reason = failure.request.reason.as_str();
+            let is_of_connection = [
+                "proxy.connect",
+                "proxy.no_application",
+                "proxy.no_endpoint",
+                "proxy.identity",
+                "tls.",
+                "identity.",
+            ]
+            .iter()
+            .any(|begin| reason.starts_with(begin));
+            is_of_connection || (self.is_tcp && reason.starts_with("intention."))
+        };
+        if self.is_probe_complete() && self.failure.as_ref().is_some_and(is_tested) {
+            self.forget_failures();
+        }
+        let faults = self
+            .attempts
+            .iter()
+            .filter(|attempt| !attempt.request.reason.is_empty())
+            .count();
+        if self.is_tcp && self.is_probe_complete() {
+            (self.is_well, self.is_mostly_well) = (
+                self.failure.is_none(),
+                self.failure.is_none() || self.is_mostly_well,
+            );
+        } else if faults > 0 && !self.succeeds_meanwhile {
+            self.is_well = false;
+            self.is_mostly_well =
+                faults < self.attempts.len() && (self.is_mostly_well || self.is_tcp);
+        }
+    }
+
+    /// The probe has reached the application of every endpoint.
+    pub(crate) fn is_probe_complete(&self) -> bool {
+        !self.attempts.is_empty()
+            && self
+                .attempts
+                .iter()
+                .all(|attempt| attempt.request.progress == "last_byte")
+    }
+
+    /// At least some calls are seen to succeed now.
+    pub(crate) const fn has_success(&self) -> bool {
+        (self.is_well || self.is_mostly_well) && (self.is_recent || self.is_tcp)
     }
 
     /// Requests succeed now.
@@ -125,9 +281,12 @@ impl<'a> ObservedTraffic<'a> {
 
     /// The cause of the failures has been removed. Other requests have succeeded.
     pub(crate) fn forget_failures(&mut self) {
+        let ended = self.failure.map_or(0, |failure| failure.ended_millis());
         self.requests = self.requests.saturating_sub(self.failures);
         (self.failures, self.failure, self.failing_proxy) = (0, None, None);
-        let has_successes = self.requests > 0;
+        let has_successes = self.last_success.map_or(self.requests > 0, |at| {
+            self.is_success_fresh() && at > ended
+        });
         (self.is_well, self.is_mostly_well) = (has_successes, has_successes);
         self.is_repaired = true;
     }
@@ -140,14 +299,24 @@ impl<'a> ObservedTraffic<'a> {
     }
 }
 
+impl ObservedFailure<'_> {
+    pub(crate) const fn ended_millis(&self) -> u64 {
+        self.request.began_millis + self.request.took_micros / 1_000
+    }
+}
+
 impl CalledPair<'_> {
     fn is_destination(&self, name: &str) -> bool {
         let mut names = self.destinations.iter();
         names.any(|destination| destination.eq_ignore_ascii_case(name))
     }
 
-    /// Requests and failures by step. The callers' figures count, because retries hide failures of single instances.
-    fn steps(&self, facts: &ClusterFacts<'_>) -> BTreeMap<u64, (u64, u64)> {
+    /// The counts of the last minute with the numbers of their steps. The callers' figures count, because retries hide failures of
+    /// single instances.
+    fn counts<'a>(
+        &self,
+        facts: &ClusterFacts<'a>,
+    ) -> impl Iterator<Item = (u64, &'a v1::CallCounts)> {
         let current = facts.now.get() / STEP_MILLIS;
         let calls = facts.observations.calls.iter();
         let calls = calls.filter(|row| row.source.eq_ignore_ascii_case(self.caller));
@@ -155,21 +324,23 @@ impl CalledPair<'_> {
             .filter(|row| self.is_destination(&row.destination))
             .collect();
         let is_outbound = calls.iter().any(|row| row.outbound);
+        let steps = calls
+            .into_iter()
+            .filter(move |row| row.outbound == is_outbound)
+            .flat_map(|row| &row.steps);
+        steps
+            .filter(move |step| step.number + STEPS >= current)
+            .filter_map(|step| Some((step.number, step.counts.as_ref()?)))
+    }
+
+    /// Requests and failures by step.
+    fn steps(&self, facts: &ClusterFacts<'_>) -> BTreeMap<u64, (u64, u64)> {
         let mut steps: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
-        for row in calls.iter().filter(|row| row.outbound == is_outbound) {
-            for step in row
-                .steps
-                .iter()
-                .filter(|step| step.number + STEPS >= current)
-            {
-                let Some(counts) = &step.counts else {
-                    continue;
-                };
-                let failures = failures_of(counts);
-                let sums = steps.entry(step.number).or_default();
-                sums.0 += counts.requests.max(failures);
-                sums.1 += failures;
-            }
+        for (number, counts) in self.counts(facts) {
+            let failures = failures_of(counts);
+            let sums = steps.entry(number).or_default();
+            sums.0 += counts.requests.max(failures);
+            sums.1 += failures;
         }
         steps.retain(|_, (requests, _)| *requests > 0);
         steps
@@ -211,14 +382,38 @@ fn latest<'a>(failures: &[ObservedFailure<'a>]) -> Option<ObservedFailure<'a>> {
     let named = failures
         .iter()
         .filter(|failure| !failure.request.source.is_empty());
-    let latest = named.max_by_key(|failure| failure.request.began_millis)?;
+    let latest = named.max_by_key(|failure| failure.ended_millis())?;
     let began = latest.request.began_millis;
     let is_same = |failure: &&ObservedFailure<'_>| {
         !failure.request.outbound && failure.request.began_millis.abs_diff(began) <= SAME_MILLIS
     };
     let is_of_tls = latest.request.reason.starts_with("tls.");
     let mut called = failures.iter().filter(is_same);
-    let called = called.find(|failure| !failure.request.source.is_empty() || is_of_tls);
+    let is_alike = |failure: &&ObservedFailure<'_>| match failure.request.source.is_empty() {
+        true => is_of_tls,
+        // A request that has reached no proxy is not explained by another one that has.
+        false => {
+            !latest.request.reason.starts_with("proxy.connect")
+                && (latest.request.reason != CLIENT_GONE || failure.request.reason == CLIENT_GONE)
+        }
+    };
+    let called = called.find(is_alike);
+    // The caller's proxy knows only the reason id of the called one, whose last report may be some seconds older.
+    let has_text = |failure: &&ObservedFailure<'_>| {
+        !failure.request.outbound
+            && failure.request.reason == latest.request.reason
+            && !failure.request.detail.is_empty()
+    };
+    let earlier = failures
+        .iter()
+        .filter(has_text)
+        .max_by_key(|failure| failure.ended_millis());
+    let earlier = earlier.filter(|failure| {
+        latest.request.detail.is_empty()
+            && failure.request.path == latest.request.path
+            && failure.ended_millis() + FRESH_MILLIS >= began
+    });
+    let called = called.or(earlier.filter(|_| latest.request.reason != CLIENT_GONE));
     called.or(Some(latest)).copied()
 }
 
@@ -235,8 +430,11 @@ fn only_proxy<'a>(failures: &[ObservedFailure<'a>]) -> Option<&'a str> {
 
 /// Requests without a successful response. Those that a proxy refuses with a status below 500 are counted by reason.
 fn failures_of(counts: &v1::CallCounts) -> u64 {
-    let limited = counts.reasons.get("proxy.rate").copied();
-    counts.failures + counts.refusals + limited.unwrap_or_default()
+    let reasons = counts
+        .reasons
+        .iter()
+        .filter(|(reason, _)| !HARMLESS.contains(&reason.as_str()) && *reason != "proxy.reset");
+    (counts.failures + counts.refusals).max(reasons.map(|(_, count)| count).sum())
 }
 
 pub(crate) fn has_failed(request: &v1::ObservedRequest) -> bool {

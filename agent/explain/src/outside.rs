@@ -39,7 +39,9 @@ impl OutsideTarget {
         };
         let host = host.trim_start_matches('[').trim_end_matches([']', '.']);
         let is_host = host.contains('.') || host.parse::<IpAddr>().is_ok();
-        let is_service = reader.health_rows(text).next().is_some();
+        // The forms of `weft_proxy::cluster_label`; neither ending is a top-level domain.
+        let is_service = reader.health_rows(text).next().is_some()
+            || [".peer", ".dc"].iter().any(|end| text.ends_with(end));
         (is_host && !is_service).then(|| Self {
             host: host.to_ascii_lowercase(),
             port,
@@ -86,8 +88,18 @@ pub fn explain_outside(
             vec![DESTINATION.ok(text), policy(cluster, caller, target)]
         }
     };
-    let success = format!("nothing prevents {caller} from calling {target}");
-    Explanation::conclude(format!("{caller} calls {target}"), steps, true, success)
+    let unseen = || {
+        format!(
+            "nothing in the mesh prevents {caller} from calling {target}, but it is not known whether that host answers"
+        )
+    };
+    Explanation::conclude(
+        format!("{caller} calls {target}"),
+        steps,
+        true,
+        String::new(),
+    )
+    .require_success(false, unseen)
 }
 
 fn destination(

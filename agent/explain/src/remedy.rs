@@ -3,23 +3,13 @@
 //! Owns: their exact form, so that they can be pasted into a shell.
 //! Never: decides which one is right.
 
-use std::borrow::Cow;
-
 use serde_json::{Value, json};
+pub(crate) use weft_base::shell_word;
 use weft_catalog::StateReader;
 use weft_catalog::config_entry::Kind;
 
 /// Maximum length of a config entry in a command. A longer one has to be edited in a file.
 const ENTRY_CHARS_MAX: usize = 4_000;
-
-/// A word for the shell, quoted if necessary.
-pub(crate) fn shell_word(text: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")).into(),
-    }
-}
 
 /// A command for the machine of a node. The name is a comment of the shell, so the line can be pasted as it is.
 pub(crate) fn on_node(command: &str, node: &str) -> String {

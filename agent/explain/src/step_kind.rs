@@ -38,6 +38,8 @@ pub(crate) const INTENTION: StepKind = StepKind::new("intention", "Intention");
 pub(crate) const LIMITS: StepKind = StepKind::new("limits", "Limits");
 /// The application behind the called proxy.
 pub(crate) const APPLICATION: StepKind = StepKind::new("application", "Application");
+/// What an agent has tried just now.
+pub(crate) const PROBE: StepKind = StepKind::new("probe", "Probe");
 /// Responses of the last minute.
 pub(crate) const ANSWER: StepKind = StepKind::new("answer", "Answers");
 
@@ -107,6 +109,7 @@ impl StepKind {
             entry: None,
             remedy: String::new(),
             is_partial: false,
+            is_observed: false,
         }
     }
 }

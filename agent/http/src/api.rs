@@ -43,6 +43,9 @@ pub(super) struct HttpApi {
     pub(super) all_allowed: Arc<dyn Authorizer>,
     /// The permissions of requests whose token does not matter: none.
     pub(super) nothing_allowed: Arc<dyn Authorizer>,
+    /// Weak, because the diagnostics read this API.
+    pub(super) diagnostics:
+        std::sync::OnceLock<std::sync::Weak<dyn crate::config::AgentDiagnostics>>,
     pub(super) explainer: DecisionExplainer,
     pub(super) blocking_queries: BlockingQueryLimiter,
     pub(super) writes: WriteQueues,
@@ -68,6 +71,11 @@ pub(super) struct HttpApi {
 }
 
 impl HttpApi {
+    /// `None` while the agent starts or stops.
+    pub(crate) fn diagnostics(&self) -> Option<Arc<dyn crate::config::AgentDiagnostics>> {
+        self.diagnostics.get()?.upgrade()
+    }
+
     pub(super) fn new(
         config: HttpApiConfig,
         deps: HttpDependencies,
@@ -83,6 +91,7 @@ impl HttpApi {
             cache: BodyCache::new(config.limits.body_cache_bytes),
             all_allowed: Arc::new(AllowAll),
             nothing_allowed: without_permissions(),
+            diagnostics: std::sync::OnceLock::new(),
             explainer: DecisionExplainer::default(),
             blocking_queries: BlockingQueryLimiter::new(metrics.waiting()),
             writes: WriteQueues::new(&metrics.writes),

@@ -240,8 +240,6 @@ pub struct AgentInfo {
     pub revision: String,
     /// RFC 3339.
     pub build_date: String,
-    /// `node_meta`.
-    pub meta: BTreeMap<String, String>,
     /// gRPC port without TLS; -1 if it is off.
     pub grpc_port: i32,
     /// gRPC port with TLS; -1 if it is off.
@@ -320,6 +318,15 @@ pub trait ProcessControl: Send + Sync + 'static {
     ///
     /// Errors: too many streams are open.
     fn monitor(&self, level: LogStreamLevel, json: bool) -> Result<LogLines, String>;
+}
+
+/// The checks of `weft check`, run by this agent. A result is `None` while the checks take too long.
+#[async_trait::async_trait]
+pub trait AgentDiagnostics: Send + Sync + 'static {
+    /// The findings of this machine, and on the leader those of the cluster. It also brings their metric up to date.
+    async fn passive_findings(&self) -> Option<Arc<[weft_proto::v1::ObservedFinding]>>;
+    /// The findings of the cluster and the whole mesh. Only servers can get them.
+    async fn cluster_findings(&self) -> Option<Arc<[weft_proto::v1::ObservedFinding]>>;
 }
 
 /// Stream of log lines.

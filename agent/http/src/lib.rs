@@ -42,7 +42,7 @@ mod tests;
 mod transport;
 mod web_ui;
 
-pub use config::AgentPlaces;
+pub use config::{AgentDiagnostics, AgentPlaces};
 pub use config::{
     AgentInfo, HttpApiConfig, HttpDependencies, HttpLimits, ListenAddress, LogLines,
     LogStreamLevel, ProcessControl, PushConfig, TlsSource, UiSettings,

@@ -11,7 +11,7 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use super::route::{ApiRoute, RequiredPermission};
 use super::routed_handler::{RouteHandler, RoutedHandler, route};
 use crate::endpoints::agent::{
-    agent_check, agent_service, explain, host, monitor, telemetry, views_endpoint,
+    agent_check, agent_service, explain, host, monitor, self_check, telemetry, views_endpoint,
 };
 use crate::endpoints::config::{canary, config_entry, discovery_chain};
 use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
@@ -233,6 +233,10 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the gossip members this agent knows.", "api-docs/agent#list-members"),
     route(GET, "/v1/agent/host", OPERATOR_READ, NONE, to!(host::show),
         "Shows the machine's memory, processors, system and disk.", "api-docs/agent#retrieve-host-information"),
+    route(GET, "/v1/agent/findings", RequiredPermission::Public("it must work without servers; it names only checks, and only to the agent's machine"), NONE, to!(self_check::findings),
+        "Lists the checks of `weft check` that fail on this agent, without details.", "weft"),
+    route(GET, "/v1/agent/own-tokens", OPERATOR_READ, NONE, to!(self_check::own_tokens),
+        "Shows whether the tokens of this agent and its services exist and suffice, without their ids.", "weft"),
     route(GET, "/v1/agent/views", OPERATOR_READ, NONE, to!(views_endpoint::list),
         "Lists this agent's cached views of the catalog: state, age, index and size of each.", "weft"),
     route(PUT, "/v1/agent/join/", AGENT_WRITE, &["wan"], to!(agent::join),
@@ -253,7 +257,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Explains whether one service can call another, step by step, and what would repair it.", "weft"),
     route(GET, "/v1/agent/explain/request/", INSTANCE_READ, NONE, to!(explain::request),
         "Explains a request that a proxy has recorded, by its id.", "weft"),
-    route(GET, "/v1/agent/explain/dns/", INSTANCE_READ, &["type"], to!(explain::dns),
+    route(GET, "/v1/agent/explain/dns/", INSTANCE_READ, &["type", "node"], to!(explain::dns),
         "Explains the answer to a DNS query.", "weft"),
     route(GET, "/v1/agent/explain/health/", INSTANCE_READ, NONE, to!(explain::health),
         "Explains the health of a service.", "weft"),
@@ -521,8 +525,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the proxies of all nodes with their problems, first those that lag behind the catalog.", "weft"),
     route(GET, "/v1/internal/ui/refusals", INSTANCES_SEEN, &["service", "reason"], to!(observation::refusals::list),
         "Lists the latest failed requests and connections between services, with the reason of each.", "weft"),
-    route(GET, "/v1/internal/ui/diagnostics", NODES_SEEN, NONE, to!(observation::diagnostics::list),
-        "Lists the failed checks and warnings of `weft check` on all agents.", "weft"),
+    route(GET, "/v1/internal/ui/diagnostics", NODES_SEEN, &["agents"], to!(observation::diagnostics::list),
+        "Lists the failed checks and warnings of `weft check` on all agents, and unless `agents` is set those of the whole cluster.", "weft"),
     route(GET, "/v1/internal/ui/calls", INSTANCES_SEEN, &["since"], to!(observation::calls::list),
         "Lists what services were called for, and whether intentions allow it.", "weft"),
     route(GET, "/v1/internal/ui/tap", REQUESTS_RECORDED,

@@ -28,6 +28,7 @@ mod token_keys;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -65,6 +66,9 @@ use self::state::{NodeMeshState, ReconciledIndex};
 /// Longest time that [`NodeMesh::claim_proxy`] waits for this agent to release the proxy's ports.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Longest wait for the telemetry of the proxies. A process that is stopped must not hold up metrics and reports.
+const TELEMETRY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2_500);
+
 /// Handle to the proxies of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeMesh {
@@ -93,7 +97,20 @@ impl NodeMesh {
     /// Status of each proxy of this node, ordered by id.
     #[must_use]
     pub fn status(&self) -> Arc<Vec<ProxyStatus>> {
-        self.state.observed.status.load_full()
+        let mut rows = self.state.observed.status.load_full();
+        if self.state.observed.is_silent.load(Ordering::Relaxed) {
+            for row in Arc::make_mut(&mut rows)
+                .iter_mut()
+                .filter(|row| row.run_by.is_empty())
+            {
+                row.problems.push(problem::ProxyProblem {
+                    reason: "proxy.process",
+                    detail: "the proxy process does not respond".to_owned(),
+                    severity: problem::ProblemSeverity::Critical,
+                });
+            }
+        }
+        rows
     }
 
     /// The current and the previous plan of a proxy as JSON for operators; `None` if the proxy has no plan. A terminating
@@ -241,7 +258,15 @@ impl NodeMesh {
             .try_send(answer)
             .is_ok()
         {
-            let _ = answered.await;
+            let silent = &self.state.observed.is_silent;
+            let limit = if silent.load(Ordering::Relaxed) {
+                TELEMETRY_TIMEOUT / 20
+            } else {
+                TELEMETRY_TIMEOUT
+            };
+            if tokio::time::timeout(limit, answered).await.is_err() {
+                silent.store(true, Ordering::Relaxed);
+            }
         }
     }
 

@@ -12,6 +12,7 @@ mod terminating;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -262,6 +263,10 @@ impl MeshReconciler {
     async fn fetch_telemetry(&mut self) {
         if let Some(counted) = self.runtime.telemetry().await {
             *self.state.observed.telemetry.lock() = counted;
+            self.state
+                .observed
+                .is_silent
+                .store(false, Ordering::Relaxed);
         }
     }
 

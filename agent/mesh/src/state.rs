@@ -16,6 +16,7 @@ use weft_proto::v1;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::observe::access_log::line_queue::LineQueue;
 use weft_proxy::observe::telemetry::ProxyMetrics;
+use weft_proxy::plan::ProxySnapshot;
 use weft_proxy::plan::ServicePlan;
 
 use crate::compile::compiled_mesh::CompiledMesh;
@@ -58,6 +59,10 @@ pub(super) struct ObservedProxies {
     pub(super) telemetry: Mutex<ProxyMetrics>,
     /// By proxy id.
     pub(super) plans: Mutex<BTreeMap<String, PlanHistory>>,
+    /// Has the roots that belong to `plans`, and nothing else.
+    pub(super) roots: ArcSwap<ProxySnapshot>,
+    /// The proxies have not answered the last request for their telemetry in time.
+    pub(super) is_silent: AtomicBool,
     pub(super) history: Mutex<TrafficHistory>,
     /// The separate process that runs the proxies, if there is one.
     pub(super) process: ArcSwapOption<ProxyProcess>,
@@ -156,6 +161,8 @@ impl NodeMeshState {
                 status: ArcSwap::default(),
                 telemetry: Mutex::default(),
                 plans: Mutex::default(),
+                roots: ArcSwap::default(),
+                is_silent: AtomicBool::new(false),
                 history: Mutex::default(),
                 process: ArcSwapOption::empty(),
             },
@@ -194,6 +201,11 @@ impl NodeMeshState {
 impl ObservedProxies {
     /// Keeps the plans of all proxies, and the previous plan of each.
     pub(super) fn store_plans(&self, made: &CompiledMesh) {
+        self.roots.store(Arc::new(ProxySnapshot {
+            trust: made.snapshot.trust.clone(),
+            peers: made.snapshot.peers.clone(),
+            ..ProxySnapshot::default()
+        }));
         let mut plans = self.plans.lock();
         plans.retain(|id, _| made.plans().any(|plan| plan.id == *id));
         for plan in made.plans() {

@@ -34,12 +34,14 @@ use crate::activation::ActivatedSockets;
 use crate::auto_encrypt::AutomaticCertificate;
 use crate::cloud_join::JoinAddresses;
 use crate::datacenters::{DatacenterLinks, LinkDependencies};
+use crate::diagnosis::observation_reporter::{ObservationReporter, ReporterMetrics};
+use crate::diagnosis::own_facts::OwnFacts;
+use crate::diagnosis::probes::NodeProber;
+use crate::diagnosis::requested_findings::RequestedFindings;
 use crate::enrolment::server_certificate::{self, ServerCertificateRenewal};
 use crate::enrolment::{self, EnrolmentService};
 use crate::hostnames::DnsHostnameResolver;
 use crate::node::{self};
-use crate::observation_reporter::{ObservationReporter, ReporterMetrics};
-use crate::own_facts::OwnFacts;
 use crate::replication::{PrimaryFollower, PrimaryServers};
 use crate::role::agent_role::AgentRole;
 use crate::role::authority_transport::AuthorityTransport;
@@ -477,19 +479,36 @@ fn start_reporter(base: &AgentBase, parts: &ClusterParts, mesh: &NodeMesh, api: 
         stop,
         ..
     } = base;
+    let facts = Arc::new(OwnFacts {
+        api: api.clone(),
+        access: parts.access.clone(),
+    });
+    let requested = Arc::new(RequestedFindings::new(
+        facts.clone(),
+        clock.clone(),
+        &mut registry.lock(),
+    ));
+    api.attach_diagnostics(Arc::downgrade(&requested) as _);
     let reporter = ObservationReporter {
         node_name: config.node.name.clone(),
         sink: parts.backends.observations.clone(),
         mesh: mesh.clone(),
-        facts: Arc::new(OwnFacts {
-            api,
+        facts,
+        prober: NodeProber {
+            mesh: mesh.clone(),
             access: parts.access.clone(),
-        }),
+            dns: config.network.dns.first().copied(),
+        },
         clock: clock.clone(),
         metrics: ReporterMetrics::default(),
     };
     reporter.metrics.register(&mut registry.lock());
-    tokio::spawn(reporter.run(stop.clone()));
+    let reporting = reporter.run(stop.clone());
+    let stop = stop.clone();
+    tokio::spawn(async move {
+        tokio::join!(reporting, stop.cancelled());
+        drop(requested);
+    });
 }
 
 /// Starts what only a server or only a client agent does. Returns the task of a client agent's views.

@@ -316,6 +316,8 @@ fn settings(files: &IdentityFiles, ticket: &v1::JoinTicket, enrolled: &v1::Enrol
         // The servers do not say which policy they apply by default. `deny` exposes nothing on this machine.
         let acl = json!({
             "enabled": true, "default_policy": "deny", "tokens": {"agent": token, "dns": token},
+            // A token that replaces this one must outlast a restart, too.
+            "enable_token_persistence": true,
         });
         set("acl", acl);
     }

@@ -170,7 +170,6 @@ pub(crate) fn agent_info(config: &RuntimeConfig, id: &str) -> AgentInfo {
         build_date: option_env!("WEFT_BUILD_DATE")
             .unwrap_or("1970-01-01T00:00:00Z")
             .into(),
-        meta: config.node.meta.clone(),
         grpc_port: debug_config::port(&config.network.grpc),
         grpc_tls_port: debug_config::port(&config.network.grpc_tls),
         debug_config: debug_config::debug_config(config, id),

@@ -37,7 +37,9 @@ fn without_servers(question: &str, reason: &str, error: &str) -> Option<Value> {
     let summary = match reason {
         "raft.no_leader" => "The servers have no leader.",
         "rpc.no_servers" => "This agent knows no server that is alive.",
-        "rpc.unreachable" | "rpc.unanswered" => "This agent cannot reach any server.",
+        "rpc.unreachable" | "rpc.unanswered" | "acl.unavailable" => {
+            "This agent cannot reach any server."
+        }
         _ => return None,
     };
     let remedy = match reason {
@@ -61,11 +63,12 @@ pub(super) fn print(format: OutputFormat, explanation: &Value) -> CliResult {
     }
 }
 
-/// The result of the command: an error without a message unless the subject works, at least in part.
+/// The result of the command: an error without a message unless the subject is seen to work.
 pub(super) fn conclude(explanation: &Value) -> CliResult {
     let exit = match explanation["Verdict"].as_str() {
-        Some("works" | "degraded") => return Ok(()),
+        Some("works" | "degraded") if explanation["Failing"] != true => return Ok(()),
         _ if explanation["Cause"] == SERVERS => CliExit::Unreachable,
+        Some("unknown") => CliExit::Unknown,
         _ => CliExit::Negative,
     };
     Err(CliFailure::exit_with(exit as u8))
@@ -184,7 +187,7 @@ To mend it:
         assert_eq!((exit("works", ""), exit("degraded", "route")), (None, None));
         for (verdict, cause, code) in [
             ("fails", "intention", "exit: 1,"),
-            ("unknown", "", "exit: 1,"),
+            ("unknown", "", "exit: 8,"),
             ("unknown", SERVERS, "exit: 5,"),
         ] {
             let error = exit(verdict, cause).unwrap();

@@ -16,7 +16,7 @@ use live_request::LiveRequest;
 /// Explain why a call fails, or what a reason id means
 ///
 /// `weft explain call web db` examines each step of a call, and shows the first cause with the command that removes it. The
-/// exit code is 0 if it works, 1 if it fails, and 5 if no server can be reached.
+/// exit code is 0 if it is seen to work, 1 if it fails, 8 if that is not known, and 5 if no server can be reached.
 ///
 /// With a reason id, such as raft.no_leader, it shows what happened, whether anything was changed, and what to do. Reason
 /// ids appear in the header X-Weft-Reason, in the log and in metrics; codes such as WFT2004 in configuration errors.
@@ -114,6 +114,9 @@ struct ExplainDnsArgs {
     /// Type of the records, such as A, AAAA, SRV or TXT
     #[arg(long = "type", value_name = "TYPE")]
     record_type: Option<String>,
+    /// Node whose agent is queried; default: this one
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -197,7 +200,11 @@ async fn request(client: AgentHttpClient, args: &ExplainRequestArgs) -> CliResul
 async fn dns(client: AgentHttpClient, args: &ExplainDnsArgs) -> CliResult {
     let name = crate::require_path_segment(&args.name)?;
     let record_type = args.record_type.iter();
-    let query: Vec<(&str, &str)> = record_type.map(|kind| ("type", kind.as_str())).collect();
+    let node = args.node.iter().map(|node| ("node", node.as_str()));
+    let query: Vec<(&str, &str)> = record_type
+        .map(|kind| ("type", kind.as_str()))
+        .chain(node)
+        .collect();
     let path = format!("/v1/agent/explain/dns/{name}");
     show(&client, &format!("DNS name {name}"), &path, &query).await
 }

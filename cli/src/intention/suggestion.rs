@@ -78,7 +78,7 @@ impl SeenCalls {
         exact: Option<&ParsedConfigEntry>,
         any: Option<&ParsedConfigEntry>,
     ) -> Vec<DeniedCall> {
-        let caller = CallingService::local(&self.source);
+        let caller = CallingService::from_label(&self.source);
         if self.paths.is_empty() {
             let decision = intention::decide((exact, any), caller, DefaultPolicy::Deny, 0);
             let denied = (!decision.allowed).then_some((None, decision.reason));
@@ -147,7 +147,7 @@ impl StoredEntries {
 
     /// Allows the calls in the entry of their destination, unless an intention denies them by name.
     fn allow(&mut self, calls: &SeenCalls, by_path: bool) -> Result<(), ConfigEntryError> {
-        let caller = CallingService::local(&calls.source);
+        let caller = CallingService::from_label(&calls.source);
         let (exact, any) = (self.parsed(&calls.destination), self.parsed(ANY_SERVICE));
         let rule = intention::rules(exact, any).find(|rule| rule.matches(caller));
         let mut permissions = Vec::new();
@@ -163,18 +163,21 @@ impl StoredEntries {
             permissions = self.permissions(rule);
         }
         let is_complete = calls.requests >= REQUESTS_MIN && !calls.paths.is_empty();
-        let source = if !permissions.is_empty() {
+        let mut source = if !permissions.is_empty() {
             // The first permission that matches decides, so additional ones at the end overrule none.
             let unmatched = self.denied(calls).into_iter();
             let unmatched = unmatched.filter(|(_, reason)| *reason == "intention.default_deny");
             let unmatched: Vec<_> = unmatched.filter_map(|(request, _)| request).collect();
             permissions.extend(seen_permissions(&unmatched));
-            json!({"Name": calls.source, "Permissions": permissions})
+            json!({"Name": caller.service, "Permissions": permissions})
         } else if by_path && is_complete {
-            json!({"Name": calls.source, "Permissions": seen_permissions(&calls.paths)})
+            json!({"Name": caller.service, "Permissions": seen_permissions(&calls.paths)})
         } else {
-            json!({"Name": calls.source, "Action": "allow"})
+            json!({"Name": caller.service, "Action": "allow"})
         };
+        if !caller.peer.is_empty() {
+            source["Peer"] = caller.peer.into();
+        }
         self.put_source(&calls.destination, source)
     }
 
@@ -189,7 +192,8 @@ impl StoredEntries {
         let name = field_text(&source, "Name");
         let is_same = |other: &Value| {
             field_text(other, "Name").eq_ignore_ascii_case(&name)
-                && field_text(other, "Peer").is_empty()
+                && other["Peer"].as_str().unwrap_or_default()
+                    == source["Peer"].as_str().unwrap_or_default()
         };
         match sources.iter().position(is_same) {
             None => sources.push(source),

@@ -98,6 +98,11 @@ fn verified_state(source: impl Read) -> io::Result<Vec<u8>> {
             _ => 0,
         };
     }
+    // The checksum of the compression is at the very end.
+    io::copy(
+        &mut archive.into_inner().take(STATE_MAX_BYTES),
+        &mut io::sink(),
+    )?;
     let sum = hex::encode(Sha256::digest(&state));
     if !sums
         .lines()

@@ -20,6 +20,9 @@ use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, field_text, row};
 
+/// Beginning of the ids of policies and tokens that every cluster has.
+const BUILT_IN_IDS: &str = "00000000-0000-0000-0000-";
+
 /// Copy the data of a Consul cluster: keys, ACLs, config entries, intentions, queries, services without an agent, and the mesh's CA
 ///
 /// Ids and secrets stay the same. It ends with a comparison; the exit code is 1 if weft lacks something that can be copied.
@@ -51,6 +54,8 @@ struct ImportReport {
     missing: Vec<[String; 3]>,
     /// Kind, name and reason of what cannot be copied.
     left_out: Vec<[String; 3]>,
+    /// Made in weft, or deleted in Consul after an earlier import: these records stay.
+    only_in_weft: Vec<[String; 3]>,
 }
 
 pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
@@ -62,7 +67,12 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
         check_target(&weft, &registrations, &records).await?;
         // First, because services in the catalog could count as users of weft's own trust domain.
         report.import_ca(&weft, &mut archive).await?;
-        for (kind, wanted) in records.iter().filter(|(_, wanted)| !wanted.is_empty()) {
+        // Without ACLs in Consul, weft may have none either, and would refuse to list them.
+        let has_acls = !records[&RecordKind::Token].is_empty();
+        for (kind, wanted) in records
+            .iter()
+            .filter(|(kind, _)| has_acls || !kind.is_acl())
+        {
             report.import_records(&weft, *kind, wanted).await?;
         }
         report.import_nodes(&weft, nodes_of(&registrations)).await?;
@@ -288,7 +298,25 @@ impl ImportReport {
             self.missing
                 .push([kind.plural().to_owned(), name.to_owned(), why]);
         }
-        self.counts.push((kind.plural(), wanted.len(), equal));
+        for (id, record) in stored
+            .iter()
+            .filter(|(id, _)| !id.starts_with(BUILT_IN_IDS))
+        {
+            let name = ["Description", "Name"]
+                .map(|field| field_text(record, field))
+                .into_iter()
+                .find(|text| !text.is_empty());
+            let name = name.map_or_else(String::new, |name| format!("({name})"));
+            let why = format!("made in weft, or deleted in Consul after an earlier import {name}");
+            self.only_in_weft.push([
+                kind.plural().to_owned(),
+                id.clone(),
+                why.trim_end().to_owned(),
+            ]);
+        }
+        if !wanted.is_empty() {
+            self.counts.push((kind.plural(), wanted.len(), equal));
+        }
         Ok(())
     }
 
@@ -462,7 +490,7 @@ impl ImportReport {
             };
             let counts: Value = self.counts.iter().map(|(kind, theirs, ours)| json!({"Kind": kind, "InConsul": theirs, "InWeft": ours})).collect();
             output::json(
-                &json!({"Compared": counts, "Missing": list(&self.missing), "LeftOut": list(&self.left_out)}),
+                &json!({"Compared": counts, "Missing": list(&self.missing), "LeftOut": list(&self.left_out), "OnlyInWeft": list(&self.only_in_weft)}),
             )?;
         } else {
             let counts = self
@@ -476,9 +504,13 @@ impl ImportReport {
                 ]
                 .concat(),
             )?;
-            for (title, rows) in [("Left out", &self.left_out), ("Missing", &self.missing)]
-                .into_iter()
-                .filter(|(_, rows)| !rows.is_empty())
+            for (title, rows) in [
+                ("Left out", &self.left_out),
+                ("Only in weft", &self.only_in_weft),
+                ("Missing", &self.missing),
+            ]
+            .into_iter()
+            .filter(|(_, rows)| !rows.is_empty())
             {
                 output::line("")?;
                 output::table(
@@ -496,7 +528,7 @@ impl ImportReport {
                 CliExit::Negative,
                 format!("{count} records are missing in weft; all others are copied"),
             )
-            .hint("correct them in Consul, and run the command again")),
+            .hint("correct what the rows name, and run the command again")),
         }
     }
 }

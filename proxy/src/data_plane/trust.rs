@@ -85,7 +85,7 @@ impl DataPlane {
     }
 }
 
-fn federated(
+pub(super) fn federated(
     plan: &MeshTrust,
     peers: &[Arc<PeerTrustPlan>],
 ) -> Result<FederatedTrust, PeerRefusal> {

@@ -16,8 +16,8 @@ use bytes::{Buf as _, BytesMut};
 use http::Response;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub use self::transfer::MessageTransfer;
 use self::transfer::TransferError;
+pub use self::transfer::{ExchangeProgress, MessageTransfer};
 use super::body::BodyParser;
 use super::connection_timer::{self, ConnectionTimer};
 use super::head::{BodyLength, MessageRefusal, RequestSummary, ResponseHead};
@@ -285,7 +285,7 @@ where
     };
     let (mut begin, mut whole, mut idle) = (None, None, None);
     let mut moved = (0, 0);
-    poll_fn(|cx| {
+    let result = poll_fn(|cx| {
         if let Poll::Ready(done) = exchange.poll(cx) {
             return Poll::Ready(done);
         }
@@ -308,7 +308,14 @@ where
         ready!(exchange.upstream.timer.poll(first, cx));
         Poll::Ready(Err(exchange.late(begin.is_some() && begin == first)))
     })
-    .await
+    .await;
+    exchange.request.progress = match (&result, &exchange.response) {
+        (Ok(_), _) => ExchangeProgress::LastByte,
+        (_, Some(_)) => ExchangeProgress::FirstByte,
+        _ if exchange.request_sent => ExchangeProgress::Sent,
+        _ => ExchangeProgress::Connected,
+    };
+    result
 }
 
 /// Whether `answer` is the beginning of an HTTP/1 response, or empty.

@@ -124,6 +124,8 @@ pub struct PairMetrics {
     pub mirrors: MirrorMetrics,
     /// What a service of this node was called for, without denied requests. Empty for outbound pairs.
     pub paths: CalledPaths,
+    /// For outbound pairs: end of the last request with a status below 400, Unix time in milliseconds; 0: none.
+    pub last_success_millis: u64,
 }
 
 impl PairMetrics {
@@ -140,6 +142,7 @@ impl PairMetrics {
         self.retries.1 += other.retries.1;
         self.mirrors.add(&other.mirrors);
         self.paths.add(&other.paths);
+        self.last_success_millis = self.last_success_millis.max(other.last_success_millis);
         for (reason, count) in &other.reasons {
             *self.reasons.entry(reason).or_default() += count;
         }
@@ -185,6 +188,11 @@ impl PairMetrics {
                 self.retries.1.checked_sub(before.retries.1)?,
             ),
             mirrors: self.mirrors.checked_since(&before.mirrors)?,
+            last_success_millis: if self.last_success_millis == before.last_success_millis {
+                0
+            } else {
+                self.last_success_millis
+            },
             paths: CalledPaths::default(),
         })
     }
@@ -374,6 +382,16 @@ impl RequestMetrics {
                 let floor = if at == 0 { 0.0 } else { bound(at - 1) };
                 // The last bucket is unbounded; its lower bound is used.
                 let ceiling = bound(at.min(REQUEST_BOUNDS_MICROS.len() - 1)).max(floor);
+                // The buckets of seconds are wide. In the last one that is used, the sum shows where its requests are.
+                let is_narrowed = floor >= 1e6 && reached == all && self.duration_sum > 0;
+                let ceiling = match is_narrowed {
+                    true => {
+                        let lower = (1..at).map(|at| self.durations[at] as f64 * bound(at - 1));
+                        let mean = (self.duration_sum as f64 - lower.sum::<f64>()) / *count as f64;
+                        (2.0 * mean - floor).clamp(floor, ceiling)
+                    }
+                    false => ceiling,
+                };
                 let part = (wanted - below as f64).max(0.0) / *count as f64;
                 let micros = floor + (ceiling - floor) * part;
                 return Some(Duration::from_micros(micros as u64));
@@ -421,6 +439,7 @@ impl From<&ProxyMetrics> for control::MetricsMessage {
                 mirrors_skipped: counts.mirrors.skipped,
                 paths: counts.paths.rows().map(path_message).collect(),
                 has_more_paths: counts.paths.is_overflown,
+                last_success_millis: counts.last_success_millis,
             });
         let handshakes = telemetry.handshakes.iter();
         let handshakes = handshakes.map(|((service, reason), count)| control::HandshakeFailures {
@@ -469,6 +488,7 @@ impl From<control::MetricsMessage> for ProxyMetrics {
                 duration_sum: row.duration_sum,
                 requests,
                 retries: (row.retries, row.retries_refused),
+                last_success_millis: row.last_success_millis,
                 mirrors: MirrorMetrics {
                     equal: row.mirrors_equal,
                     different: row.mirrors_different,

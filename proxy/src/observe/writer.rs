@@ -161,6 +161,7 @@ fn write_line(record: &v1::ObservedRequest, line: &mut Vec<u8>) {
         "trail": record.trail.iter().map(|step| short(step)).collect::<Vec<_>>(),
         "tap": short(&record.tap),
         "skipped": record.skipped,
+        "progress": short(&record.progress),
     });
     // Writing to a vector cannot fail.
     let _ = serde_json::to_writer(&mut *line, &json);
@@ -212,6 +213,7 @@ pub fn parse_line(line: &[u8]) -> Option<v1::ObservedRequest> {
         trail: trail.map(str::to_owned).collect(),
         tap: text("tap"),
         skipped: number("skipped"),
+        progress: text("progress"),
         ..v1::ObservedRequest::default()
     })
 }

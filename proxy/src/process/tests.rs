@@ -357,6 +357,7 @@ fn counts_arrive_as_they_were() {
     paths.count("GET", "/api/orders");
     paths.is_overflown = true;
     let counts = PairMetrics {
+        last_success_millis: Default::default(),
         paths,
         opened: 1,
         closed: 2,

@@ -177,6 +177,15 @@ impl ProxyShard {
         };
         let port = tunnel.port(stream);
         let port = port.as_deref();
+        if let Some(port) = port.and_then(crate::wire::probed_port) {
+            return Box::pin(self.answer_probe(
+                (service, inbound),
+                port,
+                caller,
+                tunnel.pipe(stream),
+            ))
+            .await;
+        }
         if inbound.http.is_some() {
             let pipe = tunnel.pipe(stream);
             return self
@@ -267,6 +276,16 @@ impl ProxyShard {
         (outcome, None)
     }
 
+    /// A tunnel can outlive the certificate with which it was opened.
+    pub(super) fn check_validity(&self, caller: &AuthenticatedCaller) -> Result<(), RefusalCause> {
+        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
+        if now > caller.not_after || self.connections.is_cut_off(caller) {
+            let detail = "the caller's certificate has expired or was revoked";
+            return Err(RefusalCause::with("proxy.identity", &detail));
+        }
+        Ok(())
+    }
+
     /// Authorizes a caller and connects to the application's `port`, or to an instance outside the mesh.
     async fn admit(
         &self,
@@ -274,11 +293,7 @@ impl ProxyShard {
         port: Option<&str>,
         caller: &AuthenticatedCaller,
     ) -> Result<(AdmissionPermits, AppSocket), RefusalCause> {
-        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-        if now > caller.not_after || self.connections.is_cut_off(caller) {
-            let detail = "the caller's certificate has expired or was revoked";
-            return Err(RefusalCause::with("proxy.identity", &detail));
-        }
+        self.check_validity(caller)?;
         let decision = inbound.intentions.decide(caller.service());
         if inbound.intentions.is_audited(&decision) {
             self.recorder

@@ -21,6 +21,7 @@ mod passthrough;
 mod picker;
 mod pools;
 mod ports;
+pub(crate) mod probe;
 mod recorder;
 mod terminating;
 #[cfg(test)]

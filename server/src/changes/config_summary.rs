@@ -4,6 +4,8 @@
 //! that differ.
 //! Never: shows a private key: it is not in the JSON of responses.
 
+use weft_catalog::RecordChange;
+use weft_catalog::config_entry::canary::CanaryEntry;
 use weft_catalog::config_entry::intentions::IntentionSource;
 use weft_catalog::config_entry::quantity::SplitWeight;
 use weft_catalog::config_entry::routing::ServiceSplit;
@@ -37,6 +39,7 @@ pub(super) fn describe_entry(
                 return limited_list(&changes);
             }
         }
+        ConfigEntryBody::Canary(canary) => return canary_sentence(&after.name, canary),
         ConfigEntryBody::Splitter(now) => {
             let earlier = match body {
                 Some(ConfigEntryBody::Splitter(earlier)) => Some(&earlier.splits[..]),
@@ -54,6 +57,30 @@ pub(super) fn describe_entry(
         (None, "") => format!("{label} was created"),
         (Some(_), "") => format!("{label} was changed"),
         _ => format!("{label}: {detail}"),
+    }
+}
+
+/// Whether only the counts of a running canary have advanced, which they do every few seconds.
+pub(super) fn is_bookkeeping(change: &RecordChange) -> bool {
+    let RecordChange::ConfigEntry {
+        before: Some(before),
+        after: Some(after),
+    } = change
+    else {
+        return false;
+    };
+    matches!((&before.body, &after.body), (ConfigEntryBody::Canary(old), ConfigEntryBody::Canary(new))
+        if (&old.state, old.step, &old.started_at) == (&new.state, new.step, &new.started_at))
+}
+
+fn canary_sentence(service: &str, canary: &CanaryEntry) -> String {
+    let (step, steps, state) = (canary.step, canary.steps.len(), &canary.state);
+    match canary.message.as_str() {
+        "" => format!(
+            "the canary of {service} is {state}, at step {step} of {steps} with {} % of the requests",
+            canary.share.text()
+        ),
+        message => format!("the canary of {service} is {state}: {message}"),
     }
 }
 

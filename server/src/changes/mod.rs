@@ -67,7 +67,9 @@ impl RecentChanges {
     ) {
         match (&stamped.command, probe) {
             (_, Some(probe)) => {
-                let changes = probe.changes(catalog).into_iter();
+                let mut changes = probe.changes(catalog);
+                changes.retain(|change| !config_summary::is_bookkeeping(change));
+                let changes = changes.into_iter();
                 self.keep(stamped, changes.map(ChangeContent::Record), catalog.state());
             }
             (Some(Command::LeaderStart(start)), None) if !start.raft_id.is_empty() => {

@@ -17,6 +17,9 @@ use super::{OBSERVATION_LIFETIME, ObservationRefusal};
 
 /// Maximum number of taps at a time. Each proxy compares every request with all of them.
 const TAPS_MAX: usize = 16;
+/// Maximum number of probes at a time. A further one replaces the oldest, which has usually ended.
+const PROBES_MAX: usize = 32;
+const PROBE_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Tracks what recent queries need.
 pub(crate) struct DemandTracker {
@@ -35,11 +38,14 @@ struct QueryNeeds {
     settle_index: u64,
     settle_until: Duration,
     taps: BTreeMap<String, (v1::RequestTap, Duration)>,
+    /// Oldest first.
+    probes: Vec<(v1::ProbeRequest, Duration)>,
 }
 
 impl QueryNeeds {
     fn remove_expired(&mut self, now: Duration) {
         self.taps.retain(|_, (_, until)| *until > now);
+        self.probes.retain(|(_, until)| *until > now);
         if self.settle_until <= now {
             self.settle_index = 0;
         }
@@ -52,6 +58,7 @@ impl QueryNeeds {
             reports: true,
             settle_index: self.settle_index,
             taps: self.taps.values().map(|(tap, _)| tap.clone()).collect(),
+            probes: self.probes.iter().map(|(probe, _)| probe.clone()).collect(),
         })
     }
 }
@@ -78,6 +85,14 @@ impl DemandTracker {
                 return Err(ObservationRefusal::TapLimit(TAPS_MAX));
             }
             needs.taps.insert(tap.id.clone(), (tap.clone(), until));
+        }
+        if let Some(probe) = &query.probe
+            && needs.probes.iter().all(|(known, _)| known.id != probe.id)
+        {
+            if needs.probes.len() >= PROBES_MAX {
+                needs.probes.remove(0);
+            }
+            needs.probes.push((probe.clone(), now + PROBE_LIFETIME));
         }
         if query.settle_index > 0 && query.settle_index >= needs.settle_index {
             (needs.settle_index, needs.settle_until) = (query.settle_index, until);

@@ -96,6 +96,19 @@ fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeR
             .collect(),
         steps: Vec::new(),
         is_complete: false,
+        probes: report
+            .probes
+            .iter()
+            .filter(|result| {
+                query
+                    .probe
+                    .as_ref()
+                    .is_some_and(|probe| probe.id == result.id)
+            })
+            .cloned()
+            .collect(),
+        are_findings_pending: report.are_findings_pending,
+        clock_ahead_millis: report.clock_ahead_millis,
     }
 }
 

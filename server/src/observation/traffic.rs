@@ -194,9 +194,12 @@ fn add_counts(sum: &mut v1::CallCounts, counts: &v1::CallCounts) {
         (&mut sum.refusals, counts.refusals),
         (&mut sum.retries, counts.retries),
         (&mut sum.bytes, counts.bytes),
+        (&mut sum.client_errors, counts.client_errors),
+        (&mut sum.duration_sum_micros, counts.duration_sum_micros),
     ] {
         *sum = sum.saturating_add(count);
     }
+    sum.last_success_millis = sum.last_success_millis.max(counts.last_success_millis);
     let buckets = counts.durations.len().min(DURATION_BUCKETS_MAX);
     if sum.durations.len() < buckets {
         sum.durations.resize(buckets, 0);

@@ -78,16 +78,21 @@ pub(super) fn text(reports: &[CheckGroupReport], is_verbose: bool) -> String {
     lines.join("\n")
 }
 
-/// One line for each problem, and one with the remedy.
+/// One line for each problem, and one with the remedy after each run of problems that share it.
 fn problem_lines(mark: &str, outcome: &CheckOutcome) -> Vec<String> {
-    let problems = outcome.verdict.problems().iter().enumerate();
-    let lines = problems.map(|(nth, problem)| match nth {
-        0 => format!("{mark}  {problem}"),
-        _ => format!("      {problem}"),
+    let runs = outcome
+        .verdict
+        .problems()
+        .chunk_by(|one, next| one.remedy == next.remedy);
+    let lines = runs.flat_map(|run| {
+        let lines = run.iter().enumerate().map(|(nth, problem)| {
+            format!("{:4}  {}", if nth == 0 { mark } else { "" }, problem.text)
+        });
+        lines.chain([format!("      {}: {}", outcome.id, outcome.remedy(&run[0]))])
     });
-    let remedy = format!("      {}: {}", outcome.id, outcome.hint);
-    let lines = lines.map(|line| weft_config::stderr::printable_line(&line));
-    lines.chain([remedy]).collect()
+    lines
+        .map(|line| weft_config::stderr::printable_line(&line))
+        .collect()
 }
 
 /// The checks of a group that passed, below its heading.
@@ -114,9 +119,12 @@ pub(super) fn as_json(reports: &[CheckGroupReport]) -> Value {
     let rows = reports.iter().flat_map(|report| {
         let outcomes = report.outcomes.iter();
         outcomes.map(move |found| {
+            let problems = found.verdict.problems();
+            let hint = problems.first().map_or(found.hint, |problem| found.remedy(problem));
+            let problems: Vec<_> = problems.iter().map(|problem| json!({"Detail": problem.text, "Hint": found.remedy(problem)})).collect();
             json!({
                 "ID": found.id, "Group": report.group, "What": found.condition, "Status": found.verdict.status(),
-                "Detail": found.verdict.detail(), "Hint": found.hint,
+                "Detail": found.verdict.detail(), "Hint": hint, "Problems": problems,
             })
         })
     });
@@ -151,7 +159,11 @@ mod tests {
                 "Servers",
                 vec![
                     CheckVerdict::Passed("s1".into()),
-                    CheckVerdict::Warning(two),
+                    CheckVerdict::Warning(
+                        two.into_iter()
+                            .map(weft_diagnostics::CheckProblem::new)
+                            .collect(),
+                    ),
                 ],
             ),
             report(

@@ -158,9 +158,17 @@ fn validate_refuses_open_ports_unless_a_join_token_brings_the_keys() {
     for (more, expected, text) in [
         ("", 78, "exposure.gossip"),
         ("allow_unencrypted = true", 0, "is valid"),
-        ("client_addr = \"0.0.0.0\"", 78, "all of this: allow_open_http = true, allow_unencrypted = true"),
+        (
+            "client_addr = \"0.0.0.0\"",
+            78,
+            "all of this: allow_open_http = true, allow_unencrypted = true",
+        ),
         ("join_token_file = \"token\"", 78, "cannot read token"),
-        ("join_token_file = \"token\" client_addr = \"0.0.0.0\"", 78, "exposure.http"),
+        (
+            "join_token_file = \"token\" client_addr = \"0.0.0.0\"",
+            78,
+            "exposure.http",
+        ),
     ] {
         std::fs::write(
             &file,
@@ -178,7 +186,11 @@ fn validate_refuses_open_ports_unless_a_join_token_brings_the_keys() {
             "{more}: {}",
             output_text(&output)
         );
-        assert!(output_text(&output).contains(text), "{}", output_text(&output));
+        assert!(
+            output_text(&output).contains(text),
+            "{}",
+            output_text(&output)
+        );
     }
 }
 

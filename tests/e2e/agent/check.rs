@@ -21,7 +21,7 @@ fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
 }
 
 /// Checks without anything to examine on a client agent in a cluster on one machine, without ACLs and encryption.
-const SKIPPED_ON_CLIENTS: [&str; 22] = [
+const SKIPPED_ON_CLIENTS: [&str; 23] = [
     "agent.loopback_services",
     "servers.disk",
     "servers.same_state",
@@ -42,6 +42,7 @@ const SKIPPED_ON_CLIENTS: [&str; 22] = [
     "acl.unknown_tokens",
     "acl.denied",
     "acl.audit_log",
+    "acl.own_tokens",
     "dns.recursors",
     "proxies.loopback",
 ];

@@ -27,11 +27,13 @@ class Agent:
         self.environment = {"PATH": f"{folder}:{os.environ['PATH']}"}
         # Sockets that the environment assigns to the agent.
         self.descriptors: list[int] = []
+        # A command that runs the agent at every start, such as in a network of its own.
+        self.prefix: list[str] = []
 
     def start(self, *options: str, settings: dict[str, Any] | None = None, wrapper: Sequence[str] = ()) -> None:
         """Starts the agent without waiting for it. `wrapper`: a command that runs it."""
         addresses = [f"-bind={self.address}", f"-client={self.address}"]
-        arguments = [*wrapper, self.executable, "agent", f"-node={self.node}", *addresses, *options]
+        arguments = [*self.prefix, *wrapper, self.executable, "agent", f"-node={self.node}", *addresses, *options]
         arguments.append(f"-config-file={self.configure(settings or {})}")
         self.process = Program(arguments, self.log, env=self.environment, pass_fds=self.descriptors).process
 

@@ -182,7 +182,7 @@ fn tokens_of_a_new_cluster_have_hashes_instead_of_secrets() {
     let [token] = &tokens[..] else {
         panic!("{tokens:?}")
     };
-    assert_eq!(token.accessor_id, "6b9e7c1a-0000-4000-8000-000000000001");
+    assert_eq!(token.accessor_id, "6B9E7C1A-0000-4000-8000-000000000001");
     assert_eq!(token.secret_hash[..], [0xab; 32]);
     assert_eq!(
         token.policy_ids,

@@ -146,10 +146,6 @@ const INVALID_VALUES: &[(&str, &str)] = &[
         "raft_logstore.backend \"files\" is none of: wal, sled, default",
     ),
     (
-        "reconnect_timeout = \"1h\"",
-        "reconnect_timeout is 1h0m0s; it must be at least 8h",
-    ),
-    (
         "retry_join = [\"provider=aws tag_key=a\"]",
         "retry_join: provider=aws needs tag_key and tag_value",
     ),
@@ -234,8 +230,8 @@ fn values_are_checked() {
 #[test]
 fn known_keys_without_effect_warn_once_each() {
     let config = ok(
-        "bind_addr = \"127.0.0.1\" reporting = {} translate_wan_addrs = true\nacl { disabled_ttl = \"1m\" }\n\
-                     auto_encrypt { tls = true }\nsegments = null\ndisable_update_check = true\nca_file = \"/ca\"\n\
+        "bind_addr = \"127.0.0.1\" reporting = {}\nacl { disabled_ttl = \"1m\" }\n\
+                     segments = null\ndisable_update_check = true\nca_file = \"/ca\"\n\
                      raft_logstore { backend = \"boltdb\" }",
     );
     let text: Vec<_> = config.warnings.iter().map(|w| w.message.clone()).collect();
@@ -243,10 +239,8 @@ fn known_keys_without_effect_warn_once_each() {
         text,
         [
             "key \"reporting\" has no effect in this version",
-            "key \"translate_wan_addrs\" has no effect in this version",
             "key \"acl.disabled_ttl\" has no effect in this version",
             "key \"ca_file\" is an old name",
-            "auto_encrypt.tls has no effect without a join token; this agent keeps the certificate that it already has, if any",
             "raft_logstore.backend \"boltdb\" is not supported; weft's write-ahead log is used instead",
         ]
     );
@@ -291,6 +285,7 @@ fn auto_keys_without_effect_are_reported() {
             "intro_token is a JWT",
         ),
         ("auto_config { enabled = true }", "needs intro_token"),
+        ("auto_encrypt { tls = true }", "no ca_file"),
         (
             "join_token = \"a\" auto_config { enabled = true intro_token = \"b\" }",
             "auto_config has a token",
@@ -322,11 +317,8 @@ fn auto_keys_without_effect_are_reported() {
         assert!(found.contains(refusal), "{text}: {found}");
     }
     for (text, advice) in [
-        ("auto_encrypt { tls = true }", "without a join token"),
-        (
-            "server = true bootstrap = true auto_encrypt { allow_tls = true }",
-            "cannot issue certificates",
-        ),
+        ("reconnect_timeout = \"1h\"", "weft uses its minimum, 8h"),
+        ("reporting = {}", "has no effect"),
     ] {
         let config = ok(&format!("data_dir = \"d\" {text}"));
         let warned = config

@@ -6,6 +6,15 @@ use super::{Fault, at, counted, measured};
 use crate::facts;
 
 pub(super) const FAULTS: &[Fault] = &[
+    (&["acl.own_tokens"], |facts| {
+        at(facts, facts::OWN_TOKENS)[0]["State"] = "gone".into()
+    }),
+    (&["acl.own_tokens"], |facts| {
+        at(facts, facts::OWN_TOKENS)[0]["ExpirationTime"] = "2026-06-01T08:00:00Z".into()
+    }),
+    (&["dns.answers"], |facts| {
+        at(facts, facts::OWN_TOKENS)[1]["State"] = "insufficient".into()
+    }),
     (&["acl.default_policy"], |facts| {
         let config = &mut at(facts, facts::SELF)["DebugConfig"];
         config["ACLResolverSettings"]["ACLDefaultPolicy"] = "allow".into();

@@ -7,6 +7,10 @@ use crate::facts;
 use crate::local_test::LocalTest;
 
 pub(super) const FAULTS: &[Fault] = &[
+    (&["ca.gateways"], |facts| {
+        let certificate = serde_json::json!({"Source": "inline-certificate shop", "BeginsMillis": 0, "ExpiresMillis": super::NOW.get() + 60_000});
+        at(facts, facts::PROXIES)[0]["Certificates"] = vec![certificate].into();
+    }),
     (&["ca.root"], |facts| {
         at(facts, facts::ROOTS)["Roots"] = json!([])
     }),

@@ -11,6 +11,14 @@ fn entry(facts: &mut CheckFacts, entry: Value) {
 }
 
 pub(super) const FAULTS: &[Fault] = &[
+    (&["config.status"], |facts| {
+        let status = json!({"Conditions": [{"Type": "Accepted", "Status": "False", "Reason": "NoUpstreamServicesTargeted"}]});
+        let listeners = json!([{"Name": "web", "Port": 80, "Protocol": "http"}]);
+        entry(
+            facts,
+            json!({"Kind": "api-gateway", "Name": "edge", "Listeners": listeners, "Status": status}),
+        );
+    }),
     (&["config.intentions"], |facts| {
         let source = json!({"Name": "wbe", "Action": "allow"});
         entry(

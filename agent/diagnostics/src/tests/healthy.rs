@@ -65,6 +65,10 @@ fn of_agent() -> Vec<(&'static str, Value)> {
         ),
         (facts::METRICS, metrics()),
         (
+            facts::OWN_TOKENS,
+            json!([{"Use": "agent", "State": "valid"}, {"Use": "dns", "State": "valid"}]),
+        ),
+        (
             facts::HOST,
             json!({"Memory": {"total": 100, "available": 50},
                    "Disk": {"total": 100, "free": 50, "inodesTotal": 100, "inodesFree": 50}}),

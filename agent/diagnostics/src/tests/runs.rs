@@ -126,7 +126,7 @@ async fn the_leader_alone_reports_problems_of_the_cluster() {
         ),
     ] {
         let agent = faulty(is_leader);
-        let found = findings(&agent, &StoppedClock).await;
+        let found = findings(&agent, &StoppedClock, crate::FindingScope::Passive).await;
         let ids: Vec<&str> = found.iter().map(|finding| finding.id.as_str()).collect();
         assert_eq!(ids, expected);
         assert!(found.iter().all(|finding| !finding.hint.is_empty()));
@@ -136,5 +136,33 @@ async fn the_leader_alone_reports_problems_of_the_cluster() {
             .filter(|path| !path.starts_with("/v1/agent/"));
         assert_eq!(beyond.count() > 0, is_leader, "{requested:?}");
         assert!(!requested.iter().any(|path| path == facts::KEYRING));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_token_and_missing_servers_get_different_messages() {
+    for (error, cause) in [
+        (
+            "the agent answered 403: Permission denied: anonymous token lacks permission",
+            "you have no token",
+        ),
+        (
+            "the agent answered 500: the token could not be checked: no server could resolve it",
+            "the agent reaches no server",
+        ),
+    ] {
+        let mut facts = well();
+        facts
+            .responses
+            .insert(facts::SELF.to_owned(), Err(error.to_owned()));
+        let own = json!({"Findings": [{"ID": "views.served", "Status": "critical", "Detail": "outdated", "Hint": "reconnect"}]});
+        facts
+            .responses
+            .insert(facts::OWN_FINDINGS.to_owned(), Ok(own));
+        let mut verdicts = run(&RemoteAgent::new(facts), "").await;
+        verdicts.retain(|(_, verdict)| !verdict.problems().is_empty());
+        let ids: Vec<_> = verdicts.iter().map(|(id, _)| *id).collect();
+        assert_eq!(ids, ["agent.permissions", "agent.own_findings"]);
+        assert!(verdicts[0].1.detail().starts_with(cause), "{verdicts:?}");
     }
 }

@@ -7,6 +7,14 @@ use crate::facts;
 use crate::local_test::LocalTest;
 
 pub(super) const FAULTS: &[Fault] = &[
+    (&["servers.reachable", "views.served"], |facts| {
+        super::measured(facts, "weft_autonomy_seconds", 9);
+        at(facts, facts::MEMBERS)[0]["Tags"]["port"] = "8300".into();
+        facts.tests.insert(
+            crate::local_test::LocalTest::ConnectServer("10.0.0.1:8300".into()),
+            Err("no answer".into()),
+        );
+    }),
     (&["servers.known"], |facts| {
         at(facts, facts::MEMBERS)[0]["Status"] = 3.into();
     }),

@@ -43,6 +43,9 @@ pub(super) const FAULTS: &[Fault] = &[
         let upstreams = json!([{"Name": "web", "Endpoints": ["127.0.0.1:21007"]}]);
         at(facts, facts::MESH_PROXIES)["Proxies"][1]["Upstreams"] = upstreams;
     }),
+    (&["others.silent"], |facts| {
+        at(facts, facts::FINDINGS)["Nodes"]["Missing"] = json!(["n3"])
+    }),
     (&["others.failures"], |facts| {
         let finding =
             json!({"Node": "n3", "ID": "mesh.listens", "Status": "critical", "Detail": "closed"});

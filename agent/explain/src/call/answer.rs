@@ -21,8 +21,11 @@ const UPSTREAM_LIMITS: [&str; 3] = [
 
 pub(super) fn connection(case: &CallCase<'_>) -> ExplainStep {
     match case.traffic.requests {
+        _ if case.traffic.is_probe_complete() || case.traffic.has_success() => {
+            CONNECTION.ok("the proxies reach each other")
+        }
         0 => CONNECTION.unknown(NO_CALL),
-        _ => CONNECTION.ok("the proxies reach each other"),
+        _ => CONNECTION.unknown("no call has succeeded lately"),
     }
 }
 
@@ -96,7 +99,7 @@ pub(super) fn application(case: &CallCase<'_>) -> ExplainStep {
             .because("proxy.local_service_port")
             .mended_by(format!("set the port of {name}, and register it again"));
     }
-    if case.traffic.is_proven() {
+    if case.traffic.is_proven() || case.traffic.is_probe_complete() {
         return APPLICATION.ok(format!("{name} accepts connections"));
     }
     let silence = format!("{name} does not accept connections at ");
@@ -110,7 +113,11 @@ pub(super) fn application(case: &CallCase<'_>) -> ExplainStep {
         let node = cluster.node_name(node);
         return not_listening(case, &node, address).partly(case.destination.proxies.len() > 1);
     }
-    APPLICATION.unknown(NO_CALL)
+    APPLICATION.unknown(if case.traffic.requests == 0 {
+        NO_CALL
+    } else {
+        "no call has succeeded lately"
+    })
 }
 
 /// The proxy cannot connect to the application at `address`.
@@ -122,7 +129,9 @@ pub(super) fn not_listening(case: &CallCase<'_>, node: &str, address: &str) -> E
         Some(other) => format!(
             "register {name} with the address at which it listens: its health check reaches {other}"
         ),
-        None => format!("start {name} on {node}, so that it listens at {address}"),
+        None => format!(
+            "start {name} on {node}, so that it listens at {address}; if it does, a firewall rejects the connection"
+        ),
     };
     APPLICATION
         .failed(text)
@@ -168,6 +177,13 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
     }
     let rate = format!("{caller} calls {destination} {}", traffic.frequency());
     match traffic.failures {
+        0 if !traffic.has_success() => ANSWER.unknown(format!(
+            "{rate}, but no call has succeeded in the last seconds"
+        )),
+        0 if traffic.client_errors > 0 => ANSWER.ok(format!(
+            "{rate}. The application has answered {} with a status from 400 to 499",
+            counted_calls(traffic.client_errors)
+        )),
         0 => ANSWER.ok(format!("{rate}, and all calls succeed")),
         failures if traffic.is_proven() => ANSWER.ok(format!(
             "{rate}. {} failed in the last minute, but the latest have succeeded",
@@ -178,6 +194,19 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
                 "{rate}. {} failed in the last minute, but none like this one",
                 counted_calls(failures)
             ))
+        }
+        failures if traffic.failure.is_none() && traffic.last_success.is_some() => {
+            ANSWER.unknown(format!(
+                "{rate}. {} failed in the last minute, before the last success",
+                counted_calls(failures)
+            ))
+        }
+        _ if traffic.failure.is_some_and(|failure| {
+            failure.request.progress == "first_byte"
+                && failure.request.reason == "proxy.client_gone"
+        }) =>
+        {
+            ANSWER.unknown(rate)
         }
         failures if traffic.is_mostly_well => ANSWER
             .warning(format!(

@@ -17,13 +17,32 @@ use crate::step_kind::{
     ANSWER, APPLICATION, CERTIFICATE, CONNECTION, INSTANCES, LIMITS, PROXIES, UPSTREAM,
 };
 
-/// The present failure of the call as a failed step; `None`: there is none, or it has been repaired.
-pub(super) fn observed_step(case: &CallCase<'_>) -> Option<ExplainStep> {
-    let failure = case.traffic.failure?;
+/// A client that gives up sooner shows nothing about the application.
+const SLOW_MICROS_MIN: u64 = 200_000;
+
+/// A failure of a call, or of the probe, as a failed step; `None`: it has been repaired.
+pub(super) fn failure_step(
+    case: &CallCase<'_>,
+    failure: &ObservedFailure<'_>,
+    is_probe: bool,
+) -> Option<ExplainStep> {
+    let (cluster, failure) = (&case.facts.cluster, *failure);
+    let node = called_node(case, &failure).map(|node| cluster.node_name(node));
+    let place = node.as_ref().map_or_else(
+        || "behind a gateway".to_owned(),
+        |node| format!("on {node}"),
+    );
+    if let Some(step) = super::probe::probe_fault(
+        cluster,
+        &failure,
+        (&case.destination.name, &place, node.as_deref()),
+    ) {
+        return Some(step);
+    }
     let reason = failure.request.reason.as_str();
     let step = match reason {
         _ if reason.starts_with("intention.") || reason.starts_with("jwt.") => {
-            intention::observed_denial(case, &failure)?
+            intention::observed_denial(case, &failure, is_probe)?
         }
         "" => bad_status(case, &failure),
         "proxy.no_endpoint" | "proxy.endpoints_unknown" | "proxy.outlier" => {
@@ -42,6 +61,7 @@ pub(super) fn observed_step(case: &CallCase<'_>) -> Option<ExplainStep> {
         | "proxy.connect_waited"
         | "proxy.tunnel_lost" => not_reachable(case, &failure),
         "proxy.timeout" => too_slow(case, &failure),
+        "proxy.client_gone" => client_gone(case, &failure, &place),
         // An application that expects HTTP/1 closes connections with HTTP/2.
         "proxy.application_gone" if is_http2(case) && case.traffic.is_failing() => {
             unreadable(case, &failure)
@@ -81,7 +101,43 @@ pub(super) fn observed_step(case: &CallCase<'_>) -> Option<ExplainStep> {
             .because(reason)
             .mended_by(format!("weft explain {reason}")),
     };
-    Some(step.partly(case.traffic.is_mostly_well))
+    Some(step)
+}
+
+/// The node whose proxy a call has gone to; `None`: not one of this datacenter.
+pub(super) fn called_node<'c>(
+    case: &'c CallCase<'_>,
+    failure: &ObservedFailure<'c>,
+) -> Option<&'c str> {
+    if !failure.request.outbound {
+        return Some(failure.node);
+    }
+    let targets = case
+        .shares()
+        .into_iter()
+        .flat_map(|share| share.targets.iter());
+    let mut instances = targets.flat_map(|target| &target.instances);
+    instances
+        .find(|instance| instance.address == failure.request.upstream)
+        .map(|instance| instance.node.as_str())
+}
+
+/// How far the request had got shows what the client was waiting for.
+fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) -> ExplainStep {
+    let (request, name) = (failure.request, &case.destination.name);
+    let cause = crate::failure_cause(request);
+    let has_waited = request.took_micros >= SLOW_MICROS_MIN;
+    let has_arrived = has_waited && (!request.outbound || case.traffic.is_probe_complete());
+    let step = match request.progress.as_str() {
+        "sent" if has_arrived => APPLICATION
+            .failed(format!("{name} {place} is slow: it does not answer {} before the client gives up. In the last case, {cause}", request_name(failure)))
+            .mended_by(format!("find out in the log of {name} what it waits for, or raise the timeout in {}", case.caller.name)),
+        "first_byte" => ANSWER
+            .warning(format!("clients leave before the responses of {name} end, which is usual only for streams. In the last case, {cause}"))
+            .mended_by(watch_failures(case)),
+        _ => ANSWER.failed(format!("calls to {name} fail, and the place is not known: {cause}")).mended_by(watch_failures(case)),
+    };
+    step.because(&request.reason)
 }
 
 /// Shows each failed request with its cause.
@@ -96,11 +152,7 @@ pub(super) fn watch_failures(case: &CallCase<'_>) -> String {
 
 /// The proxy's own text, or its reason id.
 fn detail_of(failure: &ObservedFailure<'_>) -> String {
-    let request = failure.request;
-    match request.detail.as_str() {
-        "" => format!("the call failed ({})", request.reason),
-        detail => format!("the call failed: {detail}"),
-    }
+    format!("the call failed: {}", crate::failure_cause(failure.request))
 }
 
 fn defaults_entry<'a>(case: &CallCase<'a>, service: &str) -> Option<&'a ParsedConfigEntry> {
@@ -193,6 +245,7 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
         true => {
             let port = failure.request.upstream.rsplit(':').next();
             port == Some(proxy.row.service.port.to_string().as_str())
+                && called_node(case, failure).is_none_or(|node| node == proxy.node())
         }
     });
     let proxy = proxy.or(case.destination.proxies.first());
@@ -202,13 +255,63 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
             .failed(detail_of(failure))
             .because("proxy.no_application");
     };
-    not_listening(case, &cluster.node_name(proxy.node()), &address)
+    let (node, name) = (cluster.node_name(proxy.node()), &case.destination.name);
+    let details = case
+        .traffic
+        .attempts
+        .iter()
+        .chain([failure])
+        .map(|one| &one.request.detail);
+    if details.into_iter().any(|detail| {
+        ["no connection within", "No route to host"]
+            .iter()
+            .any(|sign| detail.contains(sign))
+    }) {
+        return APPLICATION
+            .failed(format!("connections of the proxy on {node} to {name} at {address} fail without a refusal: a firewall blocks them, or {name} does not accept them"))
+            .because("proxy.no_application")
+            .mended_by(format!("allow TCP to {address} in the firewall of {node}"));
+    }
+    not_listening(case, &node, &address)
+}
+
+/// The proxy that cannot be reached is registered with another address than its node. That may be meant, as behind a NAT.
+fn foreign_address(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<ExplainStep> {
+    let (cluster, address) = (&case.facts.cluster, &failure.request.upstream);
+    let host = address.parse::<std::net::SocketAddr>().ok()?.ip();
+    let mut proxies = case.destination.proxies.iter();
+    let proxy = proxies.find(|proxy| {
+        proxy.row.service.address == host.to_string()
+            && proxy.row.node.address != proxy.row.service.address
+    })?;
+    let (from, node, own) = (
+        cluster.node_name(failure.node),
+        cluster.node_name(proxy.node()),
+        &proxy.row.node.address,
+    );
+    let text = format!(
+        "the proxy on {from} cannot connect to {address}, where {} is registered; its node {node} has the address {own}",
+        proxy.id()
+    );
+    let remedy = format!(
+        "correct the address of {}; if it is right, allow TCP to {address} in the firewalls",
+        proxy.id()
+    );
+    (!host.is_loopback() && (cluster.shows_node)(proxy.node())).then(|| {
+        CONNECTION
+            .failed(text)
+            .because(&*failure.request.reason)
+            .mended_by(remedy)
+    })
 }
 
 fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let request = failure.request;
     let cluster = &case.facts.cluster;
     let from = cluster.node_name(failure.node);
+    if let Some(step) = foreign_address(case, failure) {
+        return step;
+    }
     if request.detail.to_ascii_lowercase().contains("refused") {
         // The machine responds, so it is no matter of the network.
         let shares = case.shares();
@@ -229,6 +332,24 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
             "no proxy of {} listens at {} on {node}",
             case.destination.name, request.upstream
         );
+        let is_listening = proxy
+            .and_then(|proxy| cluster.proxy(proxy.node(), proxy.id()))
+            .filter(|observed| observed.problems.is_empty());
+        if let Some(observed) = is_listening
+            .filter(|observed| observed.applied_index > 0 && !case.traffic.attempts.is_empty())
+        {
+            let text = format!(
+                "{} refuses connections from {from}, although the proxy on {node} listens at {}: a firewall rejects them, or the address is not that of {node}",
+                request.upstream, observed.listen
+            );
+            return CONNECTION
+                .failed(text)
+                .because(&*request.reason)
+                .mended_by(format!(
+                    "allow TCP from {from} to {} in the firewalls",
+                    request.upstream
+                ));
+        }
         return PROXIES
             .failed(text)
             .because(&*request.reason)
@@ -353,7 +474,10 @@ fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Ex
     let request = failure.request;
     let reason = request.reason.as_str();
     let node = case.facts.cluster.node_name(failure.node);
-    let is_of_time = matches!(reason, "identity.expired" | "identity.not_yet_valid");
+    let is_of_time = matches!(
+        reason,
+        "identity.expired" | "identity.not_yet_valid" | "tls.refused_by_peer" | "proxy.identity"
+    );
     if let Some(clock) = proxies::skewed_clock(case).filter(|_| is_of_time) {
         return ExplainStep {
             verdict: StepVerdict::Failed,

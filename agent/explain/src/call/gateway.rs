@@ -1,12 +1,14 @@
-//! Gateways as callers: whether they listen for clients outside the mesh.
+//! Gateways as callers: whether they listen for clients outside the mesh, and have a route.
 
 use super::CallCase;
 use crate::explanation::ExplainStep;
 use crate::remedy::on_node;
-use crate::step_kind::PROXIES;
+use crate::step_kind::{PROXIES, UPSTREAM};
 
 /// Reason id: a gateway has a configuration, but cannot use one of its ports.
 const LISTEN: &str = "gateway.listen";
+/// Reason id: the proxy process has ended, or does not respond.
+pub(super) const PROCESS: &str = "proxy.process";
 /// Severity of problems that stop traffic.
 const CRITICAL: &str = "critical";
 
@@ -20,7 +22,8 @@ pub(super) fn silent_gateway(case: &CallCase<'_>) -> Option<ExplainStep> {
         let observed = observed.filter(|_| is_gateway)?;
         let mut problems = observed.problems.iter();
         let problem = problems.find(|problem| {
-            let is_silent = observed.listen.is_empty() || problem.reason == LISTEN;
+            let is_silent =
+                observed.listen.is_empty() || [LISTEN, PROCESS].contains(&problem.reason.as_str());
             is_silent && problem.severity == CRITICAL
         })?;
         let node = cluster.node_name(gateway.node());
@@ -33,7 +36,36 @@ pub(super) fn silent_gateway(case: &CallCase<'_>) -> Option<ExplainStep> {
             PROXIES
                 .failed(text)
                 .because(&*problem.reason)
-                .mended_by(on_node("weft proxy status", &node)),
+                .mended_by(on_node(
+                    if problem.reason == PROCESS {
+                        "systemctl restart weft-proxy"
+                    } else {
+                        "weft proxy status"
+                    },
+                    &node,
+                )),
         )
     })
+}
+
+/// Whether a route of the gateway leads to the called service, according to the configuration that its agent has probed.
+pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
+    let (gateway, name) = (&case.caller.name, &case.destination.name);
+    let has_no_route = case
+        .facts
+        .cluster
+        .probes()
+        .any(|(_, result)| result.has_no_route);
+    // The configuration has only the service at the end of a redirect.
+    let is_redirected = case.called_services().len() > 1;
+    if !has_no_route || is_redirected || silent_gateway(case).is_some() {
+        return UPSTREAM.ok(format!("{id} is a gateway and needs no upstream"));
+    }
+    let remedy = format!(
+        "weft check -only=config # then name {name} in Services of a route or listener, and {gateway} in the route's Parents"
+    );
+    UPSTREAM
+        .failed(format!("no route of the gateway {gateway} leads to {name}"))
+        .because("call.no_upstream")
+        .mended_by(remedy)
 }

@@ -290,6 +290,7 @@ fn misspelt_intention(case: &CallCase<'_>, service: &str) -> Option<String> {
 pub(super) fn observed_denial(
     case: &CallCase<'_>,
     failure: &ObservedFailure<'_>,
+    is_probe: bool,
 ) -> Option<ExplainStep> {
     let request = failure.request;
     let cluster = &case.facts.cluster;
@@ -303,11 +304,17 @@ pub(super) fn observed_denial(
         query: "",
         field: &|_: &str| Vec::new(),
     };
-    let decision = decision(case, service, Some(&attributes));
+    let decision = match is_probe {
+        true => decision(case, service, None),
+        false => decision(case, service, Some(&attributes)),
+    };
     if request.reason.starts_with("jwt.") {
         // Without a required token, the failure has been repaired.
         let needs_token = decision.reason == "intention.jwt";
-        let step = INTENTION.failed(format!("{service} refused a request: {}", request.detail));
+        let step = INTENTION.failed(format!(
+            "the proxy of {service} refused a request: {}",
+            crate::failure_cause(request)
+        ));
         let step = step
             .because(&request.reason)
             .decided_by(deciding(case, &decision))
@@ -318,7 +325,21 @@ pub(super) fn observed_denial(
         let sent_request = (request.method.as_str(), request.path.as_str());
         return Some(judged(case, service, &decision, sent_request));
     }
-    let node = cluster.node_name(failure.node);
+    let called = super::failure::called_node(case, failure);
+    let node = cluster.node_name(called.unwrap_or(failure.node));
+    // The probe is newer than every change, and knows no request that a permission could deny.
+    if is_probe && called.is_some_and(|called| cluster.report(called).is_none()) {
+        let text = format!(
+            "the intentions allow the call, but the proxy of {service} on {node} still denies it: {}",
+            super::proxies::CUT_OFF
+        );
+        return Some(
+            INTENTION
+                .failed(text)
+                .because("call.no_report")
+                .mended_by(super::proxies::reconnect(&node)),
+        );
+    }
     let proxy = cluster.proxy(failure.node, &request.instance);
     let is_behind = proxy.is_some_and(|proxy| proxy.applied_index < decision.index);
     if is_behind && !request.outbound {
@@ -330,6 +351,17 @@ pub(super) fn observed_denial(
     }
     let is_other_default =
         request.reason == "intention.default_deny" && decision.reason == "intention.default_allow";
+    if is_probe && !is_other_default {
+        let text = format!(
+            "the intentions allow the call, but the proxy of {service} on {node} still denies it: its agent has not received the change"
+        );
+        return Some(
+            INTENTION
+                .failed(text)
+                .because("call.proxy_behind")
+                .mended_by(super::proxies::reconnect(&node)),
+        );
+    }
     is_other_default.then(|| {
         let text = format!(
             "no intention applies, and the agent on {node} denies such calls, although the servers allow them"

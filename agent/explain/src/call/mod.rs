@@ -7,9 +7,11 @@
 mod answer;
 mod chain_repair;
 mod failure;
+mod from_peer;
 mod gateway;
 mod intention;
 mod other_cluster;
+mod probe;
 mod proxies;
 mod registration;
 mod repaired;
@@ -27,7 +29,9 @@ use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::observed::{CalledPair, ObservedFailure, ObservedTraffic};
 use crate::presence::ServicePresence;
-use crate::step_kind::{ANSWER, PROXIES};
+use crate::step_kind::ANSWER;
+
+pub use other_cluster::upstream_name;
 
 /// A question about a call.
 #[derive(Clone, Copy)]
@@ -47,7 +51,7 @@ pub struct CallFacts<'a> {
 /// the next one.
 #[must_use]
 pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
-    if let Some(explanation) = other_cluster::explain(facts) {
+    if let Some(explanation) = from_peer::explain(facts).or_else(|| other_cluster::explain(facts)) {
         return explanation;
     }
     let mut case = CallCase::read(facts);
@@ -59,32 +63,35 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
         case.traffic.forget_failures();
     }
     let mut steps = evaluated_steps(&case);
+    steps.push(probe::step(&facts.cluster, &case.traffic));
     let is_proven = case.traffic.is_proven();
     for step in &mut steps {
         step.is_partial |= is_proven && step.verdict == StepVerdict::Failed;
     }
-    let has_reports = steps
-        .iter()
-        .any(|step| step.kind == PROXIES.id && step.verdict == StepVerdict::Ok);
     let (caller, destination) = (&case.caller.name, &case.destination.name);
     let question = format!("{caller} calls {destination}");
-    let success = match is_proven {
-        true => format!(
-            "{caller} calls {destination} {}, and gets responses",
-            case.traffic.frequency()
+    let success = success(&question, &case.traffic);
+    let silent = case
+        .caller
+        .proxies
+        .iter()
+        .find(|proxy| facts.cluster.report(proxy.node()).is_none());
+    let silent = silent.map(|proxy| facts.cluster.node_name(proxy.node()));
+    let unseen = || probe::unseen(&question, &case.traffic, silent.as_deref());
+    Explanation::conclude(question.clone(), steps, true, success)
+        .require_success(case.traffic.has_success(), unseen)
+}
+
+/// The summary of a call that works.
+fn success(question: &str, traffic: &ObservedTraffic<'_>) -> String {
+    match (traffic.is_tcp, traffic.is_proven()) {
+        (true, _) => format!("{question}: a connection has reached the application just now"),
+        (false, true) => format!("{question} {}, and gets responses", traffic.frequency()),
+        (false, false) => format!(
+            "{question} {}, and gets responses to most calls",
+            traffic.frequency()
         ),
-        false if !case.traffic.is_failing() => format!(
-            "{caller} calls {destination} {}, and gets responses to most calls",
-            case.traffic.frequency()
-        ),
-        false if case.traffic.is_repaired => format!(
-            "nothing prevents {caller} from calling {destination} any more, but it has not done so since"
-        ),
-        false => format!(
-            "nothing prevents {caller} from calling {destination}, but it has not done so in the last minute"
-        ),
-    };
-    Explanation::conclude(question, steps, is_proven || has_reports, success)
+    }
 }
 
 /// The steps of a call for one of its requests. `failure`: the request, if it has failed.
@@ -118,7 +125,9 @@ fn evaluated_steps(case: &CallCase<'_>) -> Vec<ExplainStep> {
         answer::application(case),
         answer::answers(case),
     ]);
-    if let Some(mut found) = failure::observed_step(case) {
+    for mut found in probe::observed_steps(&case.traffic, |failure, is_probe| {
+        failure::failure_step(case, failure, is_probe)
+    }) {
         let same = steps.iter_mut().find(|step| step.kind == found.kind);
         match same {
             // This step only counts failures.
@@ -130,7 +139,8 @@ fn evaluated_steps(case: &CallCase<'_>) -> Vec<ExplainStep> {
             }
             // What the catalog shows is more precise, unless it shows no fault.
             Some(step) if step.verdict != StepVerdict::Failed => *step = found,
-            _ => {}
+            Some(step) => step.is_observed |= found.verdict == StepVerdict::Failed,
+            None => steps.push(found),
         }
     }
     steps

@@ -10,11 +10,16 @@ use weft_mesh::upstream_label;
 use weft_proto::v1::{self, PeeringStage};
 
 use super::CallFacts;
+use super::gateway::PROCESS;
+use super::probe;
+use super::proxies::reported_skew;
 use crate::counted_noun::counted;
 use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::observed::{CalledPair, ObservedFailure, ObservedTraffic};
 use crate::presence::{RegisteredProxy, ServicePresence};
+use crate::remedy::on_node;
 use crate::step_kind::{ANSWER, CONNECTION, DESTINATION, INSTANCES, INTENTION, UPSTREAM};
+use crate::step_kind::{APPLICATION, CERTIFICATE, PROXIES};
 
 /// The steps of a call to another cluster, and its traffic; `None`: the call stays in the local one. `failure`: the
 /// request in question, if it is about one.
@@ -75,26 +80,63 @@ pub(super) fn steps<'a>(
     if let Some(peering) = peering {
         steps.extend(call.import(peering));
     }
-    steps.extend(traffic.failure.map(|failure| call.failure(&failure)));
+    let observed = cluster.proxy(proxy.node(), proxy.id());
+    if let Some(problem) = observed
+        .into_iter()
+        .flat_map(|proxy| &proxy.problems)
+        .find(|problem| problem.reason == PROCESS)
+    {
+        let node = cluster.node_name(proxy.node());
+        let step = PROXIES
+            .failed(format!("{} on {node}: {}", proxy.id(), problem.detail))
+            .because(PROCESS);
+        steps.push(step.mended_by(on_node("systemctl restart weft-proxy", &node)));
+    }
+    steps.extend(probe::observed_steps(&traffic, |failure, _| {
+        Some(call.failure(failure, traffic.is_probe_complete()))
+    }));
+    steps.push(probe::step(cluster, &traffic));
     Some((steps, traffic))
+}
+
+/// The label of the upstream by which `caller` reaches `destination`, such as `db.east.peer`; otherwise `destination` itself.
+#[must_use]
+pub fn upstream_name(
+    reader: weft_catalog::StateReader<'_>,
+    datacenter: &str,
+    caller: &str,
+    destination: &str,
+) -> String {
+    let caller = ServicePresence::read(reader, caller);
+    let upstreams = caller
+        .proxies
+        .iter()
+        .flat_map(|proxy| &proxy.registration)
+        .flat_map(|registration| &registration.upstreams);
+    let labels = upstreams
+        .filter(|upstream| upstream.name.eq_ignore_ascii_case(destination))
+        .map(|upstream| upstream_label(upstream, datacenter));
+    // An upstream in this cluster has the shortest label.
+    labels
+        .min_by_key(String::len)
+        .unwrap_or_else(|| destination.to_owned())
 }
 
 /// Explains a call to another cluster; `None`: it stays in the local one.
 pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     let (mut steps, traffic) = steps(facts, None)?;
-    let is_proven = traffic.is_proven() && traffic.requests > 0;
+    let is_proven = traffic.is_proven();
     for step in &mut steps {
         step.is_partial |= is_proven && step.verdict == StepVerdict::Failed;
     }
     let question = format!("{} calls {}", facts.caller, facts.destination);
-    let success = match traffic.requests {
-        0 => format!(
-            "nothing is known that prevents {} from calling {}, but it has not done so in the last minute",
-            facts.caller, facts.destination
-        ),
-        _ => format!("{question} {}, and gets responses", traffic.frequency()),
-    };
-    Some(Explanation::conclude(question, steps, is_proven, success))
+    let (success, unseen) = (super::success(&question, &traffic), || {
+        probe::unseen(&question, &traffic, None)
+    });
+    Some(
+        Explanation::conclude(question.clone(), steps, true, success)
+            .require_success(traffic.has_success(), unseen),
+    )
 }
 
 struct RemoteCall<'c, 'a> {
@@ -176,15 +218,51 @@ impl RemoteCall<'_, '_> {
         steps
     }
 
-    /// The latest failure, as the caller's proxy has seen it.
-    fn failure(&self, failure: &ObservedFailure<'_>) -> ExplainStep {
+    /// A failure, as the caller's side has seen it. `is_reachable`: the probe has reached the application.
+    fn failure(&self, failure: &ObservedFailure<'_>, is_reachable: bool) -> ExplainStep {
         let (request, place) = (failure.request, &self.place);
         let (caller, service) = (self.facts.caller, &self.upstream.name);
         let reason = request.reason.as_str();
-        let detail = match request.detail.as_str() {
-            "" => reason,
-            detail => detail,
-        };
+        let (detail, there) = (
+            crate::failure_cause(request),
+            format!("in the cluster of {place}"),
+        );
+        if let Some(step) =
+            probe::probe_fault(&self.facts.cluster, failure, (service, &there, None))
+        {
+            return step;
+        }
+        if reason == "proxy.no_application" {
+            let text = format!("{service} {there} does not accept connections from its proxy");
+            return APPLICATION.failed(text).because(reason).mended_by(format!(
+                "{there}: start {service}; if it runs, check its registered port and the firewall"
+            ));
+        }
+        if reason == "proxy.client_gone" && request.progress == "sent" && is_reachable {
+            let text = format!("{service} {there} is slow: {detail}");
+            return APPLICATION.failed(text).because(reason).mended_by(format!(
+                "{there}: find out in the log of {service} what it waits for"
+            ));
+        }
+        let is_of_certificate = reason.starts_with("identity.") || reason.starts_with("tls.");
+        if let Some(clock) = reported_skew(&self.facts.cluster, [failure.node].into_iter())
+            .filter(|_| is_of_certificate)
+        {
+            return ExplainStep {
+                verdict: StepVerdict::Failed,
+                ..clock
+            };
+        }
+        if reason.starts_with("identity.") {
+            let node = self.facts.cluster.node_name(failure.node);
+            let text = format!(
+                "the proxy on {node} refuses the certificate of {service} of {place}: {detail}"
+            );
+            return CERTIFICATE
+                .failed(text)
+                .because(reason)
+                .mended_by(on_node("weft check -only=gossip.clocks -only=ca", &node));
+        }
         if reason.starts_with("intention.") {
             return INTENTION
                 .failed(format!("the intentions of {place} deny {caller} to call {service}"))
@@ -196,7 +274,7 @@ impl RemoteCall<'_, '_> {
         if reason.starts_with("proxy.connect") || reason.starts_with("tls.") {
             return CONNECTION
                 .failed(format!(
-                    "the proxy of {caller} cannot reach {service} through the mesh gateways to {place}. {detail}"
+                    "the proxy of {caller} cannot reach {service} through the mesh gateways to {place}, at {}. {detail}", request.upstream
                 ))
                 .because(reason)
                 .mended_by(format!(
@@ -205,11 +283,20 @@ impl RemoteCall<'_, '_> {
         }
         let text = match request.status {
             0 => format!("calls to {service} of {place} fail: {detail}"),
-            status => format!("{service} of {place} answers with status {status}: {detail}"),
+            status if reason.is_empty() => format!(
+                "{service} of {place} answers with status {status}, so the cause is in the application"
+            ),
+            status => format!("calls to {service} of {place} end with status {status}: {detail}"),
         };
-        ANSWER.failed(text).because(match reason {
-            "" => "call.failures",
-            reason => reason,
-        })
+        ANSWER
+            .failed(text)
+            .because(match reason {
+                "" => "call.failures",
+                reason => reason,
+            })
+            .mended_by(format!(
+                "{there}: weft tap {} -failures",
+                crate::remedy::shell_word(service)
+            ))
     }
 }

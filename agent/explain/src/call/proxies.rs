@@ -21,6 +21,14 @@ const CERTIFICATE_PROBLEMS: [&str; 4] = [
 /// Severity of problems that stop traffic.
 const CRITICAL: &str = "critical";
 
+/// What it means that a live agent does not report.
+pub(super) const CUT_OFF: &str = "its agent reaches no server, so it gets no changes";
+
+/// What lets the agent of a node report again.
+pub(super) fn reconnect(node: &str) -> String {
+    format!("allow TCP from {node} to port 8300 of the servers; weft check on {node} tests that")
+}
+
 /// Proxies of both services that their agents have reported. An external program has certificates of its own.
 fn observed<'c>(
     case: &'c CallCase<'_>,
@@ -36,15 +44,42 @@ fn observed<'c>(
 
 pub(super) fn certificates(case: &CallCase<'_>) -> ExplainStep {
     let cluster = &case.facts.cluster;
+    let served = observed(case)
+        .flat_map(|(proxy, observed)| observed.certificates.iter().map(move |one| (proxy, one)));
+    if let Some((gateway, expired)) = served
+        .into_iter()
+        .find(|(_, one)| one.not_after < cluster.now_seconds())
+    {
+        let text = format!(
+            "{} on {} serves the {}, which has expired, so its clients refuse it",
+            gateway.id(),
+            cluster.node_name(gateway.node()),
+            expired.source
+        );
+        let step = CERTIFICATE
+            .failed(text)
+            .because("gateway.certificate")
+            .mended_by(format!("put a new certificate into the {}", expired.source));
+        return step.observed().partly(case.traffic.succeeds_meanwhile);
+    }
     let steps: Vec<ExplainStep> = observed(case)
         .map(|(proxy, observed)| certificate(cluster, proxy, observed))
         .collect();
     let has_reports = !steps.is_empty();
-    if let Some(step) = combined(steps).filter(|step| !step.reason.is_empty()) {
-        return step;
-    }
-    if let Some(step) = skewed_clock(case) {
-        return step;
+    match (
+        combined(steps).filter(|step| !step.reason.is_empty()),
+        skewed_clock(case),
+    ) {
+        // Servers sign no certificate for a machine with a wrong clock.
+        (Some(step), Some(clock)) => {
+            return ExplainStep {
+                verdict: step.verdict,
+                is_partial: step.is_partial,
+                ..clock
+            };
+        }
+        (Some(step), None) | (None, Some(step)) => return step,
+        (None, None) => {}
     }
     match has_reports {
         true => CERTIFICATE.ok("the proxies have valid certificates"),
@@ -105,11 +140,20 @@ fn certificate_remedy(service: &str, detail: &str, node: &str) -> String {
     }
 }
 
-/// Certificates fail if clocks differ too much. Members find that out about each other.
+/// Certificates fail if clocks differ too much. Agents compare theirs with that of their server, and members with each other.
 pub(super) fn skewed_clock(case: &CallCase<'_>) -> Option<ExplainStep> {
     let cluster = &case.facts.cluster;
     let mut findings = cluster.findings("gossip.clocks");
     let services = [&case.caller, &case.destination];
+    if let Some(step) = reported_skew(
+        cluster,
+        services
+            .iter()
+            .flat_map(|service| &service.proxies)
+            .map(|proxy| proxy.node()),
+    ) {
+        return Some(step);
+    }
     findings.find_map(|(_, finding)| {
         let proxies = services.iter().flat_map(|service| &service.proxies);
         let mut nodes = proxies.map(|proxy| proxy.node());
@@ -121,6 +165,21 @@ pub(super) fn skewed_clock(case: &CallCase<'_>) -> Option<ExplainStep> {
                 .mended_by(on_node("timedatectl set-ntp true", node))
         })
     })
+}
+
+/// The largest difference between the clock of one of these nodes and that of its server.
+pub(super) fn reported_skew<'n>(
+    cluster: &ClusterFacts<'_>,
+    nodes: impl Iterator<Item = &'n str>,
+) -> Option<ExplainStep> {
+    let reports = nodes
+        .filter(|node| (cluster.shows_node)(node))
+        .filter_map(|node| cluster.report(node));
+    let report = reports.max_by_key(|report| report.clock_ahead_millis.unsigned_abs())?;
+    let step = CERTIFICATE
+        .warning(crate::clock_fault(report)?)
+        .because("clock.skew");
+    Some(step.mended_by(on_node("timedatectl set-ntp true", &report.node_name)))
 }
 
 pub(super) fn proxies(case: &CallCase<'_>) -> ExplainStep {
@@ -223,12 +282,11 @@ fn silent_agent(
             .failed(fault.text)
             .because(fault.reason)
             .mended_by(fault.remedy),
-        _ => PROXIES
-            .unknown(format!(
-                "the agent on {node} has not reported {} yet",
-                proxy.id()
-            ))
-            .because("call.no_report"),
+        Some(_) => PROXIES.unknown(format!("the agent on {node} has failed")).because("call.no_report"),
+        None => PROXIES
+            .warning(format!("the agent on {node} does not report {}: it has just stopped, or it reaches no server and gets no changes", proxy.id()))
+            .because("call.no_report")
+            .mended_by(reconnect(&node)),
     }
 }
 
@@ -273,10 +331,14 @@ fn problem(
             proxy.id()
         ),
     };
-    Some(
-        PROXIES
-            .failed(format!("{place}: {}", found.detail))
-            .because(&*found.reason)
-            .mended_by(remedy),
-    )
+    let step = PROXIES
+        .failed(format!("{place}: {}", found.detail))
+        .because(&*found.reason)
+        .mended_by(remedy);
+    // The counts of a process that does not respond are from before that.
+    Some(if found.reason == gateway::PROCESS {
+        step.observed()
+    } else {
+        step
+    })
 }

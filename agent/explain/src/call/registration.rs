@@ -1,5 +1,7 @@
 //! Whether both services are registered, each with a proxy.
 
+use weft_catalog::ReadTrace;
+use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::mesh::registration::ProxyRegistration;
 
@@ -52,6 +54,27 @@ pub(super) fn destination(case: &CallCase<'_>) -> ExplainStep {
             service.name
         );
         return DESTINATION.ok(text);
+    }
+    let (reader, name) = (case.facts.cluster.reader, &service.name);
+    let exports = |peer: &str| {
+        reader
+            .imported(peer)
+            .read(&ReadTrace::off())
+            .config_entry(Kind::ServiceDefaults, name)
+            .rows
+            .is_some()
+    };
+    if !service.is_registered()
+        && service.proxies.is_empty()
+        && reader
+            .peerings()
+            .rows
+            .iter()
+            .any(|peering| exports(&peering.name))
+    {
+        return DESTINATION.skipped(format!(
+            "{name} belongs to a peer, so its upstream needs destination_peer"
+        ));
     }
     registered(case, DESTINATION, service)
 }

@@ -25,7 +25,7 @@ pub(super) fn is_repaired(case: &CallCase<'_>) -> bool {
         "proxy.timeout" => is_changed && has_more_time(case, &failure),
         "proxy.wrong_protocol" => is_changed && has_other_protocol(case, &failure),
         "proxy.no_application" => is_changed && has_other_address(case, &failure),
-        _ => failure::observed_step(case).is_none(),
+        _ => failure::failure_step(case, &failure, false).is_none(),
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) fn upstream(case: &CallCase<'_>) -> ExplainStep {
     let proxies = case.caller.proxies.iter();
     let steps = proxies.map(|proxy| match &proxy.registration {
         None if weft_mesh::is_served_gateway(&proxy.row.service.kind) => {
-            UPSTREAM.ok(format!("{} is a gateway and needs no upstream", proxy.id()))
+            super::gateway::route(case, proxy.id())
         }
         None => UPSTREAM.ok(format!("{} speaks the mesh's TLS itself", proxy.id())),
         Some(registration) => of_registration(case, proxy, registration),

@@ -20,6 +20,9 @@ pub(super) fn is_http2(case: &CallCase<'_>) -> bool {
 pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let (caller, destination) = (&case.caller.name, &case.destination.name);
     let detail = failure.request.detail.as_str();
+    if detail.is_empty() {
+        return unreadable(case, failure);
+    }
     let has = |text: &str| detail.contains(text);
     let is_silent = has("closes the connection");
     if is_silent && !is_http2(case) {

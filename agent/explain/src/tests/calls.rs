@@ -220,11 +220,8 @@ fn the_first_cause_is_the_fault() {
 fn a_healthy_call_works() {
     let mut world = TestWorld::healthy();
     let idle = world.explain_call();
-    assert_eq!(idle.verdict, ExplainVerdict::Works, "{idle:#?}");
-    assert!(
-        idle.summary.starts_with("nothing prevents web"),
-        "{idle:#?}"
-    );
+    assert_eq!(idle.verdict, ExplainVerdict::Unknown, "{idle:#?}");
+    assert!(idle.summary.contains("there was no call"), "{idle:#?}");
     world.traffic(0, 134, 0);
     let busy = world.explain_call();
     assert_eq!(busy.verdict, ExplainVerdict::Works, "{busy:#?}");
@@ -298,7 +295,7 @@ fn a_removed_cause_does_not_count() {
         assert_eq!(failing.verdict, ExplainVerdict::Fails, "{reason}");
         world.changed_millis = NOW_MILLIS;
         let idle = world.explain_call();
-        assert_eq!(idle.verdict, ExplainVerdict::Works, "{reason}: {idle:#?}");
+        assert_eq!(idle.verdict, ExplainVerdict::Unknown, "{reason}: {idle:#?}");
         assert!(idle.summary.contains("any more"), "{reason}: {idle:#?}");
         world.traffic(0, 2, 0);
         let busy = world.explain_call();

@@ -20,22 +20,22 @@ fn a_denied_host_needs_a_destination() {
         let reason = explanation.cause().map(|step| step.reason.clone());
         (explanation.verdict, reason.unwrap_or_default())
     };
-    let (works, fails) = (ExplainVerdict::Works, ExplainVerdict::Fails);
-    assert_eq!(verdict(&world, "api.example.com"), (works, String::new()));
+    let (unknown, fails) = (ExplainVerdict::Unknown, ExplainVerdict::Fails);
+    assert_eq!(verdict(&world, "api.example.com"), (unknown, String::new()));
     world.entry(json!({"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true}}));
     let denied = "egress.denied".to_owned();
-    let degraded = (ExplainVerdict::Degraded, denied.clone());
-    assert_eq!(verdict(&world, "api.example.com"), degraded);
+    let suspected = (unknown, denied.clone());
+    assert_eq!(verdict(&world, "api.example.com"), suspected);
     let refusal = world.fails("web-proxy", "egress.denied");
     refusal.detail = "192.0.2.7:443 (api.example.com): no service".to_owned();
     assert_eq!(verdict(&world, "API.example.com:443"), (fails, denied));
-    assert_eq!(verdict(&world, "192.0.2.9"), degraded);
+    assert_eq!(verdict(&world, "192.0.2.9"), suspected);
     let destination = json!({"Addresses": ["api.example.com"], "Port": 443});
     world.entry(json!({"Kind": "service-defaults", "Name": "api", "Destination": destination}));
     let no_gateway = "egress.no_gateway".to_owned();
     assert_eq!(verdict(&world, "api.example.com"), (fails, no_gateway));
     world.entry(json!({"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "*"}]}));
-    assert_eq!(verdict(&world, "api.example.com"), (works, String::new()));
+    assert_eq!(verdict(&world, "api.example.com"), (unknown, String::new()));
 }
 
 #[test]

@@ -96,8 +96,8 @@ fn a_call_to_a_peer_fails_for_reasons_of_its_own() {
             let found = explanation.cause();
             let found = found.map(|step| (step.kind, step.reason.as_str()));
             assert_eq!(found, cause, "{explanation:#?}");
-            let works = explanation.verdict == ExplainVerdict::Works;
-            assert_eq!(works, cause.is_none(), "{explanation:#?}");
+            let is_unknown = explanation.verdict == ExplainVerdict::Unknown;
+            assert_eq!(is_unknown, cause.is_none(), "{explanation:#?}");
         }
     }
 }

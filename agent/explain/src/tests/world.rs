@@ -20,7 +20,7 @@ pub(super) struct TestWorld {
     entries: Vec<Value>,
     /// Applied after everything else.
     pub(super) peerings: Vec<Change>,
-    observations: v1::ObserveReply,
+    pub(super) observations: v1::ObserveReply,
     pub(super) denies: bool,
     pub(super) has_leader: bool,
     /// When the settings of these services were changed.
@@ -110,6 +110,7 @@ impl TestWorld {
             node_name: node.to_owned(),
             version: "0.1.0".to_owned(),
             proxies: vec![observed],
+            server_time_millis: NOW_MILLIS,
             ..v1::NodeReport::default()
         });
         self.services.extend([(node, service), (node, sidecar)]);

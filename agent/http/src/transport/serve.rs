@@ -82,6 +82,14 @@ impl InProcessApi {
         Ok(ours)
     }
 
+    /// Lets the API show the findings of these diagnostics, as long as they exist. Call it once.
+    pub fn attach_diagnostics(
+        &self,
+        diagnostics: std::sync::Weak<dyn crate::config::AgentDiagnostics>,
+    ) {
+        self.0.api.diagnostics.get_or_init(|| diagnostics);
+    }
+
     /// Replaces the limits and rates, for new connections and requests.
     pub fn set_limits(&self, limits: crate::HttpLimits, rates: crate::HttpRateLimits) {
         self.0.api.set_limits(limits, rates);

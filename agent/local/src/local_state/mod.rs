@@ -315,6 +315,24 @@ impl LocalState {
             .collect()
     }
 
+    /// The secret with which each service is written to the catalog, by the service's name. Sidecars are left out.
+    #[must_use]
+    pub fn tokens_by_service(&self) -> std::collections::BTreeSet<(String, Arc<str>)> {
+        let (tokens, table) = (self.inner.registration_tokens(), self.inner.table.lock());
+        let services = table
+            .services
+            .values()
+            .filter(|entry| entry.local.service.kind != "connect-proxy");
+        services
+            .map(|entry| {
+                (
+                    entry.local.service.name.clone(),
+                    tokens.for_service(&entry.local).secret,
+                )
+            })
+            .collect()
+    }
+
     /// A counter that changes whenever a service is registered, changed or deregistered.
     #[must_use]
     pub fn services_changed(&self) -> watch::Receiver<u64> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use weft_proto::clock::Clock;
 use weft_proto::v1;
+use weft_proxy::data_plane::probe::probe_upstream;
 use weft_proxy::egress::OutsideCalls;
 use weft_proxy::observe::telemetry::{PairMetrics, ServicePair, TrafficDirection};
 
@@ -122,7 +123,7 @@ impl NodeMesh {
         let started = server_now.saturating_sub(uptime);
         let observed = &self.state.observed;
         let mesh_started = self.state.control.started_at.get().copied();
-        let (steps, first_step, known_since, (calls, outside_calls)) = {
+        let (mut steps, first_step, known_since, (calls, outside_calls)) = {
             let telemetry = observed.telemetry.lock();
             let history = observed.history.lock();
             // Before the first interval there was no proxy.
@@ -144,11 +145,18 @@ impl NodeMesh {
             machine_now: clock.wall().get(),
             server_now,
         };
+        for counts in steps
+            .iter_mut()
+            .flat_map(|step| &mut step.calls)
+            .filter(|counts| counts.last_success_millis > 0)
+        {
+            counts.last_success_millis = shift.of_server(counts.last_success_millis);
+        }
         let requests = &self.state.records.observed;
         let tapped = requests.take_tapped(position.last_tapped, shift);
         let refusals = requests.failures(shift);
         let settled = self.state.requests.rounds.borrow().clone();
-        let proxies = observed.status.load_full();
+        let proxies = self.status();
         let proxies = proxies.iter().map(|row| {
             let settled = settled.settled_proxies.get(&row.id);
             observed_proxy(row, &runtime, settled.copied().unwrap_or_default())
@@ -165,6 +173,7 @@ impl NodeMesh {
         };
         let mut report = v1::NodeReport {
             server_time_millis: server_now,
+            clock_ahead_millis: shift.machine_now.wrapping_sub(server_now).cast_signed(),
             traffic_since_millis: server.at(known_since),
             steps,
             proxies,
@@ -177,6 +186,28 @@ impl NodeMesh {
         };
         report.is_complete = traffic_steps::has_all_traffic(&report);
         (report, next)
+    }
+
+    /// Tries how far calls of `source` to `destination` get. Without a proxy of `source` here, there are no attempts.
+    pub async fn probe(&self, source: &str, destination: &str) -> v1::ProbeResult {
+        let observed = &self.state.observed;
+        let plan = observed
+            .plans
+            .lock()
+            .values()
+            .map(|(plan, _)| plan)
+            .filter(|plan| plan.name.eq_ignore_ascii_case(source))
+            .max_by_key(|plan| plan.upstreams.len())
+            .cloned();
+        let Some(plan) = plan else {
+            return v1::ProbeResult::default();
+        };
+        let (roots, destination) = (observed.roots.load_full(), destination.to_owned());
+        let probing =
+            tokio::task::spawn_blocking(move || probe_upstream(&roots, &plan, &destination));
+        // The probe does not pass through this node's proxy process, which must answer, too.
+        let (result, ()) = tokio::join!(probing, self.refresh_telemetry());
+        result.unwrap_or_default()
     }
 
     fn runtime_info(&self, now: Duration) -> ProxyRuntimeInfo {
@@ -225,6 +256,7 @@ fn observed_proxy(
         leaf_serial: row.leaf_serial.clone(),
         leaf_not_after: row.leaf_not_after,
         is_passthrough: row.is_passthrough,
+        certificates: row.certificates.clone(),
         upstreams: row.upstreams.iter().map(upstream).collect(),
         problems: row.problems.iter().map(problem).collect(),
         version: match is_ours {

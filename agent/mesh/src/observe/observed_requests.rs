@@ -38,10 +38,15 @@ pub(crate) struct WallClockShift {
 }
 
 impl WallClockShift {
+    pub(crate) const fn of_server(self, millis: u64) -> u64 {
+        millis
+            .saturating_add(self.server_now)
+            .saturating_sub(self.machine_now)
+    }
+
     fn apply(self, request: &v1::ObservedRequest) -> v1::ObservedRequest {
-        let shifted = request.began_millis.saturating_add(self.server_now);
         v1::ObservedRequest {
-            began_millis: shifted.saturating_sub(self.machine_now),
+            began_millis: self.of_server(request.began_millis),
             ..request.clone()
         }
     }

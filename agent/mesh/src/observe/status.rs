@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_identity::CertificateFields;
+use weft_proto::v1;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::plan::passthrough::PassthroughPlan;
 use weft_proxy::plan::{BranchPlan, UpstreamPlan};
@@ -38,6 +40,8 @@ pub struct ProxyStatus {
     /// It forwards connections without opening them, and needs no certificate.
     pub is_passthrough: bool,
     pub upstreams: Vec<UpstreamStatus>,
+    /// Certificates of a gateway for clients outside the mesh.
+    pub certificates: Vec<v1::ServedCertificate>,
     /// Settings and conditions that keep it from doing all that is configured.
     pub problems: Vec<ProxyProblem>,
 }
@@ -106,6 +110,7 @@ pub(crate) fn proxy_statuses(
                     .copied()
                     .unwrap_or_default(),
                 is_passthrough: passthrough.is_some(),
+                certificates: served_certificates(plan),
                 upstreams: match (passthrough, is_gateway) {
                     (Some(listener), _) => routes(listener),
                     (None, true) => called_services(&plan.upstreams),
@@ -213,6 +218,23 @@ fn terminating_gateway(
         upstreams: services.collect(),
         ..ProxyStatus::default()
     }
+}
+
+fn served_certificates(plan: &weft_proxy::plan::ServicePlan) -> Vec<v1::ServedCertificate> {
+    let listeners = plan.gateway_ports.iter().flat_map(|port| &port.listeners);
+    let all = listeners
+        .filter_map(|listener| listener.tls.as_ref())
+        .flat_map(|tls| &tls.certificates);
+    let by_source: BTreeMap<_, _> = all.map(|one| (&one.source, &one.chain)).collect();
+    let served = by_source.into_iter().filter_map(|(source, chain)| {
+        let fields = CertificateFields::read_pem(chain.as_bytes())?;
+        Some(v1::ServedCertificate {
+            source: source.clone(),
+            not_before: fields.not_before,
+            not_after: fields.not_after,
+        })
+    });
+    served.collect()
 }
 
 /// Where a mesh gateway leads. Names without endpoints are left out: anyone can send them.

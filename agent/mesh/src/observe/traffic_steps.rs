@@ -89,6 +89,9 @@ fn call_counts(pair: &ServicePair, counts: PairMetrics, uses_http: bool) -> v1::
         failures: totals.failures,
         refusals: totals.refusals,
         retries: counts.retries.0,
+        client_errors: counts.requests.classes[4],
+        duration_sum_micros: counts.requests.duration_sum,
+        last_success_millis: counts.last_success_millis,
         durations: counts.requests.durations.to_vec(),
         bytes: counts.request_bytes.saturating_add(counts.response_bytes),
         reasons: reasons

@@ -72,6 +72,14 @@ impl From<std::io::Error> for CliFailure {
     }
 }
 
+fn shell_words(words: &[String]) -> String {
+    let words: Vec<_> = words
+        .iter()
+        .map(|word| weft_base::shell_word(word))
+        .collect();
+    words.join(" ")
+}
+
 pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
     crate::with_client(&args.client, async |agent: AgentHttpClient| {
         let directory = std::path::absolute(&args.dir)?;
@@ -99,7 +107,7 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
             let command = format!(
                 "{} {}",
                 plan.weft.program.display(),
-                plan.weft.arguments.join(" ")
+                shell_words(&plan.weft.arguments)
             );
             let text = format!(
                 "{} can move, with {} services. Its agent would be:\n{command}",
@@ -204,7 +212,7 @@ async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -
         text.push_str(&format!(
             "\nConsul did not run as a systemd service: what starts it at boot must now run\n{} {}",
             plan.weft.program.display(),
-            plan.weft.arguments.join(" ")
+            shell_words(&plan.weft.arguments)
         ));
     }
     output::print_result(

@@ -89,6 +89,11 @@ impl SwitchPlan {
             |why: io::Error| refusal(format!("cannot read how Consul was started: {why}"));
         let consul = ProcessLaunch::of(pid).map_err(unreadable)?;
         let about = get(agent, "/v1/agent/self", &[]).await?;
+        if crate::migrate::is_weft(&about) {
+            return Err(refusal(
+                "the agent at -http-addr is one of weft; name the address of this host's Consul agent",
+            ));
+        }
         let data = field_text(&about["DebugConfig"], "DataDir");
         if data.is_empty() {
             return Err(refusal(

@@ -47,6 +47,35 @@ pub struct MessageTransfer {
     /// Copy of the body, for a mirrored request.
     copy: Option<BodyCopy>,
     pub(super) encoder: Option<Box<BodyEncoder>>,
+    /// For a request: how far its last exchange got.
+    pub progress: ExchangeProgress,
+}
+
+/// How far a request got.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ExchangeProgress {
+    #[default]
+    NotConnected,
+    Connected,
+    /// The whole request was sent.
+    Sent,
+    /// The response has begun.
+    FirstByte,
+    LastByte,
+}
+
+impl ExchangeProgress {
+    /// The name in records and in the HTTP API.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NotConnected => "",
+            Self::Connected => "connected",
+            Self::Sent => "sent",
+            Self::FirstByte => "first_byte",
+            Self::LastByte => "last_byte",
+        }
+    }
 }
 
 /// Error of a [`MessageTransfer`].
@@ -70,6 +99,7 @@ impl MessageTransfer {
             body_bytes: 0,
             keeps: false,
             has_lost_some: false,
+            progress: ExchangeProgress::default(),
             unflushed: false,
             bytes: 0,
             is_over: false,

@@ -500,6 +500,7 @@ impl ProxyShard {
                     &*self.context.clock,
                 )
                 .await;
+            call.notes.progress.set(passing.flow.progress);
             let error = match outcome {
                 Ok(done) => {
                     if sent_at.is_some() {

@@ -53,6 +53,7 @@ impl ProxyShard {
         flow: &mut MessageTransfer,
         again: u32,
     ) -> AttemptOutcome {
+        call.notes.remote_reason.set(None);
         let permit = Cell::new(None);
         let status = Cell::new(0);
         // Whether to reject this response and to retry the request.
@@ -206,6 +207,9 @@ impl ProxyShard {
                     .find(|known| reason == Some(*known));
                 let is_declined =
                     unprocessed.is_some() && response.can_go_again || declines(&response, reason);
+                call.notes
+                    .remote_reason
+                    .set(reason.filter(|_| !is_declined).map(static_reason));
                 // A client outside the mesh gets no text of another proxy.
                 let hidden = reason.filter(|reason| {
                     *reason != DENIED

@@ -263,15 +263,19 @@ impl ProxyShard {
         };
         let took = over.saturating_sub(began);
         let (status, reason) = answer.result();
+        let reason = reason.or(call.notes.remote_reason.get());
         // Bytes after an upgrade are counted with the connection.
         let counted = if status == 101 {
             (0, 0)
         } else {
             answer.bytes()
         };
-        self.recorder
-            .metrics()
-            .answered(pair, status, reason, took, counted);
+        let mut metrics = self.recorder.metrics();
+        let counts = metrics.answered(pair, status, reason, took, counted);
+        if reason.is_none() && (1..400).contains(&status) {
+            counts.last_success_millis = self.context.clock.wall().get();
+        }
+        drop(metrics);
         write_call(
             &self.recorder,
             &call,
@@ -328,6 +332,7 @@ impl ProxyShard {
             flow.copy_body();
         }
         let outcome = self.try_in_turn(call, downstream, &mut flow).await;
+        call.notes.progress.set(flow.progress);
         let body = flow.take_copy();
         for mirror in &call.mirrors {
             mirror.body.replace(

@@ -12,6 +12,7 @@ use weft_proto::v1;
 
 use super::ShardRecorder;
 use crate::config::{AUDITED, MeshService, NO_INTENTIONS};
+use crate::http::exchange::ExchangeProgress;
 use crate::observe::access_log::AccessRecord;
 use crate::observe::request_tap::CandidateTaps;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
@@ -31,6 +32,9 @@ pub(in crate::shard) struct RequestNotes {
     pub(in crate::shard) decision: RefCell<Option<IntentionDecision>>,
     /// Whether the decision is a denial that has no effect, because of audit mode.
     pub(in crate::shard) is_audited: Cell<bool>,
+    pub(in crate::shard) progress: Cell<ExchangeProgress>,
+    /// Reason id of a response that the called proxy has made.
+    pub(in crate::shard) remote_reason: Cell<Option<&'static str>>,
     /// `None`: no tap can select the request.
     taps: Option<CandidateTaps>,
     trail: RefCell<Vec<String>>,
@@ -120,7 +124,17 @@ impl ShardRecorder {
         decision: Option<&IntentionDecision>,
         taps: Option<&CandidateTaps>,
     ) {
-        let observed = || with_decision(observed(record), decision, false);
+        let progress = match record.bytes {
+            (_, 1..) if is_well => ExchangeProgress::LastByte,
+            (_, 1..) => ExchangeProgress::FirstByte,
+            (1.., _) => ExchangeProgress::Sent,
+            _ if record.took.is_zero() => ExchangeProgress::NotConnected,
+            _ => ExchangeProgress::Connected,
+        };
+        let observed = || v1::ObservedRequest {
+            progress: progress.as_str().to_owned(),
+            ..with_decision(observed(record), decision, false)
+        };
         if !is_well {
             self.observe_failure(record.pair, observed);
         }
@@ -204,6 +218,7 @@ impl FinishedRequest<'_> {
                 method: seen.method.to_owned(),
                 path: seen.path.to_owned(),
                 trail: self.notes.trail.borrow().clone(),
+                progress: self.notes.progress.get().as_str().to_owned(),
                 trace_id: trace::trace_id(self.trace, seen),
                 request_id: match observed.request_id.is_empty() {
                     true => id.unwrap_or_default(),

@@ -202,6 +202,8 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/acme/renew/", "none", "", r#"mesh = "write""#),
     open("GET", "/v1/agent/connect/ca/roots", ""),
     deny("GET", "/v1/agent/connect/ca/leaf/", "web", "", WEB_WRITE),
+    open("GET", "/v1/agent/findings", ""),
+    deny("GET", "/v1/agent/own-tokens", "", "", OPERATOR_READ),
     deny("GET", "/v1/agent/connect/proxies", "", "", OPERATOR_READ),
     deny("GET", "/v1/agent/connect/edges", "", "", OPERATOR_READ),
     deny("GET", "/v1/agent/connect/proxies/config/", "none", "", OPERATOR_READ),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, secret_hash};
-use weft_catalog::acl::{ANONYMOUS_SECRET, AclAccess, AclResource};
+use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{CatalogState, IndexedResult, ReadTrace};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, acl_command::Op};
@@ -116,9 +116,6 @@ pub(super) fn unknown() -> ApiError {
 
 /// The secret for a caller with `acl:write`.
 fn stored_secret(call: &ApiCall, token: &v1::AclToken) -> String {
-    if token.accessor_id == ANONYMOUS_ACCESSOR {
-        return ANONYMOUS_SECRET.to_owned();
-    }
     call.api
         .deps
         .backend

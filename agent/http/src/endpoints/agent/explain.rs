@@ -9,6 +9,7 @@ use std::time::Duration;
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_cluster::{ChangeQuery, ChangedKind, ReadConsistency, ReadError};
+use weft_explain::is_current;
 use weft_explain::{
     CallFacts, ClusterFacts, DnsFacts, DnsSubject, Explanation, LockFacts, OutsideTarget,
     explain_call, explain_dns, explain_health, explain_lock, explain_outside, explain_request,
@@ -23,6 +24,10 @@ use crate::request::reply::ApiReply;
 
 /// Longest time to wait for reports: agents send the first one only on demand.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Longest time to wait for the results of a probe, and for the first report of a live agent.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(7);
+/// Maximum number of nodes that probe a call.
+const PROBING_NODES_MAX: usize = 4;
 /// Pause between two requests for reports.
 const REPORT_PAUSE: Duration = Duration::from_millis(150);
 /// Duration of a step of traffic in milliseconds, and the number of steps that are read.
@@ -49,7 +54,25 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     // A failure that the latest change has repaired must not be explained.
     let index = call.api.deps.backend.state().index().get();
     let is_complete = |seen: &v1::ObserveReply| has_reports(seen, &nodes, index);
+    let mut callers = Vec::from_iter(nodes_of(&call, &[source]));
+    callers.sort_by_key(|node| {
+        (
+            !node.eq_ignore_ascii_case(call.agent_node()),
+            !is_alive(&call, node),
+        )
+    });
+    callers.truncate(PROBING_NODES_MAX);
+    // A probe must not meet the settings from before the latest change.
     let observations = observe(&call, source, index, is_complete).await;
+    let probe = v1::ProbeRequest {
+        nodes: callers,
+        source: source.to_owned(),
+        destination: probed_name(&call, source, destination),
+        ..v1::ProbeRequest::default()
+    };
+    let observations = observe_probe(&call, source, probe, &nodes)
+        .await
+        .unwrap_or(observations);
     let changed_millis = last_change(&call, &[source, destination, ALL_PROXIES]);
     let explanation = with_facts(&call, has_leader, &observations, |cluster| {
         explain_call(&CallFacts {
@@ -123,8 +146,30 @@ pub(crate) async fn dns(call: ApiCall) -> Result<ApiReply, ApiError> {
             .iter()
             .flat_map(|remote| remote.names()),
     );
+    let mut probe = v1::ProbeRequest {
+        nodes: vec![
+            call.query
+                .get("node")
+                .unwrap_or(call.agent_node())
+                .to_ascii_lowercase(),
+        ],
+        dns_name: name.clone(),
+        dns_type: call
+            .query
+            .get("type")
+            .unwrap_or_default()
+            .to_ascii_uppercase(),
+        ..v1::ProbeRequest::default()
+    };
+    if let Some(node) = call.query.get("node") {
+        call.guard
+            .require(AclResource::Node, node.as_bytes(), AclAccess::Read)?;
+    }
     match DnsSubject::of_name(&name, &domains) {
-        DnsSubject::Service(service) => require_service(&call, &service)?,
+        DnsSubject::Service(service) => {
+            require_service(&call, &service)?;
+            probe.destination = service;
+        }
         DnsSubject::Node(node) => {
             call.guard
                 .require(AclResource::Node, node.as_bytes(), AclAccess::Read)?;
@@ -132,7 +177,9 @@ pub(crate) async fn dns(call: ApiCall) -> Result<ApiReply, ApiError> {
         DnsSubject::Other => {}
     }
     let has_leader = catch_up(&call).await?;
-    let observations = observe(&call, "", 0, |_| true).await;
+    let observations = observe_probe(&call, "", probe, &BTreeSet::new())
+        .await
+        .unwrap_or_default();
     let explanation = with_facts(&call, has_leader, &observations, |cluster| {
         explain_dns(&DnsFacts {
             cluster: *cluster,
@@ -238,9 +285,18 @@ async fn catch_up(call: &ApiCall) -> Result<bool, ApiError> {
 fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
     let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
     let reader = state.read(&trace);
-    let proxies = services
-        .iter()
-        .flat_map(|service| reader.connect_instances(service).rows);
+    let proxies = services.iter().flat_map(|service| {
+        let gateways = reader
+            .health_service(service)
+            .rows
+            .into_iter()
+            .filter(|row| weft_mesh::is_served_gateway(&row.service.kind));
+        reader
+            .connect_instances(service)
+            .rows
+            .into_iter()
+            .chain(gateways)
+    });
     proxies
         .map(|proxy| proxy.node.name.to_ascii_lowercase())
         .collect()
@@ -271,11 +327,64 @@ async fn observe(
     settle_index: u64,
     is_complete: impl Fn(&v1::ObserveReply) -> bool,
 ) -> v1::ObserveReply {
+    let request = v1::ObserveRequest {
+        settle_index,
+        ..v1::ObserveRequest::default()
+    };
+    observe_until(call, (service, request), REPORT_TIMEOUT, is_complete).await
+}
+
+/// As [`observe`], once the live nodes of `probe` have run it, and those of `nodes` report. `None`: there is no such node.
+async fn observe_probe(
+    call: &ApiCall,
+    service: &str,
+    mut probe: v1::ProbeRequest,
+    nodes: &BTreeSet<String>,
+) -> Option<v1::ObserveReply> {
+    probe.id = weft_proto::ids::new_uuid();
+    probe.nodes.retain(|node| is_alive(call, node));
+    let nodes: Vec<_> = nodes
+        .iter()
+        .filter(|node| is_alive(call, node))
+        .chain(&probe.nodes)
+        .collect();
+    let is_complete = |seen: &v1::ObserveReply| {
+        nodes.iter().all(|node| {
+            let report = seen
+                .reports
+                .iter()
+                .find(|report| report.node_name.eq_ignore_ascii_case(node));
+            report.is_some_and(|report| {
+                is_current(report, seen.now_millis)
+                    && !(probe.nodes.contains(node) && report.probes.is_empty())
+    // The machine's resolver is part of the explanation of a name.
+    && (probe.dns_name.is_empty() || !report.are_findings_pending)
+            })
+        })
+    };
+    if nodes.is_empty() {
+        return None;
+    }
+    // With an index, servers answer from a shorter cache, and agents that have settled report nothing more.
+    let request = v1::ObserveRequest {
+        probe: Some(probe.clone()),
+        settle_index: 1,
+        ..v1::ObserveRequest::default()
+    };
+    Some(observe_until(call, (service, request), PROBE_TIMEOUT, is_complete).await)
+}
+
+async fn observe_until(
+    call: &ApiCall,
+    (service, request): (&str, v1::ObserveRequest),
+    limit: Duration,
+    is_complete: impl Fn(&v1::ObserveReply) -> bool,
+) -> v1::ObserveReply {
     let deps = &call.api.deps;
     let Some(observer) = &deps.observer else {
         return v1::ObserveReply::default();
     };
-    let until = deps.clock.monotonic() + REPORT_TIMEOUT;
+    let until = deps.clock.monotonic() + limit;
     loop {
         let step = deps.clock.wall().get() / STEP_MILLIS;
         let request = v1::ObserveRequest {
@@ -287,8 +396,7 @@ async fn observe(
             proxies: true,
             refusals: true,
             findings: true,
-            settle_index,
-            ..v1::ObserveRequest::default()
+            ..request.clone()
         };
         let seen = observer.observe(request).await.reply;
         if is_complete(&seen) || deps.clock.monotonic() >= until {
@@ -296,6 +404,26 @@ async fn observe(
         }
         tokio::time::sleep(REPORT_PAUSE).await;
     }
+}
+
+/// Whether a node has an agent that is alive.
+fn is_alive(call: &ApiCall, node: &str) -> bool {
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let checks = state.read(&trace).checks_of_node(node).rows;
+    checks
+        .iter()
+        .any(|check| check.id == "serfHealth" && check.status == "passing")
+}
+
+/// The name by which the proxies of `source` know `destination`, which may be a service of another cluster.
+fn probed_name(call: &ApiCall, source: &str, destination: &str) -> String {
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    weft_explain::upstream_name(
+        state.read(&trace),
+        &call.api.deps.info.datacenter,
+        source,
+        destination,
+    )
 }
 
 /// Time of the latest change of a config entry or registration with one of these names, in Unix milliseconds; 0: none is

@@ -10,6 +10,7 @@ pub(crate) mod explain;
 pub(crate) mod host;
 pub(crate) mod host_access;
 pub(crate) mod monitor;
+pub(crate) mod self_check;
 pub(crate) mod telemetry;
 pub(crate) mod views_endpoint;
 
@@ -84,7 +85,16 @@ pub(crate) async fn about(call: ApiCall) -> Result<ApiReply, ApiError> {
             }
             write_member(json.key("Member"), &member);
             write_stats(json.key("Stats"), &stats);
-            json.key("Meta").string_map(&info.meta);
+            // As after the last reload, without the keys that the agent adds.
+            let mut meta = BTreeMap::from_iter(
+                deps.local
+                    .node()
+                    .meta
+                    .iter()
+                    .map(|(key, value)| (key.to_string(), value.to_string())),
+            );
+            meta.retain(|key, _| !key.starts_with("consul-"));
+            json.key("Meta").string_map(&meta);
             json.key("xDS").object(|json| {
                 json.key("SupportedProxies").object(|json| {
                     if info.grpc_port > 0 || info.grpc_tls_port > 0 {

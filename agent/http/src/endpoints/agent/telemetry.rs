@@ -28,12 +28,6 @@ const END: &str = "# EOF\n";
 
 pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
     call.api.deps.mesh.refresh_telemetry().await;
-    let figures = MetricsSnapshot::read(&call.api).await.map_err(|error| {
-        ApiError::internal(
-            "metrics.encode",
-            format!("cannot print the metrics: {error}"),
-        )
-    })?;
     let accept = call
         .head
         .headers
@@ -49,6 +43,16 @@ pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Err(ApiError::new(status, "metrics.prometheus_off", text));
     }
+    // The diagnostics themselves read the metrics as JSON.
+    if prometheus && let Some(diagnostics) = call.api.diagnostics() {
+        diagnostics.passive_findings().await;
+    }
+    let figures = MetricsSnapshot::read(&call.api).await.map_err(|error| {
+        ApiError::internal(
+            "metrics.encode",
+            format!("cannot print the metrics: {error}"),
+        )
+    })?;
     let points = figures.points(&call.api);
     // Prometheus prefers OpenMetrics, so Consul's names are in both formats.
     if prometheus {

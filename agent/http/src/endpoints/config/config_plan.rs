@@ -302,7 +302,7 @@ fn call_outcome(
     (source, destination): &(String, String),
     default: DefaultPolicy,
 ) -> CallOutcome {
-    let caller = CallingService::local(source);
+    let caller = CallingService::from_label(source);
     let decision = reader.intention_decision(caller, destination, default).rows;
     let found = reader.intentions_of(destination);
     let [exact, any] = found.rows.map(|entry| entry.cloned());

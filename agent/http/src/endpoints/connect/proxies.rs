@@ -204,6 +204,7 @@ fn proxy(
         if !row.is_passthrough {
             json.key("LeafExpires").string(&expires);
         }
+        write_certificates(json, &row.certificates);
         json.key("Upstreams").list(&row.upstreams, upstream);
         json.key("TurnedAway")
             .list(turned_away, |json, (reason, count)| {
@@ -220,6 +221,28 @@ fn proxy(
             });
         });
     });
+}
+
+/// Writes the member `Certificates` of a gateway.
+pub(crate) fn write_certificates(
+    json: &mut JsonWriter,
+    certificates: &[weft_proto::v1::ServedCertificate],
+) {
+    let millis = |seconds: i64| {
+        u64::try_from(seconds)
+            .unwrap_or_default()
+            .saturating_mul(1_000)
+    };
+    json.key("Certificates")
+        .list(certificates, |json, certificate| {
+            json.object(|json| {
+                json.key("Source").string(&certificate.source);
+                json.key("BeginsMillis")
+                    .number(millis(certificate.not_before));
+                json.key("ExpiresMillis")
+                    .number(millis(certificate.not_after));
+            });
+        });
 }
 
 fn upstream(json: &mut JsonWriter, row: &UpstreamStatus) {

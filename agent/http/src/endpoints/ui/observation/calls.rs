@@ -85,7 +85,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         json.object(|json| {
             json.key("Calls")
                 .list(&rows, |json, ((source, destination), sum)| {
-                    let caller = CallingService::local(source);
+                    let caller = CallingService::from_label(source);
                     let decision =
                         reader.intention_decision(caller, destination, DefaultPolicy::Deny);
                     json.object(|json| {

@@ -134,6 +134,7 @@ impl ProxyRow<'_> {
                 json.key("LeafExpiresMillis")
                     .number(expires.saturating_mul(1_000));
             }
+            crate::endpoints::connect::proxies::write_certificates(json, &proxy.certificates);
             json.key("Version").string(&proxy.version);
             json.key("UptimeSeconds").number(proxy.uptime_seconds);
             json.key("Upstreams")

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
+use weft_explain::failure_cause;
 use weft_proto::json::JsonWriter;
 use weft_proto::v1;
 
@@ -96,6 +97,15 @@ pub(super) fn write_request(
         json.key("Reason").string(&request.reason);
         json.key("Detail")
             .string(shown(&request.detail, may_read_all));
+        let cause = match may_read_all {
+            true => failure_cause(request),
+            false => failure_cause(&v1::ObservedRequest {
+                detail: String::new(),
+                ..request.clone()
+            }),
+        };
+        json.key("Cause").string(&cause);
+        json.key("Progress").string(&request.progress);
         json.key("TookMicros").number(request.took_micros);
         json.key("RequestID").string(&request.request_id);
         json.key("TraceID").string(&request.trace_id);

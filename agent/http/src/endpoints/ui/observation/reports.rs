@@ -37,6 +37,8 @@ pub(crate) struct ApiObservations {
     /// Names of the expected nodes, and whether they have reported. Without those that the caller may not read.
     nodes: Vec<(String, bool)>,
     unreachable: Vec<(String, String)>,
+    /// Nodes whose checks have not ended yet.
+    pub(crate) pending: Vec<String>,
 }
 
 /// Access to the observations of all agents.
@@ -65,7 +67,10 @@ pub(crate) async fn observe(
         let found = observer.observe(request.clone()).await;
         let has_reported = |node: &str| {
             let mut reports = found.reply.reports.iter();
-            reports.any(|report| report.node_name.eq_ignore_ascii_case(node))
+            reports.any(|report| {
+                report.node_name.eq_ignore_ascii_case(node)
+                    && weft_explain::is_current(report, found.reply.now_millis)
+            })
         };
         let is_complete = expected.values().all(|node| has_reported(node));
         if is_complete || api.deps.clock.monotonic() >= give_up_at {
@@ -81,6 +86,7 @@ pub(crate) async fn observe(
                 nodes: nodes.collect(),
                 reply: found.reply,
                 unreachable: found.unreachable,
+                pending: Vec::new(),
             });
         }
         tokio::time::sleep(PAUSE).await;
@@ -119,6 +125,9 @@ impl ApiObservations {
             json.key("Expected").number(self.nodes.len() as u64);
             json.key("Reported").number(reported as u64);
             json.key("Missing").strings(missing.map(|(node, _)| node));
+            if !self.pending.is_empty() {
+                json.key("Pending").strings(&self.pending);
+            }
         });
         json.key("Unreachable")
             .list(&self.unreachable, |json, (server, error)| {

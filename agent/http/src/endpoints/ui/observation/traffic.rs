@@ -131,7 +131,9 @@ fn write_call(
         json.key("Subset").string("");
         json.key("Requests").number(requests);
         json.key("Failures").number(failures);
-        json.key("Refusals").number(refusals);
+        json.key("Refusals").number(refusals.min(requests));
+        json.key("LastSuccessMillis")
+            .number(total.last_success_millis);
         write_decimal(json.key("PerSecond"), requests as f64 / seconds);
         write_decimal(json.key("P50Millis"), total.millis_within(0.5));
         write_decimal(json.key("P95Millis"), total.millis_within(0.95));

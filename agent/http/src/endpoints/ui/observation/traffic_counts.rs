@@ -78,6 +78,9 @@ pub(super) struct CallFigures {
     pub(super) series: Vec<StepFigures>,
     /// Requests by duration, see [`REQUEST_BOUNDS_MICROS`].
     durations: [u64; REQUEST_BOUNDS_MICROS.len() + 1],
+    duration_sum_micros: u64,
+    /// End of the last request with a status below 400, in Unix milliseconds; 0: none is known.
+    pub(super) last_success_millis: u64,
     pub(super) retries: u64,
     pub(super) bytes: u64,
     /// By reason id.
@@ -101,6 +104,8 @@ impl CallFigures {
             add_all(&mut self.series[at], &increments);
             add_all(&mut self.durations, &counts.durations);
             self.retries += counts.retries;
+            self.duration_sum_micros += counts.duration_sum_micros;
+            self.last_success_millis = self.last_success_millis.max(counts.last_success_millis);
             self.bytes += counts.bytes;
             self.add_reasons(&counts.reasons);
         }
@@ -121,6 +126,8 @@ impl CallFigures {
         }
         add_all(&mut self.durations, &other.durations);
         self.retries += other.retries;
+        self.duration_sum_micros += other.duration_sum_micros;
+        self.last_success_millis = self.last_success_millis.max(other.last_success_millis);
         self.bytes += other.bytes;
         self.add_reasons(&other.reasons);
     }
@@ -130,7 +137,9 @@ impl CallFigures {
     /// because not all called proxies have reported.
     fn adopt_refusals(&mut self, called: &Self) {
         // Both sides may count the same refusal in different steps, so the whole window decides.
-        if called.sum()[2] > self.sum()[2] {
+        // Callers of this version count the refusals of requests themselves, which fit their numbers of requests.
+        let are_all_refused = (1..=self.sum()[2]).contains(&self.sum()[0]);
+        if called.sum()[2] > self.sum()[2] && !are_all_refused {
             for (ours, theirs) in self.series.iter_mut().zip(&called.series) {
                 ours[2] = theirs[2];
             }
@@ -170,6 +179,7 @@ impl CallFigures {
     pub(super) fn millis_within(&self, share: f64) -> f64 {
         let requests = RequestMetrics {
             durations: self.durations,
+            duration_sum: self.duration_sum_micros,
             ..RequestMetrics::default()
         };
         let within = requests.within(share);

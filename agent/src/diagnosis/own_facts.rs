@@ -8,16 +8,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use http::StatusCode;
 use serde_json::Value;
-use weft_acl::{AccessControl, TokenSlot};
+use weft_acl::AccessControl;
 use weft_diagnostics::FactSource;
 use weft_http::InProcessApi;
 
-use super::in_process_request::{get_request, send_request};
+use crate::in_process_request::{get_request, send_request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// Reads facts with the agent's own token.
+/// Reads facts with a secret that needs no server.
 pub(crate) struct OwnFacts {
     pub(crate) api: InProcessApi,
     pub(crate) access: AccessControl,
@@ -26,7 +26,7 @@ pub(crate) struct OwnFacts {
 #[async_trait]
 impl FactSource for OwnFacts {
     async fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, String> {
-        let token = self.access.token(TokenSlot::Agent);
+        let token = self.access.diagnostics_secret();
         let request = get_request(path, query.iter().copied(), &token)?;
         let response = send_request(&self.api, request, RESPONSE_BYTES_MAX);
         let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;

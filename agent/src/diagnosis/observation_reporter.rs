@@ -18,6 +18,8 @@ use weft_mesh::{NodeMesh, ReportPosition, ServerClock};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
+use super::probes::{NodeProber, ProbeResults};
+
 /// Interval of the regular reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest time between a report and the next one with news, such as tapped requests. It is also the interval at which
@@ -27,8 +29,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 const FAILURES_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed report.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Interval of the diagnostics.
-const FINDINGS_INTERVAL: Duration = Duration::from_secs(30);
+/// Pause between two runs of the diagnostics.
+const FINDINGS_INTERVAL: Duration = Duration::from_secs(4);
 /// Longest time that the diagnostics may take.
 const FINDINGS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -62,6 +64,7 @@ pub(crate) struct ObservationReporter {
     pub(crate) mesh: NodeMesh,
     /// Input of the diagnostics.
     pub(crate) facts: Arc<dyn FactSource>,
+    pub(crate) prober: NodeProber,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: ReporterMetrics,
 }
@@ -85,6 +88,7 @@ impl ObservationReporter {
                 may_follow = wait_for(&mut ended, Option::is_none) => may_follow,
                 () = self.send_reports(demands.clone(), &findings) => true,
                 () = self.refresh_findings(demands.clone(), &findings) => true,
+                () = self.prober.run(&self.node_name, demands.clone(), &findings.probes) => true,
             };
             self.mesh.set_taps(&[]);
             if !may_follow {
@@ -139,6 +143,7 @@ impl ObservationReporter {
                     return;
                 },
                 () = findings.changed.notified() => schedule.has_updates = true,
+                () = findings.probes.changed.notified() => schedule.last = None,
                 () = tokio::time::sleep(wait) => {}
             }
         }
@@ -148,14 +153,25 @@ impl ObservationReporter {
     async fn send_report(&self, to: &mut ReportReceiver, findings: &CurrentFindings) -> bool {
         // A reconciliation confirms that the proxies are up to date, also if nothing has changed for a while.
         self.mesh.settle(0).await;
+        // Before the traffic, so that it covers the time of each probe.
+        let (probes, found) = (findings.probes.finished(), findings.found.lock().clone());
         let observing = self.mesh.observe(&*self.clock, to.clock, &to.position);
         let (report, position) = observing.await;
-        let report = v1::NodeReport {
+        let mut report = v1::NodeReport {
             node_name: self.node_name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            findings: findings.found.lock().clone(),
+            are_findings_pending: found.is_none(),
+            findings: found.unwrap_or_default(),
+            probes,
             ..report
         };
+        // Gossip needs a round of probes to find this.
+        if let Some(detail) = weft_explain::clock_fault(&report) {
+            let finding = weft_diagnostics::clock_finding(&self.node_name, detail);
+            // From here, all other clocks seem wrong.
+            report.findings.retain(|other| other.id != finding.id);
+            report.findings.push(finding);
+        }
         let (settled_index, steps) = (report.settled_index, report.steps.len());
         match self.sink.report(report).await {
             Ok(()) => {
@@ -184,7 +200,11 @@ impl ObservationReporter {
             demand.as_ref().is_some_and(|demand| demand.reports)
         };
         while wait_for(&mut demands, reports).await {
-            let finding = weft_diagnostics::findings(&*self.facts, &*self.clock);
+            let finding = weft_diagnostics::findings(
+                &*self.facts,
+                &*self.clock,
+                weft_diagnostics::FindingScope::Machine,
+            );
             match tokio::time::timeout(FINDINGS_TIMEOUT, finding).await {
                 Ok(found) => findings.replace(found),
                 Err(_) => {
@@ -205,18 +225,20 @@ async fn wait_for(
     demands.wait_for(is_meant).await.is_ok()
 }
 
-/// The result of the last diagnostics.
+/// The results of the last diagnostics, and of the probes.
 #[derive(Default)]
 struct CurrentFindings {
-    found: Mutex<Vec<v1::ObservedFinding>>,
+    /// `None`: the first run has not ended.
+    found: Mutex<Option<Vec<v1::ObservedFinding>>>,
+    probes: ProbeResults,
     changed: Notify,
 }
 
 impl CurrentFindings {
     fn replace(&self, found: Vec<v1::ObservedFinding>) {
         let mut current = self.found.lock();
-        if *current != found {
-            *current = found;
+        if current.as_ref() != Some(&found) {
+            *current = Some(found);
             self.changed.notify_one();
         }
     }
@@ -352,6 +374,11 @@ mod tests {
             sink: sink.clone(),
             mesh: NodeMesh::new(),
             facts: Arc::new(NoFacts),
+            prober: NodeProber {
+                mesh: NodeMesh::new(),
+                access: weft_acl::AccessControl::disabled(),
+                dns: None,
+            },
             clock: Arc::new(PausedClock(tokio::time::Instant::now())),
             metrics: ReporterMetrics::default(),
         };

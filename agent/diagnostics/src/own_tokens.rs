@@ -1,0 +1,82 @@
+//! Checks of the tokens that the agent uses: its own, and those with which its services are registered.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use weft_base::shell_word;
+
+use crate::diagnostic_check::DiagnosticCheck;
+use crate::facts::{AgentCheck, CheckFacts, OWN_TOKENS, SELF};
+use crate::text::field_text;
+use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked};
+
+/// Time before its expiry from which a token in use is reported.
+const EXPIRY_NOTICE: Duration = Duration::from_hours(24);
+
+pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
+    id: "acl.own_tokens",
+    condition: "the tokens of the agent and its services exist, suffice, and do not expire within a day",
+    hint: "create another token, and set it with weft acl set-agent-token",
+    evaluate: own_tokens,
+}];
+
+fn own_tokens(facts: &CheckFacts) -> CheckResult {
+    let (tokens, about) = (facts.rows(OWN_TOKENS), facts.response(SELF));
+    let (tokens, node) = (tokens?, field_text(&about?["Config"], "NodeName"));
+    if tokens.is_empty() {
+        return Err(CheckVerdict::skipped("ACLs are not enabled"));
+    }
+    let soon = facts.time_after(EXPIRY_NOTICE);
+    fail_if_marked(tokens.into_iter().filter_map(|token| {
+        let expires = token["ExpirationTime"]
+            .as_str()
+            .filter(|end| *end < soon.as_str());
+        let (is_failure, fault) = match (token["State"].as_str()?, expires) {
+            ("gone", _) => (true, "does not exist any more".to_owned()),
+            // The check `dns.answers` has this one.
+            ("insufficient", _) if token["Use"] != "dns" => {
+                (true, "lacks the permission for that".to_owned())
+            }
+            (_, Some(end)) => (false, format!("expires {end}")),
+            _ => return None,
+        };
+        Some((is_failure, problem(token, &node, &fault)))
+    }))
+}
+
+/// The problem of a row of [`OWN_TOKENS`], with the command that replaces the token.
+pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
+    let (usage, service) = (field_text(token, "Use"), field_text(token, "Service"));
+    let replace = |grants: &str| {
+        format!(
+            "weft acl token create {grants} | sed -n 's/^SecretID: *//p' | weft acl set-agent-token {usage} -"
+        )
+    };
+    let (subject, remedy) = match usage.as_str() {
+        "service" => {
+            let text = format!("the token with which {service} is registered {fault}");
+            let remedy = format!(
+                "weft acl token create -for-service={} # then register the service with this token",
+                shell_word(&service)
+            );
+            return CheckProblem::new(text)
+                .with_remedy(remedy)
+                .about("service", &service);
+        }
+        "agent" => (
+            "the token with which this agent writes its node".to_owned(),
+            replace(&format!("-for-node={}", shell_word(node))),
+        ),
+        "dns" => (
+            "the token with which this agent answers DNS queries".to_owned(),
+            replace("-templated-policy=builtin/dns"),
+        ),
+        other => (
+            format!("this agent's token acl.tokens.{other}"),
+            String::new(),
+        ),
+    };
+    CheckProblem::new(format!("{subject} {fault}"))
+        .with_remedy(remedy)
+        .about("node", node)
+}

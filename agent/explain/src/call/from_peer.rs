@@ -1,0 +1,117 @@
+//! Why a service of a peer can or cannot call one of this cluster.
+//!
+//! Owns: what this side knows: the export, the intention, and what the called proxies observe.
+
+use weft_catalog::config_entry::Kind;
+use weft_catalog::intention::requests::RequestRules;
+use weft_catalog::intention::{CallingService, decide};
+
+use super::{CallFacts, probe};
+use crate::explanation::{COUNTED_FAILURES, Explanation};
+use crate::failure_cause;
+use crate::observed::{CalledPair, ObservedTraffic};
+use crate::remedy::{change_entry, shell_word};
+use crate::step_kind::{ANSWER, CALLER, DESTINATION, INTENTION};
+
+/// `None`: the caller does not have the form `service.peer-name.peer`.
+pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
+    let caller =
+        Some(CallingService::from_label(facts.caller)).filter(|caller| !caller.peer.is_empty())?;
+    let CallingService { service, peer } = caller;
+    let (cluster, destination) = (&facts.cluster, facts.destination);
+    let reader = cluster.reader;
+    let mut steps = vec![match reader.peering(peer).rows {
+        Some(_) => CALLER.ok(format!("{service} belongs to the peer {peer}")),
+        None => CALLER
+            .failed(format!("there is no peer {peer}"))
+            .because("proxy.upstream_peer")
+            .mended_by("weft peering list"),
+    }];
+    let is_exported = reader.exported_services().any(|exported| {
+        (exported.name == "*" || exported.name.eq_ignore_ascii_case(destination))
+            && exported
+                .consumers
+                .iter()
+                .any(|one| one.peer.eq_ignore_ascii_case(peer))
+    });
+    steps.push(match is_exported {
+        true => DESTINATION.ok(format!("{destination} is exported to {peer}")),
+        false => DESTINATION
+            .failed(format!("{destination} is not exported to {peer}"))
+            .because("proxy.not_exported")
+            .mended_by(format!(
+                "weft services export -name={} -consumer-peers={}",
+                shell_word(destination),
+                shell_word(peer)
+            )),
+    });
+    let found = reader.intentions_of(destination);
+    let [exact, any] = found.rows.map(|entry| entry.map(|entry| &**entry));
+    let decision = decide(
+        (exact, any),
+        caller,
+        cluster.default_policy,
+        found.index.get(),
+    );
+    let is_allowed =
+        decision.allowed || RequestRules::new(exact, any).may_allow(caller, cluster.default_policy);
+    steps.push(match is_allowed {
+        true => INTENTION.ok(format!(
+            "the intentions allow {service} of {peer} to call {destination}"
+        )),
+        false => INTENTION
+            .failed(format!(
+                "no intention allows {service} of the peer {peer} to call {destination}"
+            ))
+            .because(decision.reason)
+            .decided_by(exact)
+            .mended_by(change_entry(
+                reader,
+                Kind::ServiceIntentions,
+                destination,
+                |entry| {
+                    let others = entry["Sources"]
+                        .as_array()
+                        .into_iter()
+                        .flatten()
+                        .filter(|source| source["Name"] != service || source["Peer"] != peer);
+                    entry["Sources"] = others
+                        .cloned()
+                        .chain([
+                            serde_json::json!({"Name": service, "Peer": peer, "Action": "allow"}),
+                        ])
+                        .collect();
+                },
+            )),
+    });
+    let pair = CalledPair {
+        caller: facts.caller,
+        destinations: vec![destination.to_owned()],
+        method: facts.method,
+        path: facts.path,
+    };
+    let traffic = ObservedTraffic::read(cluster, &pair);
+    steps.extend(probe::observed_steps(&traffic, |failure, _| {
+        let reason = Some(failure.request.reason.as_str()).filter(|reason| !reason.is_empty());
+        let step = ANSWER
+            .failed(failure_cause(failure.request))
+            .because(reason.unwrap_or(COUNTED_FAILURES));
+        Some(step.mended_by(format!("weft tap {} -failures", shell_word(destination))))
+    }));
+    let question = format!("{} calls {destination}", facts.caller);
+    let success = format!(
+        "{question} {}, and {destination} answers",
+        traffic.frequency()
+    );
+    // Calls that fail on the way leave no trace here.
+    let unseen = || {
+        format!(
+            "it is not known whether {question}: no call has arrived lately; weft explain in the cluster of {peer} sees more"
+        )
+    };
+    let has_success = traffic.has_success();
+    Some(
+        Explanation::conclude(question.clone(), steps, true, success)
+            .require_success(has_success, unseen),
+    )
+}

@@ -1,0 +1,159 @@
+//! What the probe of a call has found, and what could not be seen.
+//!
+//! Owns: when the probe explains the failures of real calls, and when the two disagree.
+//! Never: explains a reason that proxies record, too; the caller's `explain` function does.
+
+use crate::counted_noun::counted;
+use crate::explanation::{ExplainStep, StepVerdict};
+use crate::facts::ClusterFacts;
+use crate::observed::{ObservedFailure, ObservedTraffic};
+use crate::remedy::on_node;
+use crate::step_kind::{APPLICATION, CONNECTION, PROBE, PROXIES, UPSTREAM};
+
+/// Failures that look the same whether the network, a proxy or the application is at fault.
+const SYMPTOMS: [&str; 8] = [
+    "proxy.client_gone",
+    "proxy.timeout",
+    "proxy.tunnel_lost",
+    "proxy.upstream_gone",
+    "proxy.reset",
+    "proxy.connect_timeout",
+    "proxy.connect_waited",
+    "proxy.no_endpoint",
+];
+/// Faults with which calls may still succeed.
+const SOFT_FAULTS: [&str; 2] = ["probe.application_silent", "probe.packet_loss"];
+
+/// The steps that explain what calls and the probe have met, the most telling one last. `explain`: the step for one failure; `None`
+/// if it is repaired.
+pub(super) fn observed_steps<'a>(
+    traffic: &ObservedTraffic<'a>,
+    explain: impl Fn(&ObservedFailure<'a>, bool) -> Option<ExplainStep>,
+) -> Vec<ExplainStep> {
+    let failed = || {
+        traffic
+            .attempts
+            .iter()
+            .filter(|attempt| !attempt.request.reason.is_empty())
+    };
+    let is_soft =
+        |attempt: &ObservedFailure<'_>| SOFT_FAULTS.contains(&attempt.request.reason.as_str());
+    let attempt = failed().min_by_key(|attempt| is_soft(attempt));
+    let is_symptom = traffic
+        .failure
+        .is_some_and(|failure| SYMPTOMS.contains(&failure.request.reason.as_str()));
+    let of_probe = attempt.and_then(|attempt| {
+        // An application may ignore connections without a request.
+        if attempt.request.reason == SOFT_FAULTS[0] && traffic.succeeds_meanwhile && !is_symptom {
+            return None;
+        }
+        let mut step = explain(attempt, true)?.observed();
+        let is_everywhere = failed().count() == traffic.attempts.len();
+        let is_felt = is_symptom
+            || traffic
+                .failure
+                .is_some_and(|failure| failure.request.reason == attempt.request.reason);
+        if !is_felt && (is_soft(attempt) || traffic.succeeds_meanwhile || !is_everywhere) {
+            step.verdict = StepVerdict::Warning;
+            if traffic.succeeds_meanwhile && is_everywhere && !is_soft(attempt) {
+                step.text = format!(
+                    "calls succeed over open connections, but new ones fail: {}",
+                    step.text
+                );
+            }
+        }
+        Some(step.partly(traffic.has_success()))
+    });
+    let of_calls = traffic
+        .failure
+        .filter(|_| !is_symptom || of_probe.is_none());
+    let of_calls = of_calls
+        .and_then(|failure| explain(&failure, false))
+        .map(|step| step.observed().partly(traffic.is_mostly_well));
+    of_probe.into_iter().chain(of_calls).collect()
+}
+
+/// The step for a reason that only probes have. `called`: the service, and where the endpoint is, such as `on n2`; and its node,
+/// if it belongs to this cluster.
+pub(super) fn probe_fault(
+    cluster: &ClusterFacts<'_>,
+    failure: &ObservedFailure<'_>,
+    (service, place, node): (&str, &str, Option<&str>),
+) -> Option<ExplainStep> {
+    let (request, from) = (failure.request, cluster.node_name(failure.node));
+    let (address, detail) = (&request.upstream, &request.detail);
+    let step = match request.reason.as_str() {
+        "probe.packet_loss" => CONNECTION
+            .failed(format!("the network loses packets between {from} and {address} {place}: {detail}"))
+            .mended_by(on_node(&format!("mtr --tcp --port {} {}", port_of(address), host_of(address)), &from)),
+        "probe.proxy_silent" => PROXIES
+            .failed(format!("the proxy at {address} {place} accepts connections, but does not answer the handshake"))
+            .mended_by(node.map_or_else(
+                || format!("check the mesh gateway at {address}, and its way to {service}"),
+                |node| on_node("systemctl restart weft-proxy", node),
+            )),
+        "probe.application_silent" => APPLICATION
+            .failed(format!("{service} {place} accepts connections, but does not react to them: its process is stopped or overloaded"))
+            .mended_by(format!("restart {service} {place}")),
+        "probe.local_port" => UPSTREAM
+            .failed(format!("programs on {from} cannot connect to {address}, where the proxy accepts calls to {service}: {detail}"))
+            .mended_by(format!("allow TCP to {address} in the firewall of {from}")),
+        _ => return None,
+    };
+    Some(step.because(&request.reason))
+}
+
+fn port_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(_, port)| port)
+}
+
+fn host_of(address: &str) -> &str {
+    address
+        .rsplit_once(':')
+        .map_or(address, |(host, _)| host.trim_matches(['[', ']']))
+}
+
+/// What the probe has tried.
+pub(super) fn step(cluster: &ClusterFacts<'_>, traffic: &ObservedTraffic<'_>) -> ExplainStep {
+    let Some(first) = traffic.attempts.first() else {
+        return PROBE.skipped("no agent of the caller has tried a connection");
+    };
+    let (from, all) = (cluster.node_name(first.node), traffic.attempts.len());
+    let reached = traffic
+        .attempts
+        .iter()
+        .filter(|attempt| attempt.request.progress == "last_byte")
+        .count();
+    let tried = format!("{} from {from}", counted(all, "connection"));
+    match traffic
+        .attempts
+        .iter()
+        .filter(|attempt| !attempt.request.reason.is_empty())
+        .count()
+    {
+        0 if reached == all => PROBE.ok(format!("{tried} reached the application just now")),
+        0 => PROBE.ok(format!(
+            "{tried} passed the handshake just now; the proxy there does not show more"
+        )),
+        failed => PROBE.unknown(format!(
+            "of {tried}, {failed} did not get through; another step has the cause"
+        )),
+    }
+}
+
+/// The summary of a call of which no success is seen, and no fault.
+pub(super) fn unseen(
+    question: &str,
+    traffic: &ObservedTraffic<'_>,
+    silent_node: Option<&str>,
+) -> String {
+    let seen = match (silent_node, traffic.last_success) {
+        (Some(node), _) => format!("the agent on {node} does not report"),
+        (_, Some(0)) if traffic.client_errors > 0 && !traffic.is_repaired => "the application has answered every request with a status from 400 to 499".to_owned(),
+        _ if traffic.is_repaired => "the cause of the last failures does not exist any more, but no call has succeeded since".to_owned(),
+        (_, Some(1..)) => format!("the last call succeeded {} s ago", traffic.success_age / 1_000),
+        _ if traffic.is_probe_complete() => "a connection reaches the application, but there was no request in the last minute".to_owned(),
+        _ => "no fault was found, but there was no call in the last minute".to_owned(),
+    };
+    format!("it is not known whether {question}: {seen}")
+}

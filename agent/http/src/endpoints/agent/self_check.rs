@@ -1,0 +1,138 @@
+//! `/v1/agent/findings` and `/v1/agent/own-tokens`: what `weft check` cannot find out in another way.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use hyper::StatusCode;
+use weft_acl::{TokenError, TokenSlot};
+use weft_catalog::acl::{AclAccess, AclResource, Authorizer};
+use weft_proto::clock::rfc3339;
+use weft_proto::ids::UnixMillis;
+
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+/// Maximum number of tokens of services that are examined.
+const SERVICE_TOKENS_MAX: usize = 64;
+/// Checks whose details name only addresses of servers, which `/v1/status/peers` shows to everybody.
+const PUBLIC_CHECKS: [&str; 2] = ["servers.reachable", "views.served"];
+
+/// Which checks of this agent fail, for programs on its machine that have no token, or none that it can check.
+pub(crate) async fn findings(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let own = call.api.deps.membership.local().address;
+    let is_here = |client: std::net::IpAddr| {
+        client.to_canonical().is_loopback() || client.to_canonical() == own.ip()
+    };
+    if call.forwarding_node().is_some() || !call.client_address().is_none_or(is_here) {
+        return Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "check.not_local",
+            "only programs on the agent's machine may read this",
+        ));
+    }
+    let found = match call.api.diagnostics() {
+        Some(diagnostics) => diagnostics.passive_findings().await,
+        None => None,
+    };
+    let found = found.ok_or_else(|| {
+        ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "check.pending",
+            "the agent's checks have not ended yet; retry",
+        )
+    })?;
+    let mut seen = BTreeSet::new();
+    let rows = found
+        .iter()
+        .filter(|finding| PUBLIC_CHECKS.contains(&finding.id.as_str()) || seen.insert(&finding.id));
+    let rows: Vec<_> = rows.collect();
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Findings").list(&rows, |json, finding| {
+                let is_public = PUBLIC_CHECKS.contains(&finding.id.as_str());
+                let general = format!("it is not so that {}", finding.condition);
+                json.object(|json| {
+                    json.key("ID").string(&finding.id);
+                    json.key("Status").string(&finding.status);
+                    json.key("Detail")
+                        .string(if is_public { &finding.detail } else { &general });
+                    json.key("Hint")
+                        .string(if is_public { &finding.hint } else { "" });
+                });
+            });
+        });
+    }))
+}
+
+/// The state of each token that this agent uses, as the servers have it now. Empty without ACLs.
+pub(crate) async fn own_tokens(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let (deps, access) = (&call.api.deps, &call.api.deps.access);
+    let slots = [
+        ("agent", TokenSlot::Agent),
+        ("dns", TokenSlot::Dns),
+        ("default", TokenSlot::Default),
+        ("replication", TokenSlot::Replication),
+    ];
+    let own = slots
+        .into_iter()
+        .map(|(usage, slot)| (usage, String::new(), access.token(slot)));
+    let own =
+        own.filter(|(usage, _, secret)| !secret.is_empty() || matches!(*usage, "agent" | "dns"));
+    let of_services = deps
+        .local
+        .tokens_by_service()
+        .into_iter()
+        .take(SERVICE_TOKENS_MAX);
+    let all = own
+        .chain(of_services.map(|(service, secret)| ("service", service, secret)))
+        .filter(|_| access.is_enabled());
+    let rows = join_all(all.map(async |(usage, service, secret)| {
+        (usage, service, access.current_authorizer(&secret).await)
+    }))
+    .await;
+    let suffices = |usage: &str, service: &str, token: &Arc<dyn Authorizer>| match usage {
+        "agent" => {
+            token
+                .allows(
+                    AclResource::Node,
+                    deps.info.node_name.as_bytes(),
+                    AclAccess::Write,
+                )
+                .allowed
+        }
+        "dns" => [AclResource::Service, AclResource::Node]
+            .into_iter()
+            .all(|resource| token.allows_any(resource, AclAccess::Read)),
+        "service" => {
+            token
+                .allows(AclResource::Service, service.as_bytes(), AclAccess::Write)
+                .allowed
+        }
+        _ => true,
+    };
+    Ok(ApiReply::json_from(|json| {
+        json.list(&rows, |json, (usage, service, token)| {
+            json.object(|json| {
+                json.key("Use").string(usage);
+                json.key("Service").string(service);
+                json.key("State").string(match token {
+                    Ok(token) if suffices(usage, service, token) => "valid",
+                    Ok(_) => "insufficient",
+                    Err(TokenError::Unknown) => "gone",
+                    Err(TokenError::Unavailable(_)) => "unknown",
+                });
+                let expires = token
+                    .as_ref()
+                    .ok()
+                    .and_then(|token| token.token())
+                    .map(|token| token.expires_millis);
+                if let Some(expires @ 1..) = expires {
+                    json.key("ExpirationTime")
+                        .string(&rfc3339(UnixMillis(expires)));
+                }
+            });
+        });
+    }))
+}

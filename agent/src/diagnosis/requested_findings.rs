@@ -1,0 +1,137 @@
+//! Runs the diagnostics for requests to the API, among them those of Prometheus.
+//!
+//! Owns: how long a result is used, and the metric of the findings. Never: runs a check while nothing requests it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
+use weft_diagnostics::{FactSource, FindingScope};
+use weft_http::AgentDiagnostics;
+use weft_proto::clock::Clock;
+use weft_proto::v1;
+
+/// Time after its end for which the result of a run is used without another one.
+const FRESH: Duration = Duration::from_secs(3);
+/// Time for which a result is used while another run has not ended. An older result is not shown.
+const USABLE: Duration = Duration::from_secs(30);
+/// Longest waits for a run. Prometheus has a timeout of 10 s.
+const PASSIVE_WAIT: Duration = Duration::from_secs(4);
+const CLUSTER_WAIT: Duration = Duration::from_secs(1);
+
+type FindingList = Arc<[v1::ObservedFinding]>;
+
+pub(crate) struct RequestedFindings {
+    facts: Arc<dyn FactSource>,
+    clock: Arc<dyn Clock>,
+    passive: Arc<LatestRun>,
+    cluster: Arc<LatestRun>,
+    /// Labels `check` and `status`.
+    problems: Family<[(&'static str, String); 2], Gauge>,
+    is_known: Gauge,
+}
+
+#[derive(Default)]
+struct LatestRun {
+    /// With the time of its end, on the monotonic clock.
+    result: watch::Sender<Option<(Duration, FindingList)>>,
+    task: Mutex<Option<tokio::task::JoinHandle<()>>>,
+}
+
+impl RequestedFindings {
+    pub(crate) fn new(
+        facts: Arc<dyn FactSource>,
+        clock: Arc<dyn Clock>,
+        registry: &mut Registry,
+    ) -> Self {
+        let (problems, is_known) = (Family::default(), Gauge::default());
+        registry.register(
+            "weft_check_findings",
+            "Problems that weft check finds on this agent, and on the leader those of the cluster, by check and status: warning, critical",
+            problems.clone(),
+        );
+        registry.register(
+            "weft_check_findings_known",
+            "1 if weft_check_findings is up to date, else 0",
+            is_known.clone(),
+        );
+        Self {
+            facts,
+            clock,
+            passive: Arc::default(),
+            cluster: Arc::default(),
+            problems,
+            is_known,
+        }
+    }
+
+    async fn current(
+        &self,
+        latest: &Arc<LatestRun>,
+        scope: FindingScope,
+        wait: Duration,
+    ) -> Option<FindingList> {
+        let mut results = latest.result.subscribe();
+        let within = |age: Duration| {
+            let result = latest.result.borrow().clone();
+            result
+                .filter(|(ended, _)| self.clock.monotonic() <= *ended + age)
+                .map(|(_, found)| found)
+        };
+        if let Some(found) = within(FRESH) {
+            return Some(found);
+        }
+        {
+            // In a task of its own, so that a run outlasts the requests that wait for it.
+            let mut task = latest.task.lock();
+            if task
+                .as_ref()
+                .is_none_or(tokio::task::JoinHandle::is_finished)
+            {
+                let (facts, clock, latest) =
+                    (self.facts.clone(), self.clock.clone(), latest.clone());
+                *task = Some(tokio::spawn(async move {
+                    let found = weft_diagnostics::findings(&*facts, &*clock, scope).await;
+                    latest
+                        .result
+                        .send_replace(Some((clock.monotonic(), found.into())));
+                }));
+            }
+        }
+        let _ = tokio::time::timeout(wait, results.changed()).await;
+        within(USABLE)
+    }
+}
+
+#[async_trait]
+impl AgentDiagnostics for RequestedFindings {
+    async fn passive_findings(&self) -> Option<FindingList> {
+        let found = self
+            .current(&self.passive, FindingScope::Passive, PASSIVE_WAIT)
+            .await;
+        let all = found.as_deref().unwrap_or_default();
+        self.problems.clear();
+        for finding in all {
+            let count = all.iter().filter(|other| other.id == finding.id).count();
+            let labels = [
+                ("check", finding.id.clone()),
+                ("status", finding.status.clone()),
+            ];
+            self.problems
+                .get_or_create(&labels)
+                .set(count.try_into().unwrap_or(i64::MAX));
+        }
+        self.is_known.set(found.is_some().into());
+        found
+    }
+
+    async fn cluster_findings(&self) -> Option<FindingList> {
+        self.current(&self.cluster, FindingScope::Cluster, CLUSTER_WAIT)
+            .await
+    }
+}

@@ -1,0 +1,212 @@
+//! Both sides of a probe: a connection that shows how far a call would get (ADR 52).
+//!
+//! The called proxy applies its intentions, connects to the application, ends that connection, and answers with one line.
+//! Never: sends a byte to an application, or counts as traffic.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use weft_proto::v1;
+
+use super::inbound::dial;
+use super::{AuthenticatedCaller, ProxyShard, RefusalCause};
+use crate::config::{InboundListener, MeshService, TcpOrUnixAddress};
+use crate::http::exchange::ExchangeProgress;
+use crate::observe::telemetry::static_reason;
+use crate::tls::handshake::{self, AuthenticatedStream};
+use crate::tunnel::{StreamPipe, Tunnel, TunnelSide};
+use crate::wire::PROBE_PORT;
+
+/// Connections that are opened at once. If some are not accepted although others are, the network loses packets.
+const CONNECTIONS: usize = 20;
+/// Shorter than the second after which Linux repeats a lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
+/// Number of lost connections that is reported.
+const LOST_MIN: usize = 2;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// Time for the application to accept the connection, and again to react to its end.
+const APPLICATION_TIMEOUT: Duration = Duration::from_millis(1_200);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const ANSWER_BYTES_MAX: u64 = 1_024;
+
+/// An endpoint with the settings by which the caller's proxy connects to it.
+pub(crate) struct ProbedEndpoint {
+    pub(crate) address: SocketAddr,
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) server_name: ServerName<'static>,
+    /// Empty: the default port.
+    pub(crate) port: String,
+}
+
+impl ProbedEndpoint {
+    /// How far a call gets, and why no further. Call it within a `LocalSet`.
+    pub(crate) async fn probe(self) -> v1::ObservedRequest {
+        let (upstream, mut progress) = (self.address.to_string(), ExchangeProgress::NotConnected);
+        let cause = self
+            .try_call(&mut progress)
+            .await
+            .err()
+            .unwrap_or(RefusalCause::new(""));
+        v1::ObservedRequest {
+            upstream,
+            reason: cause.reason.to_owned(),
+            detail: cause.detail,
+            progress: progress.as_str().to_owned(),
+            ..v1::ObservedRequest::default()
+        }
+    }
+
+    async fn try_call(self, progress: &mut ExchangeProgress) -> Result<(), RefusalCause> {
+        let stream = connect_many(self.address).await?;
+        *progress = ExchangeProgress::Connected;
+        let connecting = timeout(
+            HANDSHAKE_TIMEOUT,
+            handshake::connect(self.client, self.server_name, stream),
+        )
+        .await;
+        let connected = connecting.map_err(|_| RefusalCause::new("probe.proxy_silent"))?;
+        // Other proxies, and earlier versions, do not answer a probe.
+        let AuthenticatedStream::Tunnel(records, true) =
+            connected.map_err(|error| RefusalCause::of_tls(&error))?
+        else {
+            return Ok(());
+        };
+        let (tunnel, driver) = Tunnel::new(*records, TunnelSide::Opener, Rc::default());
+        tunnel.call_port(format!("{PROBE_PORT}{}", self.port).into());
+        let Some(mut pipe) = tunnel.open_pipe() else {
+            return Ok(());
+        };
+        tokio::task::spawn_local(driver);
+        let mut answer = String::new();
+        let reading = async {
+            pipe.shutdown().await?;
+            (&mut pipe)
+                .take(ANSWER_BYTES_MAX)
+                .read_to_string(&mut answer)
+                .await
+        };
+        let read = timeout(ANSWER_TIMEOUT, reading).await;
+        *progress = ExchangeProgress::Sent;
+        match (answer.split_once('\t'), read) {
+            (Some(("", _)), _) => *progress = ExchangeProgress::LastByte,
+            (Some((reason, detail)), _) => {
+                return Err(RefusalCause::with(static_reason(reason), &detail));
+            }
+            // With TLS 1.3, a client learns only after the handshake that its certificate is refused.
+            (None, Ok(Err(_))) if tunnel.ended().is_some() => {
+                return Err(RefusalCause::with(
+                    "tls.refused_by_peer",
+                    &"the called proxy has closed the connection after the handshake",
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// One of [`CONNECTIONS`] connections, unless some are lost.
+async fn connect_many(address: SocketAddr) -> Result<TcpStream, RefusalCause> {
+    let mut attempts: JoinSet<_> = (0..CONNECTIONS)
+        .map(|_| timeout(CONNECT_TIMEOUT, TcpStream::connect(address)))
+        .collect();
+    let (mut open, mut error, mut lost) = (None, None, 0);
+    while let Some(Ok(attempt)) = attempts.join_next().await {
+        match attempt {
+            Ok(Ok(stream)) => open = Some(stream),
+            // A firewall on this machine has dropped the packet.
+            Ok(Err(cause)) if cause.kind() == ErrorKind::PermissionDenied => lost += 1,
+            Ok(Err(cause)) => error = Some(cause),
+            Err(_) => lost += 1,
+        }
+    }
+    match (open, error) {
+        (Some(stream), _) if lost < LOST_MIN => Ok(stream),
+        (Some(_), _) => Err(RefusalCause::with(
+            "probe.packet_loss",
+            &format_args!("{lost} of {CONNECTIONS} attempts to connect were lost"),
+        )),
+        (None, Some(error)) => Err(RefusalCause::unreachable(
+            "proxy.connect",
+            &TcpOrUnixAddress::Tcp(address),
+            &error,
+        )),
+        (None, None) => Err(RefusalCause::with(
+            "proxy.connect_timeout",
+            &format_args!("none of {CONNECTIONS} attempts to connect was answered"),
+        )),
+    }
+}
+
+impl ProxyShard {
+    /// Answers with a reason id, which is empty if there is no fault, a tab, and the details.
+    pub(super) async fn answer_probe(
+        &self,
+        to: (&MeshService, &InboundListener),
+        port: Option<&str>,
+        caller: &AuthenticatedCaller,
+        mut pipe: StreamPipe,
+    ) {
+        let cause = self
+            .try_application(to, port, caller)
+            .await
+            .err()
+            .unwrap_or(RefusalCause::new(""));
+        let answering = async {
+            pipe.write_all(format!("{}\t{}", cause.reason, cause.detail).as_bytes())
+                .await?;
+            pipe.shutdown().await?;
+            // A stream that is dropped before both of its ends is reset.
+            pipe.read(&mut [0]).await
+        };
+        // The caller may have given up.
+        let _ = timeout(ANSWER_TIMEOUT, answering).await;
+    }
+
+    async fn try_application(
+        &self,
+        (service, inbound): (&MeshService, &InboundListener),
+        port: Option<&str>,
+        caller: &AuthenticatedCaller,
+    ) -> Result<(), RefusalCause> {
+        self.check_validity(caller)?;
+        if !inbound.intentions_admit(caller.service()) {
+            return Err(RefusalCause::denied(
+                inbound.intentions.decide(caller.service()),
+            ));
+        }
+        let application = inbound
+            .application_at(port)
+            .ok_or_else(|| RefusalCause::no_port(port))?;
+        let _permit = inbound
+            .gate
+            .try_acquire()
+            .ok_or(RefusalCause::new("proxy.limit"))?;
+        let mut socket = match &inbound.external {
+            Some(external) => {
+                self.dial_external((&service.name, external), None, APPLICATION_TIMEOUT)
+                    .await?
+                    .socket
+            }
+            None => dial(application, APPLICATION_TIMEOUT).await?,
+        };
+        // The kernel accepts connections for a stopped process, too. One that runs closes them, or sends a greeting.
+        let reacting = async {
+            socket.shutdown().await?;
+            socket.read(&mut [0]).await
+        };
+        timeout(APPLICATION_TIMEOUT, reacting)
+            .await
+            .map(drop)
+            .map_err(|_| RefusalCause::new("probe.application_silent"))
+    }
+}

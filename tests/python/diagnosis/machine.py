@@ -1,0 +1,100 @@
+"""A machine: an agent with a network, a firewall and a clock of its own."""
+
+import ctypes
+import os
+import pathlib
+import signal
+import subprocess
+import sys
+
+from ..harness import Program, until
+
+CLONE_NEWNET = 0x40000000
+BRIDGE = "lan"
+APPLICATION_PORT = 9000
+COMMAND_SECONDS_MAX = 60
+
+
+def shell(script, *prefix):
+    subprocess.run([*prefix, "sh", "-ec", script], check=True)
+
+
+def create_network(address):
+    """The network between the machines, in which the test itself has this address."""
+    shell(f"ip link add name {BRIDGE} type bridge; ip address add {address}/24 dev {BRIDGE}; ip link set {BRIDGE} up")
+
+
+class Machine:
+    """Gives an agent that has not started yet a machine of its own."""
+
+    def __init__(self, agent):
+        self.agent, self.node, self.address = agent, agent.node, agent.address
+        self.application = None
+        self.clock = agent.folder / f"{agent.node}.clock"
+        self.set_clock(0)
+        agent.environment |= {
+            "LD_PRELOAD": str(next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
+            "FAKETIME_TIMESTAMP_FILE": str(self.clock),
+            "FAKETIME_CACHE_DURATION": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "NO_FAKE_STAT": "1",
+        }
+        holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"])
+        self.network = f"/proc/{holder.pid}/ns/net"
+        until(lambda: os.readlink(self.network) != os.readlink("/proc/self/ns/net"))
+        agent.prefix = ["nsenter", f"--net={self.network}"]
+        link = f"link{holder.pid}"
+        shell(f"ip link add name {link} type veth peer name eth0 netns {holder.pid}; ip link set {link} master {BRIDGE} up")
+        shell(f"ip link set lo up; ip address add {self.address}/24 dev eth0; ip link set eth0 up", *agent.prefix)
+
+    def enter(self):
+        """Moves the calling thread into the machine's network."""
+        with open(self.network) as network:
+            if ctypes.CDLL(None, use_errno=True).setns(network.fileno(), CLONE_NEWNET):
+                raise OSError(ctypes.get_errno(), "setns")
+
+    def run(self, command, token=None):
+        """Exit code and output of a command of the operator, or of whoever has `token`."""
+        token = self.agent.api.token if token is None else token
+        environment = {"PATH": self.agent.environment["PATH"], "WEFT_HTTP_ADDR": f"{self.address}:8500", "WEFT_HTTP_TOKEN": token}
+        done = subprocess.run([*self.agent.prefix, "sh", "-c", command], env=environment, text=True, check=False,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=COMMAND_SECONDS_MAX)
+        return done.returncode, done.stdout
+
+    def set_clock(self, hours):
+        new = self.clock.with_suffix(".new")
+        new.write_text(f"{hours * 3600:+}\n")
+        new.rename(self.clock)
+
+    def block(self, hook, rule):
+        """Adds a rule of nftables, and returns the function that removes it."""
+        shell(f"nft 'add table inet fault; add chain inet fault rules {{ type filter hook {hook} priority 0; }};"
+              f" add rule inet fault rules {rule}'", *self.agent.prefix)
+        return lambda: shell("nft delete table inet fault", *self.agent.prefix)
+
+    def start_application(self, status=200, delay=0):
+        self.stop_application()
+        arguments = [sys.executable, "-B", "-m", f"{__package__}.application", str(APPLICATION_PORT), str(status), str(delay)]
+        self.application = Program([*self.agent.prefix, *arguments], self.agent.folder / f"{self.node}-application.log")
+        until(lambda: self.run(f"ss -Hltn sport = {APPLICATION_PORT}")[1])
+
+    def stop_application(self):
+        if self.application:
+            self.application.kill()
+
+    def proxy_process(self):
+        """The id of the process that carries the agent's proxies."""
+        for process in pathlib.Path("/proc").glob("[0-9]*"):
+            try:
+                is_here = os.readlink(process / "ns/net") == os.readlink(self.network)
+                if is_here and (process / "cmdline").read_bytes().split(b"\0")[1:3] == [b"proxy", b"run"]:
+                    return int(process.name)
+            except OSError:
+                continue
+        raise RuntimeError(f"{self.node} has no proxy process")
+
+
+def freeze(process_id):
+    """Stops a process, and returns the function that lets it go on."""
+    os.kill(process_id, signal.SIGSTOP)
+    return lambda: os.kill(process_id, signal.SIGCONT)
