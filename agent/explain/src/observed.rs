@@ -142,6 +142,8 @@ impl<'a> ObservedTraffic<'a> {
         let last_success = pair
             .counts(facts)
             .map(|(_, counts)| counts.last_success_millis)
+            // From a clock that has been set back since.
+            .filter(|at| *at <= now + QUIET_MILLIS)
             .max()
             .unwrap_or_default();
         if last_success > 0

@@ -239,6 +239,17 @@ pub struct ProxyMetrics {
 }
 
 impl ProxyMetrics {
+    /// After the clock was set back, such a time would hide all later successes, and count as one for ever.
+    pub(crate) fn forget_successes_after(&mut self, now_millis: u64) {
+        for counts in self
+            .pairs
+            .values_mut()
+            .filter(|counts| counts.last_success_millis > now_millis)
+        {
+            counts.last_success_millis = 0;
+        }
+    }
+
     /// Metrics that another process has sent.
     pub(crate) fn of_rows(
         pairs: BTreeMap<ServicePair, PairMetrics>,

@@ -96,3 +96,12 @@ fn a_wrong_clock_is_named_while_open_connections_still_work() {
         "{explanation:#?}"
     );
 }
+
+#[test]
+fn a_success_in_the_future_proves_nothing() {
+    let mut world = probed("proxy.connect_timeout", true);
+    succeeded(&mut world, 0);
+    let counts = world.observations.calls[0].steps[0].counts.as_mut();
+    counts.unwrap().last_success_millis += 3_600_000;
+    assert_eq!(world.explain_call().verdict, ExplainVerdict::Fails);
+}

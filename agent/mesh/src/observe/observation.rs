@@ -21,6 +21,8 @@ use crate::NodeMesh;
 use crate::problem::ProxyProblem;
 use crate::state::ReconciledIndex;
 
+/// A later time is from before the machine's clock was set back, in milliseconds from now.
+const FUTURE_MILLIS_MAX: u64 = 10_000;
 /// Longest wait for a reconciliation.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of pairs of services in the list of calls; the most frequent ones are kept.
@@ -150,7 +152,12 @@ impl NodeMesh {
             .flat_map(|step| &mut step.calls)
             .filter(|counts| counts.last_success_millis > 0)
         {
-            counts.last_success_millis = shift.of_server(counts.last_success_millis);
+            let at = shift.of_server(counts.last_success_millis);
+            counts.last_success_millis = if at <= server_now + FUTURE_MILLIS_MAX {
+                at
+            } else {
+                0
+            };
         }
         let requests = &self.state.records.observed;
         let tapped = requests.take_tapped(position.last_tapped, shift);
@@ -184,6 +191,9 @@ impl NodeMesh {
             outside_calls,
             ..v1::NodeReport::default()
         };
+        report
+            .refusals
+            .retain(|request| request.began_millis <= server_now + FUTURE_MILLIS_MAX);
         report.is_complete = traffic_steps::has_all_traffic(&report);
         (report, next)
     }

@@ -270,12 +270,13 @@ impl ProxyShard {
         } else {
             answer.bytes()
         };
-        let mut metrics = self.recorder.metrics();
-        let counts = metrics.answered(pair, status, reason, took, counted);
-        if reason.is_none() && (1..400).contains(&status) {
-            counts.last_success_millis = self.context.clock.wall().get();
+        {
+            let mut metrics = self.recorder.metrics();
+            let counts = metrics.answered(pair, status, reason, took, counted);
+            if reason.is_none() && (1..400).contains(&status) {
+                counts.last_success_millis = self.context.clock.wall().get();
+            }
         }
-        drop(metrics);
         write_call(
             &self.recorder,
             &call,
