@@ -267,7 +267,8 @@ fn require_connection(facts: &CheckFacts) -> Result<(), CheckVerdict> {
 }
 
 fn leader(facts: &CheckFacts) -> CheckResult {
-    if facts.response(LEADER).is_err() {
+    // Not while the request is still to be sent.
+    if facts.responses.get(LEADER).is_some_and(Result::is_err) {
         require_connection(facts)?;
     }
     match facts.response(LEADER) {

@@ -543,7 +543,10 @@ fn virtual_address(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
 /// Agents that do not answer, or whose machines do not forward queries to them.
 fn resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     let findings = ["dns.answers", "dns.resolver"].into_iter();
-    let mut findings = findings.flat_map(|id| cluster.findings(id));
+    let findings = findings.flat_map(|id| cluster.findings(id));
+    // The question is about the machine that has answered the name.
+    let probed = cluster.probes().next().map(|(node, _)| node);
+    let mut findings = findings.filter(|(node, _)| probed.is_none_or(|probed| probed == *node));
     let (node, finding) = findings.next()?;
     let others = match findings.count() {
         0 => String::new(),

@@ -137,11 +137,14 @@ impl CallFigures {
     /// because not all called proxies have reported.
     fn adopt_refusals(&mut self, called: &Self) {
         // Both sides may count the same refusal in different steps, so the whole window decides.
-        // Callers of this version count the refusals of requests themselves, which fit their numbers of requests.
         let are_all_refused = (1..=self.sum()[2]).contains(&self.sum()[0]);
-        if called.sum()[2] > self.sum()[2] && !are_all_refused {
+        if called.sum()[2] > self.sum()[2] {
             for (ours, theirs) in self.series.iter_mut().zip(&called.series) {
                 ours[2] = theirs[2];
+                // The share stays at 100 %, although the two sides report at different times.
+                if are_all_refused {
+                    ours[0] = theirs[2];
+                }
             }
         }
         let mut unreported = self.refusals().saturating_sub(called.refusals());
