@@ -417,6 +417,11 @@ impl CatalogViewsInner {
         }
     }
 
+    /// Whether there is a reason for a stream to a server.
+    fn needs_server(&self) -> bool {
+        self.demand.has_subscribers() || !self.table.read().is_empty()
+    }
+
     fn all(&self) -> Vec<Arc<CachedView>> {
         self.table.read().values().cloned().collect()
     }

@@ -45,6 +45,10 @@ impl ReceivedDemand {
         self.demand.subscribe()
     }
 
+    pub(super) fn has_subscribers(&self) -> bool {
+        self.demand.receiver_count() > 0
+    }
+
     /// Called when a server begins to serve the views.
     pub(super) fn begin_stream(&self, server_name: &str) {
         let mut stream = self.stream.lock();

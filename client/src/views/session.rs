@@ -63,7 +63,7 @@ pub(super) async fn run(
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = wait_for_views(&inner) => {}
+            () = wait_until_needed(&inner) => {}
         }
         let mut session = ViewSession::new(&inner, streams.as_ref(), &mut rng, &mut search);
         let ended = tokio::select! {
@@ -104,9 +104,9 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until there is at least one view.
-async fn wait_for_views(inner: &CatalogViewsInner) {
-    while inner.table.read().is_empty() {
+/// Waits until there is a view, or a part of the agent that waits for demands.
+async fn wait_until_needed(inner: &CatalogViewsInner) {
+    while !inner.needs_server() {
         inner.changed.notified().await;
     }
 }
@@ -114,6 +114,9 @@ async fn wait_for_views(inner: &CatalogViewsInner) {
 /// Logs once that no server keeps the views up to date.
 fn log_no_server(inner: &CatalogViewsInner, why: &str) {
     let views = inner.all();
+    if views.is_empty() {
+        return;
+    }
     // Views from disk may have lost their server before this agent started.
     let known = views.iter().filter(|view| view.state().is_some());
     let since = known.map(|view| view.as_of(&inner.contact)).max();
@@ -159,7 +162,7 @@ impl LeaderSearch {
 
 enum ViewSessionEnd {
     Stop,
-    /// No view is left.
+    /// No view is left, and no part of the agent waits for demands.
     Idle,
     /// The stream has reached its maximum age.
     Old,
@@ -299,8 +302,7 @@ impl<'a> ViewSession<'a> {
                         return ViewSessionEnd::NewToken;
                     }
                     self.inner.demand.end_if_expired(self.inner.now());
-                    if self.inner.table.read().is_empty() {
-                        return ViewSessionEnd::Idle;
+                    if !self.inner.needs_server() { return ViewSessionEnd::Idle;
                     }
                 }
                 () = &mut silence => {

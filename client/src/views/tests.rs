@@ -480,8 +480,8 @@ async fn a_denied_view_is_requested_again_with_the_agents_next_token() {
 #[tokio::test]
 async fn a_demand_lasts_as_long_as_bookmarks_have_it() {
     let mut world = World::new(ViewsConfig::default());
+    // An agent without views has to report, too.
     let mut demands = world.views.demands();
-    assert!(world.views.look(&ViewTopic::service("web")).is_none());
     let server = world.serve().await;
     let bookmark = |index, is_observed: bool| {
         let demand = v1::ObservationDemand {

@@ -309,7 +309,17 @@ fn no_response_depends_on_what_a_token_may_not_read() {
             }
             // Such as a response with the time of day.
             _ if *before == after || observe(api, request) != after => continue,
-            Some((before, after)) => format!("had {before:?}, has {after:?}"),
+            Some((before, after)) => {
+                let pairs = before.chars().zip(after.chars());
+                let same = pairs.take_while(|(one, other)| one == other).count();
+                let [before, after] = [before, after].map(|line| {
+                    line.chars()
+                        .skip(same.saturating_sub(40))
+                        .take(180)
+                        .collect::<String>()
+                });
+                format!("had {before:?}, has {after:?}")
+            }
             None => format!("had {before:?}, has {after:?}"),
         };
         let route = request.split('?').next().unwrap().to_owned();
