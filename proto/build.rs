@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "weft/v1/agents.proto",
         "weft/v1/join.proto",
         "weft/v1/replication.proto",
+        "weft/v1/sidecars.proto",
         "weft/v1/views.proto",
     ];
     for file in files {

@@ -4,10 +4,10 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-OTHERS=(packages differential traffic ui demo docs migrate clients mesh observability diagnosis explain powercut try)
+OTHERS=(packages differential traffic ui demo docs migrate hashicorp clients mesh observability diagnosis explain powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
-LONG_OTHERS=(long_unit diagnoses chaos clusters away gateways streams upgrade oldest)
+LONG_OTHERS=(long_unit diagnoses jobs vault chaos clusters away gateways streams upgrade oldest)
 
 # Whatever `main` held at these commits counts as released.
 LAST_RELEASE=ed9a91be
@@ -38,6 +38,18 @@ need_component() {
 FAKETIME='/usr/lib/*/faketime/libfaketimeMT.so.1:libfaketime'
 NETWORK_FAULTS=(nft:nftables vde_switch:vde-switch wirefilter:vde-wirefilter)
 
+need_vault() { need_conda vault 2.0.1 vault; }
+
+TERRAFORM_PROVIDER=2.23.0
+
+need_nomad() {
+  need_root
+  need_namespaces
+  need_deb python3:python3 curl:curl jq:jq openssl:openssl iptables:iptables /usr/lib/cni/bridge:containernetworking-plugins
+  need_conda nomad 1.11.3 nomad
+  need_vault
+}
+
 install_for() {
   case $1 in
     format) need_component fmt rustfmt ;;
@@ -58,6 +70,7 @@ install_for() {
       need_namespaces ;;
     docs)
       need_conda mdbook 0.5.2 mdbook
+      need_vault
       need_deb python3:python3 curl:curl dig:bind9-dnsutils openssl:openssl jq:jq pgrep:procps
       need_namespaces ;;
     differential)
@@ -102,6 +115,18 @@ install_for() {
       need_deb jq:jq
       tools/setup-peers.sh differential
       as_root bash -ec '. tools/lib.sh; . tools/machines.sh; trap machines_down EXIT; machines_prepare' ;;
+    hashicorp)
+      need_nomad
+      need_conda opentofu 1.11.5 tofu
+      need_conda terraform-provider-consul $TERRAFORM_PROVIDER ;;
+    jobs)
+      need_nomad
+      need_deb dockerd:docker.io apparmor_parser:apparmor
+      tools/setup-peers.sh mesh ;;
+    vault)
+      need_deb python3:python3 openssl:openssl
+      need_namespaces
+      need_vault ;;
     powercut | disks)
       need_root
       need_deb python3:python3 xfs_io:xfsprogs mkfs.ext4:e2fsprogs ;;
@@ -194,6 +219,12 @@ stage_migrate() {
   as_root tests/migrate/run.sh "$WEFT" "${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul"
 }
 
+stage_hashicorp() {
+  as_root python3 -B -m tests.python.hashicorp.nomad "$WEFT" deployment
+  as_root python3 -B -m tests.python.docs.pages "$WEFT" how-to/nomad.md
+  WEFT_TERRAFORM_PLUGINS=$TOOLS_DIR/conda/terraform-provider-consul-$TERRAFORM_PROVIDER/plugins python_test hashicorp.terraform "$WEFT"
+}
+
 stage_clients() {
   tests/python/clients/run.sh "$WEFT"
 }
@@ -276,6 +307,17 @@ stage_gateways() {
 
 stage_diagnoses() {
   python_test diagnosis "$INSTALLED" 0 $((100 * SCALE - 1))
+}
+
+stage_jobs() {
+  as_root python3 -B -m tests.python.hashicorp.nomad "$INSTALLED" weft
+  as_root python3 -B -m tests.python.hashicorp.nomad "$INSTALLED" envoy
+  # The image also has the demo, which is not installed.
+  as_root python3 -B -m tests.python.hashicorp.nomad "$WEFT" image
+}
+
+stage_vault() {
+  python_test hashicorp.vault "$INSTALLED"
 }
 
 stage_streams() {

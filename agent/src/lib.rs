@@ -29,6 +29,7 @@ mod replication;
 mod role;
 mod service_manager;
 mod settings;
+pub mod sidecar;
 mod socket_owner;
 mod start_check;
 mod tls;
@@ -182,7 +183,8 @@ async fn run_async(
 fn start_failure_exit_code(cause: &anyhow::Error) -> u8 {
     use weft_gossip::GossipError;
     let copied = matches!(cause.downcast_ref(), Some(GossipError::IdTaken { .. }));
-    let has_no_key = cause.is::<weft_identity::sealing::SealingKeyError>()
+    let has_no_key = cause.is::<settings::vault_sealing::VaultSealingError>()
+        || cause.is::<weft_identity::sealing::SealingKeyError>()
         || cause.is::<weft_identity::secret_file::SecretFileError>();
     match copied || has_no_key || cause.is::<weft_identity::tls::TlsError>() {
         true => EXIT_CONFIG,

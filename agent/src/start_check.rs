@@ -10,6 +10,8 @@ use weft_config::runtime::AutoEncryptRole;
 use weft_identity::SealingKey;
 use weft_proto::clock::{Clock as _, SystemClock};
 
+use crate::settings::sealing::key_file;
+use crate::settings::vault_sealing;
 use crate::tls::ConfiguredTls;
 use crate::{enrolment, socket_owner};
 
@@ -36,12 +38,14 @@ pub fn check_start(config: &RuntimeConfig) -> Result<(), String> {
 fn check_files(config: &RuntimeConfig) -> anyhow::Result<()> {
     enrolment::check_token(config)?;
     socket_owner::ids(&config.unix_sockets)?;
-    let sealing = match (&config.sealing_key_file, &config.data_dir) {
-        (Some(path), Some(data_dir)) => SealingKey::load(path, data_dir).map_err(|error| {
-            let reason = error.reason();
-            anyhow::Error::new(error).context(reason)
-        })?,
-        _ => SealingKey::none(),
+    if let Some(settings) = config.mesh_ca.as_ref().filter(|_| config.server) {
+        weft_server::check_ca_settings(settings)?;
+    }
+    vault_sealing::settings(config)?;
+    let file = key_file(config)?;
+    let sealing = match vault_sealing::known_key() {
+        Some(material) => SealingKey::before_file(material.reveal(), file.as_ref()),
+        None => file.unwrap_or_default(),
     };
     // The start renews an expired certificate of a server if the CA's key is at hand.
     let clock = Arc::new(SystemClock::new());

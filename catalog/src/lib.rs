@@ -61,16 +61,16 @@ pub use apply::restore::{RESTORE_BYTES_MAX, RESTORE_CHUNK_BYTES_MAX, RESTORED_IN
 pub use apply::session::LOCK_DELAY_MILLIS_MAX;
 pub use apply::txn::TXN_OPS_MAX;
 pub use apply::{
-    ACL_MIN_VERSION, ApplyError, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX, Catalog, HASHES_KEPT_MAX,
-    NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
-    REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, TOKEN_SECRETS_MIN_VERSION,
-    required_cluster_version,
+    ACL_MIN_VERSION, ApplyError, CA_PROVIDERS_MIN_VERSION, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX,
+    Catalog, HASHES_KEPT_MAX, NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION,
+    RECOVERY_KEY_MIN_VERSION, REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION,
+    TOKEN_SECRETS_MIN_VERSION, required_cluster_version,
 };
 pub use changed_records::change::{AclRecordChange, RecordAction, RecordChange};
 pub use changed_records::probe::RecordProbe;
 pub use hub::{HubStats, TopicWatch, WatchHub, WatchProbe};
 pub use read::destination::DestinationService;
-pub use read::mesh_ca::without_keys as mesh_ca_without_keys;
+pub use read::mesh_ca::{is_own_root, without_keys as mesh_ca_without_keys};
 pub use read::txn::is_read;
 pub use read::{IndexedResult, StateReader};
 pub use record::{HASH_FORM, RestoreError, SnapshotRecord};

@@ -140,6 +140,20 @@ pub fn needs_mesh_write(service: &v1::Service, stored: Option<&v1::Service>) -> 
         && stored.is_none_or(|stored| stored.kind != MESH_GATEWAY)
 }
 
+/// Whether Nomad has registered the service with this id. Its proxy is a task of the job, usually in a network of its own.
+#[must_use]
+pub fn is_of_nomad(id: &str) -> bool {
+    id.starts_with("_nomad-task-")
+}
+
+/// Whether a proxy or gateway runs in the network of its Nomad job, and never in the agent's. Only the job itself can give
+/// that up, not a default for all proxies.
+#[must_use]
+pub fn runs_in_nomad_job(proxy: &v1::Service) -> bool {
+    let is_builtin = |settings: serde_json::Value| settings["Config"]["builtin_proxy"] == true;
+    is_of_nomad(&proxy.id) && !serde_json::from_str(&proxy.proxy_json).is_ok_and(is_builtin)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -138,14 +138,31 @@ async fn status(client: AgentHttpClient) -> CliResult {
     // Everyone may read the roots; leaf certificates need operator permission.
     let leaves = client.get("/v1/operator/ca/leaves", &[]).await;
     let leaves = leaves.unwrap_or_default();
+    let provider = client
+        .get("/v1/operator/ca/provider", &[])
+        .await
+        .unwrap_or_default();
     if client.format() == OutputFormat::Json {
         answer["Leaves"] = leaves["Leaves"].clone();
+        answer["Provider"] = provider;
         return output::json(&answer);
     }
     output::line(format!(
         "Trust domain: {}",
         field_text(&answer, "TrustDomain")
     ))?;
+    if provider["Provider"] == "vault" {
+        output::line("Provider: vault")?;
+    }
+    if let Some(reason) = provider["Reason"]
+        .as_str()
+        .filter(|reason| !reason.is_empty())
+    {
+        output::line(format!(
+            "Cannot sign: {} ({reason})",
+            field_text(&provider, "Problem")
+        ))?;
+    }
     let mut rows = vec![row(["Root", "Active", "Valid until", "Rotated out"])];
     for root in answer["Roots"].as_array().into_iter().flatten() {
         let active = root["Active"] == Value::Bool(true);

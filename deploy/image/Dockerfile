@@ -1,5 +1,6 @@
 # weft, and the services of its demo, in an image that holds nothing else.
 #   docker build -f deploy/image/Dockerfile -t weft .
+#   docker build -f deploy/image/Dockerfile --target sidecar -t weft-sidecar .     weft's proxy for Nomad jobs
 # `--build-arg BUILT=IMAGE` takes /out from an image that has it already, and compiles nothing.
 ARG BUILT=built
 
@@ -10,6 +11,12 @@ RUN cargo build --profile dist -p weft -p weft-demo --bin weft --bin weft-demo \
  && deploy/image/collect.sh target/dist /out
 
 FROM ${BUILT} AS files
+
+FROM scratch AS sidecar
+COPY --from=files /out /
+# Envoy's, whose connections the rules of a transparent proxy leave alone.
+USER 101:101
+ENTRYPOINT ["/envoy"]
 
 FROM scratch
 COPY --from=files /out /

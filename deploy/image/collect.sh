@@ -11,4 +11,5 @@ for program in weft weft-demo; do
     install -D -m755 "$(realpath "$library")" "$out$library"
   done
 done
+ln -sf weft "$out/envoy"
 chown -R 65532:65532 "$out/data" "$out/tmp"

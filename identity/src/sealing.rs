@@ -2,7 +2,7 @@
 //! them.
 //!
 //! Owns: the key file (`sealing_key_file`), and the format of sealed data.
-//! Never: creates a key, or changes data that it cannot open.
+//! Never: stores a key, or changes data that it cannot open.
 //!
 //! Format: a line with the version, the id of the key, a nonce, and the secret in AES-256-GCM. The purpose of the secret
 //! is authenticated with it, so that one secret cannot take the place of another.
@@ -42,7 +42,7 @@ const OFF: &str = "none";
 #[derive(Clone, Default)]
 pub struct SealingKey {
     /// In the order of the key file.
-    keys: Arc<[DerivedKey]>,
+    keys: Arc<[Arc<DerivedKey>]>,
     /// Whether the first key encrypts. Otherwise secrets are stored in clear text.
     encrypts: bool,
 }
@@ -154,7 +154,7 @@ impl SealingKey {
             if keys.len() == KEYS_MAX {
                 return Err(format!("has more than {KEYS_MAX} keys; remove old ones"));
             }
-            keys.push(DerivedKey::new(key_material(line).reveal()));
+            keys.push(Arc::new(DerivedKey::new(key_material(line).reveal())));
         }
         if encrypts && keys.is_empty() {
             return Err("is empty; `weft keygen` prints a key for it".to_owned());
@@ -165,6 +165,18 @@ impl SealingKey {
         })
     }
 
+    /// The key `material` before those of a key file, which then only decrypt. If the file begins with `none`, so does this
+    /// key.
+    #[must_use]
+    pub fn before_file(material: &[u8], file: Option<&Self>) -> Self {
+        let others = file.iter().flat_map(|file| file.keys.iter().cloned());
+        let first = Arc::new(DerivedKey::new(material));
+        Self {
+            keys: std::iter::once(first).chain(others).collect(),
+            encrypts: file.is_none_or(|file| file.encrypts),
+        }
+    }
+
     /// Whether secrets are encrypted, rather than stored in clear text.
     #[must_use]
     pub const fn encrypts(&self) -> bool {
@@ -172,7 +184,7 @@ impl SealingKey {
     }
 
     fn current(&self) -> Option<&DerivedKey> {
-        self.keys.first().filter(|_| self.encrypts)
+        self.keys.first().map(Arc::as_ref).filter(|_| self.encrypts)
     }
 
     /// Returns `secret` as it is stored. [`Self::open`] needs the same `purpose`.
@@ -271,6 +283,15 @@ impl DerivedKey {
     fn authenticated(&self, purpose: &str) -> Aad<Vec<u8>> {
         Aad::from([HEADER, &self.id, purpose.as_bytes()].concat())
     }
+}
+
+/// Random material for [`SealingKey::before_file`].
+///
+/// Errors: [`SealingError::Randomness`].
+pub fn random_material() -> Result<Secret<Vec<u8>>, SealingError> {
+    let mut material = Secret::new(vec![0; 32]);
+    aws_lc_rs::rand::fill(material.reveal_mut()).map_err(|_| SealingError::Randomness)?;
+    Ok(material)
 }
 
 /// Whether stored data is encrypted, by whatever version and key.
@@ -449,5 +470,22 @@ mod tests {
         std::fs::set_permissions(&outside, Permissions::from_mode(0o400)).unwrap();
         let binary = SealingKey::load(&outside, &data_dir).unwrap_err();
         assert!(binary.to_string().contains("not a text file"), "{binary}");
+    }
+
+    #[test]
+    fn a_key_from_elsewhere_encrypts_and_those_of_the_file_decrypt() {
+        let old = key(KEY).seal("a", b"secret").unwrap();
+        let both = SealingKey::before_file(b"from elsewhere", Some(&key(KEY)));
+        assert!(both.is_outdated(&old));
+        assert_eq!(both.open("a", &old).unwrap().reveal(), b"secret");
+        let new = both.seal("a", b"secret").unwrap();
+        assert_eq!(
+            key(KEY).open("a", &new).unwrap_err(),
+            SealingError::OtherKey
+        );
+        let leaving = SealingKey::before_file(b"from elsewhere", Some(&key("none")));
+        assert_eq!(leaving.open("a", &new).unwrap().reveal(), b"secret");
+        assert_eq!(leaving.seal("a", b"secret").unwrap(), b"secret");
+        assert!(SealingKey::before_file(b"from elsewhere", None).encrypts());
     }
 }

@@ -13,6 +13,7 @@ pub mod duration_histogram;
 pub mod ids;
 pub mod json;
 pub mod locality;
+mod observed_proxy;
 pub mod schema;
 
 /// Records, commands and RPC as compiled from `proto/weft/v1/*.proto`.

@@ -69,6 +69,7 @@ pub struct DataPlane {
     clock: Arc<dyn Clock>,
     seed: u64,
     shards: Vec<ShardHandle>,
+    shards_max: usize,
     trusted: Option<ActiveTrust>,
     /// TLS for clients outside the mesh; `None`: there was no gateway yet.
     public_tls: Option<PublicTls>,
@@ -121,6 +122,7 @@ impl DataPlane {
             clock,
             seed,
             shards: Vec::new(),
+            shards_max: SHARDS_MAX,
             trusted: None,
             public_tls: None,
             external_authorities: ExternalAuthorities::default(),
@@ -142,6 +144,13 @@ impl DataPlane {
     #[must_use]
     pub fn with_line_queue(mut self, outbox: Arc<LineQueue>) -> Self {
         (self.outbox, self.is_observed) = (outbox, true);
+        self
+    }
+
+    /// Uses at most this many threads, and no more than the machine has cores.
+    #[must_use]
+    pub const fn with_threads(mut self, threads: NonZeroUsize) -> Self {
+        self.shards_max = threads.get();
         self
     }
 
@@ -307,7 +316,7 @@ impl DataPlane {
             return Ok(());
         }
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        for number in 0..cores.min(SHARDS_MAX) {
+        for number in 0..cores.min(self.shards_max) {
             let given = self.given.get_mut(number).map(std::mem::take);
             let shard = ShardHandle::start_with(
                 number,

@@ -64,7 +64,7 @@ mod transport;
 mod writes;
 
 pub use agents::AgentApi;
-pub use ca::{CaSettingsError, IntermediateRequest};
+pub use ca::{CaSettingsError, IntermediateRequest, check_ca_settings};
 pub use config::{BootstrapMode, RaftLogBackend, ServerAclConfig, ServerConfig};
 pub use enrolment::EnrolmentHandler;
 pub use error::{ReadFailure, ServerError, WriteFailure};

@@ -27,11 +27,11 @@ impl Server {
     /// datacenter.
     ///
     /// Errors: the reason, for people. Nothing changed.
-    pub fn request_intermediate(
+    pub async fn request_intermediate(
         &self,
         primary: &v1::MeshCa,
     ) -> Result<Option<IntermediateRequest>, String> {
-        let request = self.parts.ca.request_intermediate(primary);
+        let request = self.parts.ca.request_intermediate(primary).await;
         request.map_err(|why| why.text)
     }
 

@@ -14,6 +14,7 @@ mod man;
 mod proxy;
 mod recover;
 mod settings_without_effect;
+mod sidecar;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -137,6 +138,9 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
         .collect();
     if proxy::is_proxy_process(&argv) {
         return Invocation::Finished(exit_code(proxy::run_proxy_process(), OutputFormat::Table));
+    }
+    if sidecar::is_called_envoy(&argv) {
+        return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));
     }
     let mut command = built_command();
     let argv = argv::normalize_flags(&command, argv);

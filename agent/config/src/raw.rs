@@ -111,6 +111,7 @@ raw! {
         retry_max: i64,
         retry_max_wan: i64,
         sealing_key_file: String,
+        sealing_key_vault: Value,
         recovery_key_file: String,
         segment: String,
         serf_lan: String,

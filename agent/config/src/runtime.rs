@@ -59,6 +59,8 @@ pub struct RuntimeConfig {
     pub audit: Option<AuditConfig>,
     /// File with the key that seals secrets on disk. Default: the systemd credential `weft-sealing-key`, if there is one.
     pub sealing_key_file: Option<PathBuf>,
+    /// JSON settings of the Vault that encrypts the sealing key. The agent validates its keys.
+    pub sealing_key_vault: Option<Secret<String>>,
     /// On servers: the key with which other servers can open the secrets in an archive. `None`: that of `join_tokens`.
     pub recovery_key_file: Option<PathBuf>,
     pub raft: RuntimeRaftConfig,
@@ -87,8 +89,8 @@ pub struct RuntimeConfig {
     /// Whether services may connect when no intention matches. Default: `acl.default_policy` with ACLs, otherwise
     /// `allow`.
     pub default_intention_policy: weft_catalog::intention::DefaultPolicy,
-    /// JSON settings of the mesh's CA (`connect.ca_config`). Used to create its first root; afterwards the settings
-    /// stored in the cluster apply.
+    /// JSON settings of the mesh's CA (`connect.ca_config`), with `connect.ca_provider` as `Provider`. Used to create
+    /// its first root; afterwards the settings stored in the cluster apply.
     pub mesh_ca: Option<weft_identity::Secret<String>>,
     /// Whether this agent runs the proxies of its services, unless a proxy's own configuration decides
     /// (`connect.builtin_proxy`).

@@ -7,7 +7,7 @@ use serde_json::Value;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY};
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{ACL_TOKENS, AgentCheck, CheckFacts, SELF};
+use super::facts::{ACL_TOKENS, AUTH_METHOD, AUTH_METHODS, AgentCheck, CheckFacts, SELF};
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
@@ -37,6 +37,12 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         condition: "no token expires within an hour",
         hint: "give the program that uses it a new one: weft acl token create",
         evaluate: expiring_tokens,
+    },
+    DiagnosticCheck {
+        id: "acl.login_keys",
+        condition: "auth methods get the keys of their issuers with TLS",
+        hint: "a forged response lets its sender log in: turn on TLS at the issuer, or put its keys into JWTValidationPubKeys",
+        evaluate: login_keys,
     },
 ];
 
@@ -102,6 +108,33 @@ fn anonymous(facts: &CheckFacts) -> CheckResult {
         true => CheckVerdict::warning("requests without a token may change everything"),
         false => CheckVerdict::passed(),
     })
+}
+
+fn login_keys(facts: &CheckFacts) -> CheckResult {
+    require_acls(facts)?;
+    let methods = facts.rows(AUTH_METHODS)?.into_iter();
+    let names = methods
+        .filter(|method| method["Type"] == "jwt")
+        .map(|method| field_text(method, "Name"));
+    // All are requested at once.
+    let methods: Vec<_> = names
+        .map(|name| facts.response(&format!("{AUTH_METHOD}{name}")))
+        .collect();
+    let mut open = Vec::new();
+    for method in methods {
+        let method = method?;
+        let url = field_text(&method["Config"], "JWKSURL");
+        let is_local = ["127.", "localhost", "[::1]"]
+            .iter()
+            .any(|host| url.starts_with(&format!("http://{host}")));
+        if url.starts_with("http://") && !is_local {
+            open.push(format!(
+                "{} gets its keys from {url}",
+                field_text(method, "Name")
+            ));
+        }
+    }
+    pass_if_empty(open, CheckVerdict::Warning)
 }
 
 /// Tokens of logins expire as intended, and their owners log in again.

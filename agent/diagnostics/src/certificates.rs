@@ -7,7 +7,7 @@ use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CheckFacts, ENTRIES, ROOTS, SELF};
+use super::facts::{AgentCheck, CA_PROVIDER, CheckFacts, ENTRIES, ROOTS, SELF};
 use super::local_test::LocalTest;
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
@@ -16,6 +16,8 @@ use crate::verdict::{CheckProblem, fail_if_marked};
 
 /// Minimum remaining validity of the active root certificate in days.
 const ROOT_MIN_DAYS: u64 = 60;
+/// Notice of the end of a Vault token that cannot be renewed, in days.
+const TOKEN_MIN_DAYS: u64 = 7;
 /// Minimum remaining validity of the agent's own certificate in seconds.
 const AGENT_MIN_SECONDS: f64 = 86_400.0;
 /// Part of its validity that a certificate file must have left, and an upper limit.
@@ -30,6 +32,12 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         condition: "the mesh has a root certificate",
         hint: "the first leader creates one; if it is still missing later, run weft ca rotate -force",
         evaluate: root,
+    },
+    DiagnosticCheck {
+        id: "ca.provider",
+        condition: "the mesh's CA can sign certificates",
+        hint: "weft ca status has the reason; calls go on until the certificates of their proxies expire",
+        evaluate: provider,
     },
     DiagnosticCheck {
         id: "ca.root_ends",
@@ -108,6 +116,33 @@ fn root_ends(facts: &CheckFacts) -> CheckResult {
         CheckVerdict::warning(format!("the root certificate expires {ends}"))
     } else {
         CheckVerdict::Passed(format!("until {ends}"))
+    })
+}
+
+fn provider(facts: &CheckFacts) -> CheckResult {
+    let status = facts.response(CA_PROVIDER)?;
+    let set_config =
+        "give the CA a new token or an auth method: weft connect ca set-config -config-file=FILE";
+    let reason = field_text(status, "Reason");
+    if !reason.is_empty() {
+        let remedy = match reason.as_str() {
+            "vault.sealed" => "vault operator unseal".to_owned(),
+            "vault.unreachable" => "start Vault, or let the servers reach it".to_owned(),
+            "vault.token" => set_config.to_owned(),
+            "vault.denied" => "add the path to the token's policy: vault policy write".to_owned(),
+            reason => format!("weft explain {reason}"),
+        };
+        let problem = CheckProblem::new(format!("{} ({reason})", field_text(status, "Problem")));
+        return Ok(CheckVerdict::Failed(vec![problem.with_remedy(remedy)]));
+    }
+    Ok(match status["TokenExpires"].as_str() {
+        Some(ends) if *ends < *facts.in_days(TOKEN_MIN_DAYS) => {
+            let problem = CheckProblem::new(format!(
+                "the token for Vault cannot be renewed, and expires {ends}"
+            ));
+            CheckVerdict::Warning(vec![problem.with_remedy(set_config.to_owned())])
+        }
+        _ => CheckVerdict::Passed(field_text(status, "Provider")),
     })
 }
 

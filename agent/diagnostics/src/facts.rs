@@ -37,6 +37,10 @@ pub(crate) const LEADER: &str = "/v1/status/leader";
 pub(crate) const SERVERS: &str = "/v1/operator/autopilot/state";
 pub(crate) const KEYRING: &str = "/v1/operator/keyring";
 pub(crate) const ROOTS: &str = "/v1/connect/ca/roots";
+pub(crate) const CA_PROVIDER: &str = "/v1/operator/ca/provider";
+pub(crate) const AUTH_METHODS: &str = "/v1/acl/auth-methods";
+/// One auth method; its name follows.
+pub(crate) const AUTH_METHOD: &str = "/v1/acl/auth-method/";
 /// A small read that the leader must confirm; there is no such node.
 pub(crate) const CONFIRMED_READ: &str = "/v1/session/node/weft-check";
 /// Number of instances by service and status.

@@ -231,6 +231,11 @@ fn settings(facts: &CheckFacts) -> CheckResult {
     })
 }
 
+/// Whether the addresses of a proxy can be tested from the agent's network.
+fn is_in_host_network(proxy: &&Value) -> bool {
+    !weft_catalog::mesh::is_of_nomad(&field_text(proxy, "ID"))
+}
+
 /// Address of the service behind a registered sidecar.
 fn application_address(service: &Value) -> Option<String> {
     let proxy = &service["Proxy"];
@@ -245,7 +250,7 @@ fn application_address(service: &Value) -> Option<String> {
 }
 
 fn services(facts: &CheckFacts) -> CheckResult {
-    let services = facts.rows(SERVICES)?.into_iter();
+    let services = facts.rows(SERVICES)?.into_iter().filter(is_in_host_network);
     let tests = services.filter_map(|service| {
         let address = application_address(service)?;
         let name = field_text(&service["Proxy"], "DestinationServiceName");
@@ -257,7 +262,7 @@ fn services(facts: &CheckFacts) -> CheckResult {
 }
 
 fn listens(facts: &CheckFacts) -> CheckResult {
-    let proxies = facts.rows(PROXIES)?.into_iter();
+    let proxies = facts.rows(PROXIES)?.into_iter().filter(is_in_host_network);
     let tests = proxies.flat_map(|proxy| {
         // A gateway has several ports.
         let ports = proxy["GatewayAddresses"].as_array().into_iter().flatten();

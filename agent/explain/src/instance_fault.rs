@@ -120,18 +120,29 @@ fn blocked(
         .then(|| InstanceFault::new("proxy.connect", text, remedy))
 }
 
-/// The fault that the program that is to run a proxy does not accept connections; `None`: the agent runs the proxy.
+/// The fault that the program that is to run a proxy does not accept connections; `None`: it is weft's proxy, which reports.
 pub(crate) fn of_external_proxy(
     facts: &ClusterFacts<'_>,
     proxy: &RegisteredProxy<'_>,
 ) -> Option<InstanceFault> {
     let (id, node) = (proxy.id(), facts.node_name(proxy.node()));
-    let run_by = facts.proxy(proxy.node(), id)?.run_by.as_str();
-    if run_by.is_empty() {
-        return None;
-    }
+    let run_by = &facts
+        .proxy(proxy.node(), id)
+        .filter(|observed| !observed.reports())?
+        .run_by;
     let text = format!("{id} on {node} is run by {run_by}, which does not accept connections");
     let remedy = match run_by.contains("builtin_proxy") {
+        _ if weft_catalog::mesh::is_of_nomad(id) => {
+            let allocation: String = id
+                .trim_start_matches("_nomad-task-")
+                .chars()
+                .take(8)
+                .collect();
+            format!(
+                "see why its sidecar task does not run: nomad alloc status {}",
+                shell_word(&allocation)
+            )
+        }
         true => {
             format!("start this program, or remove builtin_proxy = false from the settings of {id}")
         }

@@ -364,6 +364,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Revokes the leaf certificates of a service that were issued before now.", "weft"),
     route(PUT, "/v1/operator/ca/retire/", OPERATOR_WRITE, NONE, to!(connect_ca::retire),
         "Ends the trust in an old root certificate and in all older ones.", "weft"),
+    route(GET, "/v1/operator/ca/provider", OPERATOR_READ, NONE, to!(connect_ca::provider),
+        "Shows what signs the mesh's certificates, and why it cannot.", "weft"),
     route(GET, "/v1/operator/ca/leaves", OPERATOR_READ, NONE, to!(connect_ca::leaves),
         "Lists the leaf certificates that the leader signed, the first to expire first.", "weft"),
     route(PUT, "/v1/internal/connect/ca/sign/", RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write)]), NONE, to!(connect_ca::sign),

@@ -221,7 +221,11 @@ fn address(
 ) -> Result<Option<ProviderAddress>, LoginError> {
     let (address, certificates) = (reader.text(url)?, reader.text(ca_certificates)?);
     if !address.is_empty() {
-        return ProviderAddress::new(&address, &certificates)
+        let parsed = match url {
+            "JWKSURL" => ProviderAddress::of_key_set(&address, &certificates),
+            _ => ProviderAddress::new(&address, &certificates),
+        };
+        return parsed
             .map(Some)
             .map_err(|error| LoginError::invalid_method(format!("error checking {url}: {error}")));
     }

@@ -17,7 +17,7 @@ use crate::claims::LoginClaims;
 use crate::error::LoginError;
 use crate::kubernetes;
 use crate::oidc::ProviderMetadata;
-use crate::provider::{ProviderAddress, ProviderCache, ProviderConnector};
+use crate::provider::{HTTPS_RULE, ProviderAddress, ProviderCache, ProviderConnector};
 use crate::settings::{JwtSettings, KeySource, MethodSettings, canonical_config};
 use crate::token_name::check_token_name_format;
 
@@ -28,6 +28,8 @@ pub struct LoginVerifier {
     pub(crate) providers: Arc<LoginProviders>,
     /// Protects logins in the browser whose client has no secret of its own.
     pub(crate) state_secret: Arc<Secret<String>>,
+    /// `allow_open_http`: a `JWKSURL` of another machine may be without TLS.
+    allows_open_http: bool,
 }
 
 /// Access to all providers, with their cached documents.
@@ -42,6 +44,30 @@ impl LoginVerifier {
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self::with_client(clock, Arc::new(HttpProviderClient(AddressPolicy::Logins)))
+    }
+
+    /// Like [`Self::new`], and fetches the keys at a `JWKSURL` without TLS, too, as Nomad offers them by default.
+    #[must_use]
+    pub fn with_open_http(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            allows_open_http: true,
+            ..Self::with_client(
+                clock,
+                Arc::new(HttpProviderClient(AddressPolicy::OpenLogins)),
+            )
+        }
+    }
+
+    fn check_key_source(&self, keys: &KeySource) -> Result<(), LoginError> {
+        match keys {
+            KeySource::KeySetUrl(url) if !url.is_protected() && !self.allows_open_http => {
+                Err(LoginError::invalid_method(format!(
+                    "error checking JWKSURL: {:?} {HTTPS_RULE}, unless the servers' configuration has allow_open_http = true",
+                    url.url()
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Calls providers through `client`.
@@ -63,6 +89,7 @@ impl LoginVerifier {
             clock,
             providers: Arc::new(providers),
             state_secret: Arc::new(Secret::new(secret)),
+            allows_open_http: false,
         }
     }
 
@@ -72,6 +99,9 @@ impl LoginVerifier {
     /// Errors: [`LoginError::Invalid`] with the wrong setting.
     pub fn check_method(&self, method: &v1::AclAuthMethod) -> Result<String, LoginError> {
         let settings = MethodSettings::parse(method)?;
+        if let MethodSettings::Jwt(settings) = &settings {
+            self.check_key_source(&settings.keys)?;
+        }
         check_token_name_format(method, &settings)?;
         canonical_config(method)
     }
@@ -105,6 +135,7 @@ impl LoginVerifier {
         settings: &JwtSettings,
         bearer: &str,
     ) -> Result<LoginClaims, LoginError> {
+        self.check_key_source(&settings.keys)?;
         let token = parse_bearer(bearer, &settings.token.algorithms)?;
         let rules = &settings.token.rules;
         let claims = match &settings.keys {

@@ -48,7 +48,7 @@ pub(super) use self::terminating::{LinkInputs, TerminatingGateway, TerminatingGa
 use super::problem::{ProblemSeverity, ProxyProblem};
 use crate::chain::cluster_place::ClusterPlace;
 use crate::compile::jwt_providers;
-use crate::compile::proxy::NodeContext;
+use crate::compile::proxy::{NodeContext, OpaqueSettings};
 use crate::inputs::reader::CatalogInputReader;
 use crate::leaf_certificates::LeafWithKey;
 use crate::observe::{access_log, traces};
@@ -114,6 +114,13 @@ pub(super) fn terminating_ports(
 pub(super) fn config(service: &v1::Service) -> Map<String, Value> {
     let proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
     proxy["Config"].as_object().cloned().unwrap_or_default()
+}
+
+/// `connect_timeout_ms` of a gateway, which Nomad always sets.
+pub(super) fn connect_timeout(service: &v1::Service) -> Option<Duration> {
+    OpaqueSettings(&config(service))
+        .time("connect_timeout_ms")
+        .filter(|time| !time.is_zero())
 }
 
 /// What the plan of a gateway is compiled from.

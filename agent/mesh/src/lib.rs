@@ -36,6 +36,8 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use weft_proto::clock::Clock;
+use weft_proto::v1;
+use weft_proxy::observe::sidecar_report::SidecarReport;
 use weft_proxy::observe::telemetry::{PairMetrics, ServicePair};
 
 pub use self::chain::budget::CHAIN_TOO_LARGE;
@@ -52,6 +54,7 @@ pub use self::compile::settings::{chain_problems, unreachable_parts};
 pub use self::config::{MeshConfig, MeshDeps};
 pub use self::gateway::is_served_gateway;
 pub use self::inputs::hostnames::{HostnameAddresses, HostnameResolver};
+pub use self::observe::metrics_collector::TrafficCollector;
 pub use self::observe::observation::ReportPosition;
 pub use self::observe::server_clock::ServerClock;
 pub use self::observe::status::{ProxyStatus, UpstreamStatus};
@@ -60,6 +63,8 @@ pub use self::problem::{ProblemSeverity, ProxyProblem};
 pub use self::runtime::envoy::{ENVOY_REJECTED, ExternalPlan, ExternalPlans, SUPPORTED_ENVOYS};
 pub use self::runtime::envoy_connection::EnvoyConnection;
 pub use self::runtime::proxy_process::{ProcessConfig, ProxyProcess};
+pub use self::runtime::sidecar_connection::SidecarConnection;
+pub use self::runtime::sidecar_tasks::RequestedProbe;
 pub use self::runtime::visible_plan::{ProxyRights, visible_plan};
 use self::state::{NodeMeshState, ReconciledIndex};
 
@@ -205,9 +210,31 @@ impl NodeMesh {
     /// The name of another program that has claimed the proxy.
     pub async fn connect_envoy(&self, id: &str, name: &str) -> Result<EnvoyConnection, String> {
         let rounds = self.state.requests.rounds.subscribe();
-        self.state.requests.claims.begin_envoy(id, name)?;
+        self.state.requests.claims.begin_envoy(id, name, false)?;
         let connection = EnvoyConnection::new(self.state.clone(), id.to_owned());
         self.ports_released(id, rounds).await;
+        Ok(connection)
+    }
+
+    /// Like [`NodeMesh::connect_envoy`], for weft's proxy as a sidecar task. `service`: the one that it represents; `None` for a
+    /// gateway.
+    ///
+    /// # Errors
+    /// The name of another program that has claimed the proxy.
+    pub async fn connect_sidecar_task(
+        &self,
+        hello: v1::SidecarHello,
+        service: Option<String>,
+        first: SidecarReport,
+    ) -> Result<SidecarConnection, String> {
+        let rounds = self.state.requests.rounds.subscribe();
+        let (id, name) = (
+            hello.proxy_id.clone(),
+            format!("weft {} as a sidecar task", hello.version),
+        );
+        self.state.requests.claims.begin_envoy(&id, &name, true)?;
+        let connection = SidecarConnection::new(self.state.clone(), hello, service, first);
+        self.ports_released(&id, rounds).await;
         Ok(connection)
     }
 

@@ -261,8 +261,12 @@ impl MeshReconciler {
     }
 
     async fn fetch_telemetry(&mut self) {
-        if let Some(counted) = self.runtime.telemetry().await {
-            *self.state.observed.telemetry.lock() = counted;
+        if let Some(mut counted) = self.runtime.telemetry().await {
+            let mut telemetry = self.state.observed.telemetry.lock();
+            self.state
+                .sidecar_tasks
+                .add_counts(&mut counted, &mut self.state.observed.history.lock());
+            *telemetry = counted;
             self.state
                 .observed
                 .is_silent
@@ -277,6 +281,10 @@ impl MeshReconciler {
         let observed = &self.state.observed;
         let telemetry = observed.telemetry.lock();
         observed.history.lock().end_interval(now, &telemetry);
+        // Not earlier: their last calls belong to this interval.
+        self.state
+            .sidecar_tasks
+            .keep(|id| self.local.registration(id).is_some());
     }
 
     /// Reconciles the proxies once. Returns when the next claim expires or a gateway stops waiting for data, on the
@@ -328,13 +336,28 @@ impl MeshReconciler {
             let plans = applied
                 .into_iter()
                 .flat_map(|(made, _)| &made.snapshot.services);
-            let faults = applied.map_or(&[][..], |(_, faults)| faults);
+            let mut faults = applied
+                .map(|(_, faults)| faults.clone())
+                .unwrap_or_default();
             let gateways = applied
                 .into_iter()
                 .flat_map(|(made, _)| made.terminating.keys());
             let ids = plans.map(|plan| plan.registration());
             let ids = ids.chain(gateways.map(String::as_str));
-            round.settle(complete, ids, faults);
+            let tasks = applied
+                .map(|(made, _)| self.connected_tasks(made))
+                .unwrap_or_default();
+            let behind = tasks.iter().filter(|(_, is_current)| !is_current);
+            faults.extend(behind.map(|(id, _)| SnapshotFault {
+                service: (*id).to_owned(),
+                reason: "proxy.behind",
+                detail: String::new(),
+            }));
+            round.settle(
+                complete,
+                ids.chain(tasks.iter().map(|(id, _)| *id)),
+                &faults,
+            );
         });
     }
 
@@ -509,7 +532,7 @@ impl MeshReconciler {
             self.inputs.catalog.take_unconfirmed();
             let merged = self.inputs.with_requested_upstreams(
                 service,
-                (!requests.claims.needs_plan(id)).then_some(&*requests.virtual_addresses),
+                (!requests.claims.needs_all_addresses(id)).then_some(&*requests.virtual_addresses),
             );
             let is_doubtful = self.inputs.catalog.take_unconfirmed();
             match ProxyRegistration::from_service(&merged) {
@@ -518,7 +541,7 @@ impl MeshReconciler {
                     let elsewhere =
                         requests
                             .claims
-                            .external_proxy(id, &registration.config, default);
+                            .external_proxy(service, &registration.config, default);
                     if let Some(elsewhere) = elsewhere {
                         let has_plan = elsewhere.needs_plan();
                         let other = (registration.destination_name.clone(), elsewhere);
@@ -571,10 +594,7 @@ impl MeshReconciler {
             let merged = self.inputs.merged_gateway(service);
             let config = gateway::config(&merged);
             let default = self.inputs.config.builtin_proxy;
-            match requests
-                .claims
-                .external_proxy(&service.id, &config, default)
-            {
+            match requests.claims.external_proxy(service, &config, default) {
                 Some(elsewhere) => {
                     gateways.extend(elsewhere.needs_plan().then_some(merged));
                     let other = (service.name.clone(), elsewhere);
@@ -600,7 +620,7 @@ impl MeshReconciler {
         let signed = self.leaf_follower.latest(&registered.name);
         let signed = signed.and_then(Result::ok);
         self.inputs.catalog.take_unconfirmed();
-        let reserved_ports = &self.reserved_ports(&registered.name);
+        let reserved_ports = &self.reserved_ports(&registered.id, &registered.name);
         let compiled = self.gateways.compile(GatewayInputs {
             reserved_ports,
             service: merged,

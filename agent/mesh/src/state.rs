@@ -33,6 +33,7 @@ use crate::observe::traces::TraceCollector;
 use crate::runtime::envoy::EnvoyProxies;
 use crate::runtime::external_proxy::ProxyClaims;
 use crate::runtime::proxy_process::ProxyProcess;
+use crate::runtime::sidecar_tasks::SidecarTasks;
 use crate::token_keys::keys::ProviderKeys;
 
 /// Requests for fresh telemetry that may wait at once.
@@ -46,6 +47,7 @@ pub(super) struct NodeMeshState {
     pub(super) observed: ObservedProxies,
     pub(super) requests: ProxyRequests,
     pub(super) envoys: EnvoyProxies,
+    pub(super) sidecar_tasks: SidecarTasks,
     pub(super) records: ProxyRecords,
     pub(super) control: MeshControl,
     pub(super) apply_metrics: SnapshotApplyMetrics,
@@ -176,6 +178,7 @@ impl NodeMeshState {
                 rounds: watch::Sender::new(ReconciledIndex::default()),
             },
             envoys: EnvoyProxies::new(),
+            sidecar_tasks: SidecarTasks::default(),
             records: ProxyRecords {
                 queue: Arc::default(),
                 log_metrics: AccessLogMetrics::default(),

@@ -22,6 +22,8 @@ pub enum AddressPolicy {
     Any,
     /// For auth methods: any address with TLS; without it, only this machine.
     Logins,
+    /// For auth methods with `allow_open_http`: any address with TLS; without it, no [`CredentialSource`].
+    OpenLogins,
     /// For URLs from config entries: no [`CredentialSource`].
     ConfigEntries,
 }
@@ -35,10 +37,11 @@ impl AddressPolicy {
             Self::Logins if !is_encrypted && !address.is_loopback() => {
                 Err(format!("its address is {address}, which requires https://"))
             }
+            Self::OpenLogins if !is_encrypted => Self::ConfigEntries.check(address, false),
             Self::ConfigEntries if is_reserved(address) => Err(format!(
                 "its address is {address}; link-local addresses and metadata services are not called"
             )),
-            Self::Any | Self::Logins | Self::ConfigEntries => Ok(()),
+            Self::Any | Self::Logins | Self::OpenLogins | Self::ConfigEntries => Ok(()),
         }
     }
 }

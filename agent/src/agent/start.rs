@@ -464,7 +464,10 @@ fn http_dependencies(
         control,
         access: access.clone(),
         audit: audit.clone().map(|log| log as Arc<dyn AuditSink>),
-        login: LoginVerifier::new(clock.clone()),
+        login: match config.allow_open_http {
+            true => LoginVerifier::with_open_http(clock.clone()),
+            false => LoginVerifier::new(clock.clone()),
+        },
         clock: clock.clone(),
         registry: registry.clone(),
         info: Arc::new(agent_info(config, id)),

@@ -197,7 +197,7 @@ impl PrimaryFollower {
         let (state, trace) = (self.server.state(), ReadTrace::off());
         let ca = state.read(&trace).mesh_ca().rows;
         let mut roots = ca.into_iter().flat_map(|ca| &ca.roots);
-        roots.any(|root| root.active && root.intermediate.is_empty())
+        roots.any(|root| root.active && weft_catalog::is_own_root(root))
     }
 
     fn has_followed_rest(&self) -> bool {
@@ -235,7 +235,7 @@ impl PrimaryFollower {
 
     async fn take_over_ca(&self, primary: &v1::MeshCa) -> Result<(), String> {
         let mut signed = None;
-        if let Some(request) = self.server.request_intermediate(primary)? {
+        if let Some(request) = self.server.request_intermediate(primary).await? {
             let signing = self
                 .source
                 .sign_intermediate(&self.datacenter, request.csr());

@@ -11,5 +11,6 @@ pub(crate) mod local;
 pub(crate) mod mesh;
 pub(crate) mod sealing;
 pub(crate) mod server;
+pub(crate) mod vault_sealing;
 pub(crate) mod views;
 pub(crate) mod xds;

@@ -15,6 +15,8 @@ use weft_identity::secret_file::SecretFileError;
 use weft_identity::server_key::ServerKey;
 use weft_identity::{SealingKey, SecretFile};
 
+use super::vault_sealing;
+
 /// Files with secrets, below the data directory.
 const SECRET_FILES: [&str; 8] = [
     // Opens the mesh CA's key in Raft's log and snapshots.
@@ -33,18 +35,53 @@ const SECRET_FILES: [&str; 8] = [
 
 /// Loads the configured key, and checks that it opens every secret in the data directory, before a component uses one.
 ///
-/// Errors: the key file cannot be used, or a secret was encrypted with another key. Nothing was changed.
+/// With `sealing_key_vault`, the first call blocks until Vault answers.
+///
+/// Errors: the key cannot be used, or a secret was encrypted with another key. Nothing was changed.
 pub(crate) fn sealing_key(config: &RuntimeConfig) -> anyhow::Result<SealingKey> {
     let Some(data_dir) = &config.data_dir else {
         return Ok(SealingKey::none());
     };
-    let key = match &config.sealing_key_file {
-        Some(path) => SealingKey::load(path, data_dir).map_err(|error| {
-            let reason = error.reason();
-            Error::new(error).context(reason)
-        })?,
-        None => SealingKey::none(),
+    let file = key_file(config)?;
+    let vault_file = data_dir.join(vault_sealing::KEY_FILE);
+    let Some(settings) = vault_sealing::settings(config)? else {
+        let checked = opening_all(file.unwrap_or_default(), data_dir);
+        return checked.map_err(|error| match vault_file.exists() {
+            true => error.context(format!(
+                "{} is a key from Vault, but sealing_key_vault is not set",
+                vault_file.display()
+            )),
+            false => error,
+        });
     };
+    if !vault_file.exists() {
+        // A new key must not take the place of one that is lost.
+        let checked = opening_all(file.clone().unwrap_or_default(), data_dir);
+        checked
+            .map_err(|error| error.context(format!("{} does not exist", vault_file.display())))?;
+    }
+    let material = vault_sealing::key(settings, data_dir)?;
+    opening_all(
+        SealingKey::before_file(material.reveal(), file.as_ref()),
+        data_dir,
+    )
+}
+
+/// The keys in `sealing_key_file`.
+pub(crate) fn key_file(config: &RuntimeConfig) -> anyhow::Result<Option<SealingKey>> {
+    let paths = config
+        .sealing_key_file
+        .as_ref()
+        .zip(config.data_dir.as_ref());
+    let loaded = paths.map(|(path, data_dir)| SealingKey::load(path, data_dir));
+    loaded.transpose().map_err(|error| {
+        let reason = error.reason();
+        Error::new(error).context(reason)
+    })
+}
+
+/// Returns `key` if it opens every secret in the data directory.
+fn opening_all(key: SealingKey, data_dir: &Path) -> anyhow::Result<SealingKey> {
     for file in secret_files(data_dir, &key) {
         let Err(error) = file.read() else {
             continue;

@@ -1,7 +1,7 @@
 //! The control plane of external Envoys: an Envoy can run as the sidecar of a service of this node instead of weft's proxy.
 //!
 //! Owns: the conversion of a proxy's plan to Envoy's resources ([`convert`]), the incremental xDS protocol, and the gRPC
-//! ports ([`XdsServer`]).
+//! ports ([`XdsServer`]). weft's proxy gets its plan at these ports, too, when it runs as a sidecar task.
 //! Never: compiles a plan. Both proxies use the same one, which [`weft_mesh`] compiles.
 
 pub mod convert;
@@ -9,6 +9,7 @@ mod delta;
 mod listen;
 mod metrics;
 mod service;
+mod sidecars;
 
 pub use self::listen::{GrpcAddress, GrpcTlsSource, XdsServer, XdsStartError};
 pub use self::service::XdsDependencies;

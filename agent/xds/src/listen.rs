@@ -26,9 +26,11 @@ use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
+use weft_proto::v1::sidecars_server::SidecarsServer;
 
 use super::metrics::XdsMetrics;
 use super::service::{EnvoyControlPlane, XdsDependencies};
+use super::sidecars::REPORT_BYTES_MAX;
 
 /// Open connections on all ports. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1_024;
@@ -145,6 +147,9 @@ impl XdsServer {
         let served = Server::builder()
             .http2_keepalive_interval(Some(PING_AFTER))
             .http2_keepalive_timeout(Some(PING_AFTER))
+            .add_service(
+                SidecarsServer::new(service.clone()).max_decoding_message_size(REPORT_BYTES_MAX),
+            )
             .add_service(AggregatedDiscoveryServiceServer::new(service))
             .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.cancelled());
         if let Err(cause) = served.await {

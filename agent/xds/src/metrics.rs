@@ -12,6 +12,7 @@ use super::delta::ResourceKind;
 #[derive(Clone, Default)]
 pub(crate) struct XdsMetrics {
     connected: Gauge,
+    sidecar_tasks: Gauge,
     updates: Family<ResourceKindLabel, Counter>,
     rejections: Family<ResourceKindLabel, Counter>,
 }
@@ -21,8 +22,8 @@ struct ResourceKindLabel {
     kind: &'static str,
 }
 
-/// Counts a connected Envoy until it is dropped.
-pub(crate) struct ConnectedEnvoy(Gauge);
+/// Counts a connection until it is dropped.
+pub(crate) struct CountedConnection(Gauge);
 
 impl XdsMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
@@ -30,6 +31,11 @@ impl XdsMetrics {
             "weft_xds_connections",
             "External Envoys that this agent configures now",
             self.connected.clone(),
+        );
+        registry.register(
+            "weft_xds_sidecar_tasks",
+            "Sidecar tasks with weft's proxy that this agent configures now",
+            self.sidecar_tasks.clone(),
         );
         registry.register(
             "weft_xds_updates",
@@ -43,9 +49,14 @@ impl XdsMetrics {
         );
     }
 
-    pub(crate) fn connected(&self) -> ConnectedEnvoy {
+    pub(crate) fn connected(&self) -> CountedConnection {
         self.connected.inc();
-        ConnectedEnvoy(self.connected.clone())
+        CountedConnection(self.connected.clone())
+    }
+
+    pub(crate) fn sidecar_task_connected(&self) -> CountedConnection {
+        self.sidecar_tasks.inc();
+        CountedConnection(self.sidecar_tasks.clone())
     }
 
     pub(crate) fn count_update(&self, kind: ResourceKind) {
@@ -62,7 +73,7 @@ fn count(counters: &Family<ResourceKindLabel, Counter>, kind: ResourceKind) {
     counters.get_or_create(&ResourceKindLabel { kind }).inc();
 }
 
-impl Drop for ConnectedEnvoy {
+impl Drop for CountedConnection {
     fn drop(&mut self) {
         self.0.dec();
     }

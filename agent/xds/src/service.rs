@@ -29,6 +29,7 @@ use weft_mesh::{
     ProxyProblem,
 };
 use weft_mesh::{ProxyRights, visible_plan};
+use weft_proxy::plan::ProxySnapshot;
 
 use super::convert::envoy_resources;
 use super::delta::{DeltaSession, ResourceKind};
@@ -37,9 +38,9 @@ use super::metrics::XdsMetrics;
 /// Metadata of the stream with the ACL token, as in Consul.
 const TOKEN: &str = "x-consul-token";
 /// Time in which Envoy has to send its first request.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which the permission is checked again, and the session makes progress without a message.
-const TICK: Duration = Duration::from_secs(5);
+pub(super) const TICK: Duration = Duration::from_secs(5);
 /// Number of ticks after which refused resources are sent again.
 const RETRY_TICKS: u32 = 6;
 /// Responses that wait to be sent. Envoy acknowledges each before the next of its type.
@@ -89,12 +90,7 @@ impl AggregatedDiscoveryService for EnvoyControlPlane {
         &self,
         request: Request<Streaming<DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
-        let token = request.metadata().get(TOKEN);
-        let token = token.map(|token| token.to_str().map(str::to_owned));
-        let token = token.transpose().map_err(|_| {
-            let text = format!("the metadata {TOKEN} is not text");
-            Status::unauthenticated(text)
-        })?;
+        let token = token_of(&request)?;
         let (responses, out) = mpsc::channel(RESPONSES_WAITING_MAX);
         let stream = DeltaStream {
             requests: request.into_inner(),
@@ -102,7 +98,7 @@ impl AggregatedDiscoveryService for EnvoyControlPlane {
         };
         let service = self.clone();
         tokio::spawn(async move {
-            if let Err(status) = service.serve(stream, token.unwrap_or_default()).await {
+            if let Err(status) = service.serve(stream, token).await {
                 // Envoy may have closed the stream already.
                 let _ = responses.send(Err(status)).await;
             }
@@ -128,10 +124,7 @@ impl EnvoyControlPlane {
         })?;
         let name = description(&node);
         let connection = self.deps.mesh.connect_envoy(id, &name).await;
-        let connection = connection.map_err(|other| {
-            let text = format!("the proxy {id:?} is run by {other}: stop that program first");
-            Status::failed_precondition(text)
-        })?;
+        let connection = connection.map_err(|other| run_by_other(id, &other))?;
         tracing::info!(proxy.id = %id, proxy.holder = %name, "Envoy connected");
         let _connected = self.metrics.connected();
         let mut session = EnvoySession {
@@ -201,7 +194,11 @@ impl EnvoyControlPlane {
     }
 
     /// Requires write access to the service of the proxy, as obtaining the service's private key does.
-    async fn authorize(&self, id: &str, token: &str) -> Result<Arc<dyn Authorizer>, Status> {
+    pub(super) async fn authorize(
+        &self,
+        id: &str,
+        token: &str,
+    ) -> Result<Arc<dyn Authorizer>, Status> {
         let registered = self.deps.local.services();
         let proxy = registered.get(id);
         let service = proxy.and_then(|proxy| match proxy.service.kind.as_str() {
@@ -267,29 +264,13 @@ impl EnvoySession<'_> {
 
     /// Takes over a new plan. Fails if there is none any more.
     fn update_plan(&mut self) -> Result<(), Status> {
-        let plan = self.plans.borrow_and_update().get(self.id).cloned();
-        let Some(plan) = plan else {
-            let text = format!(
-                "the proxy {:?} has no configuration: it was deregistered, or another program runs it",
-                self.id
-            );
-            return Err(Status::unavailable(text));
-        };
+        let plan = current_plan(&mut self.plans, self.id)?;
         // An agent that has just started may know less than the one before, from which Envoy has its configuration.
         let may_be_older = self.had_configuration && self.plan.is_none() && !plan.is_confirmed;
         if may_be_older || self.plan.as_ref() == Some(&plan) {
             return Ok(());
         }
-        let allows = |name: &str, access| {
-            self.rights
-                .allows(AclResource::Service, name.as_bytes(), access)
-                .allowed
-        };
-        let rights = ProxyRights {
-            may_read: &|name| allows(name, AclAccess::Read),
-            may_write: &|name| allows(name, AclAccess::Write),
-        };
-        let (visible, hidden) = visible_plan(&plan.snapshot, &rights);
+        let (visible, hidden) = visible_part(&plan, &*self.rights);
         if let Some(resources) = envoy_resources(&visible) {
             self.delta.set_resources(&resources);
             self.unsupported = resources.problems;
@@ -311,12 +292,57 @@ impl EnvoySession<'_> {
     }
 }
 
+/// The ACL token of a stream; empty: none.
+pub(super) fn token_of<T>(request: &Request<T>) -> Result<String, Status> {
+    let token = request
+        .metadata()
+        .get(TOKEN)
+        .map_or(Ok(""), |token| token.to_str());
+    token
+        .map(str::to_owned)
+        .map_err(|_| Status::unauthenticated(format!("the metadata {TOKEN} is not text")))
+}
+
+pub(super) fn run_by_other(id: &str, other: &str) -> Status {
+    Status::failed_precondition(format!(
+        "the proxy {id:?} is run by {other}: stop that program first"
+    ))
+}
+
+pub(super) fn current_plan(
+    plans: &mut watch::Receiver<Arc<ExternalPlans>>,
+    id: &str,
+) -> Result<ExternalPlan, Status> {
+    plans.borrow_and_update().get(id).cloned().ok_or_else(|| {
+        Status::unavailable(format!(
+            "the proxy {id:?} has no configuration: it was deregistered, or another program runs it"
+        ))
+    })
+}
+
+/// What a token may have of a plan, and a problem for each part that is missing.
+pub(super) fn visible_part(
+    plan: &ExternalPlan,
+    rights: &dyn Authorizer,
+) -> (ProxySnapshot, Vec<ProxyProblem>) {
+    let allows = |name: &str, access| {
+        rights
+            .allows(AclResource::Service, name.as_bytes(), access)
+            .allowed
+    };
+    let rights = ProxyRights {
+        may_read: &|name| allows(name, AclAccess::Read),
+        may_write: &|name| allows(name, AclAccess::Write),
+    };
+    visible_plan(&plan.snapshot, &rights)
+}
+
 fn rejection(kind: ResourceKind, message: &str) -> String {
     let kind = kind.as_str();
     format!("Envoy refused new {kind} and keeps the previous ones: {message}")
 }
 
-fn stopping() -> Status {
+pub(super) fn stopping() -> Status {
     Status::unavailable("the agent is stopping")
 }
 

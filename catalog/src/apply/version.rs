@@ -14,8 +14,8 @@ use crate::config_entry::Kind;
 /// Version 1 is the first release, with all commands that existed then. Version 2 adds leader starts that advance
 /// cluster time, and registrations that replace a node. Version 3 adds access control. Version 4 adds canaries,
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
-/// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key and changes of single
-/// intentions. To add a command: raise this number, set the command's version in [`required_cluster_version`],
+/// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
+/// intentions, and Vault as the CA. To add a command: raise this number, set the command's version in [`required_cluster_version`],
 /// and make its callers refuse while `CatalogState::cluster_version` is lower.
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
@@ -108,6 +108,7 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::ConfigEntry(command) if names_acme_profile(command) => 5,
         Command::ConfigEntry(command) if is_about_acme(command) => ACME_MIN_VERSION,
         Command::RestoreCommit(commit) if commit.takes_ca => RECOVERY_KEY_MIN_VERSION,
+        Command::MeshCa(command) if uses_vault(command) => CA_PROVIDERS_MIN_VERSION,
         Command::MeshCa(command) if names_recovery_key(command) => RECOVERY_KEY_MIN_VERSION,
         Command::Acl(command) if has_token_fields_of_version_5(command) => {
             TOKEN_SECRETS_MIN_VERSION
@@ -142,6 +143,16 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::Acme(_) => ACME_MIN_VERSION,
         Command::Peering(_) => PEERING_MIN_VERSION,
     }
+}
+
+/// Lowest cluster version in which the mesh's CA can be Vault, or have another key than one on P-256.
+pub const CA_PROVIDERS_MIN_VERSION: u32 = 5;
+
+fn uses_vault(command: &v1::MeshCaCommand) -> bool {
+    command.wanted.iter().any(|wanted| {
+        let mut roots = wanted.roots.iter();
+        wanted.provider == "vault" || roots.any(|root| !root.published_intermediates.is_empty())
+    })
 }
 
 /// Lowest cluster version in which the mesh's CA can be an intermediate of the primary datacenter's root.

@@ -129,9 +129,7 @@ impl ApiGateway {
     pub(crate) fn normalise(&mut self) {
         for listener in &mut self.listeners {
             listener.protocol.make_ascii_lowercase();
-            if listener.hostname.is_empty() {
-                "*".clone_into(&mut listener.hostname);
-            }
+
             fill_kind(&mut listener.tls.certificates, "inline-certificate");
         }
         let Some(frontend) = &mut self.frontend_tls else {
@@ -152,7 +150,7 @@ impl ApiGateway {
         let passes = |listener: &ApiListener| listener.protocol == PASSTHROUGH;
         let ends_https =
             |listener: &ApiListener| listener.protocol != "tcp" && self.has_tls(listener);
-        one.hostname != other.hostname
+        one.hosts() != other.hosts()
             && (passes(one) && ends_https(other) || ends_https(one) && passes(other))
     }
 
@@ -206,8 +204,7 @@ impl ApiGateway {
         }
         let why = if first.protocol != listener.protocol {
             format!("has protocol {:?}", first.protocol)
-        } else if first.hostname != listener.hostname
-            && self.has_tls(first) != self.has_tls(listener)
+        } else if first.hosts() != listener.hosts() && self.has_tls(first) != self.has_tls(listener)
         {
             let uses = ["does not use", "uses"][usize::from(self.has_tls(first))];
             format!("{uses} TLS")
@@ -222,6 +219,14 @@ impl ApiGateway {
 }
 
 impl ApiListener {
+    /// `Hostname`; without one, the wildcard.
+    fn hosts(&self) -> &str {
+        match self.hostname.as_str() {
+            "" => "*",
+            hostname => hostname,
+        }
+    }
+
     fn validate(&self) -> Result<(), ConfigEntryError> {
         let place = format!("listener {:?}", self.name);
         let refuse = |why: String| Err(ConfigEntryError::invalid(format!("{place}: {why}")));
@@ -233,8 +238,8 @@ impl ApiListener {
             &self.protocol,
             &LISTENER_PROTOCOLS,
         )?;
-        check_hostname(&format!("{place}: Hostname"), &self.hostname)?;
-        if self.protocol == "tcp" && self.hostname != "*" {
+        check_hostname(&format!("{place}: Hostname"), self.hosts())?;
+        if self.protocol == "tcp" && self.hosts() != "*" {
             return refuse("a tcp listener cannot tell hosts apart: leave Hostname out".to_owned());
         }
         let tls = &self.tls;
@@ -402,8 +407,8 @@ form! {
 form! {
     /// Timeouts of a route.
     TimeoutFilter {
-        request: GoDuration = "RequestTimeout",
-        idle: GoDuration = "IdleTimeout",
+        request: GoDuration = "RequestTimeout" nanos,
+        idle: GoDuration = "IdleTimeout" nanos,
         per_try: GoDuration = "PerTryTimeout",
     }
 }

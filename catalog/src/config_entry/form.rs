@@ -215,11 +215,16 @@ pub(crate) trait ConfigField: Sized + Default {
         reading: &mut EntryReadContext,
     ) -> Result<Self, ConfigEntryError>;
     fn write(&self, json: &mut JsonWriter);
+    /// Like `write`, with a duration as a number.
+    fn write_nanos(&self, json: &mut JsonWriter) {
+        self.write(json);
+    }
     fn is_empty(&self) -> bool;
 }
 
 /// Defines a structure with its parser and its writer. A field is declared as `name: Type = "Key"`. Empty fields are
-/// not written, unless `always` follows the key.
+/// not written, unless `always` follows the key. With `nanos`, a duration is written as a number: Consul's Go client
+/// cannot decode a text in that field.
 macro_rules! form {
     ($(#[$meta:meta])* $name:ident { $($(#[$fmeta:meta])* $field:ident: $type:ty = $key:literal $($show:ident)?),* $(,)? }) => {
         $(#[$meta])*
@@ -238,7 +243,7 @@ macro_rules! form {
             #[allow(clippy::allow_attributes, unused_variables, reason = "a structure may have no member")]
             pub(crate) fn members(&self, json: &mut weft_proto::json::JsonWriter) {
                 $(if form!(@shown self.$field $(, $show)?) {
-                    $crate::config_entry::form::ConfigField::write(&self.$field, json.key($key));
+                    form!(@write self.$field, json.key($key) $(, $show)?);
                 })*
             }
         }
@@ -279,8 +284,10 @@ macro_rules! form {
             }
         }
     };
-    (@shown $self:ident.$field:ident) => { !$crate::config_entry::form::ConfigField::is_empty(&$self.$field) };
+    (@shown $self:ident.$field:ident $(, nanos)?) => { !$crate::config_entry::form::ConfigField::is_empty(&$self.$field) };
     (@shown $self:ident.$field:ident, always) => { true };
+    (@write $self:ident.$field:ident, $json:expr $(, always)?) => { $crate::config_entry::form::ConfigField::write(&$self.$field, $json) };
+    (@write $self:ident.$field:ident, $json:expr, nanos) => { $crate::config_entry::form::ConfigField::write_nanos(&$self.$field, $json) };
 }
 pub(crate) use form;
 
@@ -443,6 +450,13 @@ impl<T: ConfigField> ConfigField for Option<T> {
         }
     }
 
+    fn write_nanos(&self, json: &mut JsonWriter) {
+        match self {
+            Some(value) => value.write_nanos(json),
+            None => json.null(),
+        }
+    }
+
     fn is_empty(&self) -> bool {
         self.is_none()
     }
@@ -581,6 +595,35 @@ fn normalise_numbers(value: &mut Value, depth: usize) -> Result<(), ()> {
             .values_mut()
             .try_for_each(|item| normalise_numbers(item, depth)),
         _ => Ok(()),
+    }
+}
+
+/// `Namespace` or `Partition`, where Terraform's provider expects to read back the `default` that it wrote.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DefaultScope {
+    is_written: bool,
+}
+
+impl ConfigField for DefaultScope {
+    fn read(
+        value: &Value,
+        path: &FieldPath<'_>,
+        reading: &mut EntryReadContext,
+    ) -> Result<Self, ConfigEntryError> {
+        if let FieldPath::Member(parent, name) = path {
+            reading.unknown(name, value, parent, &[]);
+        }
+        Ok(Self {
+            is_written: value == "default",
+        })
+    }
+
+    fn write(&self, json: &mut JsonWriter) {
+        json.string("default");
+    }
+
+    fn is_empty(&self) -> bool {
+        !self.is_written
     }
 }
 

@@ -189,7 +189,7 @@ form! {
     RemoteJwtKeys {
         uri: String = "URI",
         request_timeout_ms: u32 = "RequestTimeoutMs",
-        cache_duration: GoDuration = "CacheDuration",
+        cache_duration: GoDuration = "CacheDuration" nanos,
         fetch_asynchronously: bool = "FetchAsynchronously",
         use_sni: bool = "UseSNI",
         retry_policy: Option<JwksRetryPolicy> = "RetryPolicy",
@@ -208,8 +208,8 @@ form! {
 form! {
     /// Time between two retries.
     JwksBackOff {
-        base: GoDuration = "BaseInterval",
-        max: GoDuration = "MaxInterval",
+        base: GoDuration = "BaseInterval" nanos,
+        max: GoDuration = "MaxInterval" nanos,
     }
 }
 
@@ -218,7 +218,7 @@ form! {
     KeyCluster {
         discovery_type: String = "DiscoveryType",
         tls_certificates: Option<KeyClusterTls> = "TLSCertificates",
-        connect_timeout: GoDuration = "ConnectTimeout",
+        connect_timeout: GoDuration = "ConnectTimeout" nanos,
     }
 }
 

@@ -37,6 +37,10 @@ impl ConfigField for GoDuration {
         json.string(&duration::format_nanos(self.nanos));
     }
 
+    fn write_nanos(&self, json: &mut JsonWriter) {
+        self.nanos.write(json);
+    }
+
     fn is_empty(&self) -> bool {
         self.nanos == 0
     }

@@ -107,7 +107,7 @@ form! {
     /// A cookie that the proxy creates for hashing.
     HashCookie {
         session: bool = "Session",
-        ttl: GoDuration = "TTL",
+        ttl: GoDuration = "TTL" nanos,
         path: String = "Path",
     }
 }

@@ -12,7 +12,7 @@ use weft_proto::duration;
 use weft_proto::ids::UnixMillis;
 
 use super::filters::{CorsPolicy, RedirectFilter, check_new_host, check_new_path, refuse};
-use super::form::{form, part_from_json, part_to_json};
+use super::form::{DefaultScope, form, part_from_json, part_to_json};
 use super::grpc_status::grpc_error;
 use super::quantity::{GoDuration, SplitWeight};
 use super::resolver::HashPolicy;
@@ -96,6 +96,8 @@ form! {
     RouteDestination {
         service: String = "Service",
         service_subset: String = "ServiceSubset",
+        namespace: DefaultScope = "Namespace",
+        partition: DefaultScope = "Partition",
         prefix_rewrite: String = "PrefixRewrite",
         /// Replaces the whole path.
         path_rewrite: String = "PathRewrite",
@@ -167,6 +169,8 @@ form! {
         weight: SplitWeight = "Weight" always,
         service: String = "Service",
         service_subset: String = "ServiceSubset",
+        namespace: DefaultScope = "Namespace",
+        partition: DefaultScope = "Partition",
         request_headers: Option<HeaderModifiers> = "RequestHeaders",
         response_headers: Option<HeaderModifiers> = "ResponseHeaders",
     }

@@ -67,11 +67,11 @@ form! {
 form! {
     /// Outlier detection: when an instance of an upstream is temporarily ejected.
     PassiveHealthCheck {
-        interval: GoDuration = "Interval",
+        interval: GoDuration = "Interval" nanos,
         max_failures: u32 = "MaxFailures",
         enforcing_consecutive_5xx: Option<u32> = "EnforcingConsecutive5xx",
         max_ejection_percent: Option<u32> = "MaxEjectionPercent",
-        base_ejection_time: Option<GoDuration> = "BaseEjectionTime",
+        base_ejection_time: Option<GoDuration> = "BaseEjectionTime" nanos,
         consecutive_5xx: Option<u32> = "Consecutive5xx",
         consecutive_gateway_failure: Option<u32> = "ConsecutiveGatewayFailure",
         enforcing_consecutive_gateway_failure: Option<u32> = "EnforcingConsecutiveGatewayFailure",
@@ -151,7 +151,7 @@ form! {
     ServiceDefaults {
         protocol: String = "Protocol" always,
         mode: String = "Mode",
-        transparent_proxy: TransparentProxy = "TransparentProxy",
+        transparent_proxy: TransparentProxy = "TransparentProxy" always,
         mutual_tls_mode: String = "MutualTLSMode",
         mesh_gateway: MeshGateway = "MeshGateway" always,
         expose: ExposedPaths = "Expose" always,
@@ -199,11 +199,11 @@ form! {
     ProxyDefaults {
         config: OpaqueMap = "Config" always,
         mode: String = "Mode",
-        transparent_proxy: TransparentProxy = "TransparentProxy",
+        transparent_proxy: TransparentProxy = "TransparentProxy" always,
         mutual_tls_mode: String = "MutualTLSMode",
         mesh_gateway: MeshGateway = "MeshGateway" always,
         expose: ExposedPaths = "Expose" always,
-        access_logs: AccessLogs = "AccessLogs",
+        access_logs: AccessLogs = "AccessLogs" always,
         envoy_extensions: Vec<EnvoyExtension> = "EnvoyExtensions",
         failover_policy: Option<FailoverPolicy> = "FailoverPolicy",
         prioritize_by_locality: Option<PrioritizeByLocality> = "PrioritizeByLocality",

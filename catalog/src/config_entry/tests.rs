@@ -36,23 +36,27 @@ fn spellings_become_one() {
     for (text, expected) in [
         (
             r#"{"kind":"service-defaults","name":"api","protocol":"HTTP","mesh_gateway":{"mode":"local"},"expose":{"paths":[{"path":"/x","local_path_port":"80"}]},"meta":{"n":1}}"#,
-            r#"{"Kind":"service-defaults","Name":"api","Protocol":"http","MeshGateway":{"Mode":"local"},"Expose":{"Paths":[{"Path":"/x","LocalPathPort":80,"ParsedFromCheck":false}]},"Meta":{"n":"1"}}"#,
+            r#"{"Kind":"service-defaults","Name":"api","Protocol":"http","TransparentProxy":{},"MeshGateway":{"Mode":"local"},"Expose":{"Paths":[{"Path":"/x","LocalPathPort":80,"ParsedFromCheck":false}]},"Meta":{"n":"1"}}"#,
         ),
         (
             r#"{"Kind":"service-defaults","Name":"web","Namespace":"default","Partition":"","CreateIndex":4,"ModifyIndex":9,"Hash":3}"#,
-            r#"{"Kind":"service-defaults","Name":"web","Protocol":"","MeshGateway":{},"Expose":{}}"#,
+            r#"{"Kind":"service-defaults","Name":"web","Protocol":"","TransparentProxy":{},"MeshGateway":{},"Expose":{}}"#,
         ),
         (
             r#"{"Kind":"proxy-defaults","Config":{"protocol":"http","b":1.5,"c":3.0,"A":[1,{"x":null}]}}"#,
-            r#"{"Kind":"proxy-defaults","Name":"global","Config":{"A":[1,{"x":null}],"b":1.5,"c":3,"protocol":"http"},"MeshGateway":{},"Expose":{}}"#,
+            r#"{"Kind":"proxy-defaults","Name":"global","Config":{"A":[1,{"x":null}],"b":1.5,"c":3,"protocol":"http"},"TransparentProxy":{},"MeshGateway":{},"Expose":{},"AccessLogs":{}}"#,
         ),
         (
             r#"{"Kind":"proxy-defaults","Name":"global"}"#,
-            r#"{"Kind":"proxy-defaults","Name":"global","Config":null,"MeshGateway":{},"Expose":{}}"#,
+            r#"{"Kind":"proxy-defaults","Name":"global","Config":null,"TransparentProxy":{},"MeshGateway":{},"Expose":{},"AccessLogs":{}}"#,
         ),
         (
             r#"{"Kind":"service-router","Name":"web","Routes":[{"Match":{"HTTP":{"PathPrefix":"/beta","Methods":["get"]}},"Destination":{"Service":"web","ServiceSubset":"v2","NumRetries":2,"RequestTimeout":"90s"}}]}"#,
             r#"{"Kind":"service-router","Name":"web","Routes":[{"Match":{"HTTP":{"PathPrefix":"/beta","Methods":["GET"]}},"Destination":{"Service":"web","ServiceSubset":"v2","RequestTimeout":"1m30s","NumRetries":2}}]}"#,
+        ),
+        (
+            r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":100,"Namespace":"default","Partition":""}]}"#,
+            r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":100,"Namespace":"default"}]}"#,
         ),
         (
             r#"{"Kind":"service-router","Name":"web"}"#,
@@ -60,7 +64,7 @@ fn spellings_become_one() {
         ),
         (
             r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":100}],"hash_policies":{"field":"cookie","field_value":"v","cookie_config":{"ttl":"1h"}}}"#,
-            r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":100}],"HashPolicies":[{"Field":"cookie","FieldValue":"v","CookieConfig":{"TTL":"1h0m0s"}}]}"#,
+            r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":100}],"HashPolicies":[{"Field":"cookie","FieldValue":"v","CookieConfig":{"TTL":3600000000000}}]}"#,
         ),
         (
             r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":33.33,"ServiceSubset":"v1"},{"Weight":"66.67"}]}"#,

@@ -35,6 +35,12 @@ pub fn without_keys(row: &MeshCa) -> MeshCa {
     seen
 }
 
+/// Whether this datacenter can have the root sign, and is not one whose CA the primary datacenter has signed.
+#[must_use]
+pub const fn is_own_root(root: &MeshRoot) -> bool {
+    root.intermediate.is_empty() || root.given
+}
+
 /// The public part of a root: without private keys, indexes, and fields that only the leader uses.
 pub(crate) fn public_part(root: &MeshRoot) -> MeshRoot {
     MeshRoot {

@@ -426,6 +426,18 @@ impl ImportReport {
                 );
                 return Ok(());
             }
+            None if config["Provider"] == "vault" => {
+                let (ours, id) = (
+                    weft.get("/v1/connect/ca/roots", &[]).await?,
+                    field_text(&config, "ClusterID"),
+                );
+                let mut known = ours["Roots"].as_array().into_iter().flatten();
+                let is_shared =
+                    known.any(|root| field_text(root, "RootCert").trim() == certificate.trim());
+                (!is_shared || ours["TrustDomain"] != format!("{id}.consul")).then(|| {
+                    format!("weft's servers must first start with Consul's root_pki_path, another intermediate_pki_path and cluster_id = {id:?} in connect.ca_config")
+                })
+            }
             None => Some(format!("its key is in the provider {}", config["Provider"])),
         };
         self.counts

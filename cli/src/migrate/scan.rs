@@ -237,11 +237,17 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
     }
     entries(answers, &mut say);
     let provider = field_text(answer("/v1/connect/ca/configuration"), "Provider");
-    if !matches!(provider.as_str(), "" | "consul") {
+    if provider == "vault" {
+        say(
+            MigrationEffect::Differs,
+            "certificates signed by vault".to_owned(),
+            "before weft's servers first start, give their connect.ca_config another intermediate_pki_path, and cluster_id: Consul's trust domain without .consul",
+        );
+    } else if !matches!(provider.as_str(), "" | "consul") {
         say(
             MigrationEffect::Missing,
             format!("certificates signed by {provider}"),
-            "weft has its own CA; it can use your root certificate (connect.ca_config)",
+            "weft has its own CA, which can use your root certificate, and Vault (connect.ca_config)",
         );
     }
     let proxies = answer("/v1/agent/services")
@@ -370,7 +376,10 @@ mod tests {
                 "/v1/internal/ui/services",
                 json!([{"Name": "edge", "Kind": "mesh-gateway"}, {"Name": "web"}]),
             ),
-            ("/v1/connect/ca/configuration", json!({"Provider": "vault"})),
+            (
+                "/v1/connect/ca/configuration",
+                json!({"Provider": "aws-pca"}),
+            ),
             (
                 "/v1/agent/services",
                 json!({"p": {"Kind": "connect-proxy"}}),
@@ -401,7 +410,7 @@ mod tests {
             [
                 "auth method aws",
                 "service-defaults/db",
-                "certificates signed by vault",
+                "certificates signed by aws-pca",
             ]
         );
         assert_eq!(

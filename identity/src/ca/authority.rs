@@ -5,24 +5,23 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use weft_proto::ids::UnixMillis;
 use x509_parser::asn1_rs::Tag;
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use super::key_kind::RootKeyKind;
 use super::spiffe::{SpiffeId, TrustDomain};
 use crate::pki::{self, PkiError};
 use crate::secret::Secret;
 
 /// Longest lifetime of a root: 100 years.
 pub const ROOT_LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// Lifetime of the test certificates of [`Authority::sign_test_certificate`].
-const PROOF_LIFETIME: Duration = Duration::from_secs(60);
 /// Longest service name inside a common name, which may have 64 characters at most.
 const SHORT_NAME_MAX: usize = 32;
 
@@ -32,8 +31,8 @@ pub enum AuthorityError {
     /// The certificate is not one of a CA.
     #[error("RootCert is not a certificate in PEM that may sign others")]
     Certificate,
-    /// Not an ECDSA P-256 key.
-    #[error("PrivateKey is not an ECDSA P-256 key in PEM")]
+    /// Not a key of a [`RootKeyKind`].
+    #[error("PrivateKey is not a key in PEM for ECDSA, or for RSA with at least 2048 bits")]
     Key,
     /// Certificate and key do not match.
     #[error("PrivateKey does not belong to RootCert")]
@@ -97,6 +96,8 @@ pub struct RootCertificateInfo {
     pub serial: u64,
     /// Id of the public key: SHA-256 of the `SubjectPublicKeyInfo`, as `aa:bb:…`.
     pub key_id: String,
+    /// `None`: neither ECDSA nor RSA.
+    pub key_kind: Option<RootKeyKind>,
     /// Start of validity, Unix time in seconds.
     pub not_before: i64,
     /// Last second of validity, Unix time.
@@ -126,6 +127,7 @@ pub fn root_facts(pem: &str) -> Option<RootCertificateInfo> {
         common_name: name.unwrap_or_default().to_owned(),
         serial: low,
         key_id: colons(digest(&SHA256, certificate.public_key().raw).as_ref()),
+        key_kind: RootKeyKind::of(certificate.public_key()),
         not_before: certificate.validity().not_before.timestamp(),
         not_after: certificate.validity().not_after.timestamp(),
     })
@@ -141,11 +143,19 @@ pub fn private_key_id(key: &str) -> Result<String, AuthorityError> {
 
 fn key_pair(pem: &str) -> Result<KeyPair, AuthorityError> {
     let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| AuthorityError::Key)?;
-    KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map_err(|_| AuthorityError::Key)
+    signing_key(&der)
+}
+
+fn signing_key(der: &PrivateKeyDer<'_>) -> Result<KeyPair, AuthorityError> {
+    let pair = KeyPair::try_from(der).map_err(|_| AuthorityError::Key)?;
+    let info = pair.subject_public_key_info();
+    let public = x509_parser::x509::SubjectPublicKeyInfo::from_der(&info).ok();
+    let kind = public.and_then(|(_, public)| RootKeyKind::of(&public));
+    kind.map(|_| pair).ok_or(AuthorityError::Key)
 }
 
 /// Formats ids and serial numbers as Consul does: `aa:bb:…`.
-fn colons(bytes: &[u8]) -> String {
+pub(super) fn colons(bytes: &[u8]) -> String {
     let pairs: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     pairs.join(":")
 }
@@ -187,10 +197,22 @@ impl Authority {
         lifetime: Duration,
         now: UnixMillis,
     ) -> Result<RootPems, AuthorityError> {
-        Self::self_signed(&pki::new_key()?, trust_domain, lifetime, now)
+        Self::create_of_kind(RootKeyKind::DEFAULT, trust_domain, lifetime, now)
     }
 
-    /// Creates a root for an operator's private key (PKCS#8 or SEC 1, PEM) that came without a certificate.
+    /// Like [`Self::create`], with a key of this kind. One for RSA may take seconds.
+    ///
+    /// Errors: [`AuthorityError::Crypto`].
+    pub fn create_of_kind(
+        kind: RootKeyKind,
+        trust_domain: &TrustDomain,
+        lifetime: Duration,
+        now: UnixMillis,
+    ) -> Result<RootPems, AuthorityError> {
+        Self::self_signed(&kind.generate()?, trust_domain, lifetime, now)
+    }
+
+    /// Creates a root for an operator's private key (PKCS#8, PKCS#1 or SEC 1, PEM) that came without a certificate.
     ///
     /// Errors: [`AuthorityError::Key`], [`AuthorityError::Crypto`].
     pub fn create_with_key(
@@ -228,7 +250,7 @@ impl Authority {
         })
     }
 
-    /// Loads an operator's root, whose key is PKCS#8 or SEC 1 in PEM.
+    /// Loads an operator's root, whose key is PKCS#8, PKCS#1 or SEC 1 in PEM.
     ///
     /// Errors: [`AuthorityError`].
     pub fn read(
@@ -255,8 +277,7 @@ impl Authority {
     ) -> Result<Self, AuthorityError> {
         let der = PrivateKeyDer::try_from(pems.key.reveal().as_slice())
             .map_err(|_| AuthorityError::Key)?;
-        let pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256)
-            .map_err(|_| AuthorityError::Key)?;
+        let pair = signing_key(&der)?;
         let certificate = CertificateDer::from_pem_slice(pems.certificate.as_bytes())
             .map_err(|_| AuthorityError::Certificate)?;
         let facts = root_facts(&pems.certificate).ok_or(AuthorityError::Certificate)?;
@@ -315,7 +336,18 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = root_usages();
         params.use_authority_key_identifier_extension = true;
-        params.key_identifier_method = key_id(parsed.public_key().raw);
+        // OpenSSL and BoringSSL compare this id with the one in the certificates that the root has signed.
+        let own_id =
+            parsed
+                .extensions()
+                .iter()
+                .find_map(|extension| match extension.parsed_extension() {
+                    ParsedExtension::SubjectKeyIdentifier(id) => {
+                        Some(KeyIdMethod::PreSpecified(id.0.to_vec()))
+                    }
+                    _ => None,
+                });
+        params.key_identifier_method = own_id.unwrap_or_else(|| key_id(parsed.public_key().raw));
         let bridge = params.signed_by(&key, &self.issuer)?;
         // Chains are built by comparing names byte by byte: a different encoding of the subject would break the chain.
         let (_, made) =
@@ -419,19 +451,6 @@ impl Authority {
         })
     }
 
-    /// Signs a test certificate for `id` with a key that is discarded (PEM), to check that peers would accept it.
-    ///
-    /// Errors: as [`Authority::sign_leaf`].
-    pub fn sign_test_certificate(
-        &self,
-        id: &SpiffeId,
-        now: UnixMillis,
-    ) -> Result<String, AuthorityError> {
-        let (_, public) = pki::create_key()?;
-        let leaf = self.sign_leaf(id, &public, PROOF_LIFETIME, now)?;
-        Ok(leaf.certificate)
-    }
-
     /// Remaining lifetime of the root.
     fn remaining_lifetime(&self, now: UnixMillis) -> Result<Duration, AuthorityError> {
         let left = seconds_until(self.facts.not_after, now);
@@ -511,7 +530,8 @@ fn uri(id: &SpiffeId) -> Result<SanType, AuthorityError> {
 }
 
 /// `web.svc.default.11111111.consul`: for people only, no decision depends on it.
-fn common_name(id: &SpiffeId) -> String {
+#[must_use]
+pub fn common_name(id: &SpiffeId) -> String {
     let short = |name: &str| -> String {
         let plain = name
             .chars()

@@ -9,6 +9,8 @@
 
 mod authority;
 mod federated;
+mod issued;
+mod key_kind;
 mod request;
 mod seal;
 mod spiffe;
@@ -19,11 +21,14 @@ mod verify;
 
 pub use authority::{
     Authority, AuthorityError, ROOT_LIFETIME_MAX, RootCertificateInfo, RootPems,
-    SignedLeafCertificate, private_key_id, root_facts,
+    SignedLeafCertificate, common_name, private_key_id, root_facts,
 };
 pub use federated::{FederatedTrust, TrustDomainTaken};
+pub use issued::{IssuedLeafError, WantedLeaf, backdating, cut_off_time, split_certificates};
+pub use key_kind::RootKeyKind;
 pub use request::{
-    CSR_BYTES_MAX, CsrError, KeyAndRequest, create_request, csr_public_key, csr_public_point,
+    CSR_BYTES_MAX, CsrError, KeyAndRequest, create_request, csr_pem, csr_public_key,
+    csr_public_point,
 };
 pub use seal::{SealError, open, seal};
 pub use spiffe::{SpiffeError, SpiffeId, TrustDomain, check_segment};

@@ -97,6 +97,14 @@ pub fn csr_public_key(csr: &[u8]) -> Result<Vec<u8>, CsrError> {
     Ok(key.raw.to_vec())
 }
 
+/// A request that [`csr_public_key`] accepts, in PEM.
+#[must_use]
+pub fn csr_pem(csr: &[u8]) -> String {
+    let der = CertificateSigningRequestDer::from_pem_slice(csr).ok();
+    let der = der.filter(|_| csr.starts_with(b"-----BEGIN"));
+    pem_block("CERTIFICATE REQUEST", der.as_deref().unwrap_or(csr))
+}
+
 /// The point (SEC 1) of a public key that [`csr_public_key`] has returned, for which a secret can be sealed.
 #[must_use]
 pub fn csr_public_point(public_key: &[u8]) -> &[u8] {

@@ -295,7 +295,7 @@ impl TrustBundle {
         Ok(id)
     }
 
-    fn check_chain(
+    pub(super) fn check_chain(
         &self,
         chain: &[CertificateDer<'_>],
         side: PeerRole,
@@ -407,7 +407,7 @@ fn check_chain_size<'a, 'c>(
 }
 
 /// Rules for every leaf certificate, independent of its purpose.
-fn check_form(leaf: &X509Certificate<'_>) -> Result<(), PeerRefusal> {
+pub(super) fn check_form(leaf: &X509Certificate<'_>) -> Result<(), PeerRefusal> {
     if leaf.version() != X509Version::V3 {
         return Err(RefusalReason::Version.into());
     }
@@ -434,7 +434,7 @@ fn check_form(leaf: &X509Certificate<'_>) -> Result<(), PeerRefusal> {
     Ok(())
 }
 
-fn check_purpose(leaf: &X509Certificate<'_>, side: PeerRole) -> Result<(), PeerRefusal> {
+pub(super) fn check_purpose(leaf: &X509Certificate<'_>, side: PeerRole) -> Result<(), PeerRefusal> {
     if leaf.is_ca() {
         return Err(RefusalReason::LeafIsCa.into());
     }

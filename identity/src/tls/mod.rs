@@ -25,6 +25,7 @@ use weft_proto::ids::UnixMillis;
 pub use client_config::{ClientIdentity, client_config};
 pub use insecure::InsecureVerifier;
 pub use trusted::{TrustedClients, TrustedServers};
+pub use verify::grpc_client_config;
 
 use crate::certificate::{CertificateFields, server_name};
 use crate::files::FileError;

@@ -27,6 +27,28 @@ pub(super) fn server_verifier(
     }
 }
 
+/// A client of gRPC that accepts every certificate of the CAs in `roots` (PEM), whatever its names: as Envoy does with the
+/// agent, whose name is not known at a Unix socket.
+///
+/// Errors: `roots` has no certificate.
+pub fn grpc_client_config(roots: &str) -> Result<rustls::ClientConfig, Error> {
+    use rustls_pki_types::pem::PemObject as _;
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(CertificateDer::pem_slice_iter(roots.as_bytes()).flatten());
+    if store.is_empty() {
+        return Err(Error::General("there is no CA certificate".to_owned()));
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = PeerVerifier::new(&TlsSettings::default(), provider.clone(), Arc::new(store));
+    let mut config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(config)
+}
+
 /// Verifies a server's certificate and, according to `verify_server_hostname` and `verify_dialled_name`, its name.
 #[derive(Debug)]
 struct PeerVerifier {

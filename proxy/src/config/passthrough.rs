@@ -178,6 +178,7 @@ mod tests {
             instance: format!("{port:016x}").into(),
         });
         PassthroughPlan {
+            connect_timeout: Default::default(),
             ports: vec![([192, 0, 2, 9], 8443).into()],
             trust_domains: vec!["1.consul".to_owned()],
             routes: vec![PassthroughRoutePlan {

@@ -3,6 +3,7 @@
 pub mod access_log;
 pub mod called_paths;
 pub mod request_tap;
+pub mod sidecar_report;
 pub mod telemetry;
 pub mod trace;
 pub mod writer;

@@ -229,7 +229,7 @@ fn difference<const N: usize>(now: &[u64; N], before: &[u64; N]) -> Option<[u64;
 }
 
 /// Metrics of one shard, or the sum of several.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyMetrics {
     pairs: BTreeMap<ServicePair, PairMetrics>,
     /// Failed handshakes and other refusals of callers without a verified identity, by called service and reason id.
@@ -350,6 +350,24 @@ impl ProxyMetrics {
         for (host, counts) in other.outside.iter() {
             self.outside.add(host, counts);
         }
+    }
+
+    /// Keeps only the pairs for which `is_kept` is true.
+    pub fn retain_pairs(&mut self, is_kept: impl Fn(&ServicePair) -> bool) {
+        self.pairs.retain(|pair, _| is_kept(pair));
+    }
+
+    /// Adds the metrics of a proxy that has ended, without its id: those of all such proxies of a service share their rows.
+    pub fn add_ended(&mut self, mut ended: Self) {
+        for (pair, mut counts) in std::mem::take(&mut ended.pairs) {
+            counts.closed = counts.opened;
+            self.of(&ServicePair {
+                instance: Arc::default(),
+                ..pair
+            })
+            .add(&counts);
+        }
+        self.add(&ended);
     }
 
     fn of(&mut self, pair: &ServicePair) -> &mut PairMetrics {

@@ -7,6 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::control::{self, socket};
 
@@ -24,6 +25,8 @@ pub struct PassthroughPlan {
     pub trust_domains: Vec<String>,
     /// Routes for the server names that were called.
     pub routes: Vec<PassthroughRoutePlan>,
+    /// Shortens the time for connecting to one endpoint.
+    pub connect_timeout: Option<Duration>,
 }
 
 /// Where the connections for a server name lead.
@@ -75,6 +78,7 @@ impl From<&PassthroughPlan> for control::PassthroughMessage {
         Self {
             ports: plan.ports.iter().map(ToString::to_string).collect(),
             trust_domains: plan.trust_domains.clone(),
+            connect_timeout_nanos: plan.connect_timeout.map(control::nanos),
             routes: plan
                 .routes
                 .iter()
@@ -96,6 +100,7 @@ impl TryFrom<control::PassthroughMessage> for PassthroughPlan {
         Ok(Self {
             ports: ports.collect::<io::Result<_>>()?,
             trust_domains: message.trust_domains,
+            connect_timeout: message.connect_timeout_nanos.map(Duration::from_nanos),
             routes: routes.collect::<io::Result<_>>()?,
         })
     }
@@ -177,6 +182,7 @@ mod tests {
     #[test]
     fn a_listener_arrives_as_it_was() {
         let plan = PassthroughPlan {
+            connect_timeout: Default::default(),
             ports: vec!["10.0.0.9:8443".parse().unwrap()],
             trust_domains: vec!["1.consul".to_owned()],
             routes: vec![PassthroughRoutePlan {

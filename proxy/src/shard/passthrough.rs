@@ -142,7 +142,11 @@ impl ProxyShard {
         };
         let began = self.context.clock.monotonic();
         let targets = (&route.destination, &route.targets);
-        let connected = self.dial_external(targets, first, CONNECT_TIMEOUT).await;
+        let limit = gateway
+            .plan
+            .connect_timeout
+            .map_or(CONNECT_TIMEOUT, |limit| limit.min(CONNECT_TIMEOUT));
+        let connected = self.dial_external(targets, first, limit).await;
         let ExternalConnection {
             socket,
             instance,

@@ -2,7 +2,7 @@
 //!
 //! Owns: which names they may have. Never: authorizes the request; the HTTP API does.
 
-use weft_identity::ca::{SpiffeId, csr_public_key};
+use weft_identity::ca::SpiffeId;
 use weft_proto::v1;
 
 use super::call::ca_not_ready;
@@ -37,8 +37,7 @@ impl CertificateAuthority {
         }
         let config = CaConfig::from_stored(&self.row().ok_or_else(ca_not_ready)?.config_json);
         let _permit = self.signing_permit(&config)?;
-        let public_key = csr_public_key(&sign.csr)
-            .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
+
         self.confirm_leadership().await?;
         let row = self.row().ok_or_else(ca_not_ready)?;
         let id = SpiffeId::agent(
@@ -47,7 +46,7 @@ impl CertificateAuthority {
             &sign.node,
         );
         let id = id.map_err(|why| invalid_request(why.reason(), why.to_string()))?;
-        let leaf = self.sign_port(&row, (&id, &names), &public_key)?;
+        let leaf = self.sign_port(&row, (&id, &names), &sign.csr).await?;
         tracing::info!(ca.serial = %leaf.serial, ca.root = %leaf.root_id, node.name = %sign.node, "certificate of an agent's ports signed");
         Ok(leaf)
     }

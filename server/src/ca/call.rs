@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 use weft_catalog::ReadTrace;
+use weft_identity::Secret;
 use weft_identity::ca::{
-    Authority, AuthorityError, RootPems, SpiffeId, csr_public_key, private_key_id, root_facts,
+    Authority, AuthorityError, SpiffeId, WantedLeaf, cut_off_time, private_key_id, root_facts,
 };
 use weft_identity::pki::clock_refusal;
 use weft_proto::ids::UnixMillis;
@@ -16,13 +17,15 @@ use weft_proto::v1;
 use weft_proto::v1::ca_reply::Result as Reply;
 use weft_proto::v1::ca_request::Op;
 use weft_raft::RaftRole;
+use weft_vault::settings::with_stored_credentials;
 
-use super::config::CaConfig;
+use super::config::{CaConfig, VAULT, members};
 use super::host_names;
+use super::provider::{OpenedRoot, RootSecret, requested_key};
 use super::signing_limit::SigningLimitReached;
 use super::{
-    CaError, CertificateAuthority, active_root, domain_of, install_rotated_row, invalid_request,
-    keep_roots, millis, open_active_root, replace_row, row_with_new_root, temporary_error,
+    CaError, CertificateAuthority, active_root, domain_of, invalid_request, keep_roots, millis,
+    replace_row, temporary_error,
 };
 use crate::error::ServerError;
 use crate::forward::PeerCallError;
@@ -31,6 +34,8 @@ use crate::forward::PeerCallError;
 pub(crate) const CLOCK_METADATA_KEY: &str = "x-weft-clock";
 /// Timeout of a call to the leader.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout of a call for which Vault may have to create keys.
+const CHANGE_LIMIT: Duration = Duration::from_secs(60);
 
 impl CertificateAuthority {
     /// Sends a request to the CA, on this server or the leader.
@@ -65,10 +70,14 @@ impl CertificateAuthority {
                 .metadata_mut()
                 .insert(CLOCK_METADATA_KEY, now.into());
         }
+        let limit = match op {
+            Op::Configure(_) | Op::Rotate(_) => CHANGE_LIMIT,
+            _ => CALL_LIMIT,
+        };
         let call = self
             .server
             .forwarder
-            .call(&address, CALL_LIMIT, async move |mut client| {
+            .call(&address, limit, async move |mut client| {
                 client.ca(request).await
             });
         // Safe to repeat: signing twice makes two leaf certificates, of which one is used.
@@ -146,7 +155,13 @@ impl CertificateAuthority {
             Op::Retire(retire) => self.retire(&retire.root_id).await.map(Reply::Done),
             Op::SignAgent(sign) => self.sign_agent(&sign).await.map(Reply::Leaf),
             Op::Import(import) => self.import(&import).await.map(Reply::Done),
-            Op::Report(_) => Ok(Reply::Issued(self.issued.report())),
+            Op::Report(report) => Ok(Reply::Issued(v1::CaIssuedLeaves {
+                provider: Some(self.provider_status()),
+                ..match report.without_leaves {
+                    true => v1::CaIssuedLeaves::default(),
+                    false => self.issued.report(),
+                }
+            })),
             Op::SignPeeringPort(sign) => self.sign_peering_port(&sign).await.map(Reply::Leaf),
             Op::CertificateKey(wanted) => self.certificate_key(&wanted).map(Reply::CertificateKey),
             Op::RenewCertificate(wanted) => self
@@ -169,8 +184,7 @@ impl CertificateAuthority {
     async fn sign(&self, sign: &v1::CaSign) -> Result<v1::CaLeaf, CaError> {
         let config = CaConfig::from_stored(&self.row().ok_or_else(|| self.no_row())?.config_json);
         let permit = self.signing_permit(&config)?;
-        let public_key = csr_public_key(&sign.csr)
-            .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
+        let public_key = requested_key(&sign.csr)?;
         // A server that has lost the leadership may not know of a newer root or a shorter TTL.
         self.confirm_leadership().await?;
         let row = self.row().ok_or_else(ca_not_ready)?;
@@ -183,12 +197,14 @@ impl CertificateAuthority {
                     format!("{:?} cannot be a service of the mesh: {why}", sign.service),
                 )
             })?;
-        let signing = open_active_root(self, &row)?;
-        let names = self.gateway_names(sign);
-        let leaf = signing
-            .authority
-            .sign_gateway_leaf((&id, &names), &public_key, config.leaf_ttl, self.now())
-            .map_err(|why| temporary_error(why.reason(), why.to_string()))?;
+        let signing = self.open_active_root(&row)?;
+        let wanted = WantedLeaf {
+            id: &id,
+            host_names: &self.gateway_names(sign),
+            public_key: &public_key,
+            lifetime: config.leaf_ttl,
+        };
+        let leaf = signing.sign_leaf(&sign.csr, &wanted, self.now()).await?;
         self.metrics.signed.inc();
         self.issued.record(
             v1::CaIssuedLeaf {
@@ -196,26 +212,23 @@ impl CertificateAuthority {
                 service: sign.service.clone(),
                 serial: leaf.serial.clone(),
                 not_after: leaf.not_after,
-                root_id: signing.root_id.clone(),
+                root_id: signing.root.id.clone(),
             },
             self.now(),
         );
-        tracing::info!(service.name = %sign.service, ca.serial = %leaf.serial, ca.root = %signing.root_id, caller = %sign.caller, "leaf certificate signed");
-        let cross_signed = active_root(&row)
-            .map(|root| format!("{}{}", root.intermediate, root.cross_signed.concat()))
-            .unwrap_or_default();
+        tracing::info!(service.name = %sign.service, ca.serial = %leaf.serial, ca.root = %signing.root.id, caller = %sign.caller, "leaf certificate signed");
         drop(permit);
         // Before the keys are read, so that the gateway notices changes that these do not contain.
         let index = self.server.state().index().get();
         Ok(v1::CaLeaf {
             gateway_keys: self.gateway_keys(sign, &public_key).await,
-            chain: format!("{}{cross_signed}", leaf.certificate),
+            chain: leaf.certificate,
             serial: leaf.serial,
             uri: id.to_string(),
             not_before: leaf.not_before,
             not_after: leaf.not_after,
             index,
-            root_id: signing.root_id.clone(),
+            root_id: signing.root.id.clone(),
         })
     }
 
@@ -251,53 +264,107 @@ impl CertificateAuthority {
     }
 
     async fn configure(&self, configure: &v1::CaConfigure) -> Result<v1::CaDone, CaError> {
-        if !matches!(configure.provider.as_str(), "consul" | "") {
-            return Err(invalid_request(
-                "ca.provider",
-                format!(
-                    "unknown CA provider {:?}: weft has \"consul\", the built-in one",
-                    configure.provider
-                ),
-            ));
-        }
         let value: Value = match configure.config_json.as_str() {
             "" => Value::Null,
             text => serde_json::from_str(text)
                 .map_err(|why| invalid_request("ca.config.form", why.to_string()))?,
         };
-        let config =
-            CaConfig::parse(&value).map_err(|why| invalid_request(why.reason, why.to_string()))?;
+        let mut config = CaConfig::parse(&configure.provider, &value)
+            .map_err(|why| invalid_request(why.reason, why.to_string()))?;
         let _changing = self.row_lock.lock().await;
-        let row = self.row().ok_or_else(ca_not_ready)?;
-        let force = configure.force_without_cross_signing;
-        let given = self.given_root(&row, &config)?;
-        // As in Consul, another TTL of roots needs a new root, unless an operator supplied the active one. Other
-        // settings do not.
-        let has_other_lifetime =
-            CaConfig::from_stored(&row.config_json).root_ttl != config.root_ttl;
-        let other_root = match given {
-            GivenRoot::None => {
-                has_other_lifetime && !active_root(&row).is_some_and(|root| root.given)
-            }
-            GivenRoot::Active => false,
-            GivenRoot::New => true,
+        let Some(row) = self.row() else {
+            return Err(self.no_row());
         };
-        let mut wanted = row.clone();
-        if other_root {
-            (wanted, _) = row_with_new_root(self, &row, &config, force)?;
+        let force = configure.force_without_cross_signing;
+        let stored = self.stored_vault(&row);
+        if let (Some(written), Some(stored)) = (&mut config.vault, &stored) {
+            let merged =
+                with_stored_credentials(members(written.reveal()), &members(stored.reveal()));
+            *written = Secret::new(Value::Object(merged).to_string());
         }
+        let mut wanted = match &config.vault {
+            Some(settings) => {
+                let before = CaConfig::from_stored(&row.config_json);
+                let is_same = stored.as_ref() == Some(settings)
+                    && (before.intermediate_ttl, before.key_kind)
+                        == (config.intermediate_ttl, config.key_kind);
+                if is_same {
+                    let intermediate = active_root(&row).map_or("", |root| &root.intermediate);
+                    self.vault(settings)?
+                        .write_roles(config.leaf_ttl, intermediate, self.now())
+                        .await?;
+                    row.clone()
+                } else {
+                    self.row_of_vault(&row, &config, settings, force).await?
+                }
+            }
+            None if self.needs_other_root(&row, &config)? => {
+                let candidate = self.root_from_config(&config, &domain_of(&row)?).await?;
+                self.row_with_new_root(&row, candidate, &config, force)
+                    .await?
+            }
+            None => row.clone(),
+        };
         if let Some(root) = wanted.roots.iter_mut().find(|root| root.active) {
             root.leaf_ttl_max_millis = root.leaf_ttl_max_millis.max(millis(config.leaf_ttl));
         }
-        wanted.config_json = config.public_json;
+        config.provider().clone_into(&mut wanted.provider);
+        wanted.config_json.clone_from(&config.public_json);
         wanted.force_without_cross_signing = force;
-        if other_root {
-            install_rotated_row(self, &row, wanted).await?;
-        } else {
-            replace_row(self, row.modify_index, wanted).await?;
-        }
-        tracing::info!(ca.rotated = other_root, "the CA's settings were changed");
+        let rotated = self.store_row(&row, wanted).await?;
+        tracing::info!(
+            ca.rotated = rotated,
+            ca.provider = config.provider(),
+            "the CA's settings were changed"
+        );
         Ok(self.ca_done(String::new()))
+    }
+
+    /// The settings for Vault with their credentials; `None`: the CA is the built-in one, or they are lost.
+    pub(super) fn stored_vault(&self, row: &v1::MeshCa) -> Option<Secret<String>> {
+        self.root_secret(active_root(row)?)
+            .ok()
+            .and_then(RootSecret::vault)
+    }
+
+    /// The row with the root that is in Vault now, and with a new intermediate.
+    async fn row_of_vault(
+        &self,
+        row: &v1::MeshCa,
+        config: &CaConfig,
+        settings: &Secret<String>,
+        force: bool,
+    ) -> Result<v1::MeshCa, CaError> {
+        let candidate = self.root_from_config(config, &domain_of(row)?).await?;
+        let id = root_facts(&candidate.certificate).map(|facts| facts.id);
+        match active_root(row).is_some_and(|root| Some(&root.id) == id.as_ref()) {
+            true => self.row_with_new_intermediate(row, config, settings).await,
+            false => self.row_with_new_root(row, candidate, config, force).await,
+        }
+    }
+
+    /// Replaces `row`. Returns whether the active root is another one now.
+    async fn store_row(&self, row: &v1::MeshCa, wanted: v1::MeshCa) -> Result<bool, CaError> {
+        let id = |row| active_root(row).map(|root| root.id.clone());
+        let is_rotated = id(row) != id(&wanted);
+        match is_rotated {
+            true => self.install_rotated_row(row, wanted).await?,
+            false => replace_row(self, row.modify_index, wanted).await?,
+        }
+        Ok(is_rotated)
+    }
+
+    /// Whether new settings of the built-in CA need another root.
+    fn needs_other_root(&self, row: &v1::MeshCa, config: &CaConfig) -> Result<bool, CaError> {
+        // As in Consul, another TTL or kind of key does, unless an operator supplied the active root.
+        let before = CaConfig::from_stored(&row.config_json);
+        let differs = (before.root_ttl, before.key_kind) != (config.root_ttl, config.key_kind);
+        Ok(match self.given_root(row, config)? {
+            _ if row.provider == VAULT => true,
+            GivenRoot::None => differs && !active_root(row).is_some_and(|root| root.given),
+            GivenRoot::Active => false,
+            GivenRoot::New => true,
+        })
     }
 
     /// Whether the settings contain a root, and whether it is the active one. The active root is shown among the
@@ -339,14 +406,32 @@ impl CertificateAuthority {
     async fn rotate_root(&self, request: &v1::CaRotate) -> Result<v1::CaDone, CaError> {
         let _changing = self.row_lock.lock().await;
         let row = self.row().ok_or_else(ca_not_ready)?;
-        let config = CaConfig::from_stored(&row.config_json).with_own_root();
-        let (wanted, pems) =
-            row_with_new_root(self, &row, &config, request.force_without_cross_signing)?;
-        if request.drill {
-            return self.test_rotation(&row, &wanted, &pems);
+        let (force, domain) = (request.force_without_cross_signing, domain_of(&row)?);
+        let mut config = CaConfig::from_stored(&row.config_json).with_own_root();
+        if row.provider == VAULT {
+            let signing = self.open_active_root(&row)?;
+            if request.drill {
+                return self.test_rotation(&row, &signing).await;
+            }
+            config.vault = self.stored_vault(&row);
         }
-        install_rotated_row(self, &row, wanted).await?;
-        Ok(self.ca_done("rotated".into()))
+        let wanted = match &config.vault {
+            Some(settings) => self.row_of_vault(&row, &config, settings, force).await?,
+            None => {
+                let candidate = self.root_from_config(&config, &domain).await?;
+                self.row_with_new_root(&row, candidate, &config, force)
+                    .await?
+            }
+        };
+        if let Some(root) = active_root(&wanted).filter(|_| request.drill) {
+            let signing = self.open_root(root.clone(), self.root_secret(root)?, domain)?;
+            return self.test_rotation(&row, &signing).await;
+        }
+        let report = match self.store_row(&row, wanted).await? {
+            true => "rotated",
+            false => "the root in Vault stays; it has signed a new intermediate",
+        };
+        Ok(self.ca_done(report.into()))
     }
 
     /// Ends the trust in a root whose key may have leaked, and in all older ones, because they vouch for it.
@@ -379,13 +464,24 @@ impl CertificateAuthority {
         let row = self.row().ok_or_else(ca_not_ready)?;
         let id = SpiffeId::service(&domain_of(&row)?, datacenter, &request.service)
             .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
+        let mut time = self.now();
+        for issuer in row
+            .roots
+            .iter()
+            .flat_map(|root| &root.published_intermediates)
+        {
+            time = cut_off_time(issuer, time).map_err(|left| {
+                let text = format!("the root in Vault is less than 5 minutes old, so a cut-off would miss its certificates: retry in {} s", left.as_secs() + 1);
+                temporary_error("ca.vault.new_root", text)
+            })?;
+        }
         let mut wanted = row.clone();
         wanted
             .cut_offs
             .retain(|known| known.spiffe_id != id.to_string());
         wanted.cut_offs.push(v1::MeshCutOff {
             spiffe_id: id.to_string(),
-            not_issued_before_millis: self.now().get(),
+            not_issued_before_millis: time.get(),
         });
         replace_row(self, row.modify_index, wanted).await?;
         tracing::warn!(identity = %id, "leaf certificates issued to this identity until now are no longer accepted");
@@ -394,32 +490,20 @@ impl CertificateAuthority {
 
     /// Tests a rotation without changing anything: a leaf certificate of the new root must be valid for a proxy that
     /// knows only the current roots.
-    fn test_rotation(
+    async fn test_rotation(
         &self,
         row: &v1::MeshCa,
-        wanted: &v1::MeshCa,
-        pems: &RootPems,
+        signing: &OpenedRoot,
     ) -> Result<v1::CaDone, CaError> {
-        let (now, domain) = (self.now(), domain_of(row)?);
-        let failed = |why: AuthorityError| temporary_error(why.reason(), why.to_string());
-        let id = SpiffeId::service(&domain, &self.server.config.datacenter, "weft-ca-drill")
-            .map_err(|why| temporary_error(why.reason(), why.to_string()))?;
-        let leaf = Authority::load(pems, &domain, now)
-            .map_err(failed)?
-            .sign_test_certificate(&id, now)
-            .map_err(failed)?;
-        let cross_signed = active_root(wanted).map(|root| root.cross_signed.concat());
-        let known: Vec<&str> = row
-            .roots
-            .iter()
-            .map(|root| root.certificate.as_str())
-            .collect();
-        let chain = format!("{leaf}{}", cross_signed.unwrap_or_default());
-        let proof = weft_identity::ca::verify_client_chain(&domain, &known, &chain, now);
-        let verdict = match &proof {
-            Ok(peer) => format!(
-                "proven: proxies that know only the current roots accept leaf certificates of the new one ({})",
-                peer.id
+        let now = self.now();
+        let of = if row.provider == VAULT {
+            "from Vault"
+        } else {
+            "of the new one"
+        };
+        let verdict = match signing.prove(self, &row.roots).await? {
+            Ok(id) => format!(
+                "proven: proxies that know only the current roots accept leaf certificates {of} ({id})"
             ),
             Err(why) => format!("not proven: {why}"),
         };

@@ -1,15 +1,18 @@
-//! Settings of the built-in CA, in Consul's format.
+//! Settings of the mesh's CA, in Consul's format.
 //!
 //! Owns: parsing `Config` of `PUT /v1/connect/ca/configuration`, its limits, and the form in which it is stored and
 //! shown.
-//! Never: stores a private key in clear text; a supplied key is sealed together with its root.
+//! Never: stores a private key or a credential in clear text; these are sealed together with their root.
 //! Source: Consul HTTP API, "Certificate authority - Connect".
 
 use std::time::Duration;
 
 use serde_json::{Map, Value};
 use weft_identity::Secret;
+use weft_identity::ca::RootKeyKind;
 use weft_proto::duration;
+use weft_vault::pki::PkiSettings;
+use weft_vault::settings::{folded, without_credentials};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -21,7 +24,15 @@ const LEAF_TTL_UNSAFE_MIN: Duration = Duration::from_secs(2);
 const LEAF_TTL_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// Default limit of signatures per second.
 const CSR_MAX_PER_SECOND: f64 = 50.0;
-/// Settings of the built-in CA. The last two are accepted without effect, as in Consul.
+/// Names of the providers in Consul's API.
+pub(crate) const BUILT_IN: &str = "consul";
+pub(crate) const VAULT: &str = "vault";
+const DEFAULT_TTLS: [(&str, &str); 3] = [
+    ("LeafCertTTL", "72h"),
+    ("IntermediateCertTTL", "8760h"),
+    ("RootCertTTL", "87600h"),
+];
+/// Settings of both providers, and of the built-in CA. The last one is accepted without effect, as in Consul.
 const KNOWN: [&str; 12] = [
     "ClusterID",
     "LeafCertTTL",
@@ -70,29 +81,67 @@ pub(crate) struct CaConfig {
     pub(crate) root_cert: Option<String>,
     /// Private key supplied by an operator, PEM. Without `root_cert`, a root certificate is made for it.
     pub(crate) root_key: Option<Secret<String>>,
-    /// The settings as JSON for users, without the private key.
+    /// Of new roots, and of intermediates in Vault.
+    pub(crate) key_kind: RootKeyKind,
+    /// JSON of the keys that concern Vault, with credentials; `None`: the built-in CA.
+    pub(crate) vault: Option<Secret<String>>,
+    /// Whether the provider was named, and is not the default.
+    pub(crate) names_provider: bool,
+    /// The settings as JSON for users: as written, without the private key and credentials.
     pub(crate) public_json: String,
 }
 
 impl CaConfig {
     /// Consul's defaults.
     pub(crate) fn defaults() -> Self {
-        Self::parse(&Value::Object(Map::new())).expect("every setting has a default in bounds")
+        Self::parse("", &Value::Null).expect("every setting has a default in bounds")
     }
 
-    /// Parses the settings of a stored row.
+    /// Parses the settings of a stored row, without those of Vault: they are sealed with the root.
     pub(crate) fn from_stored(json: &str) -> Self {
-        let value = serde_json::from_str(json).unwrap_or_default();
+        let mut common = members(json);
+        common.retain(|name, _| !PkiSettings::has_key(name));
         // They were valid when they were stored. Only a newer version's settings may not be valid here.
-        Self::parse(&value).unwrap_or_else(|_| Self::defaults())
+        let config = Self::parse("", &common.into()).unwrap_or_else(|_| Self::defaults());
+        Self {
+            public_json: json.to_owned(),
+            ..config
+        }
+    }
+
+    /// Parses `connect.ca_config`, whose member `Provider` is `connect.ca_provider`.
+    pub(crate) fn from_file(json: &str) -> Result<Self, CaConfigError> {
+        let mut written = members(json);
+        let provider = written.remove("Provider").unwrap_or_default();
+        let config = Self::parse(provider.as_str().unwrap_or_default(), &written.into())?;
+        if let Some(settings) = &config.vault {
+            pki_settings(settings)?;
+        }
+        Ok(config)
+    }
+
+    pub(crate) const fn provider(&self) -> &'static str {
+        match self.vault {
+            Some(_) => VAULT,
+            None => BUILT_IN,
+        }
+    }
+
+    /// The settings of a configuration file as Consul shows them: with its spelling, and with the default TTLs.
+    pub(crate) fn with_defaults(&self) -> Map<String, Value> {
+        let defaults = DEFAULT_TTLS.map(|(name, ttl)| (name.to_owned(), ttl.into()));
+        let written = members(&self.public_json).into_iter();
+        let written =
+            written.map(|(name, value)| (api_name(&name).map_or(name, str::to_owned), value));
+        defaults
+            .into_iter()
+            .chain(written.filter(|(_, value)| !value.is_null()))
+            .collect()
     }
 
     /// Names of the settings that differ from those of `other` or are missing there.
     pub(crate) fn differs_from(&self, other: &Self) -> Vec<String> {
-        let fields = |config: &Self| -> Map<String, Value> {
-            serde_json::from_str(&config.public_json).unwrap_or_default()
-        };
-        let there = fields(other);
+        let there = other.with_defaults();
         let same = |name: &str, value: &Value| {
             let Some(there) = there.get(name) else {
                 return false;
@@ -104,17 +153,15 @@ impl CaConfig {
                 || (is_span && span(value) == span(there))
                 || (value.is_string() && text(value) == text(there))
         };
-        let differ = fields(self)
-            .into_iter()
-            .filter(|(name, value)| !same(name, value));
+        let differ = self.with_defaults().into_iter();
+        let differ = differ.filter(|(name, value)| !same(name, value));
         differ.map(|(name, _)| name).collect()
     }
 
     /// These settings without the operator's root, so that weft creates the next one.
     pub(crate) fn with_own_root(self) -> Self {
-        let mut shown: Map<String, Value> =
-            serde_json::from_str(&self.public_json).unwrap_or_default();
-        shown.remove("RootCert");
+        let mut shown = members(&self.public_json);
+        shown.retain(|name, _| folded(name) != "rootcert");
         Self {
             root_cert: None,
             root_key: None,
@@ -123,16 +170,55 @@ impl CaConfig {
         }
     }
 
-    /// Parses an operator's settings: names in any case, with or without underscores.
-    pub(crate) fn parse(value: &Value) -> Result<Self, CaConfigError> {
-        let given = canonical_fields(value)?;
-        let span = |name: &str, default: &str| duration_field(&given, name, default);
-        let (leaf_ttl, leaf_text) = span("LeafCertTTL", "72h")?;
-        let (middle_ttl, middle_text) = span("IntermediateCertTTL", "8760h")?;
-        let (root_ttl, root_text) = span("RootCertTTL", "87600h")?;
+    /// These settings with another Vault, or with the built-in CA.
+    pub(crate) fn with_vault(self, vault: Option<Secret<String>>) -> Self {
+        let mut shown = members(&self.public_json);
+        shown.retain(|name, _| !PkiSettings::has_key(name));
+        shown.extend(
+            vault
+                .iter()
+                .flat_map(|vault| without_credentials(&members(vault.reveal()))),
+        );
+        Self {
+            public_json: Value::Object(shown).to_string(),
+            vault,
+            ..self
+        }
+    }
+
+    /// Parses an operator's settings: names in any case, with or without underscores. The values of Vault's keys are
+    /// checked by [`pki_settings`].
+    pub(crate) fn parse(provider: &str, value: &Value) -> Result<Self, CaConfigError> {
+        let mut written = match value {
+            Value::Object(members) => members.clone(),
+            Value::Null => Map::new(),
+            _ => return Err(config_error("ca.config.form", "Config must be an object")),
+        };
+        let mut shown = without_credentials(&written);
+        shown.retain(|name, value| {
+            *value == "" || !matches!(api_name(name), Some("PrivateKey" | "ClusterID"))
+        });
+        let vault = match provider {
+            "" | BUILT_IN => None,
+            VAULT => {
+                let mut own = written.clone();
+                own.retain(|name, _| PkiSettings::has_key(name));
+                written.retain(|name, _| !PkiSettings::has_key(name));
+                Some(Secret::new(Value::Object(own).to_string()))
+            }
+            other => {
+                let text = format!(
+                    "unknown CA provider {other:?}: weft has \"consul\", the built-in one, and \"vault\""
+                );
+                return Err(config_error("ca.provider", text));
+            }
+        };
+        let given = canonical_fields(written)?;
+        let [leaf_ttl, intermediate_ttl, root_ttl] =
+            DEFAULT_TTLS.map(|(name, default)| duration_field(&given, name, default));
+        let (leaf_ttl, intermediate_ttl, root_ttl) = (leaf_ttl?, intermediate_ttl?, root_ttl?);
         let is_unsafe = bool_field(&given, "UnsafeShortTTL")?;
-        check_ttls(leaf_ttl, middle_ttl, root_ttl, is_unsafe)?;
-        check_key_kind(&given)?;
+        check_ttls(leaf_ttl, intermediate_ttl, root_ttl, is_unsafe)?;
         let csr_max_per_second =
             number_field(&given, "CSRMaxPerSecond")?.unwrap_or(CSR_MAX_PER_SECOND);
         let csr_max_concurrent = number_field(&given, "CSRMaxConcurrent")?.unwrap_or_default();
@@ -142,62 +228,62 @@ impl CaConfig {
                 "CSRMaxPerSecond and CSRMaxConcurrent must be 0 (no limit) or more",
             ));
         }
-        let mut shown = given.clone();
-        for (name, text) in [
-            ("LeafCertTTL", leaf_text),
-            ("IntermediateCertTTL", middle_text),
-            ("RootCertTTL", root_text),
-        ] {
-            shown.insert(name.to_owned(), Value::String(text));
-        }
-        let text = |name: &str| match given.get(name) {
-            Some(Value::String(text)) if !text.is_empty() => Some(text.clone()),
-            _ => None,
-        };
-        let root_cert = text("RootCert");
-        shown.remove("PrivateKey");
-        shown.remove("ClusterID");
-        if root_cert.is_none() {
-            shown.remove("RootCert");
+        let text = |name: &str| given.get(name).and_then(Value::as_str).map(str::to_owned);
+        if vault.is_some() && text("RootCert").or(text("PrivateKey")).is_some() {
+            let text =
+                "RootCert and PrivateKey are for the built-in CA: import your root into Vault";
+            return Err(config_error("ca.config.unknown", text));
         }
         Ok(Self {
             cluster_id: text("ClusterID"),
-            root_cert,
+            root_cert: text("RootCert"),
             leaf_ttl,
             root_ttl,
-            intermediate_ttl: middle_ttl,
+            intermediate_ttl,
             csr_max_per_second,
             csr_max_concurrent: csr_max_concurrent as u32,
             root_key: text("PrivateKey").map(Secret::from),
+            key_kind: key_kind(&given)?,
+            vault,
+            names_provider: !provider.is_empty(),
             public_json: Value::Object(shown).to_string(),
         })
     }
 }
 
-/// Replaces the names of the settings by Consul's spelling.
-fn canonical_fields(value: &Value) -> Result<Map<String, Value>, CaConfigError> {
-    let empty = Map::new();
-    let members = match value {
-        Value::Object(members) => members,
-        Value::Null => &empty,
-        _ => return Err(config_error("ca.config.form", "Config must be an object")),
-    };
-    let fold = |name: &str| name.replace('_', "").to_ascii_lowercase();
+pub(super) fn members(json: &str) -> Map<String, Value> {
+    serde_json::from_str(json).unwrap_or_default()
+}
+
+/// Parses [`CaConfig::vault`].
+pub(super) fn pki_settings(json: &Secret<String>) -> Result<PkiSettings, CaConfigError> {
+    PkiSettings::parse(json.reveal()).map_err(|why| config_error("ca.config.vault", why))
+}
+
+/// Consul's spelling of a setting.
+fn api_name(written: &str) -> Option<&'static str> {
+    let mut all = KNOWN.into_iter().chain(PkiSettings::KEYS);
+    all.find(|known| folded(known) == folded(written))
+}
+
+/// The settings that have a value, by Consul's spelling.
+fn canonical_fields(written: Map<String, Value>) -> Result<Map<String, Value>, CaConfigError> {
     let mut fields = Map::new();
-    for (name, value) in members {
-        let known = KNOWN.iter().find(|known| fold(known) == fold(name));
-        let known = known.ok_or_else(|| {
-            config_error(
-                "ca.config.unknown",
-                format!(
-                    "invalid config key {name:?}: the built-in CA has {}",
-                    KNOWN.join(", ")
-                ),
-            )
-        })?;
-        if !value.is_null() {
-            fields.insert((*known).to_owned(), value.clone());
-        }
+    for (name, value) in written {
+        let text = match api_name(&name) {
+            Some(_) if value.is_null() || value == "" => continue,
+            Some(known) if KNOWN.contains(&known) => {
+                fields.insert(known.to_owned(), value);
+                continue;
+            }
+            Some(_) => format!("invalid config key {name:?}: it needs the provider \"vault\""),
+            None => format!(
+                "invalid config key {name:?}: the built-in CA has {}, and Vault {}",
+                KNOWN.join(", "),
+                PkiSettings::KEYS.join(", ")
+            ),
+        };
+        return Err(config_error("ca.config.unknown", text));
     }
     Ok(fields)
 }
@@ -206,7 +292,7 @@ fn duration_field(
     given: &Map<String, Value>,
     name: &str,
     default: &str,
-) -> Result<(Duration, String), CaConfigError> {
+) -> Result<Duration, CaConfigError> {
     let text = match given.get(name) {
         None => default.to_owned(),
         Some(Value::String(text)) => text.clone(),
@@ -223,15 +309,14 @@ fn duration_field(
             ));
         }
     };
-    let span = duration::parse(&text)
-        .map_err(|why| config_error("ca.config.ttl", format!("{name}: {why}")))?;
-    Ok((span, text))
+    duration::parse(&text).map_err(|why| config_error("ca.config.ttl", format!("{name}: {why}")))
 }
 
 fn bool_field(given: &Map<String, Value>, name: &str) -> Result<bool, CaConfigError> {
     match given.get(name) {
         None => Ok(false),
         Some(Value::Bool(flag)) => Ok(*flag),
+        Some(Value::String(text)) if text == "true" || text == "false" => Ok(text == "true"),
         Some(_) => Err(config_error(
             "ca.config.form",
             format!("{name} must be true or false"),
@@ -243,6 +328,10 @@ fn number_field(given: &Map<String, Value>, name: &str) -> Result<Option<f64>, C
     match given.get(name) {
         None => Ok(None),
         Some(Value::Number(number)) => Ok(number.as_f64()),
+        // Terraform's attribute `config` has only texts.
+        Some(Value::String(text)) if text.parse().is_ok_and(f64::is_finite) => {
+            Ok(text.parse().ok())
+        }
         Some(_) => Err(config_error(
             "ca.config.form",
             format!("{name} must be a number"),
@@ -302,20 +391,14 @@ fn check_ttls(
     Ok(())
 }
 
-fn check_key_kind(given: &Map<String, Value>) -> Result<(), CaConfigError> {
-    let kind = given
-        .get("PrivateKeyType")
-        .is_none_or(|kind| kind.as_str() == Some("ec"));
-    let bits = given
-        .get("PrivateKeyBits")
-        .is_none_or(|bits| bits.as_u64() == Some(256));
-    if kind && bits {
-        return Ok(());
-    }
-    Err(config_error(
-        "ca.config.key_type",
-        "PrivateKeyType must be \"ec\" and PrivateKeyBits 256: weft's CA makes ECDSA P-256 keys only",
-    ))
+fn key_kind(given: &Map<String, Value>) -> Result<RootKeyKind, CaConfigError> {
+    let name = given.get("PrivateKeyType").map_or(Some(""), Value::as_str);
+    let bits = number_field(given, "PrivateKeyBits")?.unwrap_or_default();
+    let kind = name.and_then(|name| RootKeyKind::named(name, bits as u32));
+    kind.ok_or_else(|| {
+        let text = "PrivateKeyType must be \"ec\" with PrivateKeyBits 256, 384 or 521, or \"rsa\" with 2048, 3072 or 4096";
+        config_error("ca.config.key_type", text)
+    })
 }
 
 #[cfg(test)]
@@ -330,11 +413,11 @@ mod tests {
             (72 * HOUR, 50.0)
         );
         assert_eq!(
-            config.public_json,
+            Value::Object(config.with_defaults()).to_string(),
             r#"{"IntermediateCertTTL":"8760h","LeafCertTTL":"72h","RootCertTTL":"87600h"}"#
         );
         let value = serde_json::json!({"leaf_cert_ttl":"2h","csrMaxConcurrent":2,"PrivateKey":"key","RootCert":"cert","RotationPeriod":"2160h"});
-        let config = CaConfig::parse(&value).unwrap();
+        let config = CaConfig::parse("", &value).unwrap();
         assert_eq!((config.leaf_ttl, config.csr_max_concurrent), (2 * HOUR, 2));
         assert!(
             config.root_key.is_some()
@@ -362,22 +445,56 @@ mod tests {
             ),
             (r#"{"RootCertTTL":"100h"}"#, "ca.config.root_ttl"),
             (r#"{"RootCertTTL":"900000h"}"#, "ca.config.root_ttl"),
-            (r#"{"PrivateKeyType":"rsa"}"#, "ca.config.key_type"),
+            (r#"{"PrivateKeyType":"ed25519"}"#, "ca.config.key_type"),
             (r#"{"PrivateKeyBits":4096}"#, "ca.config.key_type"),
             (r#"{"CSRMaxPerSecond":-1}"#, "ca.config.limit"),
             (r#"{"CSRMaxPerSecond":"x"}"#, "ca.config.form"),
             (r#"{"UnsafeShortTTL":"x"}"#, "ca.config.form"),
             (r#"{"Vault":1}"#, "ca.config.unknown"),
+            (r#"{"Address":"https://vault"}"#, "ca.config.unknown"),
             ("[]", "ca.config.form"),
         ] {
             let value = serde_json::from_str(json).unwrap();
             assert_eq!(
-                CaConfig::parse(&value).unwrap_err().reason,
+                CaConfig::parse("", &value).unwrap_err().reason,
                 reason,
                 "{json}"
             );
         }
         let short = r#"{"LeafCertTTL":"6s","IntermediateCertTTL":"1h","RootCertTTL":"1h","UnsafeShortTTL":true}"#;
-        assert!(CaConfig::parse(&serde_json::from_str(short).unwrap()).is_ok());
+        assert!(CaConfig::parse("", &serde_json::from_str(short).unwrap()).is_ok());
+    }
+
+    #[test]
+    fn settings_are_shown_as_written() {
+        let written = serde_json::json!({"leaf_cert_ttl": 7_200_000_000_000_u64, "CSRMaxPerSecond": "10", "PrivateKey": "", "PrivateKeyType": "rsa"});
+        let config = CaConfig::parse(BUILT_IN, &written).unwrap();
+        assert_eq!(Value::Object(members(&config.public_json)), written);
+        let stored = CaConfig::from_stored(&config.public_json);
+        assert_eq!(
+            (stored.leaf_ttl, stored.csr_max_per_second),
+            (2 * HOUR, 10.0)
+        );
+        assert_eq!(stored.key_kind.bits(), 2_048);
+    }
+
+    #[test]
+    fn the_token_for_vault_is_not_among_the_shown_settings() {
+        let file = r#"{"Provider":"vault","address":"https://vault","token":"planted","root_pki_path":"a","intermediate_pki_path":"b","leaf_cert_ttl":"2h"}"#;
+        let config = CaConfig::from_file(file).unwrap();
+        let shown = Value::Object(config.with_defaults()).to_string();
+        assert!(
+            shown.contains(r#""RootPKIPath":"a""#) && !shown.contains("planted"),
+            "{shown}"
+        );
+        assert!(config.vault.as_ref().unwrap().reveal().contains("planted"));
+        let stored = CaConfig::from_stored(&shown);
+        assert_eq!(
+            (stored.leaf_ttl, config.differs_from(&stored)),
+            (2 * HOUR, vec![])
+        );
+        assert!(!stored.with_vault(None).public_json.contains("Address"));
+        let refused = CaConfig::from_file(&file.replace("https://", "")).unwrap_err();
+        assert_eq!(refused.reason, "ca.config.vault");
     }
 }

@@ -7,18 +7,15 @@ use weft_identity::ca::{TrustDomain, root_facts};
 use weft_proto::v1;
 
 use super::call::ca_not_ready;
-use super::config::CaConfig;
-use super::{
-    CaError, CertificateAuthority, install_rotated_row, invalid_request, millis, root_from_config,
-    sealed_root,
-};
+use super::config::{BUILT_IN, CaConfig};
+use super::{CaError, CertificateAuthority, invalid_request, millis};
 
 impl CertificateAuthority {
     pub(super) async fn import(&self, import: &v1::CaImport) -> Result<v1::CaDone, CaError> {
         let value = serde_json::from_str(&import.config_json)
             .map_err(|why| invalid_request("ca.config.form", why.to_string()))?;
-        let config =
-            CaConfig::parse(&value).map_err(|why| invalid_request(why.reason, why.to_string()))?;
+        let config = CaConfig::parse(BUILT_IN, &value)
+            .map_err(|why| invalid_request(why.reason, why.to_string()))?;
         let (Some(cluster_id), Some(_), Some(_)) =
             (&config.cluster_id, &config.root_cert, &config.root_key)
         else {
@@ -29,10 +26,12 @@ impl CertificateAuthority {
         };
         let domain = TrustDomain::from_cluster_id(cluster_id)
             .map_err(|why| invalid_request("ca.trust_domain", why.to_string()))?;
-        let pems = root_from_config(&config, &domain, self.now())?;
+        let candidate = self.root_from_config(&config, &domain).await?;
         let mut roots = vec![v1::MeshRoot {
             given: false,
-            ..sealed_root(self, &pems, &config, import.cross_signed.clone())?
+            ..self
+                .usable_root(candidate, &config, &domain, import.cross_signed.clone())
+                .await?
         }];
         let _changing = self.row_lock.lock().await;
         let row = self.row().ok_or_else(ca_not_ready)?;
@@ -68,10 +67,11 @@ impl CertificateAuthority {
         let wanted = v1::MeshCa {
             trust_domain: domain.to_string(),
             config_json: config.with_own_root().public_json,
+            provider: BUILT_IN.to_owned(),
             roots,
             ..row.clone()
         };
-        install_rotated_row(self, &row, wanted).await?;
+        self.install_rotated_row(&row, wanted).await?;
         Ok(self.ca_done("imported".into()))
     }
 

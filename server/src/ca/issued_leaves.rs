@@ -57,6 +57,7 @@ impl IssuedLeaves {
         CaIssuedLeaves {
             leaves,
             since: table.since,
+            provider: None,
         }
     }
 }

@@ -14,6 +14,7 @@ pub(crate) struct CaMetrics {
     pub(crate) rotations: Counter,
     pub(crate) root_expires_seconds: Gauge,
     pub(crate) roots: Gauge,
+    pub(crate) failing: Gauge,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -47,6 +48,11 @@ impl CaMetrics {
             "weft_ca_roots",
             "Roots that are trusted, on the leader; 0 elsewhere",
             self.roots.clone(),
+        );
+        registry.register(
+            "weft_ca_failing",
+            "1 on the leader while the CA cannot sign, for example because Vault is away; else 0",
+            self.failing.clone(),
         );
     }
 

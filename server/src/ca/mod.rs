@@ -4,7 +4,7 @@
 //! removing old roots, signing leaf certificates within the limits.
 //! Never: authorizes a request for a leaf certificate (the caller has done that); writes a key to the log in clear
 //! text; returns a leaf certificate before leadership is confirmed.
-//! Docs: docs/adr/0021.
+//! Docs: ADR 21, and ADR 54 for Vault.
 
 mod agent_ports;
 mod call;
@@ -18,6 +18,8 @@ mod import;
 mod issued_leaves;
 mod metrics;
 mod peering_port;
+mod provider;
+mod rotation;
 mod secondary;
 #[cfg(test)]
 mod secondary_tests;
@@ -25,6 +27,7 @@ mod server_secrets;
 mod signing_limit;
 #[cfg(test)]
 mod tests;
+mod vault;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -33,25 +36,27 @@ use parking_lot::Mutex;
 use weft_catalog::required_cluster_version;
 use weft_identity::Secret;
 use weft_identity::ServerKey;
-use weft_identity::ca::{Authority, RootCertificateInfo, RootPems, TrustDomain, root_facts, seal};
+use weft_identity::ca::{RootCertificateInfo, TrustDomain, root_facts, seal};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
 use crate::server_core::ServerCore;
 pub(crate) use call::CLOCK_METADATA_KEY;
-use config::CaConfig;
+use config::{BUILT_IN, CaConfig, VAULT};
 use issued_leaves::IssuedLeaves;
 pub(crate) use metrics::CaMetrics;
+use provider::OpenedRoot;
 pub use secondary::IntermediateRequest;
 use signing_limit::SigningLimit;
+use vault::VaultMounts;
 
 /// Pause between two checks of the CA.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two checks while there is no root yet.
 const FIRST_ROOT_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum number of cross-signed certificates in a leaf certificate's chain: verifiers accept no longer chains.
-const CROSS_SIGNED_MAX: usize = 4;
+/// Pause before the first root is requested from Vault again.
+const VAULT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Days before a root's expiry at which a warning is logged. Only roots supplied by an operator get that far: weft's
 /// own ones are rotated much earlier.
 const WARN_DAYS: [u64; 3] = [7, 30, 90];
@@ -64,6 +69,10 @@ pub(crate) struct CertificateAuthority {
     /// Settings in this server's configuration file (`connect.ca_config`), used for the first root only.
     configured: OnceLock<CaConfig>,
     signing: Mutex<Option<Arc<OpenedRoot>>>,
+    /// The most recently used first.
+    vaults: Mutex<Vec<Arc<VaultMounts>>>,
+    /// The result of the last check.
+    status: Mutex<CaStatus>,
     limit: SigningLimit,
     issued: IssuedLeaves,
     /// Serializes changes of the CA's row.
@@ -71,10 +80,12 @@ pub(crate) struct CertificateAuthority {
     pub(crate) metrics: CaMetrics,
 }
 
-/// The active root with its private key.
-struct OpenedRoot {
-    root_id: String,
-    authority: Authority,
+/// Whether the CA can sign.
+#[derive(Clone, Default)]
+struct CaStatus {
+    problem: Option<CaError>,
+    /// The end of a Vault token that cannot be renewed.
+    token_ends_at: Option<UnixMillis>,
 }
 
 /// Why the CA refused or failed.
@@ -110,6 +121,17 @@ pub(crate) fn invalid_request(reason: &'static str, text: impl Into<String>) -> 
 #[error("connect.ca_config: {0}")]
 pub struct CaSettingsError(String);
 
+/// Checks `connect.ca_config`, as JSON with `connect.ca_provider` as its member `Provider`.
+///
+/// Errors: [`CaSettingsError`].
+pub fn check_ca_settings(settings: &Secret<String>) -> Result<(), CaSettingsError> {
+    parse_file_settings(settings).map(drop)
+}
+
+fn parse_file_settings(settings: &Secret<String>) -> Result<CaConfig, CaSettingsError> {
+    CaConfig::from_file(settings.reveal()).map_err(|why| CaSettingsError(why.to_string()))
+}
+
 impl CertificateAuthority {
     /// A CA without a key; until [`Self::attach`] it cannot sign.
     pub(crate) fn new(server: Arc<ServerCore>) -> Self {
@@ -117,6 +139,8 @@ impl CertificateAuthority {
             server,
             configured: OnceLock::new(),
             signing: Mutex::default(),
+            vaults: Mutex::default(),
+            status: Mutex::default(),
             limit: SigningLimit::default(),
             issued: IssuedLeaves::default(),
             row_lock: tokio::sync::Mutex::default(),
@@ -131,12 +155,8 @@ impl CertificateAuthority {
         key: Arc<ServerKey>,
         settings: Option<&Secret<String>>,
     ) -> Result<(), CaSettingsError> {
-        let invalid = |why: String| CaSettingsError(why);
         if let Some(settings) = settings {
-            let value = serde_json::from_str(settings.reveal());
-            let value = value.map_err(|why| invalid(why.to_string()))?;
-            let config = CaConfig::parse(&value).map_err(|why| invalid(why.to_string()))?;
-            let _ = self.configured.set(config);
+            let _ = self.configured.set(parse_file_settings(settings)?);
         }
         let _ = self.server.own_key.set(key);
         Ok(())
@@ -161,28 +181,59 @@ impl CertificateAuthority {
         *self.signing.lock() = None;
         self.issued.begin(self.now());
         let _forget = ClearCaKeyOnDrop(self);
-        let (mut logged, mut warned, mut compared) = (None, u64::MAX, false);
+        let (mut warned, mut compared) = (u64::MAX, false);
         loop {
             if let (false, Some(row)) = (compared, self.row()) {
                 warn_if_config_differs(self, &row);
                 compared = true;
             }
-            match check_ca(self).await {
-                Ok(()) => logged = None,
-                Err(why) => {
-                    if logged != Some(why.reason) {
-                        tracing::error!(reason = why.reason, error = %why.text, "the mesh's CA cannot sign certificates");
-                    }
-                    logged = Some(why.reason);
-                }
-            }
+            let problem = check_ca(self).await.err();
+            let has_failed = problem.is_some();
+            self.record_problem(problem);
             update_root_metrics(self, &mut warned);
             // A newly formed cluster is about to get its first root, and the mesh waits for it.
             let pause = match self.row() {
+                None if has_failed && self.provider_name() == VAULT => VAULT_RETRY_INTERVAL,
                 None if !self.is_secondary() => FIRST_ROOT_INTERVAL,
                 _ => CHECK_INTERVAL,
             };
             tokio::time::sleep(pause).await;
+        }
+    }
+
+    fn record_problem(&self, problem: Option<CaError>) {
+        let mut status = self.status.lock();
+        let reason = |problem: &Option<CaError>| problem.as_ref().map(|why| why.reason);
+        match &problem {
+            _ if reason(&problem) == reason(&status.problem) => {}
+            Some(why) => {
+                tracing::error!(reason = why.reason, error = %why.text, "the mesh's CA cannot sign certificates")
+            }
+            None => tracing::info!("the mesh's CA can sign certificates"),
+        }
+        self.metrics.failing.set(problem.is_some().into());
+        status.problem = problem;
+    }
+
+    fn provider_name(&self) -> String {
+        let of_file = || self.configured.get().map_or(BUILT_IN, CaConfig::provider);
+        self.row()
+            .map_or_else(|| of_file().to_owned(), |row| row.provider)
+    }
+
+    fn provider_status(&self) -> v1::CaProviderStatus {
+        let CaStatus {
+            problem,
+            token_ends_at,
+        } = self.status.lock().clone();
+        let (reason, problem) = problem
+            .map(|why| (why.reason, why.text))
+            .unwrap_or_default();
+        v1::CaProviderStatus {
+            name: self.provider_name(),
+            reason: reason.to_owned(),
+            problem,
+            token_expires_millis: token_ends_at.map_or(0, UnixMillis::get),
         }
     }
 }
@@ -192,7 +243,10 @@ fn warn_if_config_differs(ca: &CertificateAuthority, row: &v1::MeshCa) {
     let Some(file) = ca.configured.get() else {
         return;
     };
-    let differ = file.differs_from(&CaConfig::from_stored(&row.config_json));
+    let mut differ = file.differs_from(&CaConfig::from_stored(&row.config_json));
+    if file.names_provider && file.provider() != row.provider && !ca.is_secondary() {
+        differ.insert(0, "Provider".to_owned());
+    }
     if !differ.is_empty() {
         tracing::warn!(settings = %differ.join(", "), "connect.ca_config differs from the CA settings stored in the cluster; the stored settings are in effect, and `weft connect ca set-config` changes them");
     }
@@ -205,6 +259,9 @@ impl Drop for ClearCaKeyOnDrop<'_> {
     fn drop(&mut self) {
         let ca = self.0;
         *ca.signing.lock() = None;
+        ca.vaults.lock().clear();
+        *ca.status.lock() = CaStatus::default();
+        ca.metrics.failing.set(0);
         ca.metrics.root_expires_seconds.set(0);
         ca.metrics.roots.set(0);
     }
@@ -249,74 +306,115 @@ async fn check_ca(ca: &CertificateAuthority) -> Result<(), CaError> {
     if ca.server.own_key.get().is_none() || ca.server.state().cluster_id().is_empty() {
         return Ok(());
     }
+    check_row(ca).await?;
+    let checked = check_vault(ca).await;
+    ca.status.lock().token_ends_at = checked.as_ref().ok().copied().flatten();
+    checked.map(drop)
+}
+
+async fn check_row(ca: &CertificateAuthority) -> Result<(), CaError> {
     let _changing = ca.row_lock.lock().await;
     let Some(row) = ca.row() else {
         if ca.is_secondary() {
             // The root is that of the primary datacenter, which has to sign this CA first.
             return Ok(());
         }
-        return create_first_root(ca).await;
+        return ca.create_first_root().await;
     };
     if !ca.is_secondary()
         && active_root(&row).is_some_and(|root| !ca.is_sealed_for_any_server(&root.keys))
     {
-        tracing::warn!(
-            reason = "ca.key.lost",
-            "no server can open the key of the mesh's root, which a restore has brought; making a new root, and keeping the old one trusted"
-        );
-        let config = CaConfig::from_stored(&row.config_json).with_own_root();
-        let (wanted, _) = row_with_new_root(ca, &row, &config, true)?;
-        return install_rotated_row(ca, &row, wanted).await;
+        return replace_lost_secret(ca, &row).await;
     }
-    let signing = open_active_root(ca, &row)?;
-    if let Some(wanted) = corrected_row(ca, &row, &signing)? {
+    let signing = ca.open_active_root(&row)?;
+    if let Some(wanted) = corrected_row(ca, &row)? {
         return replace_row(ca, row.modify_index, wanted).await;
     }
-    if ca.is_secondary() {
+    // The root in Vault is its operator's to replace.
+    if ca.is_secondary() || row.provider == VAULT {
         return Ok(());
     }
     let config = CaConfig::from_stored(&row.config_json).with_own_root();
-    let given = active_root(&row).is_some_and(|root| root.given);
-    let facts = signing.authority.facts();
-    if seconds_left(facts, ca.now()) < rotation_margin_seconds(facts, given, config.leaf_ttl) {
-        tracing::info!(ca.root = %signing.root_id, ca.root_given = given, "the mesh's root expires soon: rotating it");
-        let (wanted, _) = row_with_new_root(ca, &row, &config, false)?;
-        install_rotated_row(ca, &row, wanted).await?;
+    let root = &signing.root;
+    let is_due = |facts: RootCertificateInfo| {
+        seconds_left(&facts, ca.now())
+            < rotation_margin_seconds(&facts, root.given, config.leaf_ttl)
+    };
+    if root_facts(&root.certificate).is_some_and(is_due) {
+        tracing::info!(ca.root = %root.id, ca.root_given = root.given, "the mesh's root expires soon: rotating it");
+        let candidate = ca.root_from_config(&config, &domain_of(&row)?).await?;
+        let wanted = ca
+            .row_with_new_root(&row, candidate, &config, false)
+            .await?;
+        ca.install_rotated_row(&row, wanted).await?;
     }
     Ok(())
 }
 
-/// Creates the first root.
-async fn create_first_root(ca: &CertificateAuthority) -> Result<(), CaError> {
-    let file = ca.configured.get().cloned();
-    let config = file.unwrap_or_else(CaConfig::defaults);
-    let state = ca.server.state();
-    let cluster_id = config.cluster_id.as_deref();
-    let domain = TrustDomain::from_cluster_id(cluster_id.unwrap_or(state.cluster_id()))
-        .map_err(|why| temporary_error("ca.trust_domain", why.to_string()))?;
-    // Checked only here: once there is a CA, `private_key` may be removed from the file.
-    if config.root_cert.is_some() && config.root_key.is_none() {
-        let why = "connect.ca_config: root_cert needs private_key beside it";
-        return Err(temporary_error("ca.config.pair", why.to_owned()));
+/// After a restore on other servers, of which none can open the secret of the active root.
+async fn replace_lost_secret(ca: &CertificateAuthority, row: &v1::MeshCa) -> Result<(), CaError> {
+    let config = CaConfig::from_stored(&row.config_json).with_own_root();
+    if row.provider == VAULT {
+        let Some(settings) = ca.configured.get().and_then(|file| file.vault.as_ref()) else {
+            let text = "no server can open the credentials for Vault, which a restore has brought: set them again with `weft connect ca set-config`";
+            return Err(temporary_error("ca.key.lost", text));
+        };
+        let config = config.with_vault(Some(settings.clone()));
+        let mut wanted = ca.row_with_new_intermediate(row, &config, settings).await?;
+        wanted.config_json = config.public_json;
+        return replace_row(ca, row.modify_index, wanted).await;
     }
-    let pems = root_from_config(&config, &domain, ca.now())?;
-    let root = sealed_root(ca, &pems, &config, Vec::new())?;
-    tracing::info!(ca.root = %root.id, ca.trust_domain = %domain, "created the mesh's first root");
-    let wanted = v1::MeshCa {
-        trust_domain: domain.to_string(),
-        provider: "consul".into(),
-        config_json: config.public_json,
-        roots: vec![root],
-        ..v1::MeshCa::default()
+    tracing::warn!(
+        reason = "ca.key.lost",
+        "no server can open the key of the mesh's root, which a restore has brought; making a new root, and keeping the old one trusted"
+    );
+    let candidate = ca.root_from_config(&config, &domain_of(row)?).await?;
+    let wanted = ca.row_with_new_root(row, candidate, &config, true).await?;
+    ca.install_rotated_row(row, wanted).await
+}
+
+/// If the CA is in Vault: checks that it signs, and replaces its intermediate in time. Returns when its token ends.
+async fn check_vault(ca: &CertificateAuthority) -> Result<Option<UnixMillis>, CaError> {
+    let Some(row) = ca.row().filter(|row| row.provider == VAULT) else {
+        return Ok(None);
     };
-    replace_row(ca, 0, wanted).await
+    let signing = ca.open_active_root(&row)?;
+    let Some(settings) = ca.root_secret(&signing.root)?.vault() else {
+        return Ok(None);
+    };
+    let (vault, config) = (
+        ca.vault(&settings)?,
+        CaConfig::from_stored(&row.config_json),
+    );
+    // Without the lock: a cut-off must not wait for Vault.
+    let checked = vault.check(ca, &signing, &config).await;
+    let is_due = match &checked {
+        // The agent requests the intermediates of a secondary datacenter.
+        _ if ca.is_secondary() => false,
+        Err(why) if why.reason != "ca.root.expired" => {
+            vault.may_replace_intermediate(ca.server.clock.monotonic())
+        }
+        _ => rotation::is_intermediate_due(&signing.root, ca.now()),
+    };
+    if is_due {
+        let _changing = ca.row_lock.lock().await;
+        if ca
+            .row()
+            .is_some_and(|now| now.modify_index == row.modify_index)
+        {
+            let wanted = ca
+                .row_with_new_intermediate(&row, &config, &settings)
+                .await?;
+            replace_row(ca, row.modify_index, wanted).await?;
+        }
+    }
+    checked.map(|()| vault.token_ends_at())
 }
 
 /// Corrects the row: seals the key for servers that joined, and removes old roots. `None` if nothing changes.
 fn corrected_row(
     ca: &CertificateAuthority,
     row: &v1::MeshCa,
-    signing: &OpenedRoot,
 ) -> Result<Option<v1::MeshCa>, CaError> {
     let mut wanted = row.clone();
     let now = ca.server.time.now(ca.server.clock.monotonic(), ca.now());
@@ -347,10 +445,6 @@ fn corrected_row(
             .map(|key| key.fingerprint())
             .unwrap_or_default();
     }
-    debug_assert_eq!(
-        signing.root_id,
-        active_root(row).map_or("", |root| root.id.as_str())
-    );
     if retired > 0 {
         tracing::info!(ca.retired = retired, "old roots of the mesh were removed");
     }
@@ -434,112 +528,6 @@ fn rotation_margin_seconds(facts: &RootCertificateInfo, given: bool, leaf_ttl: D
     }
 }
 
-/// The root in the settings, or a new one.
-fn root_from_config(
-    config: &CaConfig,
-    domain: &TrustDomain,
-    now: UnixMillis,
-) -> Result<RootPems, CaError> {
-    let refusal =
-        |why: weft_identity::ca::AuthorityError| invalid_request(why.reason(), why.to_string());
-    let (certificate, key) = match (&config.root_cert, &config.root_key) {
-        (Some(certificate), Some(key)) => (certificate, key),
-        (None, Some(key)) => {
-            return Authority::create_with_key(key.reveal(), domain, config.root_ttl, now)
-                .map_err(refusal);
-        }
-        // A certificate without a key is the active root's, as the settings show it.
-        (_, None) => return Authority::create(domain, config.root_ttl, now).map_err(refusal),
-    };
-    let (authority, pems) =
-        Authority::read(certificate, key.reveal(), domain, now).map_err(refusal)?;
-    let least = config.leaf_ttl.as_secs() * 6;
-    let left = seconds_left(authority.facts(), now);
-    if left < least {
-        let text = format!(
-            "RootCert expires in {} hours: it must be valid for at least six times LeafCertTTL ({} hours)",
-            left / 3_600,
-            least / 3_600
-        );
-        return Err(invalid_request("ca.root.short", text));
-    }
-    Ok(pems)
-}
-
-/// The row with a new active root: the one in `config`, or a newly created one.
-fn row_with_new_root(
-    ca: &CertificateAuthority,
-    row: &v1::MeshCa,
-    config: &CaConfig,
-    force: bool,
-) -> Result<(v1::MeshCa, RootPems), CaError> {
-    let (now, domain) = (ca.now(), domain_of(row)?);
-    let refusal =
-        |why: weft_identity::ca::AuthorityError| invalid_request(why.reason(), why.to_string());
-    let pems = root_from_config(config, &domain, now)?;
-    let before =
-        active_root(row).ok_or_else(|| temporary_error("ca.missing", "there is no active root"))?;
-    let mut cross_signed = Vec::new();
-    // The CA of a former secondary datacenter is an intermediate, which cannot sign a root.
-    if !force && before.intermediate.is_empty() {
-        let signing = open_active_root(ca, row)?;
-        cross_signed.push(
-            signing
-                .authority
-                .cross_sign(&pems.certificate, now)
-                .map_err(refusal)?,
-        );
-        cross_signed.extend(
-            before
-                .cross_signed
-                .iter()
-                .take(CROSS_SIGNED_MAX - 1)
-                .cloned(),
-        );
-    }
-    let root = sealed_root(ca, &pems, config, cross_signed)?;
-    if row.roots.iter().any(|known| known.id == root.id) {
-        return Err(invalid_request(
-            "ca.root.known",
-            "RootCert is a root of this mesh already",
-        ));
-    }
-    let mut wanted = row.clone();
-    let cluster_time = ca.server.time.now(ca.server.clock.monotonic(), now).get();
-    for old in &mut wanted.roots {
-        if old.active {
-            old.rotated_out_at_millis = cluster_time.max(1);
-        }
-        old.active = false;
-        // This root signs nothing any more.
-        old.keys.clear();
-        old.intermediate.clear();
-    }
-    wanted.roots.insert(0, root);
-    wanted.config_json.clone_from(&config.public_json);
-    Ok((wanted, pems))
-}
-
-fn sealed_root(
-    ca: &CertificateAuthority,
-    pems: &RootPems,
-    config: &CaConfig,
-    cross_signed: Vec<String>,
-) -> Result<v1::MeshRoot, CaError> {
-    let facts = root_facts(&pems.certificate)
-        .ok_or_else(|| invalid_request("ca.root.certificate", "RootCert cannot be read"))?;
-    Ok(v1::MeshRoot {
-        keys: seal_for_all(&ca.server.seal_recipients(), &facts.id, pems.key.reveal())?,
-        id: facts.id,
-        certificate: pems.certificate.clone(),
-        active: true,
-        cross_signed,
-        leaf_ttl_max_millis: millis(config.leaf_ttl),
-        given: config.root_key.is_some(),
-        ..v1::MeshRoot::default()
-    })
-}
-
 fn seal_for_all(
     recipients: &[bytes::Bytes],
     root_id: &str,
@@ -556,7 +544,7 @@ fn seal_for_all(
     recipients.iter().map(one).collect()
 }
 
-/// The private key of a root, opened with this server's own key.
+/// The secret of a root, opened with this server's own key.
 fn authority_key(
     ca: &CertificateAuthority,
     root: &v1::MeshRoot,
@@ -577,62 +565,6 @@ fn authority_key(
             ),
         )
     })
-}
-
-/// The certificate whose key signs leaf certificates: the root's own, or in a secondary datacenter that of its CA.
-fn signing_certificate(root: &v1::MeshRoot) -> &str {
-    match root.intermediate.as_str() {
-        "" => &root.certificate,
-        intermediate => intermediate,
-    }
-}
-
-/// The active root, ready to sign.
-fn open_active_root(
-    ca: &CertificateAuthority,
-    row: &v1::MeshCa,
-) -> Result<Arc<OpenedRoot>, CaError> {
-    let root =
-        active_root(row).ok_or_else(|| temporary_error("ca.missing", "there is no active root"))?;
-    let mut held = ca.signing.lock();
-    let certificate = signing_certificate(root);
-    let is_current = |signing: &&Arc<OpenedRoot>| {
-        signing.root_id == root.id && signing.authority.certificate() == certificate
-    };
-    if let Some(signing) = held.as_ref().filter(is_current) {
-        return Ok(signing.clone());
-    }
-    let pems = RootPems {
-        certificate: certificate.to_owned(),
-        key: authority_key(ca, root)?,
-    };
-    let authority = Authority::load(&pems, &domain_of(row)?, ca.now())
-        .map_err(|why| temporary_error(why.reason(), why.to_string()))?;
-    let signing = Arc::new(OpenedRoot {
-        root_id: root.id.clone(),
-        authority,
-    });
-    *held = Some(signing.clone());
-    Ok(signing)
-}
-
-/// Replaces `row` by one with another active root.
-async fn install_rotated_row(
-    ca: &CertificateAuthority,
-    row: &v1::MeshCa,
-    wanted: v1::MeshCa,
-) -> Result<(), CaError> {
-    let id = |row| {
-        active_root(row)
-            .map(|root| root.id.clone())
-            .unwrap_or_default()
-    };
-    let (before, after) = (id(row), id(&wanted));
-    let bridged = active_root(&wanted).is_some_and(|root| !root.cross_signed.is_empty());
-    replace_row(ca, row.modify_index, wanted).await?;
-    ca.metrics.rotations.inc();
-    tracing::info!(ca.root = %after, ca.root_before = %before, ca.cross_signed = bridged, "the mesh's root was replaced");
-    Ok(())
 }
 
 /// Replaces the row, unless it has changed since it was read.

@@ -2,33 +2,42 @@
 //!
 //! Owns: on the primary's leader, signing them; on a secondary's leader, the key, when a new certificate is needed, and the
 //! copy of the primary's roots.
+//! The key is in Vault if the leader's configuration names one, whatever signs in the primary datacenter.
 //! Never: reaches another datacenter; the agent does. A secondary datacenter creates no root.
 
-use std::time::Duration;
-
 use weft_catalog::mesh_ca_without_keys;
-use weft_identity::ca::{
-    Authority, AuthorityError, KeyAndRequest, SpiffeId, TrustDomain, create_request,
-    csr_public_key, root_facts, verify_client_chain,
-};
-use weft_proto::ids::UnixMillis;
+use weft_identity::Secret;
+use weft_identity::ca::{Authority, AuthorityError, RootKeyKind, create_request};
 use weft_proto::v1;
+use weft_vault::pki::{IntermediateKey, WantedAuthority};
 
 use super::call::ca_not_ready;
-use super::config::CaConfig;
+use super::config::{CaConfig, VAULT};
+use super::provider::{RootSecret, requested_key};
+use super::rotation::is_intermediate_due;
 use super::{
-    CaError, CertificateAuthority, active_root, authority_key, domain_of, invalid_request,
-    open_active_root, replace_row, seal_for_all, temporary_error,
+    CaError, CertificateAuthority, active_root, domain_of, invalid_request, replace_row,
+    seal_for_all, temporary_error,
 };
 
 /// The new key of a secondary datacenter's CA, with the request that the primary datacenter signs.
-pub struct IntermediateRequest(KeyAndRequest);
+pub struct IntermediateRequest {
+    csr: Vec<u8>,
+    key: SecondaryKey,
+}
+
+enum SecondaryKey {
+    /// PEM.
+    Own(Secret<String>),
+    /// With the settings for Vault.
+    InVault(Secret<String>, IntermediateKey),
+}
 
 impl IntermediateRequest {
-    /// PKCS#10, DER.
+    /// PKCS#10, DER or PEM.
     #[must_use]
     pub fn csr(&self) -> &[u8] {
-        &self.0.request
+        &self.csr
     }
 }
 
@@ -51,7 +60,12 @@ impl CertificateAuthority {
     /// Why there is no CA yet.
     pub(super) fn no_row(&self) -> CaError {
         let Some(primary) = &self.server.config.primary_datacenter else {
-            return ca_not_ready();
+            return self
+                .status
+                .lock()
+                .problem
+                .clone()
+                .unwrap_or_else(ca_not_ready);
         };
         let text = format!(
             "the CA is not ready yet: the primary datacenter {primary:?} has to sign its certificate, see `/v1/acl/replication` and the log of the leader"
@@ -64,43 +78,77 @@ impl CertificateAuthority {
         &self,
         request: &v1::CaSignIntermediate,
     ) -> Result<v1::CaIntermediate, CaError> {
-        let public_key = csr_public_key(&request.csr)
-            .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
+        requested_key(&request.csr)?;
         self.confirm_leadership().await?;
         let row = self.row().ok_or_else(ca_not_ready)?;
-        let signing = open_active_root(self, &row)?;
+        let signing = self.open_active_root(&row)?;
         let lifetime = CaConfig::from_stored(&row.config_json).intermediate_ttl;
         let certificate = signing
-            .authority
-            .sign_intermediate(&domain_of(&row)?, &public_key, lifetime, self.now())
-            .map_err(|why| failed(&why))?;
-        tracing::info!(ca.datacenter = %request.datacenter, ca.root = %signing.root_id, "signed the CA of another datacenter");
+            .provider
+            .sign_intermediate(&request.csr, lifetime, self.now())
+            .await?;
+        tracing::info!(ca.datacenter = %request.datacenter, ca.root = %signing.root.id, "signed the CA of another datacenter");
         Ok(v1::CaIntermediate {
             certificate,
-            root_id: signing.root_id.clone(),
+            root_id: signing.root.id.clone(),
         })
     }
 
     /// A request for a new certificate of this datacenter's CA; `None`: the present one can be kept. `primary`: the CA of
     /// the primary datacenter.
-    pub(crate) fn request_intermediate(
+    pub(crate) async fn request_intermediate(
         &self,
         primary: &v1::MeshCa,
     ) -> Result<Option<IntermediateRequest>, CaError> {
         let row = self.row();
         let own = row.as_ref().and_then(active_root);
         let signer = active_root(primary).ok_or_else(ca_not_ready)?;
+        let vault = self.wanted_vault(row.as_ref())?;
         let can_stay = own.is_some_and(|own| {
             own.id == signer.id
-                && is_in_first_half(&own.intermediate, self.now())
-                && authority_key(self, own).is_ok()
+                && !is_intermediate_due(own, self.now())
+                && self
+                    .root_secret(own)
+                    .is_ok_and(|secret| secret.vault() == vault)
         });
-        if can_stay {
+        let Some(settings) = vault else {
+            if can_stay {
+                return Ok(None);
+            }
+            let made = create_request(&format!("spiffe://{}", primary.trust_domain))
+                .map_err(AuthorityError::from)?;
+            let (csr, key) = (made.request, SecondaryKey::Own(made.key));
+            return Ok(Some(IntermediateRequest { csr, key }));
+        };
+        let vault = self.vault(&settings)?;
+        if can_stay && !vault.may_replace_intermediate(self.server.clock.monotonic()) {
             return Ok(None);
         }
-        let made = create_request(&format!("spiffe://{}", primary.trust_domain));
-        let made = made.map_err(|why| failed(&AuthorityError::from(why)))?;
-        Ok(Some(IntermediateRequest(made)))
+        let wanted = WantedAuthority {
+            trust_domain: &domain_of(primary)?,
+            // Primary datacenters sign no other kind.
+            key_kind: RootKeyKind::DEFAULT,
+            lifetime: CaConfig::from_stored(&primary.config_json).intermediate_ttl,
+        };
+        let key = vault.intermediate_key(wanted).await?;
+        Ok(Some(IntermediateRequest {
+            csr: key.csr.clone().into_bytes(),
+            key: SecondaryKey::InVault(settings, key),
+        }))
+    }
+
+    /// The settings of the Vault that is to have the key. A file that names no provider changes nothing.
+    fn wanted_vault(&self, row: Option<&v1::MeshCa>) -> Result<Option<Secret<String>>, CaError> {
+        if let Some(file) = self.configured.get().filter(|file| file.names_provider) {
+            return Ok(file.vault.clone());
+        }
+        match row
+            .filter(|row| row.provider == VAULT)
+            .and_then(active_root)
+        {
+            Some(root) => Ok(self.root_secret(root)?.vault()),
+            None => Ok(None),
+        }
     }
 
     /// Takes over the roots of the primary datacenter, with the certificate that it has signed if there is a new one.
@@ -112,7 +160,10 @@ impl CertificateAuthority {
         let _changing = self.row_lock.lock().await;
         let row = self.row();
         let mut wanted = mesh_ca_without_keys(primary);
-        let domain = domain_of(&wanted)?;
+        let (domain, config) = (
+            domain_of(&wanted)?,
+            CaConfig::from_stored(&wanted.config_json),
+        );
         let root = wanted.roots.iter_mut().find(|root| root.active);
         let root = root.ok_or_else(ca_not_ready)?;
         if let Some((request, signed)) = signed {
@@ -120,20 +171,34 @@ impl CertificateAuthority {
                 let text = "the root of the primary datacenter was replaced meanwhile";
                 return Err(temporary_error("ca.changed", text));
             }
-            let certificate = signed.certificate;
-            let key = request.0.key.reveal();
-            let (authority, pems) = Authority::read(&certificate, key, &domain, self.now())
-                .map_err(|why| failed(&why))?;
-            self.prove(&authority, &root.certificate, &domain)?;
-            let recipients = self.server.seal_recipients();
-            root.keys = seal_for_all(&recipients, &root.id, pems.key.reveal())?;
-            root.intermediate = certificate;
+            let secret = match request.key {
+                SecondaryKey::Own(key) => {
+                    let (_, pems) =
+                        Authority::read(&signed.certificate, key.reveal(), &domain, self.now())?;
+                    RootSecret::Key(pems.key)
+                }
+                SecondaryKey::InVault(settings, key) => {
+                    self.vault(&settings)?
+                        .set_intermediate(&key, &signed.certificate, &config, self.now())
+                        .await?;
+                    RootSecret::Vault(settings)
+                }
+            };
+            root.keys = seal_for_all(&self.server.seal_recipients(), &root.id, secret.bytes())?;
+            root.intermediate = signed.certificate;
+            self.require_signing(root, secret, &domain).await?;
         } else if let Some(own) = row.as_ref().and_then(active_root)
             && own.id == root.id
         {
             root.keys.clone_from(&own.keys);
             root.intermediate.clone_from(&own.intermediate);
+        } else {
+            let text = "the root of the primary datacenter was replaced meanwhile";
+            return Err(temporary_error("ca.changed", text));
         }
+        let config = config.with_vault(self.root_secret(root)?.vault());
+        config.provider().clone_into(&mut wanted.provider);
+        wanted.config_json = config.public_json;
         let is_known = |row: &v1::MeshCa| without_indexes(row) == without_indexes(&wanted);
         if row.as_ref().is_some_and(is_known) {
             return Ok(());
@@ -149,40 +214,6 @@ impl CertificateAuthority {
         tracing::info!(ca.root = %root_id.unwrap_or_default(), "took over the CA roots of the primary datacenter");
         Ok(())
     }
-
-    /// Checks that the services of the primary datacenter will accept this CA's leaf certificates.
-    fn prove(
-        &self,
-        authority: &Authority,
-        root: &str,
-        domain: &TrustDomain,
-    ) -> Result<(), CaError> {
-        let datacenter = &self.server.config.datacenter;
-        let id = SpiffeId::service(domain, datacenter, "weft-ca-drill")
-            .map_err(|why| temporary_error(why.reason(), why.to_string()))?;
-        let leaf = authority.sign_test_certificate(&id, self.now());
-        let leaf = leaf.map_err(|why| failed(&why))?;
-        let chain = format!("{leaf}{}", authority.certificate());
-        let proof = verify_client_chain(domain, &[root], &chain, self.now());
-        proof.map(drop).map_err(|why| {
-            let text = format!("the certificate from the primary datacenter cannot be used: {why}");
-            temporary_error("ca.intermediate", text)
-        })
-    }
-}
-
-fn failed(why: &AuthorityError) -> CaError {
-    temporary_error(why.reason(), why.to_string())
-}
-
-/// Whether less than half of a certificate's lifetime is over.
-fn is_in_first_half(certificate: &str, now: UnixMillis) -> bool {
-    let Some(facts) = root_facts(certificate) else {
-        return false;
-    };
-    let seconds = |at: i64| Duration::from_secs(u64::try_from(at).unwrap_or_default());
-    let middle = (seconds(facts.not_before) + seconds(facts.not_after)) / 2;
-    Duration::from_millis(now.get()) < middle
 }
 
 /// The row as it was before the catalog gave it indexes.

@@ -15,7 +15,7 @@ const HALF_YEAR: Duration = Duration::from_secs(183 * 86_400);
 /// One round of following. Returns whether the CA got a new certificate.
 async fn follow(primary: &Server, secondary: &Server) -> bool {
     let row = primary.parts.ca.row().unwrap();
-    let request = secondary.request_intermediate(&row).unwrap();
+    let request = secondary.request_intermediate(&row).await.unwrap();
     let is_new = request.is_some();
     let mut signed = None;
     if let Some(request) = request {

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::json;
-use weft_identity::ca::{SpiffeId, create_request, verify_client_chain};
+use weft_identity::ca::{Authority, SpiffeId, create_request, verify_client_chain};
 use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::v1::ca_reply::Result as Reply;
 use weft_proto::v1::ca_request::Op;

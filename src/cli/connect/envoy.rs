@@ -124,18 +124,20 @@ pub(super) fn run(
     }
     weft_cli::with_client(&client, |client| async move {
         let id = proxy::registered_proxy(&client, proxy_id, args.sidecar_for.clone()).await?;
-        run_envoy(&client, args, &id, arguments).await
+        run_envoy(&client, args, &id, None, arguments).await
     })
 }
 
 /// Prints the configuration of an Envoy for the registered proxy or gateway `id`, or replaces this process by that Envoy.
+/// `ready`: where it answers /ready, unless a flag says otherwise.
 pub(super) async fn run_envoy(
     client: &AgentHttpClient,
     args: &EnvoySidecarArgs,
     id: &str,
+    ready: Option<SocketAddr>,
     arguments: &[String],
 ) -> CliResult {
-    let configuration = configuration(client, args, id).await?;
+    let configuration = configuration(client, args, id, ready).await?;
     match &args.envoy_binary {
         Some(program) if !args.bootstrap => Err(start(program, &configuration, arguments)),
         _ => output::json(&configuration),
@@ -146,6 +148,7 @@ async fn configuration(
     client: &AgentHttpClient,
     args: &EnvoySidecarArgs,
     id: &str,
+    ready: Option<SocketAddr>,
 ) -> Result<Value, CliFailure> {
     let path = format!("/v1/agent/service/{id}");
     let registration = client.get(&path, &[]).await?;
@@ -182,12 +185,14 @@ async fn configuration(
             .cloned()
             .unwrap_or_default(),
     );
-    if let Some(port) = args.envoy_ready_bind_port {
-        let address = SocketAddr::new(
-            args.envoy_ready_bind_address
-                .unwrap_or(Ipv4Addr::LOCALHOST.into()),
-            port,
-        );
+    let ip = args
+        .envoy_ready_bind_address
+        .unwrap_or(Ipv4Addr::LOCALHOST.into());
+    if let Some(address) = args
+        .envoy_ready_bind_port
+        .map(|port| SocketAddr::new(ip, port))
+        .or(ready)
+    {
         config.insert(
             "envoy_ready_bind_addr".to_owned(),
             address.to_string().into(),

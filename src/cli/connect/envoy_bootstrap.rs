@@ -55,7 +55,8 @@ impl GrpcTarget {
         if let Some(path) = text.strip_prefix("unix://") {
             return Ok(Self {
                 address: GrpcTargetAddress::Unix(path.to_owned()),
-                tls: None,
+                // Nomad's socket passes the bytes on to the agent's port.
+                tls: roots.map(|roots| GrpcTrust { roots }),
             });
         }
         let (is_secure, rest) = match text.split_once("://") {
@@ -207,6 +208,12 @@ mod tests {
                 None,
                 GrpcTargetAddress::Name("agent.example".to_owned(), 8502),
                 false,
+            ),
+            (
+                "unix://alloc/grpc.sock",
+                Some("PEM"),
+                GrpcTargetAddress::Unix("alloc/grpc.sock".to_owned()),
+                true,
             ),
             (
                 "unix:///run/grpc.sock",

@@ -141,7 +141,7 @@ pub(crate) fn run(args: ConnectEnvoyArgs) -> CliResult {
         return envoy::run(&args.sidecar, args.proxy_id, arguments, args.client);
     }
     let kind = args.kind()?;
-    if args.address.is_some() && !args.register {
+    if args.address.is_some() && !args.register && !args.sidecar.has_envoy() {
         return Err(CliFailure::usage("-address needs -register"));
     }
     if args.sidecar.has_envoy() {
@@ -226,7 +226,25 @@ async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: 
     } else {
         args.registered(&client, kind).await?
     };
-    envoy::run_envoy(&client, &args.sidecar, &id, &args.ignored.envoy_arguments).await
+    // Nomad checks the ingress gateway that it has registered at this address.
+    let ready = match &args.address {
+        Some(text) if kind == "ingress-gateway" && !args.register => {
+            let (host, port) = parse_address("-address", text)?;
+            Some(SocketAddr::new(
+                host.parse().unwrap_or(IpAddr::from([127, 0, 0, 1])),
+                port,
+            ))
+        }
+        _ => None,
+    };
+    envoy::run_envoy(
+        &client,
+        &args.sidecar,
+        &id,
+        ready,
+        &args.ignored.envoy_arguments,
+    )
+    .await
 }
 
 /// Prints where the gateway listens, and its problems, whenever they change.

@@ -7,6 +7,7 @@ page has a network and process namespace of its own, so that 127.0.0.1:8500 is f
     <!-- sh ... -->  runs too, but readers do not see it: what a page needs and another page explains
     <!-- output -->  before a ```text block: what the block above prints (standard output and error). `*` stands for
                      anything within a line, a line of `...` for any lines, blanks in a row for any blanks
+    <!-- needs root -->  the page runs only when it is named, and keeps the rights of root
 """
 
 import concurrent.futures
@@ -25,6 +26,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[3]
 SRC = ROOT / "docs" / "src"
 PAGE_SECONDS_MAX = 120
 PAGES_AT_ONCE = 3
+NEEDS_ROOT = "<!-- needs root -->"
 
 PIECE = re.compile(
     r"^```sh\n(?P<sh>.*?)^```$|^<!-- sh\n(?P<hidden>.*?)^-->$|^<!-- output -->\n+```text\n(?P<out>.*?)^```$",
@@ -134,10 +136,11 @@ def timed(page, weft, wrap):
 def main():
     weft, words = sys.argv[1], sys.argv[2:]
     pages = [p for p in sorted(SRC.rglob("*.md")) if not words or any(w in str(p.relative_to(SRC)) for w in words)]
-    wrap = unshare()
+    pages = [page for page in pages if words or NEEDS_ROOT not in page.read_text()]
+    wraps = {page: unshare(keep_root=NEEDS_ROOT in page.read_text()) for page in pages}
     failed = 0
     with concurrent.futures.ThreadPoolExecutor(PAGES_AT_ONCE) as pool:
-        for page, (problem, seconds) in zip(pages, pool.map(lambda p: timed(p, weft, wrap), pages)):
+        for page, (problem, seconds) in zip(pages, pool.map(lambda p: timed(p, weft, wraps[p]), pages)):
             blocks = len(pieces(page.read_text()))
             print(f"{'FAIL' if problem else 'ok  '}  {page.relative_to(SRC)}: {blocks} blocks, {seconds:.1f} s", flush=True)
             if problem:

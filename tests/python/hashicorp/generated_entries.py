@@ -160,7 +160,7 @@ STRUCTURES = {
     "RuleService": "Name!=web,api Weight!count Filters:RuleFilters ResponseFilters:ResponseFilters",
     "tcp-route": "Parents:[Parent] Services:<TcpService>",
     "TcpService": "Name!=db",
-    "inline-certificate": "Certificate!certificate PrivateKey!key",
+    # Not inline-certificate: weft never returns a private key.
     "file-system-certificate": "Certificate!path PrivateKey!path",
     # The arguments of the provider's other resources.
     "consul_acl_policy": "name!name description:text rules!rules datacenters:[name]",

@@ -85,6 +85,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
         tls,
         audit: values.audit(raw.audit.unwrap_or_default()),
         sealing_key_file: ConfigBuilder::path(raw.sealing_key_file),
+        sealing_key_vault: raw.sealing_key_vault.map(|block| block.to_string().into()),
         recovery_key_file: ConfigBuilder::path(raw.recovery_key_file),
         raft,
         autopilot: values.autopilot(&raw.autopilot.unwrap_or_default()),

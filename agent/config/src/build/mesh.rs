@@ -11,9 +11,9 @@ impl ConfigBuilder<'_> {
     /// `connect.ca_config` as JSON; `None` if it is not set. The server role validates its keys.
     pub(super) fn mesh_ca(&mut self, connect: &RawConnect) -> Option<Secret<String>> {
         let provider = connect.ca_provider.as_deref();
-        if let Some(other) = provider.filter(|name| !matches!(*name, "" | "consul")) {
+        if let Some(other) = provider.filter(|name| !matches!(*name, "" | "consul" | "vault")) {
             let message = format!("connect.ca_provider {other:?} is not supported");
-            let hint = "remove it: weft's CA can use your own root certificate and key (root_cert and private_key in connect.ca_config)";
+            let hint = "weft has \"vault\", and \"consul\", the built-in CA, which can use your own root certificate and key (root_cert and private_key in connect.ca_config)";
             self.problem(
                 ProblemCode::BadValue,
                 "connect.ca_provider",
@@ -30,6 +30,9 @@ impl ConfigBuilder<'_> {
                 settings.extend(members.map(|(name, value)| (name.clone(), value.clone())));
             }
             _ => {}
+        }
+        if let Some(provider) = provider.filter(|name| !name.is_empty()) {
+            settings.insert("Provider".to_owned(), provider.into());
         }
         (!settings.is_empty()).then(|| Secret::new(Value::Object(settings).to_string()))
     }

@@ -151,6 +151,7 @@ pub(crate) const TOP: &[SchemaKey] = &[
     key("retry_max_wan", Int),
     inert("rpc", Section(&[inert("enable_streaming", Bool)])),
     key("sealing_key_file", Text),
+    key("sealing_key_vault", Any),
     key("recovery_key_file", Text),
     key("segment", Text),
     inert("segments", Any),

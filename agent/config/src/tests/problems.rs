@@ -121,8 +121,8 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ),
     ("encrypt = \"aGk=\"", "weft keygen"),
     (
-        "connect { ca_provider = \"vault\" }",
-        "connect.ca_provider \"vault\" is not supported",
+        "connect { ca_provider = \"aws-pca\" }",
+        "connect.ca_provider \"aws-pca\" is not supported",
     ),
     (
         "log_level = \"loud\"",

@@ -54,7 +54,7 @@ fn the_settings_of_the_meshs_ca_are_handed_on_as_json() {
     let text = "bind_addr = \"127.0.0.1\" connect { ca_provider = \"consul\" ca_config { leaf_cert_ttl = \"2h\" csr_max_per_second = 7 } }";
     assert_eq!(
         given(text).as_deref(),
-        Some(r#"{"csr_max_per_second":7,"leaf_cert_ttl":"2h"}"#)
+        Some(r#"{"Provider":"consul","csr_max_per_second":7,"leaf_cert_ttl":"2h"}"#)
     );
 }
 

@@ -31,6 +31,10 @@ pub(super) const FAULTS: &[Fault] = &[
             {"AccessorID": "b", "AuthMethod": "ci", "ExpirationTime": "2026-06-01T00:40:00.000Z"},
         ]);
     }),
+    (&["acl.login_keys"], |facts| {
+        at(facts, "/v1/acl/auth-method/nomad")["Config"]["JWKSURL"] =
+            "http://10.0.0.5:4646/keys".into();
+    }),
     (&["acl.open_api"], |facts| {
         at(facts, facts::SELF)["DebugConfig"]["ACLsEnabled"] = false.into();
     }),

@@ -7,6 +7,12 @@ use crate::facts;
 use crate::local_test::LocalTest;
 
 pub(super) const FAULTS: &[Fault] = &[
+    (&["ca.provider"], |facts| {
+        at(facts, facts::CA_PROVIDER)["Reason"] = "vault.sealed".into();
+    }),
+    (&["ca.provider"], |facts| {
+        at(facts, facts::CA_PROVIDER)["TokenExpires"] = "2026-06-03T00:00:00Z".into();
+    }),
     (&["ca.gateways"], |facts| {
         let certificate = serde_json::json!({"Source": "inline-certificate shop", "BeginsMillis": 0, "ExpiresMillis": super::NOW.get() + 60_000});
         at(facts, facts::PROXIES)[0]["Certificates"] = vec![certificate].into();

@@ -197,6 +197,18 @@ fn of_catalog() -> Vec<(&'static str, Value)> {
         (facts::CHECK_CHANGES, json!({"Changes": []})),
         (facts::SESSIONS, json!([])),
         (
+            facts::CA_PROVIDER,
+            json!({"Provider": "vault", "Reason": "", "Problem": ""}),
+        ),
+        (
+            facts::AUTH_METHODS,
+            json!([{"Name": "nomad", "Type": "jwt"}]),
+        ),
+        (
+            "/v1/acl/auth-method/nomad",
+            json!({"Name": "nomad", "Config": {"JWKSURL": "https://10.0.0.5:4646/keys"}}),
+        ),
+        (
             "/v1/internal/ui/chain/db",
             json!({"Routes": [{"Matches": "all requests", "Shares": [share("", 80.0), share("v2", 20.0)]}]}),
         ),

@@ -76,7 +76,7 @@ fn intentions_unknown(case: &CallCase<'_>, service: &str) -> Option<ExplainStep>
     let proxies = case.destination.proxies.iter();
     let mut ignorant = proxies.filter(|proxy| {
         let observed = cluster.proxy(proxy.node(), proxy.id());
-        observed.is_some_and(|observed| observed.run_by.is_empty() && !observed.has_intentions)
+        observed.is_some_and(|observed| observed.reports() && !observed.has_intentions)
     });
     let proxy = ignorant.next()?;
     let is_partial = ignorant.count() + 1 < case.destination.proxies.len();

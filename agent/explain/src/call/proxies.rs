@@ -39,7 +39,7 @@ fn observed<'c>(
         let observed = case.facts.cluster.proxy(proxy.node(), proxy.id())?;
         Some((proxy, observed))
     });
-    proxies.filter(|(_, observed)| observed.run_by.is_empty())
+    proxies.filter(|(_, observed)| observed.reports())
 }
 
 pub(super) fn certificates(case: &CallCase<'_>) -> ExplainStep {

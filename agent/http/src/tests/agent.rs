@@ -399,3 +399,23 @@ async fn gossip_keys_have_consuls_form_and_texts() {
     assert!(plain[0].get("Why").is_none());
     world.stop().await;
 }
+
+#[tokio::test]
+async fn a_sidecar_has_the_central_settings_and_its_hash_follows_them() {
+    let world = World::start().await;
+    let web = r#"{"Name":"web","Port":1,"Connect":{"SidecarService":{"Port":2}}}"#;
+    world.ask("PUT /v1/agent/service/register", web).await;
+    let path = "/v1/agent/service/web-sidecar-proxy";
+    let first = world.get(path).await;
+    let waiting = format!(
+        "{path}?hash={}&wait=60s",
+        first.header("X-Consul-Contenthash")
+    );
+    let defaults = r#"{"Kind":"service-defaults","Name":"web","Protocol":"http"}"#;
+    let (changed, _) = tokio::join!(world.get(&waiting), world.ask("PUT /v1/config", defaults));
+    assert_eq!(changed.json()["Proxy"]["Config"]["protocol"], "http");
+    // Nomad registers a service again if this list differs from what it wrote.
+    let listed = world.get("/v1/agent/services").await.json();
+    assert!(listed["web-sidecar-proxy"]["Proxy"]["Config"].is_null());
+    world.stop().await;
+}

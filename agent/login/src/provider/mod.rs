@@ -22,6 +22,9 @@ use crate::error::LoginError;
 
 /// Time limit of one call, from the connection to the end of the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HTTPS_RULE: &str =
+    "must begin with https:// (http:// only for loopback addresses)";
+
 /// Address of a provider, with the CA certificates that verify it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProviderAddress {
@@ -32,19 +35,28 @@ pub(crate) struct ProviderAddress {
 impl ProviderAddress {
     /// Errors: why this address or these certificates cannot be used.
     pub(crate) fn new(url: &str, ca_certificates: &str) -> Result<Self, String> {
+        let address = Self::of_key_set(url, ca_certificates)?;
+        match address.is_protected() {
+            true => Ok(address),
+            false => Err(format!("{url:?} {HTTPS_RULE}")),
+        }
+    }
+
+    /// Whether nobody on the network can read or change a response.
+    pub(crate) fn is_protected(&self) -> bool {
+        let uri: Uri = self.url.parse().unwrap_or_default();
+        uri.scheme_str() == Some("https") || uri.host().is_some_and(is_loopback)
+    }
+
+    /// Like [`Self::new`], but also without TLS: public keys are no secret, and the agent's settings decide.
+    pub(crate) fn of_key_set(url: &str, ca_certificates: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|_| format!("{url:?} is not a URL"))?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         if authority.contains('@') {
             return Err("a URL with a user name or password is not supported".to_owned());
         }
-        let is_allowed = match uri.scheme_str() {
-            Some("https") => !authority.is_empty(),
-            Some("http") => uri.host().is_some_and(is_loopback),
-            _ => false,
-        };
-        if !is_allowed {
-            let rule = "must begin with https:// (http:// only for loopback addresses)";
-            return Err(format!("{url:?} {rule}"));
+        if authority.is_empty() || !matches!(uri.scheme_str(), Some("http" | "https")) {
+            return Err(format!("{url:?} {HTTPS_RULE}"));
         }
         if !ca_certificates.is_empty() {
             weft_outbound::parse_roots(ca_certificates)?;

@@ -51,14 +51,20 @@ impl CompiledMesh {
 
     /// Adds the plans of the registration `id`: to the snapshot, or for the external program that runs it.
     pub(crate) fn add_plans(&mut self, id: &str, plans: Vec<Arc<ServicePlan>>, is_confirmed: bool) {
-        if !self.external_proxies.contains_key(id) {
+        let Some((_, program)) = self.external_proxies.get(id) else {
             return self.snapshot.services.extend(plans);
-        }
+        };
         let is_transparent = plans.iter().any(|plan| plan.captured.is_some());
+        let has_taps = matches!(program, ExternalProxy::SidecarTask(_));
         let snapshot = ProxySnapshot {
             services: plans,
             trust: self.snapshot.trust.clone(),
             egress: self.snapshot.egress.clone().filter(|_| is_transparent),
+            taps: if has_taps {
+                self.snapshot.taps.clone()
+            } else {
+                Arc::default()
+            },
             ..ProxySnapshot::default()
         };
         self.external_plans.insert(

@@ -44,7 +44,7 @@ impl<'a> OpaqueSettings<'a> {
             .and_then(|number| u16::try_from(number).ok())
     }
 
-    pub(super) fn time(self, name: &str) -> Option<Duration> {
+    pub(crate) fn time(self, name: &str) -> Option<Duration> {
         let millis = self.number(name)?;
         Some(Duration::from_millis(millis.min(TIME_MAX_MILLIS)))
     }

@@ -107,6 +107,7 @@ impl MeshGatewayCompiler {
         let passthrough = PassthroughPlan {
             routes: routes.collect(),
             trust_domains: reader.trust_domains(&before),
+            connect_timeout: super::connect_timeout(service),
             ports: ports.clone(),
         };
         let (index, unknown) = (reader.index.get(), reader.unknown.take());

@@ -292,14 +292,19 @@ impl GatewayPortCompiler<'_> {
             self.settings.locality.as_ref(),
         );
         let branches = chain.branches.iter().map(|branch| {
-            proxy::branch_of(
+            let plan = proxy::branch_of(
                 (branch, None, self.settings.mesh_gateways),
                 settings,
                 &endpoints,
                 locality,
                 self.node,
                 &mut report,
-            )
+            );
+            // The gateway's own timeout is for services without one.
+            BranchPlan {
+                connect_timeout: branch.connect_timeout.unwrap_or(plan.connect_timeout),
+                ..plan
+            }
         });
         branches.collect()
     }

@@ -69,6 +69,13 @@ impl TrafficHistory {
         }
     }
 
+    /// Leaves counts out of the current interval that are older than it.
+    pub(crate) fn skip(&mut self, earlier: &ProxyMetrics) {
+        if let Some((_, sum)) = &mut self.sum {
+            sum.extend(earlier.pairs().clone());
+        }
+    }
+
     /// When the last interval ended; `None`: there is no mark yet.
     pub(crate) fn last_mark(&self) -> Option<Duration> {
         self.sum.as_ref().map(|(at, _)| *at)

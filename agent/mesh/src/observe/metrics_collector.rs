@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -82,17 +83,18 @@ impl Collector for MeshCollector {
         if status.is_empty() {
             return Ok(());
         }
-        for (name, help, of) in COLUMNS {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for (pair, counts) in &traffic.pairs {
-                let labels = labels(pair);
-                ConstCounter::new(of(counts)).encode(family.encode_family(&labels)?)?;
-            }
-        }
-        durations(&traffic, &mut encoder)?;
-        requests(&traffic, &mut encoder)?;
-        mirrors(&traffic, &mut encoder)?;
-        refusals(&traffic, &mut encoder)
+        traffic.encode(&mut encoder)
+    }
+}
+
+/// The metrics of a proxy outside an agent.
+#[derive(Debug)]
+pub struct TrafficCollector(pub Arc<Mutex<ProxyMetrics>>);
+
+impl Collector for TrafficCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let traffic = ScrapedTraffic::of(&self.0.lock());
+        traffic.encode(&mut encoder)
     }
 }
 
@@ -105,6 +107,20 @@ struct ScrapedTraffic {
 }
 
 impl ScrapedTraffic {
+    fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        for (name, help, of) in COLUMNS {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (pair, counts) in &self.pairs {
+                let labels = labels(pair);
+                ConstCounter::new(of(counts)).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        durations(self, encoder)?;
+        requests(self, encoder)?;
+        mirrors(self, encoder)?;
+        refusals(self, encoder)
+    }
+
     fn of(telemetry: &ProxyMetrics) -> Self {
         let mut pairs: BTreeMap<ServicePair, PairMetrics> = BTreeMap::new();
         for (pair, counts) in telemetry.pairs() {

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+use weft_catalog::mesh::is_of_nomad;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proxy::data_plane::probe::probe_upstream;
@@ -25,6 +27,8 @@ use crate::state::ReconciledIndex;
 const FUTURE_MILLIS_MAX: u64 = 10_000;
 /// Longest wait for a reconciliation.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for a probe by a sidecar task.
+const TASK_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum number of pairs of services in the list of calls; the most frequent ones are kept.
 const CALLS_MAX: usize = 1_000;
 
@@ -166,7 +170,19 @@ impl NodeMesh {
         let proxies = self.status();
         let proxies = proxies.iter().map(|row| {
             let settled = settled.settled_proxies.get(&row.id);
-            observed_proxy(row, &runtime, settled.copied().unwrap_or_default())
+            let of_task = self
+                .state
+                .sidecar_tasks
+                .connected(&row.id, |task| ProxyRuntimeInfo {
+                    version: task.version.clone(),
+                    uptime: task.uptime,
+                });
+            let runtime = if row.run_by.is_empty() {
+                Some(&runtime)
+            } else {
+                of_task.as_ref()
+            };
+            observed_proxy(row, runtime, settled.copied().unwrap_or_default())
         });
         let proxies = proxies.collect();
         let settled_index = settled.settled;
@@ -207,17 +223,44 @@ impl NodeMesh {
             .values()
             .map(|(plan, _)| plan)
             .filter(|plan| plan.name.eq_ignore_ascii_case(source))
+            .filter(|plan| self.can_probe_from(plan.registration()))
             .max_by_key(|plan| plan.upstreams.len())
             .cloned();
         let Some(plan) = plan else {
             return v1::ProbeResult::default();
         };
+        if let Some(task) = self
+            .state
+            .sidecar_tasks
+            .connected(plan.registration(), |task| task.probes.clone())
+        {
+            let request = v1::ProbeRequest {
+                source: source.to_owned(),
+                destination: destination.to_owned(),
+                ..v1::ProbeRequest::default()
+            };
+            let (sender, result) = oneshot::channel();
+            // If the task cannot take it, there is no result.
+            let _ = task.try_send((request, sender));
+            let result = tokio::time::timeout(TASK_PROBE_TIMEOUT, result).await;
+            return result.ok().and_then(Result::ok).unwrap_or_default();
+        }
         let (roots, destination) = (observed.roots.load_full(), destination.to_owned());
         let probing =
             tokio::task::spawn_blocking(move || probe_upstream(&roots, &plan, &destination));
         // The probe does not pass through this node's proxy process, which must answer, too.
         let (result, ()) = tokio::join!(probing, self.refresh_telemetry());
         result.unwrap_or_default()
+    }
+
+    /// The Envoy of a Nomad job has a network of its own, about which a probe by this agent says nothing.
+    fn can_probe_from(&self, id: &str) -> bool {
+        !is_of_nomad(id)
+            || self.state.sidecar_tasks.connected(id, |_| ()).is_some()
+            || self
+                .status()
+                .iter()
+                .any(|row| row.id == id && row.run_by.is_empty())
     }
 
     fn runtime_info(&self, now: Duration) -> ProxyRuntimeInfo {
@@ -237,13 +280,12 @@ impl NodeMesh {
     }
 }
 
-/// `settled`: the proxy has applied everything up to this index.
+/// `runtime`: `None` for a program that does not report. `settled`: the proxy has applied everything up to this index.
 fn observed_proxy(
     row: &ProxyStatus,
-    runtime: &ProxyRuntimeInfo,
+    runtime: Option<&ProxyRuntimeInfo>,
     settled: u64,
 ) -> v1::ObservedProxy {
-    let is_ours = row.run_by.is_empty();
     let problem = |problem: &ProxyProblem| v1::ObservedProblem {
         reason: problem.reason.to_owned(),
         detail: problem.detail.clone(),
@@ -269,15 +311,11 @@ fn observed_proxy(
         certificates: row.certificates.clone(),
         upstreams: row.upstreams.iter().map(upstream).collect(),
         problems: row.problems.iter().map(problem).collect(),
-        version: match is_ours {
-            true => runtime.version.clone(),
-            false => String::new(),
-        },
-        uptime_seconds: match is_ours {
-            true => runtime.uptime.as_secs(),
-            false => 0,
-        },
-        settled_index: is_ours.then_some(settled),
+        version: runtime
+            .map(|runtime| runtime.version.clone())
+            .unwrap_or_default(),
+        uptime_seconds: runtime.map_or(0, |runtime| runtime.uptime.as_secs()),
+        settled_index: runtime.map(|_| settled),
     }
 }
 

@@ -55,10 +55,23 @@ impl WallClockShift {
 impl ObservedRequests {
     /// Adds requests in the form in which proxies send them, one per line.
     pub(crate) fn add_lines(&self, lines: &[u8]) {
+        self.add_lines_if(lines, |_| true);
+    }
+
+    /// Like `add_lines`, for a proxy that may report only some requests.
+    pub(crate) fn add_lines_if(
+        &self,
+        lines: &[u8],
+        is_allowed: impl Fn(&v1::ObservedRequest) -> bool,
+    ) {
         let lines = lines.split(|byte| *byte == b'\n');
         for line in lines.filter(|line| !line.is_empty()) {
             let is_short = line.len() <= LINE_BYTES_MAX;
-            match is_short.then(|| writer::parse_line(line)).flatten() {
+            match is_short
+                .then(|| writer::parse_line(line))
+                .flatten()
+                .filter(&is_allowed)
+            {
                 Some(request) => self.add(request),
                 None => tracing::debug!(
                     bytes = line.len(),

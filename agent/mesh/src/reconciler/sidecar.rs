@@ -20,6 +20,13 @@ use crate::inputs::reader::CatalogInputs;
 use crate::problem::ProxyProblem;
 use crate::runtime::external_proxy::ExternalProxy;
 
+/// Settings of Envoy's bootstrap configuration that weft's proxy applies as a sidecar task.
+const SIDECAR_TASK_SETTINGS: [&str; 3] = [
+    "envoy_prometheus_bind_addr",
+    "envoy_ready_bind_addr",
+    "envoy_stats_tags",
+];
+
 impl MeshReconciler {
     /// Compiles the plan of a proxy. `ports`: the named ports of its application.
     pub(super) fn plan(
@@ -86,7 +93,7 @@ impl MeshReconciler {
         if inbound.authorizers.is_empty() && plan.exposed.is_empty() {
             return;
         }
-        let reserved = self.reserved_ports(&plan.name);
+        let reserved = self.reserved_ports(&plan.id, &plan.name);
         authorizers::refuse_ports(&mut inbound.authorizers, &reserved, problems);
         if inbound.http.is_none() && inbound.authorizers.iter().any(|one| one.http.is_some()) {
             let what = "all connections are refused: the HttpService of builtin/ext-authz needs a service with an HTTP protocol";
@@ -120,13 +127,20 @@ impl MeshReconciler {
         }
     }
 
-    /// The ports of the agent, and of the applications with a sidecar here other than `service`.
-    pub(super) fn reserved_ports(&self, service: &str) -> BTreeSet<u16> {
+    /// The ports of the agent, and of the applications with a sidecar here other than `service`, as its proxy `id` sees them.
+    pub(super) fn reserved_ports(&self, id: &str, service: &str) -> BTreeSet<u16> {
         let registered = self.local.services();
+        if registered
+            .get(id)
+            .is_some_and(|local| mesh::runs_in_nomad_job(&local.service))
+        {
+            return BTreeSet::new();
+        }
         let all = || registered.values().map(|local| &local.service);
         let has_sidecar = |name: &str| {
             all().any(|proxy| {
                 mesh::destination(proxy).is_some_and(|to| to.eq_ignore_ascii_case(name))
+                    && !mesh::runs_in_nomad_job(proxy)
             })
         };
         let others = all().filter(|one| {
@@ -140,15 +154,32 @@ impl MeshReconciler {
             .collect()
     }
 
-    /// Adds what Envoys have reported, and removes the warnings about settings that only they apply.
+    /// Adds what Envoys and sidecar tasks have reported, and removes the warnings about settings that only they apply.
     pub(super) fn add_envoy_problems(&self, made: &mut CompiledMesh) {
         for (id, (_, program)) in &made.external_proxies {
-            if matches!(program, ExternalProxy::Envoy(_)) {
-                let problems = made.problems.entry(id.clone()).or_default();
-                problems.retain(|problem| !problem.detail.ends_with(ENVOY_BOOTSTRAP_ONLY));
-                problems.extend(self.state.envoys.problems(id));
-            }
+            let is_applied = |problem: &ProxyProblem| match program {
+                ExternalProxy::Envoy(_) | ExternalProxy::NomadTask => true,
+                ExternalProxy::SidecarTask(_) => SIDECAR_TASK_SETTINGS
+                    .iter()
+                    .any(|key| problem.detail.contains(key)),
+                _ => false,
+            };
+            let problems = made.problems.entry(id.clone()).or_default();
+            problems.retain(|problem| {
+                !(problem.detail.ends_with(ENVOY_BOOTSTRAP_ONLY) && is_applied(problem))
+            });
+            problems.extend(self.state.envoys.problems(id));
         }
         made.problems.retain(|_, problems| !problems.is_empty());
+    }
+
+    /// The proxies that a connected sidecar task runs, and whether it has applied its newest plan.
+    pub(super) fn connected_tasks<'m>(&self, made: &'m CompiledMesh) -> Vec<(&'m str, bool)> {
+        let tasks = made.external_plans.iter().filter_map(|(id, plan)| {
+            self.state.sidecar_tasks.connected(id, |task| {
+                (id.as_str(), task.applied.as_ref() == Some(plan))
+            })
+        });
+        tasks.collect()
     }
 }

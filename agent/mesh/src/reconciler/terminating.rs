@@ -173,6 +173,8 @@ impl MeshReconciler {
                     .external_plan(&self.inputs, &known, unknown, problems)?;
             inbound.bind = *external.ports.first()?;
             inbound.external = Some(external);
+            inbound.connect_timeout =
+                gateway::connect_timeout(&gateway.service).unwrap_or(inbound.connect_timeout);
             if !name.is_empty() {
                 plan.id = format!("{}/{name}", plan.id);
             }

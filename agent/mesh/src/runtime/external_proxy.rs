@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
+use weft_catalog::mesh::{is_of_nomad, runs_in_nomad_job};
+use weft_proto::v1;
 
 /// Name of the setting; `false`: an external program runs the proxy. In `Proxy.Config` for one proxy, in the agent's
 /// `connect` block for all.
@@ -36,6 +38,10 @@ pub(crate) enum ExternalProxy {
     Follower(String),
     /// An Envoy, with this name, which this agent configures.
     Envoy(String),
+    /// weft's proxy as a sidecar task, with this name, which this agent configures.
+    SidecarTask(String),
+    /// A task of a Nomad job that is not connected. In the agent's network, any program could use the job's identity.
+    NomadTask,
 }
 
 impl ExternalProxy {
@@ -43,13 +49,17 @@ impl ExternalProxy {
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Settings => format!("another program ({BUILTIN_PROXY} = false)"),
-            Self::Holder(name) | Self::Follower(name) | Self::Envoy(name) => name.clone(),
+            Self::NomadTask => "a task of its Nomad job".to_owned(),
+            Self::Holder(name)
+            | Self::Follower(name)
+            | Self::Envoy(name)
+            | Self::SidecarTask(name) => name.clone(),
         }
     }
 
-    /// Whether this agent compiles the proxy's plan.
+    /// Whether this agent compiles the proxy's plan. That of a Nomad job is ready before its task starts.
     pub(crate) const fn needs_plan(&self) -> bool {
-        matches!(self, Self::Follower(_) | Self::Envoy(_))
+        !matches!(self, Self::Settings | Self::Holder(_))
     }
 }
 
@@ -65,6 +75,8 @@ struct ProxyClaim {
     envoys: Option<u32>,
     /// Whether the program has asked for its plan.
     needs_plan: bool,
+    /// Whether weft's proxy stands in the place of Envoy.
+    is_sidecar_task: bool,
 }
 
 /// Claims of external programs on this node, by proxy id.
@@ -95,6 +107,7 @@ impl ProxyClaims {
             ports_released: before.is_some_and(|hold| hold.ports_released),
             envoys: None,
             needs_plan: before.is_some_and(|hold| hold.needs_plan && renews),
+            is_sidecar_task: false,
         };
         holds.insert(id.to_owned(), hold);
         Ok(())
@@ -113,8 +126,21 @@ impl ProxyClaims {
         self.0.lock().get(id).is_some_and(|hold| hold.needs_plan)
     }
 
-    /// Lets an Envoy run the proxy `id` while it is connected. Fails with the name of another program that has a claim.
-    pub(crate) fn begin_envoy(&self, id: &str, name: &str) -> Result<(), String> {
+    /// Whether the program gets its plan from this agent, and cannot ask for the virtual addresses that it needs.
+    pub(crate) fn needs_all_addresses(&self, id: &str) -> bool {
+        self.0
+            .lock()
+            .get(id)
+            .is_some_and(|hold| hold.needs_plan && !hold.is_sidecar_task)
+    }
+
+    /// Lets an Envoy or a sidecar task run the proxy `id` while it is connected. Fails with the name of another program that has a claim.
+    pub(crate) fn begin_envoy(
+        &self,
+        id: &str,
+        name: &str,
+        is_sidecar_task: bool,
+    ) -> Result<(), String> {
         let mut holds = self.0.lock();
         let before = holds.get(id);
         let envoys = match before.map(|hold| hold.envoys.ok_or(&hold.holder)) {
@@ -129,6 +155,7 @@ impl ProxyClaims {
             ports_released: before.is_some_and(|hold| hold.ports_released),
             envoys: Some(envoys + 1),
             needs_plan: true,
+            is_sidecar_task,
         };
         holds.insert(id.to_owned(), hold);
         Ok(())
@@ -169,7 +196,7 @@ impl ProxyClaims {
         let mut holds = self.0.lock();
         holds.retain(|id, hold| {
             let until = *hold.expires_at.get_or_insert(now + hold.ttl);
-            if until <= now {
+            if until <= now && !is_of_nomad(id) {
                 tracing::warn!(proxy.id = %id, proxy.holder = %hold.holder, "external proxy's claim expired; running the proxy in this agent");
             }
             until > now && is_registered(id)
@@ -192,20 +219,24 @@ impl ProxyClaims {
             .is_some_and(|hold| !hold.ports_released)
     }
 
-    /// The external program that runs a proxy with these settings; `None`: this agent runs it.
+    /// The external program that runs a proxy; `None`: this agent runs it. `config`: with the settings of config entries.
     pub(crate) fn external_proxy(
         &self,
-        id: &str,
+        registered: &v1::Service,
         config: &Map<String, Value>,
         is_ours_by_default: bool,
     ) -> Option<ExternalProxy> {
-        if let Some(hold) = self.0.lock().get(id) {
+        if let Some(hold) = self.0.lock().get(&registered.id) {
             let name = hold.holder.clone();
             return Some(match hold.envoys {
+                Some(_) if hold.is_sidecar_task => ExternalProxy::SidecarTask(name),
                 Some(_) => ExternalProxy::Envoy(name),
                 None if hold.needs_plan => ExternalProxy::Follower(name),
                 None => ExternalProxy::Holder(name),
             });
+        }
+        if runs_in_nomad_job(registered) {
+            return Some(ExternalProxy::NomadTask);
         }
         // Ignore a value that is not a boolean.
         let own = config.get(BUILTIN_PROXY).and_then(Value::as_bool);
@@ -222,6 +253,14 @@ mod tests {
     const NOW: Duration = Duration::from_secs(100);
     const TTL: Duration = Duration::from_secs(10);
 
+    fn registered(id: &str, config: &Value) -> v1::Service {
+        v1::Service {
+            id: id.to_owned(),
+            proxy_json: json!({"Config": config}).to_string(),
+            ..v1::Service::default()
+        }
+    }
+
     fn check(own: Value, default: bool, held_at: Option<Duration>) -> Option<ExternalProxy> {
         let holds = ProxyClaims::default();
         if let Some(at) = held_at {
@@ -229,7 +268,11 @@ mod tests {
             holds.begin_round(at, |_| true);
         }
         holds.begin_round(NOW, |_| true);
-        holds.external_proxy("web-proxy", own.as_object().unwrap(), default)
+        holds.external_proxy(
+            &registered("web-proxy", &own),
+            own.as_object().unwrap(),
+            default,
+        )
     }
 
     #[test]
@@ -283,12 +326,12 @@ mod tests {
         let holds = ProxyClaims::default();
         let round = |now| {
             holds.begin_round(now, |_| true);
-            holds.external_proxy("a", &Map::new(), true)
+            holds.external_proxy(&registered("a", &json!({})), &Map::new(), true)
         };
         let envoy = |name: &str| Some(ExternalProxy::Envoy(name.to_owned()));
-        holds.begin_envoy("a", "old").unwrap();
+        holds.begin_envoy("a", "old", false).unwrap();
         assert_eq!(round(NOW), envoy("old"));
-        holds.begin_envoy("a", "new").unwrap();
+        holds.begin_envoy("a", "new", false).unwrap();
         assert!(!holds.end_envoy("a"));
         assert_eq!(round(NOW + TTL * 1_000), envoy("new"));
         assert!(holds.end_envoy("a"));
@@ -296,7 +339,7 @@ mod tests {
         assert_eq!(round(NOW + ENVOY_ABSENCE_MAX), None);
         // Another program keeps its claim, and an Envoy does not end it.
         holds.claim("a", "it", TTL, false).unwrap();
-        assert_eq!(holds.begin_envoy("a", "new"), Err("it".to_owned()));
+        assert_eq!(holds.begin_envoy("a", "new", false), Err("it".to_owned()));
         assert!(holds.end_envoy("a"));
         assert_eq!(round(NOW), Some(ExternalProxy::Holder("it".to_owned())));
     }
@@ -309,5 +352,16 @@ mod tests {
         assert_eq!(holds.claim("a", "old", TTL, true), Err("new".to_owned()));
         assert!(!holds.release("a", Some("old")));
         assert!(holds.release("a", Some("new")));
+    }
+
+    #[test]
+    fn a_proxy_of_nomad_stays_in_its_job_unless_the_job_says_otherwise() {
+        let ours = json!({"builtin_proxy": true});
+        let check = |own: &Value| {
+            let proxy = registered("_nomad-task-1-web-sidecar-proxy", own);
+            ProxyClaims::default().external_proxy(&proxy, ours.as_object().unwrap(), true)
+        };
+        assert_eq!(check(&json!({})), Some(ExternalProxy::NomadTask));
+        assert_eq!(check(&ours), None);
     }
 }

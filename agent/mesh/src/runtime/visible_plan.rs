@@ -2,11 +2,12 @@
 //!
 //! The agent compiles plans from what all its tokens may read, and the operator of that proxy sees its configuration.
 //!
-//! Owns: which upstreams, routes of a mesh gateway and keys are left out.
+//! Owns: which upstreams, routes of a mesh gateway, taps and keys are left out.
 //! Never: changes an upstream that stays.
 
 use std::sync::Arc;
 
+use weft_proto::v1::RequestTap;
 use weft_proxy::config::TcpOrUnixAddress;
 use weft_proxy::plan::{ProxySnapshot, ServicePlan, UpstreamPlan};
 
@@ -26,6 +27,11 @@ pub fn visible_plan(
     rights: &ProxyRights<'_>,
 ) -> (ProxySnapshot, Vec<ProxyProblem>) {
     let mut problems = Vec::new();
+    let is_visible = |tap: &&RequestTap| {
+        [&tap.source, &tap.destination]
+            .iter()
+            .all(|name| name.is_empty() || (rights.may_read)(name))
+    };
     let services = snapshot
         .services
         .iter()
@@ -33,6 +39,7 @@ pub fn visible_plan(
     (
         ProxySnapshot {
             services: services.collect(),
+            taps: snapshot.taps.iter().filter(is_visible).cloned().collect(),
             ..snapshot.clone()
         },
         problems,

@@ -23,7 +23,7 @@ use super::listener::{
     rate_limit_filter, request_filter, request_manager, router, tcp_filter,
 };
 use super::other_listeners::IDLE_TIMEOUT;
-use super::short_forms::boolean;
+use super::short_forms::{boolean, time};
 use super::tls::{self, TlsMaterial};
 use super::{EnvoyResources, cluster, route};
 
@@ -211,7 +211,14 @@ impl EnvoyResources {
         endpoints: &[PassthroughEndpointPlan],
     ) -> FilterChain {
         let name = server_name.replace('*', "any");
-        let (cluster, assignment) = cluster::plain_cluster(&name, endpoints);
+        let (mut cluster, assignment) = cluster::plain_cluster(&name, endpoints);
+        if let Some(limit) = plan
+            .passthrough
+            .as_ref()
+            .and_then(|gateway| gateway.connect_timeout)
+        {
+            cluster.connect_timeout = time(limit);
+        }
         self.add_cluster(cluster);
         self.endpoints.insert(name.clone(), pack_any(assignment));
         chain_of(tcp_filter(plan, &name, &name, IDLE_TIMEOUT))

@@ -231,7 +231,7 @@ const PROXY_CONFIG: SettingRow = applied(
 );
 /// Settings of gateways for clients outside the mesh.
 const GATEWAY_CONFIG: SettingRow = applied(
-    "trusted_proxies proxy_protocol envoy_gateway_bind_addresses envoy_gateway_bind_tagged_addresses envoy_gateway_no_default_bind",
+    "connect_timeout_ms trusted_proxies proxy_protocol envoy_gateway_bind_addresses envoy_gateway_bind_tagged_addresses envoy_gateway_no_default_bind",
 );
 /// Settings in the bootstrap configuration of an Envoy. weft's own proxy has metrics and traces without them.
 const ENVOY_BOOTSTRAP: SettingRow = ignored(
@@ -257,7 +257,7 @@ const ROUTER: &[SettingRow] = &[
     applied("Name Present Exact Prefix Suffix Contains Regex Invert IgnoreCase")
         .within("Routes.Match.HTTP.Header"),
     applied("Name Present Exact Regex").within("Routes.Match.HTTP.QueryParam"),
-    applied("Service ServiceSubset PrefixRewrite PathRewrite HostRewrite RequestTimeout IdleTimeout PerTryTimeout NumRetries RetryOnConnectFailure RetryOn RetryOnStatusCodes")
+    applied("Service ServiceSubset Namespace Partition PrefixRewrite PathRewrite HostRewrite RequestTimeout IdleTimeout PerTryTimeout NumRetries RetryOnConnectFailure RetryOn RetryOnStatusCodes")
         .within("Routes.Destination"),
     applied("Add Set Remove")
         .within("Routes.Destination.RequestHeaders Routes.Destination.ResponseHeaders"),
@@ -272,7 +272,7 @@ REDIRECT.within("Routes.Destination.Redirect"),
 
 const SPLITTER: &[SettingRow] = &[
     applied("Meta"),
-    applied("Weight Service ServiceSubset").within("Splits"),
+    applied("Weight Service ServiceSubset Namespace Partition").within("Splits"),
     applied("Field FieldValue SourceIP Terminal").within("HashPolicies"),
     applied("Session TTL Path").within("HashPolicies.CookieConfig"),
     applied("Add Set Remove").within("Splits.RequestHeaders Splits.ResponseHeaders"),

@@ -16,7 +16,11 @@ fn secondary(root: &Authority) -> (Authority, String) {
 
 fn leaf(authority: &Authority) -> (SpiffeId, String) {
     let id = SpiffeId::service(&domain(), "dc2", "web").unwrap();
-    let leaf = authority.sign_test_certificate(&id, NOW).unwrap();
+    let (_, key) = crate::pki::create_key().unwrap();
+    let leaf = authority
+        .sign_leaf(&id, &key, HOUR, NOW)
+        .unwrap()
+        .certificate;
     (id, leaf)
 }
 

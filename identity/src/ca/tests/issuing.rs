@@ -8,8 +8,8 @@ use rustls_pki_types::pem::PemObject as _;
 
 use super::{HOUR, NOW, der, domain, id, later, leaf_of, root, verify};
 use crate::ca::{
-    Authority, CSR_BYTES_MAX, CsrError, PeerRole, RefusalReason, RootPems, TrustBundle,
-    TrustDomain, create_request, csr_public_key, root_facts,
+    Authority, CSR_BYTES_MAX, CsrError, PeerRole, RefusalReason, RootKeyKind, RootPems, SpiffeId,
+    TrustBundle, TrustDomain, create_request, csr_public_key, root_facts, verify_client_chain,
 };
 
 #[test]
@@ -196,4 +196,25 @@ fn of_a_request_only_a_proven_key_is_taken() {
     let mut stolen = good.clone();
     stolen[at..at + theirs.len()].copy_from_slice(&theirs);
     assert_eq!(csr_public_key(&stolen).unwrap_err(), CsrError::Signature);
+}
+
+#[test]
+fn roots_with_keys_of_all_kinds_sign_each_other() {
+    let (now, hour) = (NOW, HOUR);
+    let id = SpiffeId::service(&domain(), "dc1", "web").unwrap();
+    let mut before: Option<Authority> = None;
+    for (name, bits) in [("ec", 256), ("rsa", 2_048), ("ec", 384), ("ec", 521)] {
+        let kind = RootKeyKind::named(name, bits).unwrap();
+        let pems = Authority::create_of_kind(kind, &domain(), hour * 24, now).unwrap();
+        assert_eq!(root_facts(&pems.certificate).unwrap().key_kind, Some(kind));
+        let root = Authority::load(&pems, &domain(), now).unwrap();
+        let (_, key) = crate::pki::create_key().unwrap();
+        let leaf = root.sign_leaf(&id, &key, hour, now).unwrap().certificate;
+        if let Some(before) = before.replace(root) {
+            let chain = leaf + &before.cross_sign(&pems.certificate, now).unwrap();
+            let peer = verify_client_chain(&domain(), &[before.certificate()], &chain, now);
+            assert_eq!(peer.unwrap().id, id, "{name} {bits}");
+        }
+    }
+    assert_eq!(RootKeyKind::named("rsa", 1_024), None);
 }

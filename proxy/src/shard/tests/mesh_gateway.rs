@@ -27,6 +27,7 @@ fn gateway(
         }
     });
     let plan = PassthroughPlan {
+        connect_timeout: Default::default(),
         ports: vec![port],
         trust_domains: vec!["mesh".to_owned()],
         routes: routes.collect(),

@@ -193,6 +193,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/operator/ca/rotate", "?drill", "", OPERATOR_WRITE),
     deny("PUT", "/v1/operator/ca/cut-off/", "nobody", "", OPERATOR_WRITE),
     deny("PUT", "/v1/operator/ca/retire/", "none", "", OPERATOR_WRITE),
+    deny("GET", "/v1/operator/ca/provider", "", "", OPERATOR_READ),
     deny("GET", "/v1/operator/ca/leaves", "", "", OPERATOR_READ),
     deny("PUT", "/v1/internal/connect/ca/sign/", "web", "no certificate request", WEB_WRITE),
     deny("PUT", "/v1/internal/connect/ca/agent/", "s1", "no certificate request", OWN_NODE_WRITE),

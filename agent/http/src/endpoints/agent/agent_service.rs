@@ -4,6 +4,9 @@
 //! Never: stores a registration; [`weft_local::LocalState`] does.
 //! Source: Consul HTTP API, "Service - Agent".
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
+
 use http::StatusCode;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
 use weft_catalog::acl::{AclAccess, AclResource};
@@ -18,6 +21,7 @@ use weft_proto::v1;
 
 use super::{agent_check, host_access};
 use crate::endpoints::config::config_entry::with_warnings;
+use crate::endpoints::config::merge_central_config;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::options;
@@ -28,6 +32,8 @@ const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash")
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 /// Without a charset, as in Consul's responses of these endpoints.
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
+/// Interval at which a blocking query for a sidecar looks for changes of its config entries.
+const ENTRIES_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json().await?;
@@ -159,23 +165,16 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name("Missing service ID")?;
     let known = call.query.get("hash").unwrap_or_default();
     let wait = options::wait(&call.query)?;
-    let changes = call.api.deps.local.services_changed();
     if !known.is_empty() {
         let _slot = call.api.blocking_queries.enter(&call.api.limits(), None)?;
-        let same = || {
-            let service = call.api.deps.local.service(&id);
-            service.is_some_and(|(local, hash)| hash == known && may_read(&call, &local.service))
-        };
-        let changed = wait_while(changes, same);
         tokio::select! {
-            () = changed => {}
+            () = wait_for_other_hash(&call, &id, known) => {}
             () = tokio::time::sleep(call.api.wait_time(wait)) => {}
             () = call.api.stopping.cancelled() => {}
         }
         call.renew_permissions().await?;
     }
-    let service = call.api.deps.local.service(&id);
-    let Some((local, hash)) = service.filter(|(local, _)| may_read(&call, &local.service)) else {
+    let Some((service, hash)) = merged_service(&call, &id).await else {
         return Err(ApiError::not_found(
             "local.service.unknown",
             format!("unknown service ID: {id}"),
@@ -184,18 +183,33 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
 
     let datacenter = &call.api.deps.info.datacenter;
     let reply = ApiReply::json_from(|json| {
-        records::agent_service(json, &local.service, datacenter, |json| {
+        records::agent_service(json, &service, datacenter, |json| {
             json.key("ContentHash").string(&hash);
         });
     });
     Ok(reply.with(CONTENT_HASH, header(&hash)))
 }
 
-/// Waits until `same` returns false. It is evaluated again after each change.
-async fn wait_while(mut changes: tokio::sync::watch::Receiver<u64>, same: impl Fn() -> bool) {
-    while same() {
-        if changes.changed().await.is_err() {
-            return;
+/// A service that the caller may read, with the settings of config entries if it is a sidecar, and the hash of that.
+async fn merged_service(call: &ApiCall, id: &str) -> Option<(v1::Service, String)> {
+    let found = call.api.deps.local.service(id);
+    let (local, hash) = found.filter(|(local, _)| may_read(call, &local.service))?;
+    let Some(merged) = merge_central_config::of_local_sidecar(call, &local.service).await else {
+        return Some((local.service.clone(), hash));
+    };
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((hash, &merged.proxy_json));
+    Some((merged, format!("{hash:016x}")))
+}
+
+async fn wait_for_other_hash(call: &ApiCall, id: &str, known: &str) {
+    let mut changes = call.api.deps.local.services_changed();
+    while let Some((service, _)) = merged_service(call, id)
+        .await
+        .filter(|(_, hash)| hash == known)
+    {
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(ENTRIES_INTERVAL), if service.kind == mesh::CONNECT_PROXY => {}
         }
     }
 }

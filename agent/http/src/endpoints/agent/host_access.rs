@@ -4,7 +4,7 @@
 //! the application of another service without its intentions.
 //!
 //! Owns: which paths and ports belong to the agent, to the system or to another service.
-//! Never: applies to configuration files, which an operator writes.
+//! Never: applies to configuration files, which an operator writes, or to Nomad's jobs, which have networks of their own.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -39,7 +39,7 @@ pub(crate) fn authorize(
     service: &v1::Service,
     application: &v1::Service,
 ) -> Result<(), ApiError> {
-    if !call.guard.is_enforced() || service.kind.is_empty() {
+    if !call.guard.is_enforced() || service.kind.is_empty() || mesh::runs_in_nomad_job(service) {
         return Ok(());
     }
     let (deps, proxy) = (
@@ -71,6 +71,7 @@ pub(crate) fn authorize(
         services.values().any(|proxy| {
             mesh::destination(&proxy.service)
                 .is_some_and(|name| name.eq_ignore_ascii_case(&other.name))
+                && !mesh::runs_in_nomad_job(&proxy.service)
         })
     };
     for other in services

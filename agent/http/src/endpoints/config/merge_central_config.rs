@@ -1,14 +1,24 @@
-//! The `merge-central-config` parameter.
+//! The `merge-central-config` parameter, and the sidecars of this agent with their central settings.
 //!
 //! Owns: parsing it, and reading the config entries so that blocking queries depend on them.
 //! Never: merges; [`weft_mesh::central_config`] does.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use weft_catalog::ReadTrace;
+use weft_catalog::acl::AclResource;
+use weft_catalog::config_entry::Kind;
+use weft_catalog::view::ViewTopic;
 use weft_mesh::central_config::CentralConfig;
 use weft_proto::v1;
 
 use crate::request::blocking::ReadPass;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
+
+/// Longest wait of a client agent for the config entries of one of its sidecars.
+const ENTRIES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the request sets `merge-central-config`.
 pub(crate) fn is_requested(call: &ApiCall) -> Result<bool, ApiError> {
@@ -33,4 +43,37 @@ pub(crate) fn read<'a>(
         let answer = pass.reader.config_entry(kind, name);
         (answer.index.get(), answer.rows.cloned())
     })
+}
+
+/// A sidecar of this agent with the config entries that the caller may read. `None`: there are none, or no server has sent
+/// them, which must not hide the registration.
+pub(crate) async fn of_local_sidecar(call: &ApiCall, service: &v1::Service) -> Option<v1::Service> {
+    let mut needed = Vec::new();
+    CentralConfig::read([service].into_iter(), &mut |kind, name| {
+        if kind == Kind::ProxyDefaults || call.guard.may_read(AclResource::Service, name.as_bytes())
+        {
+            needed.push((kind, name.to_owned()));
+        }
+        (0, None)
+    });
+    let reads = needed.into_iter().map(|(kind, name)| async move {
+        let view = call
+            .api
+            .local_view(ViewTopic::config_entry(kind, &name))
+            .await?;
+        let state = view.map_or_else(|| call.api.deps.backend.state(), |view| view.state());
+        let entry = state
+            .read(&ReadTrace::off())
+            .config_entry(kind, &name)
+            .rows
+            .cloned();
+        Ok::<_, ApiError>(entry.map(|entry| ((kind, name), entry)))
+    });
+    let found = tokio::time::timeout(ENTRIES_TIMEOUT, futures::future::try_join_all(reads)).await;
+    let found: BTreeMap<_, _> = found.ok()?.ok()?.into_iter().flatten().collect();
+    if found.is_empty() {
+        return None;
+    }
+    let mut fetch = |kind, name: &str| (0, found.get(&(kind, name.to_owned())).cloned());
+    CentralConfig::read([service].into_iter(), &mut fetch).merged(service)
 }

@@ -211,7 +211,7 @@ fn why_behind(
         let text = "its agent has not reported: it cannot be reached, or has an older version";
         return Some((text.to_owned(), true));
     };
-    if let Some(proxy) = observed.filter(|proxy| !proxy.run_by.is_empty()) {
+    if let Some(proxy) = observed.filter(|proxy| !proxy.reports()) {
         let text = format!("it is run by {}, which does not report", proxy.run_by);
         return Some((text, false));
     }

@@ -9,7 +9,7 @@ use http::StatusCode;
 use serde_json::Value;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::view::ViewTopic;
-use weft_identity::ca::root_facts;
+use weft_identity::ca::{RootKeyKind, root_facts};
 use weft_mesh::leaf_certificates::{CLOCK_HEADER, LeafError};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
@@ -88,7 +88,11 @@ fn json_root(json: &mut JsonWriter, row: &v1::MeshCa, root: &v1::MeshRoot) {
         .unwrap_or(&row.trust_domain);
     json.object(|json| {
         json.key("ID").string(&root.id);
-        json.key("Name").string("Consul CA Primary Cert");
+        json.key("Name")
+            .string(match root.published_intermediates.is_empty() {
+                true => "Consul CA Primary Cert",
+                false => "Vault CA Primary Cert",
+            });
         json.key("SerialNumber").number(facts.serial);
         json.key("SigningKeyID").string(&facts.key_id);
         json.key("ExternalTrustDomain").string(external);
@@ -96,18 +100,20 @@ fn json_root(json: &mut JsonWriter, row: &v1::MeshCa, root: &v1::MeshRoot) {
         json.key("NotAfter").string(&seconds(facts.not_after));
         json.key("RootCert").string(&root.certificate);
         json.key("IntermediateCerts");
-        if root.cross_signed.is_empty() {
+        let intermediates = [&root.cross_signed[..], &root.published_intermediates].concat();
+        if intermediates.is_empty() {
             json.null();
         } else {
-            json.list(&root.cross_signed, |json, bridge| json.string(bridge));
+            json.list(&intermediates, |json, certificate| json.string(certificate));
         }
         json.key("Active").boolean(root.active);
         if root.rotated_out_at_millis != 0 {
             json.key("RotatedOutAt")
                 .string(&rfc3339(UnixMillis(root.rotated_out_at_millis)));
         }
-        json.key("PrivateKeyType").string("ec");
-        json.key("PrivateKeyBits").number(256);
+        let key = facts.key_kind.unwrap_or(RootKeyKind::DEFAULT);
+        json.key("PrivateKeyType").string(key.name());
+        json.key("PrivateKeyBits").number(key.bits().into());
         json.key("CreateIndex").number(root.create_index);
         json.key("ModifyIndex").number(root.modify_index);
     });
@@ -224,12 +230,7 @@ pub(crate) async fn retire(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 /// `GET /v1/operator/ca/leaves`: lists the issued leaf certificates.
 pub(crate) async fn leaves(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let CaResult::Issued(issued) = call_ca(&call, Op::Report(v1::CaReport {})).await? else {
-        return Err(ApiError::internal(
-            "ca.reply",
-            "unexpected type of reply from the leader",
-        ));
-    };
+    let issued = report(&call, false).await?;
     Ok(ApiReply::json_from(|json| {
         json.object(|json| {
             json.key("Since").string(&seconds(issued.since));
@@ -244,6 +245,37 @@ pub(crate) async fn leaves(call: ApiCall) -> Result<ApiReply, ApiError> {
             });
         });
     }))
+}
+
+/// `GET /v1/operator/ca/provider`: whether the CA can sign.
+pub(crate) async fn provider(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let Some(status) = report(&call, true).await?.provider else {
+        return Err(ApiError::internal(
+            "ca.reply",
+            "the leader runs an earlier version",
+        ));
+    };
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Provider").string(&status.name);
+            json.key("Reason").string(&status.reason);
+            json.key("Problem").string(&status.problem);
+            if status.token_expires_millis > 0 {
+                json.key("TokenExpires")
+                    .string(&rfc3339(UnixMillis(status.token_expires_millis)));
+            }
+        });
+    }))
+}
+
+async fn report(call: &ApiCall, without_leaves: bool) -> Result<v1::CaIssuedLeaves, ApiError> {
+    match call_ca(call, Op::Report(v1::CaReport { without_leaves })).await? {
+        CaResult::Issued(issued) => Ok(issued),
+        _ => Err(ApiError::internal(
+            "ca.reply",
+            "unexpected type of reply from the leader",
+        )),
+    }
 }
 
 fn action_reply(result: CaResult) -> Result<ApiReply, ApiError> {

@@ -123,7 +123,7 @@ fn check_is_client_agent(call: &ApiCall, state: &CatalogState, node: &str) -> Re
 
 /// The services for which the leader has signed leaf certificates of this node.
 async fn leaves_of(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiError> {
-    let CaResult::Issued(issued) = call_ca(call, Op::Report(v1::CaReport {})).await? else {
+    let CaResult::Issued(issued) = call_ca(call, Op::Report(v1::CaReport::default())).await? else {
         return Ok(Vec::new());
     };
     let leaves = issued

@@ -110,7 +110,7 @@ impl ProxyRow<'_> {
     /// Whether it does not do all that it should. Other programs do not report the certificates of their proxies.
     fn is_broken(&self) -> bool {
         let proxy = self.proxy;
-        let needs_certificate = proxy.run_by.is_empty() && !proxy.is_passthrough;
+        let needs_certificate = proxy.reports() && !proxy.is_passthrough;
         !proxy.problems.is_empty() || needs_certificate && proxy.leaf_not_after == 0
     }
 

@@ -1,0 +1,214 @@
+//! The connection of weft's proxy as a sidecar task (ADR 53).
+//!
+//! Owns: what this agent believes of its reports. The owner of a job controls the process, so it speaks only for its own
+//! proxy and service.
+//! Never: sends it anything.
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+use weft_proto::v1;
+use weft_proxy::data_plane::SnapshotFault;
+use weft_proxy::egress::OutsideCalls;
+use weft_proxy::observe::access_log::line_queue::{LineBatch, LineDestination};
+use weft_proxy::observe::sidecar_report::SidecarReport;
+use weft_proxy::observe::telemetry::{ProxyMetrics, TrafficDirection};
+
+use super::envoy::{ExternalPlan, ExternalPlans};
+use super::envoy_connection::EnvoyConnection;
+use super::sidecar_tasks::RequestedProbe;
+use crate::gateway;
+use crate::problem::ProxyProblem;
+use crate::state::NodeMeshState;
+
+/// Probes that wait to be sent.
+const PROBES_WAITING_MAX: usize = 8;
+/// Faults of one plan that are shown.
+const FAULTS_MAX: usize = 64;
+
+/// Lets a sidecar task run a proxy of this node, until it is dropped.
+pub struct SidecarConnection {
+    /// For the task to run.
+    pub probes: mpsc::Receiver<RequestedProbe>,
+    claim: EnvoyConnection,
+    state: Arc<NodeMeshState>,
+    hello: v1::SidecarHello,
+    scope: SidecarScope,
+}
+
+/// What a sidecar task may report about.
+struct SidecarScope {
+    proxy_id: String,
+    /// `None`: it is a gateway, which carries the calls of many services.
+    service: Option<String>,
+}
+
+impl SidecarScope {
+    fn has_service(&self, name: &str) -> bool {
+        self.service
+            .as_ref()
+            .is_none_or(|own| own.eq_ignore_ascii_case(name))
+    }
+
+    fn has_call(&self, instance: &str, is_outbound: bool, source: &str, destination: &str) -> bool {
+        instance == self.proxy_id
+            && self.has_service(if is_outbound { source } else { destination })
+    }
+
+    fn own_part(&self, mut metrics: ProxyMetrics) -> ProxyMetrics {
+        metrics.retain_pairs(|pair| {
+            self.has_call(
+                &pair.instance,
+                pair.direction == TrafficDirection::Outbound,
+                &pair.source,
+                &pair.destination,
+            )
+        });
+        metrics
+            .handshakes
+            .retain(|(service, _), _| self.has_service(service));
+        let mut outside = OutsideCalls::default();
+        for (host, counts) in metrics
+            .outside
+            .iter()
+            .filter(|(host, _)| self.has_service(&host.source))
+        {
+            outside.add(host, counts);
+        }
+        metrics.outside = outside;
+        metrics
+    }
+}
+
+impl SidecarConnection {
+    /// The claim on the proxy must have been made for this connection. `service`: `None` for a gateway.
+    pub(crate) fn new(
+        state: Arc<NodeMeshState>,
+        hello: v1::SidecarHello,
+        service: Option<String>,
+        mut first: SidecarReport,
+    ) -> Self {
+        let scope = SidecarScope {
+            proxy_id: hello.proxy_id.clone(),
+            service,
+        };
+        let (sender, probes) = mpsc::channel(PROBES_WAITING_MAX);
+        let metrics = scope.own_part(first.metrics.take().unwrap_or_default());
+        state.sidecar_tasks.begin(&hello, metrics, sender);
+        let claim = EnvoyConnection::new(state.clone(), hello.proxy_id.clone());
+        let connection = Self {
+            probes,
+            claim,
+            state,
+            hello,
+            scope,
+        };
+        connection.receive(first);
+        connection
+    }
+
+    /// The plans of all external proxies, to wait for changes.
+    #[must_use]
+    pub fn plans(&self) -> watch::Receiver<Arc<ExternalPlans>> {
+        self.claim.plans()
+    }
+
+    /// Takes the counts, records and requests of a report.
+    pub fn receive(&self, report: SidecarReport) {
+        let metrics = report.metrics.map(|metrics| self.scope.own_part(metrics));
+        self.state.sidecar_tasks.update(&self.hello, |task| {
+            task.uptime = report.uptime;
+            if let Some(metrics) = metrics {
+                task.metrics = metrics;
+            }
+        });
+        self.receive_lines(report.lines);
+    }
+
+    fn receive_lines(&self, batch: LineBatch) {
+        let requests = &self.state.requests;
+        for (destination, lines) in batch.parts {
+            match destination {
+                LineDestination::Observed => {
+                    self.state.records.observed.add_lines_if(&lines, |request| {
+                        self.scope.has_call(
+                            &request.instance,
+                            request.outbound,
+                            &request.source,
+                            &request.destination,
+                        )
+                    })
+                }
+                LineDestination::RequestedAddresses { .. } => {
+                    if requests
+                        .virtual_addresses
+                        .add_lines(&self.scope.proxy_id, &lines)
+                    {
+                        requests.changed.notify_one();
+                    }
+                }
+                LineDestination::TokenKeys => requests.token_keys.request_newest(&lines),
+                // The task writes its access log and sends its spans itself.
+                _ => {}
+            }
+        }
+    }
+
+    /// Notes that the task uses `plan`, except for `faults` and for what its token may not have.
+    pub fn confirm(
+        &self,
+        plan: &ExternalPlan,
+        mut faults: Vec<SnapshotFault>,
+        hidden: &[ProxyProblem],
+    ) {
+        faults.truncate(FAULTS_MAX);
+        let applied = faults.is_empty().then(|| plan.clone());
+        self.state
+            .sidecar_tasks
+            .update(&self.hello, |task| task.applied = applied);
+        let faults = gateway::name_listen_faults(faults, &plan.snapshot).into_iter();
+        let problems = faults.map(|fault| ProxyProblem::new(fault.reason, fault.detail));
+        self.claim
+            .report(problems.chain(hidden.iter().cloned()).collect());
+        self.state.requests.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proxy::observe::telemetry::ServicePair;
+
+    use super::*;
+
+    #[test]
+    fn a_sidecar_reports_only_the_calls_of_its_own_proxy_and_service() {
+        let mut metrics = ProxyMetrics::default();
+        for (direction, source, destination, instance) in [
+            (TrafficDirection::Inbound, "shop", "web", "web-proxy"),
+            (TrafficDirection::Outbound, "web", "db", "web-proxy"),
+            (TrafficDirection::Outbound, "shop", "db", "web-proxy"),
+            (TrafficDirection::Inbound, "web", "db", "web-proxy"),
+            (TrafficDirection::Outbound, "web", "db", "other-proxy"),
+        ] {
+            metrics.opened(&ServicePair {
+                direction,
+                source: source.into(),
+                destination: destination.into(),
+                instance: instance.into(),
+            });
+        }
+        metrics.handshake_failed(&"db".into(), "tls.expired");
+        let scope = SidecarScope {
+            proxy_id: "web-proxy".to_owned(),
+            service: Some("web".to_owned()),
+        };
+        let own = scope.own_part(metrics);
+        let calls: Vec<_> = own
+            .pairs()
+            .keys()
+            .map(|pair| (&*pair.source, &*pair.destination))
+            .collect();
+        assert_eq!(calls, [("shop", "web"), ("web", "db")]);
+        assert!(own.handshakes.is_empty());
+    }
+}

@@ -1,0 +1,185 @@
+//! What the sidecar tasks of this node have reported (ADR 53).
+//!
+//! Owns: their counts, also after they have ended, and the plan that each uses. Never: checks a report;
+//! [`super::sidecar_connection`] does.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use weft_proto::v1;
+use weft_proxy::observe::telemetry::ProxyMetrics;
+
+use super::envoy::ExternalPlan;
+use crate::observe::history::TrafficHistory;
+
+/// A probe for a sidecar task to run, and the receiver of its result.
+pub type RequestedProbe = (v1::ProbeRequest, oneshot::Sender<v1::ProbeResult>);
+
+/// The last process that has connected for a proxy.
+pub(crate) struct SidecarTask {
+    run_id: String,
+    pub(crate) version: String,
+    pub(crate) uptime: Duration,
+    pub(crate) metrics: ProxyMetrics,
+    /// `metrics` is from before this agent knew the process, and cannot be assigned to a time.
+    has_earlier_counts: bool,
+    /// The plan that it has applied without a fault.
+    pub(crate) applied: Option<ExternalPlan>,
+    /// Closed with its connection.
+    pub(crate) probes: mpsc::Sender<RequestedProbe>,
+}
+
+#[derive(Default)]
+pub(crate) struct SidecarTasks(Mutex<KnownSidecarTasks>);
+
+#[derive(Default)]
+struct KnownSidecarTasks {
+    by_proxy_id: BTreeMap<String, SidecarTask>,
+    /// The sum of all that have ended, so that the counters of this node do not fall.
+    ended: ProxyMetrics,
+    has_ended_changed: bool,
+}
+
+impl KnownSidecarTasks {
+    fn end(&mut self, task: SidecarTask) {
+        self.ended.add_ended(task.metrics);
+        self.has_ended_changed = true;
+    }
+}
+
+impl SidecarTasks {
+    /// Notes a new connection, with the counts of its process so far. It replaces any other for the proxy.
+    pub(crate) fn begin(
+        &self,
+        hello: &v1::SidecarHello,
+        metrics: ProxyMetrics,
+        probes: mpsc::Sender<RequestedProbe>,
+    ) {
+        let mut known = self.0.lock();
+        let has_earlier_counts = match known.by_proxy_id.remove(&hello.proxy_id) {
+            Some(same) if same.run_id == hello.run_id => same.has_earlier_counts,
+            other => {
+                other.into_iter().for_each(|task| known.end(task));
+                hello.has_plan
+            }
+        };
+        let task = SidecarTask {
+            run_id: hello.run_id.clone(),
+            version: hello.version.clone(),
+            uptime: Duration::ZERO,
+            metrics,
+            has_earlier_counts,
+            applied: None,
+            probes,
+        };
+        known.by_proxy_id.insert(hello.proxy_id.clone(), task);
+    }
+
+    /// Changes what is known of a process, unless another one has replaced it.
+    pub(crate) fn update(&self, hello: &v1::SidecarHello, change: impl FnOnce(&mut SidecarTask)) {
+        let mut known = self.0.lock();
+        if let Some(task) = known
+            .by_proxy_id
+            .get_mut(&hello.proxy_id)
+            .filter(|task| task.run_id == hello.run_id)
+        {
+            change(task);
+        }
+    }
+
+    /// Reads of the task that is connected for a proxy.
+    pub(crate) fn connected<T>(&self, id: &str, read: impl FnOnce(&SidecarTask) -> T) -> Option<T> {
+        self.0
+            .lock()
+            .by_proxy_id
+            .get(id)
+            .filter(|task| !task.probes.is_closed())
+            .map(read)
+    }
+
+    /// Adds the counts of all tasks to `sum`, and keeps those out of `history` that are not new.
+    pub(crate) fn add_counts(&self, sum: &mut ProxyMetrics, history: &mut TrafficHistory) {
+        let mut known = self.0.lock();
+        for task in known.by_proxy_id.values_mut() {
+            if std::mem::take(&mut task.has_earlier_counts) {
+                history.skip(&task.metrics);
+            }
+            sum.add(&task.metrics);
+        }
+        if std::mem::take(&mut known.has_ended_changed) {
+            history.skip(&known.ended);
+        }
+        sum.add(&known.ended);
+    }
+
+    /// Ends the tasks whose proxies are no longer registered.
+    pub(crate) fn keep(&self, is_registered: impl Fn(&str) -> bool) {
+        let mut known = self.0.lock();
+        let gone: Vec<_> = known
+            .by_proxy_id
+            .extract_if(.., |id, _| !is_registered(id))
+            .collect();
+        for (_, task) in gone {
+            known.end(task);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proxy::observe::telemetry::{ServicePair, TrafficDirection};
+
+    use super::*;
+
+    fn counts(requests: u64) -> ProxyMetrics {
+        let pair = ServicePair {
+            direction: TrafficDirection::Outbound,
+            source: "web".into(),
+            destination: "db".into(),
+            instance: "web-proxy".into(),
+        };
+        let mut metrics = ProxyMetrics::default();
+        for _ in 0..requests {
+            metrics.answered(&pair, 200, None, Duration::ZERO, (0, 0));
+        }
+        metrics
+    }
+
+    #[test]
+    fn each_request_is_counted_once_and_totals_never_fall() {
+        let (tasks, mut history) = (SidecarTasks::default(), TrafficHistory::default());
+        history.end_interval(Duration::ZERO, &ProxyMetrics::default());
+        // All requests, and those that have a time.
+        let mut look = || {
+            let mut sum = ProxyMetrics::default();
+            tasks.add_counts(&mut sum, &mut history);
+            history.end_interval(Duration::ZERO, &sum);
+            let (_, recent) = history.traffic_within(Duration::MAX, Duration::ZERO, &sum);
+            [sum.pairs(), &recent].map(|pairs| {
+                pairs
+                    .values()
+                    .map(|counts| counts.requests.count())
+                    .sum::<u64>()
+            })
+        };
+        let hello = |run: &str, has_plan| v1::SidecarHello {
+            proxy_id: "web-proxy".to_owned(),
+            run_id: run.to_owned(),
+            has_plan,
+            ..v1::SidecarHello::default()
+        };
+        let (probes, _receiver) = mpsc::channel(1);
+        tasks.begin(&hello("old", true), counts(100), probes.clone());
+        assert_eq!(look(), [100, 0], "it ran before this agent");
+        tasks.begin(&hello("old", true), counts(103), probes.clone());
+        assert_eq!(look(), [103, 3], "it has connected again");
+        tasks.begin(&hello("new", false), counts(0), probes);
+        tasks.update(&hello("old", true), |task| task.metrics = counts(500));
+        tasks.update(&hello("new", false), |task| task.metrics = counts(2));
+        assert_eq!(look(), [105, 5], "it was restarted");
+        tasks.keep(|_| false);
+        assert_eq!(look(), [105, 5], "it was deregistered");
+    }
+}

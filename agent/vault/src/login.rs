@@ -1,0 +1,116 @@
+//! Logins at Vault: `auth_method`.
+//!
+//! Owns: the request of each type, and the files with its credentials. They are read at each login, because other programs
+//! replace them. Never: sends a request.
+//! Source: Consul docs, "Vault as a service mesh certificate authority", `AuthMethod`.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value};
+use weft_identity::Secret;
+
+use crate::settings::SettingFields;
+
+const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+const FILE_BYTES_MAX: u64 = 32 << 10;
+
+/// An auth method with its parameters.
+#[derive(Clone, Debug)]
+pub(crate) struct VaultLogin {
+    pub(crate) mount_path: String,
+    parameters: Vec<(&'static str, LoginParameter)>,
+}
+
+#[derive(Clone, Debug)]
+enum LoginParameter {
+    Text(Secret<String>),
+    File(PathBuf),
+}
+
+impl VaultLogin {
+    pub(crate) fn parse(fields: SettingFields) -> Result<Self, String> {
+        Self::parse_fields(fields).map_err(|why| format!("auth_method: {why}"))
+    }
+
+    fn parse_fields(mut fields: SettingFields) -> Result<Self, String> {
+        let kind = fields.required("type")?;
+        // Each parameter: its name, the key of a file with its value, and whether Vault requires it.
+        let known: &[(&'static str, &str, bool)] = match kind.as_str() {
+            "approle" => &[
+                ("role_id", "role_id_file_path", true),
+                ("secret_id", "secret_id_file_path", false),
+            ],
+            "jwt" => &[("role", "", false), ("jwt", "path", true)],
+            "kubernetes" => &[("role", "", true), ("jwt", "token_path", true)],
+            "cert" => &[("name", "", false)],
+            other => {
+                return Err(format!(
+                    "weft cannot log in by the type {other:?}, only by approle, jwt, kubernetes and cert; Vault Agent can, and then forwards weft's requests"
+                ));
+            }
+        };
+        let mount_path = fields.api_path("mount_path", Some(&kind))?;
+        let written = fields.block("params")?;
+        let mut written = written.map_or_else(|| SettingFields::parse("{}"), Ok)?;
+        let mut parameters = Vec::new();
+        for (name, file_key, is_required) in known {
+            let text = written.text(name)?.map(Secret::new);
+            let default = (*file_key == "token_path").then(|| SERVICE_ACCOUNT_TOKEN.into());
+            let file = written.path(file_key)?.or(default);
+            match text
+                .map(LoginParameter::Text)
+                .or(file.map(LoginParameter::File))
+            {
+                Some(parameter) => parameters.push((*name, parameter)),
+                None if *is_required && file_key.is_empty() => {
+                    return Err(format!("params.{name} is missing"));
+                }
+                None if *is_required => return Err(format!("params needs {file_key} or {name}")),
+                None => {}
+            }
+        }
+        written.finish().and_then(|()| fields.finish())?;
+        Ok(Self {
+            mount_path,
+            parameters,
+        })
+    }
+
+    /// The body of the request.
+    pub(crate) fn body(&self) -> Result<Value, String> {
+        let mut body = Map::new();
+        for (name, parameter) in &self.parameters {
+            let value = match parameter {
+                LoginParameter::Text(text) => text.clone(),
+                LoginParameter::File(path) => read_credential(path, *name == "jwt")?,
+            };
+            body.insert((*name).to_owned(), value.reveal().as_str().into());
+        }
+        Ok(body.into())
+    }
+}
+
+/// Reads a file with one word. Nothing else is sent, because the API can name any file of a server, and any address.
+pub(crate) fn read_credential(path: &Path, is_jwt: bool) -> Result<Secret<String>, String> {
+    let unusable = |why: &dyn std::fmt::Display| format!("cannot use {}: {why}", path.display());
+    // Opening a pipe would block.
+    if !path.metadata().map_err(|why| unusable(&why))?.is_file() {
+        return Err(unusable(&"it is no regular file"));
+    }
+    let mut text = String::new();
+    let file = std::fs::File::open(path).map_err(|why| unusable(&why))?;
+    let read = file.take(FILE_BYTES_MAX).read_to_string(&mut text);
+    let text = Secret::new(text);
+    read.map_err(|why| unusable(&why))?;
+    let word = text.reveal().trim_start_matches('\u{feff}').trim();
+    // Not `=`, with which keys in base64 end.
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@:+/".contains(c);
+    if word.is_empty() || !word.chars().all(is_plain) || (is_jwt && word.split('.').count() != 3) {
+        return Err(unusable(&match is_jwt {
+            true => "it does not contain a JSON Web Token",
+            false => "it does not contain one id or token",
+        }));
+    }
+    Ok(Secret::new(word.to_owned()))
+}

@@ -1,0 +1,400 @@
+//! Vault's PKI engine: one mount with the root, and one with the intermediate that signs leaf certificates.
+//!
+//! Owns: the paths and parameters. The paths are those of Consul, so that its policies suffice.
+//! Never: decides when a root or an intermediate is needed.
+//! Source: Consul docs, "Vault as a service mesh certificate authority".
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_identity::ca::{
+    RootKeyKind, SpiffeId, TrustDomain, WantedLeaf, common_name, split_certificates,
+};
+use weft_identity::pki::BACKDATED;
+use weft_proto::clock::Clock;
+
+use crate::client::{VaultClient, VaultRequest, data_text};
+use crate::error::{VaultError, VaultFault};
+use crate::settings::{SettingFields, VaultSettings, folded};
+
+/// Vault may need this long for an RSA key.
+const KEY_TIMEOUT: Duration = Duration::from_secs(20);
+const LEAF_ROLE: &str = "leaf-cert";
+/// The certificates of agents' ports are for servers only.
+const AGENT_ROLE: &str = "agent-cert";
+
+/// The keys of `connect.ca_config` that concern Vault.
+#[derive(Clone, Debug)]
+pub struct PkiSettings {
+    connection: VaultSettings,
+    root: PkiMount,
+    intermediate: PkiMount,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PkiMount {
+    namespace: String,
+    path: String,
+}
+
+impl PkiSettings {
+    /// The keys, as Consul's API spells them.
+    pub const KEYS: [&str; 14] = [
+        "Address",
+        "Token",
+        "AuthMethod",
+        "Namespace",
+        "CAFile",
+        "CAPath",
+        "CertFile",
+        "KeyFile",
+        "TLSServerName",
+        "TLSSkipVerify",
+        "RootPKIPath",
+        "RootPKINamespace",
+        "IntermediatePKIPath",
+        "IntermediatePKINamespace",
+    ];
+
+    /// Whether a key of the CA's settings is one of these.
+    #[must_use]
+    pub fn has_key(name: &str) -> bool {
+        Self::KEYS.iter().any(|key| folded(key) == folded(name))
+    }
+
+    /// Errors: the key that is wrong.
+    pub fn parse(json: &str) -> Result<Self, String> {
+        let mut fields = SettingFields::parse(json)?;
+        let connection = VaultSettings::take(&mut fields)?;
+        let mut mount = |name: &str| {
+            Ok::<_, String>(PkiMount {
+                path: fields.api_path(&format!("{name}_pki_path"), None)?,
+                namespace: fields
+                    .text(&format!("{name}_pki_namespace"))?
+                    .unwrap_or_default(),
+            })
+        };
+        let (root, intermediate) = (mount("root")?, mount("intermediate")?);
+        if root == intermediate {
+            return Err("root_pki_path and intermediate_pki_path must differ".to_owned());
+        }
+        fields.finish()?;
+        Ok(Self {
+            connection,
+            root,
+            intermediate,
+        })
+    }
+}
+
+/// A CA certificate to create.
+#[derive(Clone, Copy, Debug)]
+pub struct WantedAuthority<'a> {
+    pub trust_domain: &'a TrustDomain,
+    pub key_kind: RootKeyKind,
+    pub lifetime: Duration,
+}
+
+impl WantedAuthority<'_> {
+    fn parameters(&self, prefix: &str) -> Value {
+        // Chains are built by name, so each has its own.
+        let word: String = weft_proto::ids::new_uuid().chars().take(8).collect();
+        json!({
+            "common_name": format!("{prefix}-{word}.vault.ca.{}.consul", self.trust_domain.short()),
+            "exclude_cn_from_sans": true,
+            "uri_sans": format!("spiffe://{}", self.trust_domain),
+            "key_type": self.key_kind.name(),
+            "key_bits": self.key_kind.bits(),
+            "ttl": seconds(self.lifetime),
+            "not_before_duration": seconds(BACKDATED),
+        })
+    }
+}
+
+/// A key in the mount of the intermediate, whose certificate is not signed yet.
+#[derive(Clone, Debug)]
+pub struct IntermediateKey {
+    /// PKCS#10, PEM.
+    pub csr: String,
+    /// Empty before Vault 1.11, which has one key per mount.
+    id: String,
+}
+
+/// The two mounts of a mesh's CA. All methods fail with the [`VaultError`] of a request.
+pub struct VaultPki {
+    pub client: VaultClient,
+    root: PkiMount,
+    intermediate: PkiMount,
+}
+
+impl VaultPki {
+    #[must_use]
+    pub fn new(settings: PkiSettings, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            client: VaultClient::new(settings.connection, clock),
+            root: settings.root,
+            intermediate: settings.intermediate,
+        }
+    }
+
+    /// The CA of the root's mount, followed by those that have signed it, PEM; `None`: the mount has none yet.
+    pub async fn root(&self) -> Result<Option<String>, VaultError> {
+        let mut chain = self.certificates(&self.root, "ca/pem").await?;
+        if chain.is_empty() {
+            return Ok(None);
+        }
+        for certificate in self.certificates(&self.root, "ca_chain").await? {
+            if !chain.contains(&certificate) {
+                chain.push(certificate);
+            }
+        }
+        Ok(Some(chain.concat()))
+    }
+
+    /// Like [`Self::root`], but creates the mount and the root if they are missing.
+    pub async fn ensure_root(&self, wanted: WantedAuthority<'_>) -> Result<String, VaultError> {
+        match self.root().await {
+            Ok(Some(root)) => return Ok(root),
+            Ok(None) => {}
+            Err(why) if why.fault == VaultFault::NotFound => {
+                self.mount(&self.root, wanted.lifetime).await?
+            }
+            Err(why) => return Err(why),
+        }
+        let created = self
+            .write(
+                &self.root,
+                "root/generate/internal",
+                &wanted.parameters("pri"),
+            )
+            .await?;
+        Ok(split_certificates(&data_text(&created, "certificate")?).concat())
+    }
+
+    /// Creates the mount of the intermediate if it is missing, and a key in it.
+    pub async fn create_intermediate_key(
+        &self,
+        wanted: WantedAuthority<'_>,
+    ) -> Result<IntermediateKey, VaultError> {
+        let mount = &self.intermediate;
+        match self.certificates(mount, "ca/pem").await {
+            Err(why) if why.fault == VaultFault::NotFound => {
+                self.mount(mount, wanted.lifetime).await?
+            }
+            Err(why) => return Err(why),
+            Ok(_) => {
+                let (path, limit) = (
+                    format!("sys/mounts/{}/tune", mount.path),
+                    json!({"max_lease_ttl": seconds(wanted.lifetime)}),
+                );
+                let request = VaultRequest {
+                    namespace: &mount.namespace,
+                    ..VaultRequest::new(&path, Some(&limit))
+                };
+                // The policy for mounts that Vault's operator manages need not allow it.
+                if let Err(error) = self.client.call(request).await {
+                    tracing::debug!(%error, "the mount of the intermediate keeps its maximum TTL");
+                }
+            }
+        }
+        let created = self
+            .write(
+                mount,
+                "intermediate/generate/internal",
+                &wanted.parameters("int"),
+            )
+            .await?;
+        Ok(IntermediateKey {
+            csr: data_text(&created, "csr")?,
+            id: data_text(&created, "key_id").unwrap_or_default(),
+        })
+    }
+
+    /// Has the root sign a CA that can issue leaf certificates, but no further CAs. Only the key of `csr` (PEM) is used.
+    /// The certificate begins `backdated` before now.
+    pub async fn sign_intermediate(
+        &self,
+        csr: &str,
+        wanted: WantedAuthority<'_>,
+        backdated: Duration,
+    ) -> Result<String, VaultError> {
+        let mut parameters = wanted.parameters("int");
+        if let Some(parameters) = parameters.as_object_mut() {
+            parameters.retain(|name, _| !name.starts_with("key_"));
+        }
+        (parameters["csr"], parameters["max_path_length"]) = (csr.into(), 0.into());
+        parameters["not_before_duration"] = seconds(backdated).into();
+        let signed = self
+            .write(&self.root, "root/sign-intermediate", &parameters)
+            .await?;
+        Ok(split_certificates(&data_text(&signed, "certificate")?).concat())
+    }
+
+    /// Makes `certificate`, which is for `key`, the issuer of leaf certificates.
+    pub async fn set_intermediate(
+        &self,
+        key: &IntermediateKey,
+        certificate: &str,
+    ) -> Result<(), VaultError> {
+        let mount = &self.intermediate;
+        let imported = self
+            .write(
+                mount,
+                "intermediate/set-signed",
+                &json!({"certificate": certificate}),
+            )
+            .await?;
+        let mut issuers = imported["data"]["mapping"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        if let Some((issuer, _)) = issuers.find(|(_, id)| **id == *key.id) {
+            let path = format!("{}/config/issuers", mount.path);
+            let request = VaultRequest {
+                namespace: &mount.namespace,
+                ..VaultRequest::new(&path, None)
+            };
+            // Written back as a whole, because Vault resets what is left out.
+            let mut settings = self.client.json(request).await?["data"]
+                .as_object()
+                .cloned()
+                .unwrap_or_default();
+            settings.insert("default".to_owned(), issuer.as_str().into());
+            self.write(mount, "config/issuers", &settings.into())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the roles by which leaf certificates are signed. They begin `backdated` before they are signed.
+    pub async fn write_roles(
+        &self,
+        lifetime_max: Duration,
+        backdated: Duration,
+    ) -> Result<(), VaultError> {
+        let mut role = json!({
+            "allow_any_name": true,
+            "enforce_hostnames": false,
+            "allowed_uri_sans": "spiffe://*",
+            // An agent could write any name into its request.
+            "use_csr_sans": false,
+            "use_csr_common_name": false,
+            "require_cn": false,
+            "key_type": "any",
+            "max_ttl": seconds(lifetime_max),
+            "not_before_duration": seconds(backdated),
+            "no_store": true,
+        });
+        self.write(&self.intermediate, &format!("roles/{LEAF_ROLE}"), &role)
+            .await?;
+        role["client_flag"] = false.into();
+        // Only `auto_encrypt` needs it, whose requests then fail with the missing path.
+        if let Err(error) = self
+            .write(&self.intermediate, &format!("roles/{AGENT_ROLE}"), &role)
+            .await
+        {
+            tracing::debug!(%error, "there is no role for the certificates of agents");
+        }
+        Ok(())
+    }
+
+    /// Signs a leaf certificate for the key of `csr` (PEM). Returns it and its issuer, PEM, unverified.
+    pub async fn sign_leaf(
+        &self,
+        csr: &str,
+        wanted: &WantedLeaf<'_>,
+    ) -> Result<String, VaultError> {
+        let names = wanted.host_names.iter().map(String::as_str);
+        let (addresses, names): (Vec<&str>, Vec<&str>) =
+            names.partition(|name| name.parse::<IpAddr>().is_ok());
+        let parameters = json!({
+            "csr": csr,
+            "common_name": common_name(wanted.id),
+            "exclude_cn_from_sans": true,
+            "uri_sans": wanted.id.to_string(),
+            "alt_names": names.join(","),
+            "ip_sans": addresses.join(","),
+            "ttl": seconds(wanted.lifetime),
+        });
+        let role = match wanted.id {
+            SpiffeId::Agent { .. } => AGENT_ROLE,
+            _ => LEAF_ROLE,
+        };
+        let signed = self
+            .write(&self.intermediate, &format!("sign/{role}"), &parameters)
+            .await?;
+        Ok(format!(
+            "{}\n{}\n",
+            data_text(&signed, "certificate")?,
+            data_text(&signed, "issuing_ca")?
+        ))
+    }
+
+    /// Has the root sign another root.
+    pub async fn cross_sign(&self, root: &str) -> Result<String, VaultError> {
+        let signed = self
+            .write(
+                &self.root,
+                "root/sign-self-issued",
+                &json!({"certificate": root}),
+            )
+            .await?;
+        Ok(split_certificates(&data_text(&signed, "certificate")?).concat())
+    }
+
+    /// Checks that the token may sign leaf certificates and, `with_root`, the next intermediate.
+    pub async fn check_policies(&self, with_root: bool) -> Result<(), VaultError> {
+        let leaves = (&self.intermediate, format!("sign/{LEAF_ROLE}"));
+        let intermediates = (&self.root, "root/sign-intermediate".to_owned());
+        for (mount, path) in [Some(leaves), with_root.then_some(intermediates)]
+            .into_iter()
+            .flatten()
+        {
+            self.client
+                .require_update(&mount.namespace, &format!("{}/{path}", mount.path))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn certificates(&self, mount: &PkiMount, path: &str) -> Result<Vec<String>, VaultError> {
+        let path = format!("{}/{path}", mount.path);
+        let request = VaultRequest {
+            namespace: &mount.namespace,
+            ..VaultRequest::new(&path, None)
+        };
+        match self.client.call(request).await {
+            Ok(body) => Ok(split_certificates(&String::from_utf8_lossy(&body))),
+            Err(why) if why.to_string().contains("no default issuer") => Ok(Vec::new()),
+            Err(why) => Err(why),
+        }
+    }
+
+    async fn mount(&self, mount: &PkiMount, lifetime_max: Duration) -> Result<(), VaultError> {
+        let path = format!("sys/mounts/{}", mount.path);
+        let body = json!({"type": "pki", "description": "CA of the service mesh", "config": {"max_lease_ttl": seconds(lifetime_max)}});
+        let request = VaultRequest {
+            namespace: &mount.namespace,
+            ..VaultRequest::new(&path, Some(&body))
+        };
+        self.client.call(request).await?;
+        tracing::info!(vault.path = %mount.path, "mounted a PKI engine in Vault");
+        Ok(())
+    }
+
+    async fn write(&self, mount: &PkiMount, path: &str, body: &Value) -> Result<Value, VaultError> {
+        let full_path = format!("{}/{path}", mount.path);
+        let mut request = VaultRequest::new(&full_path, Some(body));
+        request.namespace = &mount.namespace;
+        if path.contains("/generate/") {
+            request.timeout = KEY_TIMEOUT;
+        }
+        self.client.json(request).await
+    }
+}
+
+fn seconds(span: Duration) -> String {
+    format!("{}s", span.as_secs())
+}

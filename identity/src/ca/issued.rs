@@ -1,0 +1,278 @@
+//! Leaf certificates that another CA has signed for the mesh.
+//!
+//! Owns: the comparison of such a certificate with what was requested. Never: calls that CA.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use weft_proto::ids::UnixMillis;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use super::authority::{SignedLeafCertificate, colons, root_facts};
+use super::spiffe::SpiffeId;
+use super::verify::{PeerRole, TrustBundle, check_form, check_purpose};
+use crate::certificate::CertificateFields;
+use crate::pki::{BACKDATED, certificates_pem};
+
+/// How far the clock of the CA may be ahead, in seconds. A cut-off misses certificates that were signed so long before it.
+const AHEAD_SECONDS_MAX: i64 = 60;
+/// How long after a new issuer its certificates begin, in case the clock of the CA is behind.
+const AFTER_ISSUER: Duration = Duration::from_secs(2);
+
+/// A leaf certificate as it is to be.
+#[derive(Clone, Copy, Debug)]
+pub struct WantedLeaf<'a> {
+    pub id: &'a SpiffeId,
+    /// Host names and IP addresses.
+    pub host_names: &'a [String],
+    /// DER of a `SubjectPublicKeyInfo`.
+    pub public_key: &'a [u8],
+    pub lifetime: Duration,
+}
+
+/// Why a certificate must not be handed out.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IssuedLeafError {
+    #[error("it is not what was requested: {0}")]
+    Differs(String),
+    #[error("its chain does not lead to the mesh's root: {0}")]
+    Issuer(String),
+}
+
+impl WantedLeaf<'_> {
+    /// Checks that `chain` (PEM, the leaf first) is this certificate, and leads to `root`. The result has all of `chain`.
+    ///
+    /// Errors: [`IssuedLeafError`].
+    pub fn check_issued(
+        &self,
+        chain: &str,
+        root: &str,
+        now: UnixMillis,
+    ) -> Result<SignedLeafCertificate, IssuedLeafError> {
+        let unreadable = || IssuedLeafError::Differs("it is no certificate".to_owned());
+        let issuer = split_certificates(chain).into_iter().nth(1);
+        let backdated = issuer.map_or(BACKDATED, |issuer| backdating(&issuer, now));
+        let chain = certificates(chain);
+        let leaf = chain.first().ok_or_else(unreadable)?;
+        let (_, parsed) = X509Certificate::from_der(leaf).map_err(|_| unreadable())?;
+        let fields = CertificateFields::read(leaf).ok_or_else(unreadable)?;
+        self.check_names(&fields)
+            .and_then(|()| self.check_key_and_purpose(&parsed))
+            .and_then(|()| self.check_validity(&fields, backdated, now))
+            .map_err(IssuedLeafError::Differs)?;
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let algorithms = provider.signature_verification_algorithms.all;
+        TrustBundle::new(self.id.trust_domain().clone(), [root])
+            .and_then(|roots| roots.check_chain(&chain, PeerRole::Server, now, algorithms))
+            .map_err(|why| IssuedLeafError::Issuer(why.to_string()))?;
+        Ok(SignedLeafCertificate {
+            certificate: certificates_pem(&chain),
+            serial: colons(parsed.raw_serial()),
+            // Agents plan the renewal by it.
+            not_before: fields.not_before - (BACKDATED - backdated).as_secs().cast_signed(),
+            not_after: fields.not_after,
+        })
+    }
+
+    fn check_names(&self, fields: &CertificateFields) -> Result<(), String> {
+        if fields.uris != [self.id.to_string()] {
+            return Err(format!("it is for {:?}, not for {}", fields.uris, self.id));
+        }
+        let normal = |name: &String| match name.parse::<std::net::IpAddr>() {
+            Ok(address) => address.to_string(),
+            Err(_) => name.to_ascii_lowercase(),
+        };
+        let wanted: BTreeSet<String> = self.host_names.iter().map(normal).collect();
+        let addresses = fields.addresses.iter().map(ToString::to_string);
+        let found: BTreeSet<String> = addresses.chain(fields.dns_names.clone()).collect();
+        match found == wanted {
+            true => Ok(()),
+            false => Err(format!("it has the host names {found:?}, not {wanted:?}")),
+        }
+    }
+
+    fn check_key_and_purpose(&self, leaf: &X509Certificate<'_>) -> Result<(), String> {
+        if leaf.public_key().raw != self.public_key {
+            return Err("it is for another key".to_owned());
+        }
+        let is_of_agent = matches!(self.id, SpiffeId::Agent { .. });
+        check_form(leaf)
+            .and_then(|()| check_purpose(leaf, PeerRole::Server))
+            .map_err(|why| why.to_string())?;
+        match check_purpose(leaf, PeerRole::Client) {
+            // Envoy would accept it from a caller.
+            Ok(()) if is_of_agent => Err("a client could use an agent's certificate".to_owned()),
+            Err(why) if !is_of_agent => Err(why.to_string()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Cut-offs and renewals take the time of signing from the start of the validity.
+    fn check_validity(
+        &self,
+        fields: &CertificateFields,
+        backdated: Duration,
+        now: UnixMillis,
+    ) -> Result<(), String> {
+        let seconds = |span: Duration| i64::try_from(span.as_secs()).unwrap_or(i64::MAX);
+        let now = seconds(Duration::from_millis(now.get()));
+        let ahead = fields.not_before + seconds(backdated) - now;
+        if !(-seconds(BACKDATED)..=AHEAD_SECONDS_MAX).contains(&ahead) {
+            return Err(format!(
+                "its validity does not begin {} s ago, but {ahead} s later than that: compare the clocks",
+                backdated.as_secs()
+            ));
+        }
+        match fields.not_after - now - seconds(self.lifetime) {
+            excess if excess > AHEAD_SECONDS_MAX => {
+                Err(format!("it is valid for {excess} s too long"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// How long before `now` a certificate of `issuer` (PEM) begins: [`BACKDATED`], or less while the issuer is younger than
+/// that. Vault signs nothing that begins before its issuer, and by default its roots begin 30 s before they are created.
+#[must_use]
+pub fn backdating(issuer: &str, now: UnixMillis) -> Duration {
+    let age = Duration::from_secs(now.get() / 1_000).saturating_sub(start_of(issuer));
+    match age < BACKDATED {
+        // For Vault, zero means its default.
+        true => age.saturating_sub(AFTER_ISSUER).max(Duration::from_secs(1)),
+        false => BACKDATED,
+    }
+}
+
+/// The time for a cut-off of all that `issuer` (PEM) has signed until `now`. Certificates with a shorter [`backdating`]
+/// seem to be signed later than they were.
+///
+/// Errors: the issuer still signs such certificates, for this long.
+pub fn cut_off_time(issuer: &str, now: UnixMillis) -> Result<UnixMillis, Duration> {
+    let (end, now) = (
+        start_of(issuer) + BACKDATED,
+        Duration::from_millis(now.get()),
+    );
+    if now < end {
+        return Err(end - now);
+    }
+    // One second more, because certificates have no finer resolution.
+    let time = now.max(end + AFTER_ISSUER + Duration::from_secs(1));
+    Ok(UnixMillis(
+        u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+    ))
+}
+
+/// The start of a certificate's validity, in Unix time.
+fn start_of(certificate: &str) -> Duration {
+    let start = root_facts(certificate).and_then(|facts| u64::try_from(facts.not_before).ok());
+    Duration::from_secs(start.unwrap_or_default())
+}
+
+fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
+    let all = CertificateDer::pem_slice_iter(pem.as_bytes());
+    all.map_while(Result::ok).collect()
+}
+
+/// Each certificate of a text, PEM.
+#[must_use]
+pub fn split_certificates(pem: &str) -> Vec<String> {
+    let all = certificates(pem).into_iter();
+    all.map(|der| certificates_pem(&[der])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ca::{Authority, TrustDomain};
+    use crate::pki::create_key;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+    #[test]
+    fn a_new_issuer_shortens_the_backdating_and_delays_cut_offs() {
+        let domain = TrustDomain::parse("11111111-2222-3333-4444-555555555555.consul").unwrap();
+        let issuer = Authority::create(&domain, HOUR, NOW).unwrap().certificate;
+        let at_age = |seconds: u64| UnixMillis(NOW.get() - 300_000 + seconds * 1_000);
+        for (age, backdated, cut_off) in [
+            (0, 1, Err(300)),
+            (30, 28, Err(270)),
+            (299, 297, Err(1)),
+            (300, 300, Ok(303)),
+            (900, 300, Ok(900)),
+        ] {
+            assert_eq!(backdating(&issuer, at_age(age)).as_secs(), backdated);
+            assert_eq!(
+                cut_off_time(&issuer, at_age(age)),
+                cut_off.map(at_age).map_err(Duration::from_secs)
+            );
+        }
+    }
+
+    #[test]
+    fn only_the_requested_certificate_is_accepted() {
+        let domain = TrustDomain::parse("11111111-2222-3333-4444-555555555555.consul").unwrap();
+        let [ours, other] = [(); 2].map(|()| {
+            let pems = Authority::create(&domain, HOUR * 100, NOW).unwrap();
+            Authority::load(&pems, &domain, NOW).unwrap()
+        });
+        let [web, db] = ["web", "db"].map(|name| SpiffeId::service(&domain, "dc1", name).unwrap());
+        let [key, other_key] = [(); 2].map(|()| create_key().unwrap().1);
+        let names = ["Shop.example".to_owned(), "10.0.0.1".to_owned()];
+        let wanted = WantedLeaf {
+            id: &web,
+            host_names: &names,
+            public_key: &key,
+            lifetime: HOUR,
+        };
+        let check = |signer: &Authority, leaf: WantedLeaf<'_>, at: UnixMillis| {
+            let names = (leaf.id, leaf.host_names);
+            let signed = signer
+                .sign_gateway_leaf(names, leaf.public_key, leaf.lifetime, at)
+                .unwrap();
+            let checked = wanted.check_issued(&signed.certificate, ours.certificate(), NOW);
+            checked.map(|checked| assert_eq!(checked.serial, signed.serial))
+        };
+        assert_eq!(check(&ours, wanted, NOW), Ok(()));
+        let later = UnixMillis(NOW.get() + 270_000);
+        for (signer, leaf, at, expected) in [
+            (&ours, WantedLeaf { id: &db, ..wanted }, NOW, "svc/db"),
+            (
+                &ours,
+                WantedLeaf {
+                    host_names: &names[..1],
+                    ..wanted
+                },
+                NOW,
+                "host names",
+            ),
+            (
+                &ours,
+                WantedLeaf {
+                    public_key: &other_key,
+                    ..wanted
+                },
+                NOW,
+                "another key",
+            ),
+            (
+                &ours,
+                WantedLeaf {
+                    lifetime: HOUR * 2,
+                    ..wanted
+                },
+                NOW,
+                "too long",
+            ),
+            (&ours, wanted, later, "compare the clocks"),
+            (&other, wanted, NOW, "does not lead to the mesh's root"),
+        ] {
+            let refusal = check(signer, leaf, at).unwrap_err().to_string();
+            assert!(refusal.contains(expected), "{refusal}");
+        }
+        assert!(wanted.check_issued("", ours.certificate(), NOW).is_err());
+    }
+}

@@ -1,0 +1,1 @@
+"""Tests with the real Nomad, Vault and Terraform provider."""
