@@ -143,9 +143,15 @@ fn edge_rows(answer: &Value, by: SortOrder) -> Vec<Vec<String>> {
         .map(|edge| (ends(edge), size(edge)))
         .collect();
     edges.retain(|edge| {
-        // Callers on other nodes are only counted on the inbound side.
-        let is_all =
-            |(other, all): &((String, String), u64)| *other == ends(edge) && *all >= size(edge);
+        // Callers on other nodes are only counted on the inbound side. Sidecar tasks report up to a second apart.
+        let late = edge["RequestsPerSecond"]
+            .as_f64()
+            .unwrap_or_default()
+            .ceil() as u64
+            + 1;
+        let is_all = |(other, all): &((String, String), u64)| {
+            *other == ends(edge) && *all + late >= size(edge)
+        };
         edge["Direction"] == "outbound" || !calls.iter().any(is_all)
     });
     edges.sort_by_cached_key(|edge| ends(edge));

@@ -26,7 +26,7 @@ Options:
       --concurrency N      Threads that carry traffic [default: 1]
       --drain-time-s N     Seconds for open connections after a stop signal [default: 4]
 
-Envoy's other options are accepted, and have no effect.";
+Envoy's other options have no effect, except that --mode must be serve.";
 
 #[derive(Debug, PartialEq, Eq)]
 struct SidecarCommand {

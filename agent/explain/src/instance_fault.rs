@@ -8,6 +8,7 @@ use weft_proto::{duration, v1};
 
 use crate::facts::ClusterFacts;
 use crate::presence::{RegisteredProxy, ServicePresence};
+use crate::remedy::nomad_allocation;
 use crate::remedy::{on_node, shell_word};
 
 /// Maximum length of a check's output in an explanation.
@@ -131,22 +132,14 @@ pub(crate) fn of_external_proxy(
         .filter(|observed| !observed.reports())?
         .run_by;
     let text = format!("{id} on {node} is run by {run_by}, which does not accept connections");
-    let remedy = match run_by.contains("builtin_proxy") {
-        _ if weft_catalog::mesh::is_of_nomad(id) => {
-            let allocation: String = id
-                .trim_start_matches("_nomad-task-")
-                .chars()
-                .take(8)
-                .collect();
-            format!(
-                "see why its sidecar task does not run: nomad alloc status {}",
-                shell_word(&allocation)
-            )
-        }
-        true => {
+    let remedy = match (nomad_allocation(id), run_by.contains("builtin_proxy")) {
+        (Some(allocation), _) => format!(
+            "see why its sidecar task has no connection to the agent: nomad alloc status {allocation}"
+        ),
+        (None, true) => {
             format!("start this program, or remove builtin_proxy = false from the settings of {id}")
         }
-        false => {
+        (None, false) => {
             let url = format!("http://127.0.0.1:8500/v1/agent/connect/proxies/hold/{id}");
             on_node(&format!("curl -X DELETE {}", shell_word(&url)), &node)
         }

@@ -16,6 +16,17 @@ pub(crate) fn on_node(command: &str, node: &str) -> String {
     format!("{command} # on {node}")
 }
 
+/// The first characters of the allocation's id, if a service belongs to a Nomad job.
+pub(crate) fn nomad_allocation(id: &str) -> Option<String> {
+    let rest = id.strip_prefix("_nomad-task-")?;
+    Some(
+        rest.chars()
+            .take_while(char::is_ascii_hexdigit)
+            .take(8)
+            .collect(),
+    )
+}
+
 /// Allows calls, whatever less specific intentions deny. `replaces`: there is an intention for these two services.
 pub(crate) fn allow(source: &str, destination: &str, replaces: bool) -> String {
     let replace = if replaces { "-replace " } else { "" };

@@ -71,6 +71,7 @@ pub(super) async fn run(
     // Cannot fail: the mesh runs only once.
     let _ = state.control.bind.set(config.bind);
     let _ = state.control.started_at.set(deps.clock.monotonic());
+    let _ = state.control.clock.set(deps.clock.clone());
     let woken = Arc::new(Notify::new());
     let runtime = start_runtime(&state, &config, &deps.clock, &woken).await;
     let mut reconciler = MeshReconciler::new(state.clone(), config, deps, runtime, woken.clone());

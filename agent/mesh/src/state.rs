@@ -12,6 +12,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::observe::access_log::line_queue::LineQueue;
@@ -152,6 +153,8 @@ pub(super) struct MeshControl {
     pub(super) catalog: OnceLock<CatalogProgress>,
     /// When the mesh started, on the agent's monotonic clock.
     pub(super) started_at: OnceLock<Duration>,
+    /// Set when the mesh starts.
+    pub(super) clock: OnceLock<Arc<dyn Clock>>,
 }
 
 impl NodeMeshState {
@@ -193,6 +196,7 @@ impl NodeMeshState {
                 bind: OnceLock::new(),
                 catalog: OnceLock::new(),
                 started_at: OnceLock::new(),
+                clock: OnceLock::new(),
             },
             apply_metrics: SnapshotApplyMetrics::default(),
             process_metrics: ProxyProcessMetrics::default(),

@@ -98,7 +98,7 @@ async fn serve(
     tokio::spawn(crate::memory::release_periodically());
     let lines = Arc::<LineQueue>::default();
     // The process ids of containers are all alike.
-    let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
+    let (seed, _) = uuid::Uuid::parse_str(&weft_proto::ids::new_uuid())?.as_u64_pair();
     let plane = DataPlane::new(clock.clone(), seed)
         .with_threads(options.threads)
         .with_line_queue(lines.clone());

@@ -34,7 +34,7 @@ pub(super) struct RunningSidecar {
     faults: Vec<SnapshotFault>,
     agent: Option<mpsc::Sender<v1::SidecarMessage>>,
     /// Whether the agent lacks the latest counts or faults.
-    has_news: bool,
+    has_changes: bool,
 }
 
 impl RunningSidecar {
@@ -47,7 +47,7 @@ impl RunningSidecar {
         let hello = v1::SidecarHello {
             proxy_id,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            run_id: uuid::Uuid::new_v4().to_string(),
+            run_id: weft_proto::ids::new_uuid(),
             has_plan: false,
         };
         Self {
@@ -61,14 +61,14 @@ impl RunningSidecar {
             plan_number: 0,
             faults: Vec::new(),
             agent: None,
-            has_news: false,
+            has_changes: false,
         }
     }
 
     pub(super) async fn receive(&mut self, event: AgentEvent) {
         match event {
             AgentEvent::Connected(agent) => {
-                (self.agent, self.plan_number, self.has_news) = (Some(agent), 0, true);
+                (self.agent, self.plan_number, self.has_changes) = (Some(agent), 0, true);
                 let hello = v1::SidecarHello {
                     has_plan: self.plan.is_some(),
                     ..self.hello.clone()
@@ -87,7 +87,7 @@ impl RunningSidecar {
     }
 
     async fn take_plan(&mut self, number: u64, plan: &[u8]) {
-        (self.plan_number, self.has_news) = (number, true);
+        (self.plan_number, self.has_changes) = (number, true);
         match ProxySnapshot::decode(plan) {
             Ok(plan) => {
                 self.records.follow(&plan);
@@ -126,7 +126,7 @@ impl RunningSidecar {
         for fault in faults.iter().filter(|fault| !self.faults.contains(fault)) {
             tracing::warn!(reason = fault.reason, detail = %fault.detail, "the proxy could not apply its configuration");
         }
-        self.has_news |= faults != self.faults;
+        self.has_changes |= faults != self.faults;
         self.faults = faults;
     }
 
@@ -137,8 +137,8 @@ impl RunningSidecar {
         }
         let counted = self.plane.counted().await;
         let before = std::mem::replace(&mut *self.status.metrics.lock(), counted.clone());
-        self.has_news |= counted != before;
-        if self.has_news {
+        self.has_changes |= counted != before;
+        if self.has_changes {
             self.report(None, LineBatch::default());
         }
     }
@@ -204,7 +204,7 @@ impl RunningSidecar {
             return;
         };
         let report = SidecarReport {
-            metrics: self.has_news.then(|| self.status.metrics.lock().clone()),
+            metrics: self.has_changes.then(|| self.status.metrics.lock().clone()),
             lines,
             faults: self.faults.clone(),
             uptime: self.uptime(),
@@ -215,7 +215,7 @@ impl RunningSidecar {
             applied_plan: self.plan_number,
             probe: None,
         });
-        self.has_news = false;
+        self.has_changes = false;
     }
 
     fn probe(&self, request: v1::ProbeRequest) {

@@ -75,7 +75,7 @@ impl<'a> VaultRequest<'a> {
 
 /// How long the token lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TokenLife {
+pub struct TokenValidity {
     /// When to call [`VaultClient::keep_token`] again at the latest.
     pub check_after: Duration,
     /// The end of a token that can neither be renewed nor replaced by a login.
@@ -112,17 +112,17 @@ impl VaultClient {
     /// Renews the token in the second half of its TTL, and logs in again when it nears its maximum TTL.
     ///
     /// Errors: there is no valid token.
-    pub async fn keep_token(&self) -> Result<TokenLife, VaultError> {
+    pub async fn keep_token(&self) -> Result<TokenValidity, VaultError> {
         let about = self.json(VaultRequest::new(LOOKUP, None)).await?;
         let seconds = |value: &Value| Duration::from_secs(value.as_u64().unwrap_or_default());
         let about = &about["data"];
         let (mut left, granted) = (seconds(&about["ttl"]), seconds(&about["creation_ttl"]));
-        let mut life = TokenLife {
+        let mut validity = TokenValidity {
             check_after: Duration::MAX,
             ends_at: None,
         };
         if about["expire_time"].is_null() {
-            return Ok(life);
+            return Ok(validity);
         }
         let mut is_ending = about["renewable"] != true;
         if left <= granted / 2 && !is_ending {
@@ -132,7 +132,7 @@ impl VaultClient {
             is_ending = left <= granted / 2;
             tracing::debug!(ttl = %duration::format(left), "renewed the token for Vault");
         }
-        life.check_after = left / 4;
+        validity.check_after = left / 4;
         match &self.settings.credentials {
             VaultCredentials::Login(_) if is_ending && left <= granted / 2 => {
                 self.log_in(&mut *self.session.lock().await).await?;
@@ -141,10 +141,10 @@ impl VaultClient {
             _ => {
                 let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
                 let end = UnixMillis(self.clock.wall().get().saturating_add(left));
-                life.ends_at = is_ending.then_some(end);
+                validity.ends_at = is_ending.then_some(end);
             }
         }
-        Ok(life)
+        Ok(validity)
     }
 
     /// Checks that the token may write to a path, without doing so. A token that may not ask passes.

@@ -166,7 +166,7 @@ struct SidecarSession<'a> {
     sent: Option<SentPlan>,
     /// Receivers of the results of running probes, by id.
     probes: BTreeMap<String, oneshot::Sender<v1::ProbeResult>>,
-    /// Of a plan or a probe.
+    /// The last number given to a plan or a probe.
     last_number: u64,
 }
 

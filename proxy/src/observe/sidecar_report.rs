@@ -19,7 +19,7 @@ pub struct SidecarReport {
     pub metrics: Option<ProxyMetrics>,
     /// Records of requests, and what the proxy needs of the agent.
     pub lines: LineBatch,
-    /// Of the plan in use.
+    /// Faults of the plan in use.
     pub faults: Vec<SnapshotFault>,
     pub uptime: Duration,
 }

@@ -81,7 +81,7 @@ pub(crate) struct CaConfig {
     pub(crate) root_cert: Option<String>,
     /// Private key supplied by an operator, PEM. Without `root_cert`, a root certificate is made for it.
     pub(crate) root_key: Option<Secret<String>>,
-    /// Of new roots, and of intermediates in Vault.
+    /// The key of new roots, and of intermediates in Vault.
     pub(crate) key_kind: RootKeyKind,
     /// JSON of the keys that concern Vault, with credentials; `None`: the built-in CA.
     pub(crate) vault: Option<Secret<String>>,

@@ -116,9 +116,9 @@ impl VaultMounts {
         }
         let mut pause = CHECK_INTERVAL;
         let checked = async {
-            let life = self.pki.client.keep_token().await?;
-            pause = pause.min(life.check_after);
-            self.health.lock().token_ends_at = life.ends_at;
+            let validity = self.pki.client.keep_token().await?;
+            pause = pause.min(validity.check_after);
+            self.health.lock().token_ends_at = validity.ends_at;
             if self.has_failed.load(Ordering::Relaxed) {
                 // The role may have been changed, or deleted. A policy that forbids writing it shows in the test.
                 let written = self

@@ -21,7 +21,7 @@ fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
 }
 
 /// Checks without anything to examine on a client agent in a cluster on one machine, without ACLs and encryption.
-const SKIPPED_ON_CLIENTS: [&str; 23] = [
+const SKIPPED_ON_CLIENTS: [&str; 24] = [
     "agent.loopback_services",
     "servers.disk",
     "servers.same_state",
@@ -39,6 +39,7 @@ const SKIPPED_ON_CLIENTS: [&str; 23] = [
     "acl.default_policy",
     "acl.anonymous",
     "acl.expiring_tokens",
+    "acl.login_keys",
     "acl.unknown_tokens",
     "acl.denied",
     "acl.audit_log",

@@ -16,7 +16,15 @@ import sys
 import time
 
 from ..harness import Cluster, Report, ask, in_own_network, until
-from .nomad_cluster import HOST, OTHER, VAULT, call, nomad_cluster, prepare_machine, upstream
+from .nomad_cluster import (
+    HOST,
+    OTHER,
+    VAULT,
+    call,
+    nomad_cluster,
+    prepare_machine,
+    upstream,
+)
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 EXPOSED_CHECK = 'check {\nname = "health"\ntype = "http"\npath = "/health"\nexpose = true\ninterval = "1s"\ntimeout = "5s"\n}'
@@ -81,10 +89,14 @@ def deployment(cluster, expect, _):
     expect("explain sees that they work", lambda: observed("explain", "call", "web", "api"), lambda got: got[0] == 0)
     denying = cluster.folder / "deny.json"
     denying.write_text(json.dumps({"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "deny"}]}))
-    expect("a change waits for the sidecars", lambda: cluster.command("config", "write", "-wait=30s", str(denying)), lambda got: got[0] == 0)
+    expect(
+        "a change waits for the sidecars", lambda: cluster.command("config", "write", "-wait=30s", str(denying)), lambda got: got[0] == 0
+    )
     first = cluster.call("web")
     expect("the next call is denied", lambda: first, 403)
-    expect("explain names the intention", lambda: observed("explain", "call", "web", "api"), lambda got: got[0] == 1 and "intention" in got[1])
+    expect(
+        "explain names the intention", lambda: observed("explain", "call", "web", "api"), lambda got: got[0] == 1 and "intention" in got[1]
+    )
 
 
 def carriers(cluster):
@@ -104,15 +116,22 @@ def features(cluster, expect, program):
     cluster.start_nomad()
     api, task = cluster.api, cluster.sidecar_task(program)
     api.put("/config", HTTP)
-    api.put("/config", {"Kind": "service-intentions", "Name": "*", "Sources": [{"Name": name, "Action": "allow"} for name in ("web", "edge", "clear")]})
+    api.put(
+        "/config",
+        {"Kind": "service-intentions", "Name": "*", "Sources": [{"Name": name, "Action": "allow"} for name in ("web", "edge", "clear")]},
+    )
     api.put("/kv/greeting", "hello")
     template = 'consul {}\ntemplate {\ndata = "{{ key \\"greeting\\" }}"\ndestination = "local/greeting"\n}'
     cluster.run_service("api", task, service=EXPOSED_CHECK, task=template)
     cluster.run_service("admin", task)
-    cluster.run_service("web", task, proxy=upstream("api") + upstream("billing", 5001) + METRICS, network='port "metrics" {\nstatic = 9102\nto = 9102\n}')
+    cluster.run_service(
+        "web", task, proxy=upstream("api") + upstream("billing", 5001) + METRICS, network='port "metrics" {\nstatic = 9102\nto = 9102\n}'
+    )
     expect("a job calls its upstream", lambda: cluster.call("web"), "api")
     expect("an exposed check passes", lambda: cluster.deployment("api"), (0, "successful"))
-    expect("a template has a key", lambda: [file.read_text() for file in cluster.folder.glob("nomad/alloc/*/app/local/greeting")], ["hello"])
+    expect(
+        "a template has a key", lambda: [file.read_text() for file in cluster.folder.glob("nomad/alloc/*/app/local/greeting")], ["hello"]
+    )
     expect("the sidecar has metrics", lambda: call(HOST, 9102, "/metrics"), has(f"{program}_"))
     route = {"Match": {"HTTP": {"PathPrefix": "/admin"}}, "Destination": {"Service": "admin"}}
     api.put("/config", {"Kind": "service-router", "Name": "api", "Routes": [route]})
@@ -124,9 +143,17 @@ def features(cluster, expect, program):
     transparent(cluster, expect, task)
     if program == "weft":
         tokens_of_requests(cluster, expect)
-    expect("no proxy has a problem", lambda: [problem for proxy in api.get("/agent/connect/proxies") for problem in proxy["Problems"] or []], [])
+    expect(
+        "no proxy has a problem",
+        lambda: [problem for proxy in api.get("/agent/connect/proxies") for problem in proxy["Problems"] or []],
+        [],
+    )
     cluster.nomad("alloc", "signal", "-s", "SIGKILL", "-task", "connect-proxy-web", cluster.running("web")[0])
-    expect("explain names the task of a sidecar that has ended", lambda: cluster.command("explain", "call", "web", "api"), has("nomad alloc status"))
+    expect(
+        "explain names the task of a sidecar that has ended",
+        lambda: cluster.command("explain", "call", "web", "api"),
+        has("nomad alloc status"),
+    )
     expect("the machine cannot use its upstream then", lambda: call("127.0.0.1", 5000), "ConnectionRefusedError")
     cluster.nomad("job", "stop", "-detach", "admin")
     expect("a job that has ended leaves the catalog", lambda: api.get("/catalog/service/admin-sidecar-proxy"), [])
@@ -191,7 +218,11 @@ def image(cluster, expect, _):
     """The jobs say nothing about their proxies."""
     folder, environment = cluster.folder, cluster.environment
     # The client that came with the daemon: a newer one wants plugins to build with.
-    environment |= {"DOCKER_HOST": f"unix://{folder}/docker.sock", "DOCKER_BUILDKIT": "1", "PATH": f"{folder}:/usr/bin:{environment['PATH']}"}
+    environment |= {
+        "DOCKER_HOST": f"unix://{folder}/docker.sock",
+        "DOCKER_BUILDKIT": "1",
+        "PATH": f"{folder}:/usr/bin:{environment['PATH']}",
+    }
     places = [f"--data-root={folder}/docker", f"--exec-root={folder}/docker-exec", f"--pidfile={folder}/docker.pid"]
     cluster.start("docker", "dockerd", f"--host={environment['DOCKER_HOST']}", *places)
     until(lambda: subprocess.run(["docker", "version"], env=environment, capture_output=True, check=False).returncode == 0)
@@ -211,7 +242,8 @@ def image(cluster, expect, _):
     expect("both are weft's proxy", lambda: carriers(cluster), ["weft"] * 2)
     expect("they run as user 101", lambda: [status_of(pid)["Uid"].split()[0] for pid in processes("/envoy\0")], ["101"] * 2)
     for job in ("api", "edge"):
-        cluster.nomad("job", "stop", job)
+        cluster.nomad("job", "stop", "-detach", job)
+    expect("they end with their jobs", lambda: processes("/envoy\0"), [])
 
 
 def processes(start):
@@ -248,8 +280,12 @@ def compare(cluster, expect, _):
         environment = dict(line.split("=", 1) for line in pathlib.Path(f"/proc/{pid}/environ").read_text().split("\0")[:-1])
         cluster.nomad("alloc", "signal", "-s", "SIGKILL", "-task", f"connect-proxy-{job}", cluster.running(job)[0])
         # Nomad starts the task again after 15 s.
-        times = cluster.inside(job, lambda arguments=arguments, environment=environment: [time_to_first_call(arguments, environment) for _ in range(5)])
-        print(f"      {program}: the first call is answered {statistics.median(times):.0f} ms after the start (slowest of 5: {max(times):.0f})")
+        times = cluster.inside(
+            job, lambda arguments=arguments, environment=environment: [time_to_first_call(arguments, environment) for _ in range(5)]
+        )
+        print(
+            f"      {program}: the first call is answered {statistics.median(times):.0f} ms after the start (slowest of 5: {max(times):.0f})"
+        )
 
 
 def is_sidecar_of(pid, job):

@@ -84,7 +84,9 @@ class NomadCluster:
         self.environment = {"PATH": f"{folder}:{os.environ['PATH']}", "HOME": str(folder), "NOMAD_ADDR": NOMAD}
         (folder / "app.py").write_text(APPLICATION)
         connect = {"enabled": True} | (self.start_vault() if with_vault else {})
-        self.weft = stack.enter_context(ClusterWithTlsPorts(folder, "dc1", {"s1": SERVER, "n1": HOST}, connect=connect, allow_open_http=True))
+        self.weft = stack.enter_context(
+            ClusterWithTlsPorts(folder, "dc1", {"s1": SERVER, "n1": HOST}, connect=connect, allow_open_http=True)
+        )
         self.agent = self.weft.agents["n1"]
         self.weft.start_all()
         self.api = self.agent.api
@@ -157,7 +159,9 @@ class NomadCluster:
             raise RuntimeError(f"{name} is not ready:\n{agent.tail()}")
 
     def nomad(self, *arguments, environment=None, text=None):
-        done = subprocess.run(["nomad", *arguments], env=self.environment | (environment or {}), input=text, text=True, capture_output=True, check=False)
+        done = subprocess.run(
+            ["nomad", *arguments], env=self.environment | (environment or {}), input=text, text=True, capture_output=True, check=False
+        )
         if done.returncode:
             raise RuntimeError(f"nomad {' '.join(arguments)}: {done.stdout}{done.stderr}")
 
@@ -237,7 +241,9 @@ class NomadCluster:
 
     def running(self, job):
         """The ids of the job's running allocations."""
-        return [one["ID"] for one in self.get(f"/job/{job}/allocations") if one["ClientStatus"] == "running" and one["DesiredStatus"] == "run"]
+        return [
+            one["ID"] for one in self.get(f"/job/{job}/allocations") if one["ClientStatus"] == "running" and one["DesiredStatus"] == "run"
+        ]
 
     def passing(self, service):
         return len(self.api.try_get(f"/health/service/{service}?passing") or [])
@@ -247,7 +253,9 @@ class NomadCluster:
         return found.get("JobVersion"), found.get("Status")
 
     def allow(self, source, destination, **more):
-        self.api.put("/config", {"Kind": "service-intentions", "Name": destination, "Sources": [{"Name": source, "Action": "allow"}], **more})
+        self.api.put(
+            "/config", {"Kind": "service-intentions", "Name": destination, "Sources": [{"Name": source, "Action": "allow"}], **more}
+        )
 
     def inside(self, job, work):
         """The result of `work` in the network of the job's allocation; None: it has none yet."""

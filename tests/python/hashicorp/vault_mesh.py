@@ -267,7 +267,7 @@ class Mesh:
             ),
         )
         self.caller, self.called = self.cluster.agents["a"], self.cluster.agents["b"]
-        self.api, self.asked, self.calls = (
+        self.api, self.leaves, self.calls = (
             self.caller.api,
             0,
             collections.Counter[str](),
@@ -357,8 +357,8 @@ class Mesh:
 
     def new_leaf(self, agent: Agent | None = None) -> str:
         """The certificate of a service that has had none, or the reason id with which it is refused."""
-        self.asked += 1
-        return leaf(self.part, agent or self.caller, f"new-{self.asked}")
+        self.leaves += 1
+        return leaf(self.part, agent or self.caller, f"new-{self.leaves}")
 
     def check_signs(self, when: str, root: str) -> None:
         chain = until(self.new_leaf, lambda chain: leads_to(self.part, chain, root))

@@ -9,6 +9,7 @@ use super::CallCase;
 use crate::counted_noun::counted;
 use crate::explanation::ExplainStep;
 use crate::remedy::change_entry;
+use crate::remedy::nomad_allocation;
 use crate::step_kind::{ANSWER, APPLICATION, CONNECTION, LIMITS};
 
 const NO_CALL: &str = "there was no call in the last minute";
@@ -125,11 +126,22 @@ pub(super) fn not_listening(case: &CallCase<'_>, node: &str, address: &str) -> E
     let name = &case.destination.name;
     let text =
         format!("nothing listens at {address} on {node}, where the proxy connects to {name}");
-    let remedy = match checked_address(case, address) {
-        Some(other) => format!(
+    let mut proxies = case
+        .destination
+        .proxies
+        .iter()
+        .filter(|proxy| case.facts.cluster.node_name(proxy.node()) == node);
+    let remedy = match (
+        checked_address(case, address),
+        proxies.find_map(|proxy| nomad_allocation(proxy.id())),
+    ) {
+        (Some(other), _) => format!(
             "register {name} with the address at which it listens: its health check reaches {other}"
         ),
-        None => format!(
+        (None, Some(allocation)) => {
+            format!("let the job's task listen at {address}: nomad alloc status {allocation}")
+        }
+        (None, None) => format!(
             "start {name} on {node}, so that it listens at {address}; if it does, a firewall rejects the connection"
         ),
     };

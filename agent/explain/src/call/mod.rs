@@ -30,6 +30,7 @@ use crate::facts::ClusterFacts;
 use crate::observed::{CalledPair, ObservedFailure, ObservedTraffic};
 use crate::presence::ServicePresence;
 use crate::step_kind::ANSWER;
+use crate::step_kind::UPSTREAM;
 
 pub use other_cluster::upstream_name;
 
@@ -65,8 +66,11 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     let mut steps = evaluated_steps(&case);
     steps.push(probe::step(&facts.cluster, &case.traffic));
     let is_proven = case.traffic.is_proven();
+    let is_only_probed = case.traffic.requests == 0 && case.caller.proxies.len() == 1;
     for step in &mut steps {
-        step.is_partial |= is_proven && step.verdict == StepVerdict::Failed;
+        // A probe does not use the caller's own port.
+        let is_bypassed = is_only_probed && step.kind == UPSTREAM.id;
+        step.is_partial |= is_proven && step.verdict == StepVerdict::Failed && !is_bypassed;
     }
     let (caller, destination) = (&case.caller.name, &case.destination.name);
     let question = format!("{caller} calls {destination}");

@@ -306,7 +306,12 @@ fn problem(
             PROXIES
                 .failed(format!("{place} does not listen: {detail}"))
                 .because("proxy.listen")
-                .mended_by(free_port(detail, &observed.listen, &node, other)),
+                .mended_by(free_port(
+                    detail,
+                    &observed.listen,
+                    (proxy.id(), &node),
+                    other,
+                )),
         );
     }
     let upstream = format!("upstream {}:", case.upstream.to_ascii_lowercase());

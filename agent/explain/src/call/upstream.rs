@@ -10,6 +10,7 @@ use super::{CallCase, combined};
 use crate::explanation::ExplainStep;
 use crate::facts::ClusterFacts;
 use crate::presence::{RegisteredProxy, ServicePresence};
+use crate::remedy::nomad_allocation;
 use crate::remedy::on_node;
 use crate::similar;
 use crate::step_kind::UPSTREAM;
@@ -137,7 +138,7 @@ fn registered_upstream(
         return UPSTREAM
             .failed(text)
             .because("proxy.listen")
-            .mended_by(free_port(detail, &bind, &node, other));
+            .mended_by(free_port(detail, &bind, (proxy.id(), &node), other));
     }
     let (caller, destination) = (&case.caller.name, &case.destination.name);
     UPSTREAM.ok(match case.upstream.eq_ignore_ascii_case(destination) {
@@ -177,11 +178,21 @@ fn missing_port(
 }
 
 /// What lets a proxy listen on `address`. `other`: how it gets another port.
-pub(super) fn free_port(detail: &str, address: &str, node: &str, other: String) -> String {
+pub(super) fn free_port(
+    detail: &str,
+    address: &str,
+    (id, node): (&str, &str),
+    other: String,
+) -> String {
     if detail.ends_with(OWN_CONFLICT) {
         return other;
     }
     let port = address.rsplit(':').next().unwrap_or_default();
+    if let Some(allocation) = nomad_allocation(id) {
+        return format!(
+            "another task of the job has port {port}, so change one of them: nomad alloc status {allocation}"
+        );
+    }
     let command = on_node(&format!("ss -lntp 'sport = :{port}'"), node);
     format!("{command}: stop the program that it shows")
 }

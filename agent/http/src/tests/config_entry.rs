@@ -100,7 +100,7 @@ async fn an_entry_is_shown_as_consul_shows_it() {
     assert_eq!(
         answer.text(),
         format!(
-            r#"{{"Kind":"service-defaults","Name":"web","Protocol":"http","MeshGateway":{{}},"Expose":{{}},"Meta":{{"team":"a"}},"Hash":{},"CreateIndex":1,"ModifyIndex":1}}"#,
+            r#"{{"Kind":"service-defaults","Name":"web","Protocol":"http","TransparentProxy":{{}},"MeshGateway":{{}},"Expose":{{}},"Meta":{{"team":"a"}},"Hash":{},"CreateIndex":1,"ModifyIndex":1}}"#,
             shown["Hash"]
         )
     );

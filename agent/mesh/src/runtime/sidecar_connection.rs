@@ -127,23 +127,31 @@ impl SidecarConnection {
 
     fn receive_lines(&self, batch: LineBatch) {
         let requests = &self.state.requests;
+        // The order of all records of this node follows their times.
+        let now = self
+            .state
+            .control
+            .clock
+            .get()
+            .map_or(0, |clock| clock.wall().get());
         for (destination, lines) in batch.parts {
             match destination {
                 LineDestination::Observed => {
                     self.state.records.observed.add_lines_if(&lines, |request| {
-                        self.scope.has_call(
-                            &request.instance,
-                            request.outbound,
-                            &request.source,
-                            &request.destination,
-                        )
+                        request.began_millis <= now
+                            && self.scope.has_call(
+                                &request.instance,
+                                request.outbound,
+                                &request.source,
+                                &request.destination,
+                            )
                     })
                 }
                 LineDestination::RequestedAddresses { .. } => {
-                    if requests
+                    let has_new = requests
                         .virtual_addresses
-                        .add_lines(&self.scope.proxy_id, &lines)
-                    {
+                        .add_lines(&self.scope.proxy_id, &lines);
+                    if has_new {
                         requests.changed.notify_one();
                     }
                 }

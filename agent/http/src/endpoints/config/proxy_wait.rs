@@ -150,8 +150,8 @@ impl ProxySelection {
     fn new(reader: StateReader<'_>, concerned: ConcernedProxies<'_>) -> Self {
         let (registered, service) = match concerned {
             ConcernedProxies::Nothing => (Vec::new(), None),
-            ConcernedProxies::All => (registered_proxies(reader), None),
-            ConcernedProxies::OfService(name) => (registered_proxies(reader), Some(name)),
+            ConcernedProxies::All => (proxies_and_gateways(reader), None),
+            ConcernedProxies::OfService(name) => (proxies_and_gateways(reader), Some(name)),
         };
         Self {
             registered,
@@ -199,6 +199,23 @@ impl ProxySelection {
         }
         progress
     }
+}
+
+/// The sidecars, and the gateways, whose upstreams only their agents know.
+fn proxies_and_gateways(reader: StateReader<'_>) -> Vec<LinkedProxy> {
+    let instances = reader.all_instances().rows.into_iter();
+    let gateways = instances
+        .filter(|row| weft_mesh::is_served_gateway(&row.service.kind))
+        .map(|row| LinkedProxy {
+            node: row.node.name.clone(),
+            id: row.service.id.clone(),
+            service: row.service.name.clone(),
+            upstreams: Vec::new(),
+        });
+    registered_proxies(reader)
+        .into_iter()
+        .chain(gateways)
+        .collect()
 }
 
 /// Why a proxy has not applied everything up to `index`, and whether that can change soon; `None`: it has.
