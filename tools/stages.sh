@@ -4,7 +4,7 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-OTHERS=(packages differential traffic ui demo docs migrate hashicorp clients mesh observability diagnosis explain powercut try)
+OTHERS=(packages differential traffic ui demo docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
 LONG_OTHERS=(long_unit diagnoses jobs vault chaos clusters away gateways streams upgrade oldest)
@@ -65,7 +65,7 @@ install_for() {
       if has_root; then
         need_deb ip:iproute2 unshare:util-linux pebble:pebble mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}"
       fi ;;
-    try)
+    try | application)
       need_deb python3:python3 curl:curl dig:bind9-dnsutils
       need_namespaces ;;
     docs)
@@ -200,6 +200,10 @@ stage_rustdoc() {
 
 stage_try() {
   python_test first_command "$WEFT"
+}
+
+stage_application() {
+  python_test application "$WEFT"
 }
 
 stage_docs() {

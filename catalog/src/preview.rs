@@ -69,10 +69,6 @@ impl CatalogState {
     /// # Errors
     /// The refusal that the command would get, or `preview.unsupported`.
     pub fn preview(&self, command: Command) -> Result<Self, v1::Refusal> {
-        let Command::ConfigEntry(command) = command else {
-            let text = "only changes of config entries can be previewed";
-            return Err(invalid("preview.unsupported", text));
-        };
         let mut state = self.clone();
         state.scalars.index += 1;
         let mut change = StateChange {
@@ -83,7 +79,14 @@ impl CatalogState {
             stale_nodes: None,
             is_rebuild: false,
         };
-        config_entry::command(&mut change, &command)?;
+        match &command {
+            Command::ConfigEntry(command) => config_entry::command(&mut change, command),
+            Command::ConfigEntries(batch) => config_entry::batch(&mut change, batch),
+            _ => Err(invalid(
+                "preview.unsupported",
+                "only changes of config entries can be previewed",
+            )),
+        }?;
         Ok(state)
     }
 }
@@ -207,5 +210,26 @@ mod tests {
         let start = Command::LeaderStart(v1::LeaderStart::default());
         let refusal = Catalog::new().state().preview(start).unwrap_err();
         assert_eq!(refusal.reason, "preview.unsupported");
+    }
+
+    proptest! {
+        #[test]
+        fn a_batch_is_applied_whole_and_in_any_order(changes in prop::collection::vec(change(), 1..6)) {
+            let key = |change: &v1::ConfigEntryCommand| change.entry.as_ref().map(|entry| (entry.kind.clone(), entry.name.to_lowercase()));
+            let changes: std::collections::BTreeMap<_, _> = changes.into_iter().map(|change| (key(&change), change)).collect();
+            let mut changes: Vec<_> = changes.into_values().collect();
+            let apply = |changes: &[v1::ConfigEntryCommand]| {
+                let mut catalog = Catalog::from_state(CatalogState::default());
+                let command = Some(Command::ConfigEntries(v1::ConfigEntryBatch { changes: changes.to_vec() }));
+                let outcome = catalog.apply(LogIndex(1), &v1::Stamped { command, ..v1::Stamped::default() }).unwrap();
+                let stored: Vec<String> = catalog.state().config.iter().map(|(_, entry)| entry.json().to_owned()).collect();
+                (outcome.result == Some(v1::outcome::Result::Applied(true)), stored)
+            };
+            let (is_applied, stored) = apply(&changes);
+            let written = changes.iter().filter(|change| matches!(change.verb(), ConfigEntryVerb::Set | ConfigEntryVerb::Cas));
+            prop_assert_eq!(stored.len(), if is_applied { written.count() } else { 0 });
+            changes.reverse();
+            prop_assert_eq!(apply(&changes), (is_applied, stored));
+        }
     }
 }

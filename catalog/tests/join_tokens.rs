@@ -33,6 +33,8 @@ impl World {
 
     fn make(&mut self, id: &str, secret: u8, node: &str) -> String {
         self.apply(Op::Create(v1::JoinTokenCreate {
+            gateways: Default::default(),
+            services: Default::default(),
             id: id.into(),
             secret_hash: Bytes::from(vec![secret; 32]),
             node: node.into(),
@@ -98,6 +100,8 @@ fn tokens_are_revoked_forgotten_and_bounded() {
 fn incomplete_commands_change_nothing() {
     let mut world = World::default();
     let whole = v1::JoinTokenCreate {
+        gateways: Default::default(),
+        services: Default::default(),
         id: "t".into(),
         secret_hash: Bytes::from(vec![1; 32]),
         node: "a".into(),

@@ -1,4 +1,4 @@
-//! Child processes of `weft lock` (while it has the lock) and `weft watch` (for each change).
+//! Child processes of `weft run`, `weft lock` (while it has the lock) and `weft watch` (for each change).
 //!
 //! Owns: starting a child, forwarding signals to it, and stopping it.
 //! Never: interprets its exit code.
@@ -97,19 +97,42 @@ impl ChildProcess {
         let mut is_stopping = false;
         loop {
             tokio::select! {
-                status = self.process.wait() => {
-                    let status = status.map_err(|error| CliFailure::new(CliExit::Internal, format!("waiting failed: {error}")))?;
-                    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-                    return Ok((code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1), is_stopping));
-                }
-                signal = signals.next() => {
-                    is_stopping |= stop_signal_name(signal).is_some();
-                    if !(self.receives_terminal_signals && is_terminal_signal(signal)) {
-                        self.signal(signal);
-                    }
-                }
-            }
+                            code = self.exit_code() => return Ok((code?, is_stopping)),
+            signal = signals.next() => {
+                                is_stopping |= stop_signal_name(signal).is_some();
+                                if !(self.receives_terminal_signals && is_terminal_signal(signal)) {
+                                    self.signal(signal);
+                                }
+                            }
+                        }
         }
+    }
+
+    /// Forwards signals until the child exits, or until SIGTERM or SIGINT. That one is forwarded by a later [`Self::run`].
+    pub(crate) async fn run_until_stop(&mut self, signals: &mut ForwardedSignals) {
+        loop {
+            let signal = tokio::select! {
+                _ = self.process.wait() => return,
+                signal = signals.next() => signal,
+            };
+            if matches!(signal, Signal::TERM | Signal::INT) {
+                signals.deferred = Some(signal);
+                return;
+            }
+            self.signal(signal);
+        }
+    }
+
+    /// Waits until the child exits. Returns its exit code, or 128 + n for signal n.
+    pub(crate) async fn exit_code(&mut self) -> Result<u8, CliFailure> {
+        let status = self.process.wait().await;
+        let status = status.map_err(|error| {
+            CliFailure::new(CliExit::Internal, format!("waiting failed: {error}"))
+        })?;
+        let code = status
+            .code()
+            .or_else(|| status.signal().map(|signal| 128 + signal));
+        Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
     }
 
     /// Sends SIGTERM, and SIGKILL if the child does not exit.

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::client::{AgentHttpClient, AgentResponse, ClientArgs};
 use super::config_chain::{self, ConfigChainArgs};
 use super::config_plan::{self, ConfigPlanArgs};
+use super::config_txn;
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::object_file;
 use super::output::{self, OutputFormat, field_text};
@@ -52,7 +53,7 @@ enum ConfigEntrySubcommand {
         after_help = "Examples:\n  weft config read -kind proxy-defaults -name global\n  weft config read -kind service-splitter -name web"
     )]
     Read(ConfigEntryReadArgs),
-    /// Write a config entry from a file in HCL or JSON, or from standard input
+    /// Write config entries from files in HCL or JSON, or from standard input
     #[command(
         after_help = "Examples:\n  weft config write web-router.hcl\n  echo 'Kind = \"mesh\"' | weft config write -\n  weft config write -cas -modify-index=27 web-router.hcl\n  weft config write -wait=10s web-defaults.hcl"
     )]
@@ -67,8 +68,9 @@ struct ConfigEntryWriteArgs {
     /// ModifyIndex of the entry when it was read
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     modify_index: u64,
-    /// File to read; - reads standard input
-    file: String,
+    /// Files to read; - reads standard input. Several are written together, all or none
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<String>,
     #[command(flatten)]
     wait: ProxyWaitArgs,
     #[command(flatten)]
@@ -144,10 +146,53 @@ pub fn run(args: ConfigEntryArgs) -> CliResult {
 
 async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResult {
     check_cas(args.cas, args.modify_index)?;
-    let entry = object_file::read(&args.file, CliExit::Negative)?;
-    let index = args.cas.then_some(args.modify_index);
-    let proxies = put_entry(&client, &entry, index, &args.wait).await?;
-    print_change(&client, &entry_name(&entry), "written", proxies.as_ref())
+    let entries = args
+        .files
+        .iter()
+        .map(|file| object_file::read(file, CliExit::Negative));
+    let entries = entries.collect::<Result<Vec<_>, _>>()?;
+    if args.cas && entries.len() > 1 {
+        return Err(CliFailure::usage("-cas is for one file"));
+    }
+    let operations: Vec<_> = entries
+        .iter()
+        .map(|entry| json!({"Verb": "set", "Entry": entry}))
+        .collect();
+    // An entry replaces all intentions of its service. Without a plan, the write says what is wrong.
+    if entries
+        .iter()
+        .any(|entry| field_in_any_case(entry, "Kind") == "service-intentions")
+        && let Ok(plan) = config_txn::plan(&client, &operations).await
+    {
+        for call in config_plan::denied_calls(&plan) {
+            weft_config::stderr::note!("warning: {}", call.replace("would be", "will be"));
+        }
+    }
+    if let [entry] = &entries[..] {
+        let index = args.cas.then_some(args.modify_index);
+        let proxies = put_entry(&client, entry, index, &args.wait).await?;
+        return print_change(&client, &entry_name(entry), "written", proxies.as_ref());
+    }
+    let (written, proxies) = config_txn::write(&client, &operations, &args.wait).await?;
+    for warning in written["Warnings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+    {
+        weft_config::stderr::note!("warning: {warning}");
+    }
+    let names: Vec<_> = entries.iter().map(entry_name).collect();
+    let lines: Vec<_> = names
+        .iter()
+        .map(|name| format!("Config entry written: {name}"))
+        .collect();
+    proxy_wait::print_change(
+        client.format(),
+        lines.join("\n"),
+        json!({"entries": names, "done": "written"}),
+        proxies.as_ref(),
+    )
 }
 
 /// Writes an entry; with an index, only if the stored one has it still (0: if there is none). Prints warnings about settings

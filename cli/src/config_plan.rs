@@ -113,8 +113,31 @@ fn text(name: &str, planned: &PlannedEntry) -> String {
         PlannedEntry::Valid(plan) => plan,
         PlannedEntry::Refused(why) => return format!("{name} would be refused: {}\n", why.trim()),
     };
+    match effects(plan).join("\n") {
+        lines if lines.is_empty() => format!("{name}: no route and no permission would change\n"),
+        lines => format!("{name}:\n{lines}\n"),
+    }
+}
+
+/// The calls with traffic that a plan denies, as sentences.
+pub(super) fn denied_calls(plan: &Value) -> Vec<String> {
+    let decisions = plan["Decisions"].as_array().into_iter().flatten();
+    let has_traffic = |decision: &&Value| {
+        decision["RequestsPerMinute"]
+            .as_f64()
+            .is_some_and(|rate| rate > 0.0)
+    };
+    decisions
+        .filter(has_traffic)
+        .filter(|decision| decision["After"] == "deny")
+        .map(decided)
+        .collect()
+}
+
+/// The warnings, routes and decisions of a plan, indented.
+pub(super) fn effects(plan: &Value) -> Vec<String> {
     let items = |name: &str| plan[name].as_array().into_iter().flatten();
-    let mut lines = vec![format!("{name}:")];
+    let mut lines = Vec::new();
     let warnings = items("Warnings").filter_map(Value::as_str);
     lines.extend(warnings.map(|warning| format!("  warning: {warning}")));
     for service in items("Routes") {
@@ -126,10 +149,7 @@ fn text(name: &str, planned: &PlannedEntry) -> String {
         lines.extend(added.map(|route| format!("    + {route}")));
     }
     lines.extend(items("Decisions").map(|decision| format!("  {}", decided(decision))));
-    if lines.len() == 1 {
-        return format!("{name}: no route and no permission would change\n");
-    }
-    lines.join("\n") + "\n"
+    lines
 }
 
 /// A service and its callers: `db, called by web, api`.

@@ -20,7 +20,7 @@ pub struct JoinTokenArgs {
 enum JoinTokenSubcommand {
     /// Create a token and print it; it cannot be shown again
     #[command(
-        after_help = "Examples:\n  weft join-token create -node=web-1\n  weft join-token create -node=web-1 -ttl=10m -o json"
+        after_help = "Examples:\n  weft join-token create -node=web-1\n  weft join-token create -node=web-1 -service=web -gateway=edge -ttl=10m"
     )]
     Create(JoinTokenCreateArgs),
     /// List open tokens, and those of the last day
@@ -38,6 +38,12 @@ struct JoinTokenCreateArgs {
     /// Name of the node that may use the token
     #[arg(long)]
     node: String,
+    /// A service that the machine may run, without a token of its own; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    service: Vec<String>,
+    /// A gateway that the machine may run; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    gateway: Vec<String>,
     /// Validity of the token, 1s to 168h; default: 1h
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
@@ -72,7 +78,7 @@ pub fn run(args: JoinTokenArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResult {
-    let mut body = json!({"Node": args.node});
+    let mut body = json!({"Node": args.node, "Services": args.service, "Gateways": args.gateway});
     if let Some(ttl) = &args.ttl {
         body["TTL"] = json!(ttl);
     }

@@ -39,6 +39,10 @@ pub(crate) struct ProxyRollout {
 }
 
 impl ProxyWaitArgs {
+    pub(crate) const fn new(wait: Option<String>) -> Self {
+        Self { wait }
+    }
+
     /// The query parameter for the write.
     pub(crate) fn query(&self) -> Option<(&'static str, &str)> {
         let wait = self.wait.as_deref()?;
@@ -132,7 +136,7 @@ impl ProxyRollout {
             return Ok(());
         }
         let message = format!(
-            "the change was written, but {} of {} proxies do not use it yet",
+            "the change was written, but {} of {} proxies have not confirmed it",
             self.behind.len(),
             self.concerned
         );

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs weft on a machine and joins it to the cluster. Run it again with a newer package to upgrade the machine.
-#   ./install.sh 10.0.0.11 weft.deb cluster      a server, with its folder from `weft init`
+#   ./install.sh 10.0.0.11 weft.deb cluster/s1   a server, with its folder from `weft init`
 #   ./install.sh 10.0.0.21 weft.deb vm1.token    a client agent, with a token from `weft join-token create`
 # The machine needs Debian or Ubuntu, and must be reachable with `ssh root@ADDRESS`.
 set -euo pipefail
@@ -11,9 +11,7 @@ on() { ssh "root@$address" "$@"; }
 
 on 'cat >/var/tmp/weft.deb && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y /var/tmp/weft.deb >/dev/null' <"$package"
 if [ -d "$settings" ]; then
-  # The first server's folder also contains the other servers' folders, and the CA's and your keys, which must not be copied.
-  find "$settings" -maxdepth 1 -type f ! -name '*-ca-key.pem' ! -name '*-cli-*' -printf '%f\n' | tar -C "$settings" -cT - |
-    on tar --no-same-owner -xC /etc/weft.d
+  tar -C "$settings" -c . | on tar --no-same-owner --no-overwrite-dir -xC /etc/weft.d
 else
   on 'umask 077; cat >/etc/weft.d/join-token; echo "join_token_file = \"/etc/weft.d/join-token\"" >/etc/weft.d/join.hcl' <"$settings"
 fi

@@ -46,6 +46,7 @@ expect() {
 }
 weft="CONSUL_HTTP_TOKEN=$(cat first.token) weft"
 grep -q '^hello from db$' said || die "web on vm2 did not reach db on vm1"
+grep -q '^hello from web$' said || die "the gateway on vm3 did not reach web"
 expect 'vm3 .*alive' ssh 10.0.0.13 "$weft members"
 expect 's3 .*true' ssh 10.0.0.11 "$weft operator raft list-peers"
 [ "$(ssh 10.0.0.13 "$weft members -status=alive" | grep -c ':8301')" = 6 ] || die "not all six are alive"
@@ -55,6 +56,8 @@ expect '^10.0.0.21$' ssh 10.0.0.21 dig +short @127.0.0.1 db.service.consul
 expect '^10.0.0.21$' ssh 10.0.0.22 dig +short @127.0.0.1 db.service.consul
 expect '9090 vm1.node.dc1.weft' ssh 10.0.0.22 dig +short @127.0.0.1 db.service.weft SRV
 expect '10.0.0.21' ssh 10.0.0.23 resolvectl query db.service.consul
+
+expect '^{}$' ssh 10.0.0.22 "systemctl stop web; curl -s -H 'X-Consul-Token: $(cat first.token)' 127.0.0.1:8500/v1/agent/services"
 
 step "a machine that joins with cloud-init"
 machine_up vm4 10.0.0.24

@@ -87,7 +87,7 @@ pub struct InitSummary {
     pub ca_key_file: PathBuf,
     /// Certificate and key of the operator, for using the command line over HTTPS.
     pub cli: (PathBuf, PathBuf),
-    /// One bundle per server; the directory of the first one is the output directory itself.
+    /// One bundle per server. Only that of a single server that stays in the output directory is beside the CA's key.
     pub servers: Vec<ServerBundle>,
     /// Every file written.
     pub files: Vec<PathBuf>,
@@ -176,7 +176,12 @@ pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitE
     files::create_directory(&request.directory, PRIVATE_DIRECTORY)?;
     pki::write_pair(&plan.ca, &ca)?;
     pki::write_pair(&plan.cli, &cli)?;
-    for (seat, pems) in plan.servers.iter().zip(&servers) {
+    for (seat, pems) in plan
+        .servers
+        .iter()
+        .zip(&servers)
+        .chain(plan.in_place.iter().zip(&servers))
+    {
         files::create_directory(&seat.directory, PRIVATE_DIRECTORY)?;
         files::write(&seat.ca, ca.certificate.as_bytes(), files::PUBLIC_FILE)?;
         pki::write_pair(&seat.pair, pems)?;
@@ -226,6 +231,8 @@ struct InitFiles {
     ca: (PathBuf, PathBuf),
     cli: (PathBuf, PathBuf),
     servers: Vec<ServerFiles>,
+    /// The first server's files once more, in the output directory: it can be started from there.
+    in_place: Option<ServerFiles>,
 }
 
 struct ServerFiles {
@@ -252,25 +259,35 @@ impl InitFiles {
                 directory.join(format!("{stem}-key.pem")),
             )
         };
-        let seat = |(at, seat): (usize, &PlannedServer)| {
-            let directory = if at == 0 {
-                request.directory.clone()
-            } else {
-                request.directory.join(&seat.name)
-            };
-            ServerFiles {
-                server: seat.clone(),
-                ca: pki::ca_files(&directory, &request.domain).0,
-                pair: pair(&directory, CertKind::Server),
-                signer: enrolment::signer_files(&directory, &request.domain),
-                config: directory.join(CONFIG_FILE),
-                directory,
-            }
+        let seat = |seat: &PlannedServer, directory: PathBuf| ServerFiles {
+            server: seat.clone(),
+            ca: pki::ca_files(&directory, &request.domain).0,
+            pair: pair(&directory, CertKind::Server),
+            signer: enrolment::signer_files(&directory, &request.domain),
+            config: directory.join(CONFIG_FILE),
+            directory,
         };
+        let in_place = request
+            .servers
+            .first()
+            .map(|first| seat(first, request.directory.clone()));
+        let (servers, in_place) =
+            match request.servers.len() == 1 && request.install_directory == request.directory {
+                true => (Vec::from_iter(in_place), None),
+                false => (
+                    request
+                        .servers
+                        .iter()
+                        .map(|one| seat(one, request.directory.join(&one.name)))
+                        .collect(),
+                    in_place,
+                ),
+            };
         Self {
             ca: pki::ca_files(&request.directory, &request.domain),
             cli: pair(&request.directory, CertKind::Cli),
-            servers: request.servers.iter().enumerate().map(seat).collect(),
+            servers,
+            in_place,
         }
     }
 
@@ -281,7 +298,7 @@ impl InitFiles {
             self.cli.0.clone(),
             self.cli.1.clone(),
         ];
-        for seat in &self.servers {
+        for seat in self.servers.iter().chain(&self.in_place) {
             paths.extend([
                 seat.ca.clone(),
                 seat.pair.0.clone(),
@@ -556,7 +573,10 @@ mod tests {
             "{second}"
         );
         assert!(
-            !directory.join("s2/consul-agent-ca-key.pem").exists(),
+            summary
+                .servers
+                .iter()
+                .all(|bundle| !bundle.directory.join("consul-agent-ca-key.pem").exists()),
             "the CA's key stays at home"
         );
     }

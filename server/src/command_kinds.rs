@@ -47,10 +47,8 @@ pub(crate) fn frees_space(command: &Command) -> bool {
             kv.verb(),
             KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree
         ),
-        Command::ConfigEntry(entry) => matches!(
-            entry.verb(),
-            v1::ConfigEntryVerb::Delete | v1::ConfigEntryVerb::DeleteCas
-        ),
+        Command::ConfigEntry(entry) => deletes(entry),
+        Command::ConfigEntries(batch) => batch.changes.iter().all(deletes),
         Command::Intention(intention) => matches!(
             intention.change,
             Some(v1::intention_command::Change::Remove(_))
@@ -68,6 +66,13 @@ pub(crate) fn frees_space(command: &Command) -> bool {
         ),
         _ => false,
     }
+}
+
+fn deletes(entry: &v1::ConfigEntryCommand) -> bool {
+    matches!(
+        entry.verb(),
+        v1::ConfigEntryVerb::Delete | v1::ConfigEntryVerb::DeleteCas
+    )
 }
 
 /// Priority while too many writes are in flight. Otherwise a flood of writes to keys could make healthy services

@@ -261,7 +261,9 @@ pub(crate) fn command_name(stamped: &v1::Stamped) -> &'static str {
         Some(Command::StateHash(_)) => "state_hash",
         Some(Command::ServerKey(_)) => "server_key",
         Some(Command::Autopilot(_)) => "autopilot",
-        Some(Command::ConfigEntry(_) | Command::Intention(_)) => "config_entry",
+        Some(Command::ConfigEntry(_) | Command::ConfigEntries(_) | Command::Intention(_)) => {
+            "config_entry"
+        }
         Some(Command::PreparedQuery(_)) => "prepared_query",
         Some(Command::Coordinates(_)) => "coordinates",
         Some(Command::JoinToken(_)) => "join_token",

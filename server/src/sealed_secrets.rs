@@ -110,21 +110,25 @@ impl ServerCore {
     /// Seals the secret in a command that writes a config entry with one. Other commands stay as they are.
     ///
     /// Errors: the secret cannot be sealed, so the command must not be proposed.
-    pub(crate) async fn seal_keys(&self, command: Command) -> Result<Command, WriteFailure> {
-        let Command::ConfigEntry(mut command) = command else {
-            return Ok(command);
+    pub(crate) async fn seal_keys(&self, mut command: Command) -> Result<Command, WriteFailure> {
+        let changes = match &mut command {
+            Command::ConfigEntry(change) => std::slice::from_mut(change),
+            Command::ConfigEntries(batch) => &mut batch.changes,
+            _ => &mut [],
         };
-        let is_written = matches!(command.verb(), ConfigEntryVerb::Set | ConfigEntryVerb::Cas);
-        if let Some(row) = &mut command.entry
-            && is_written
-            && KINDS_WITH_SECRET
-                .iter()
-                .any(|kind| row.kind == kind.as_str())
-            && self.reaches_version(SEALED_KEYS_MIN_VERSION).await
-        {
-            self.seal_row(row)?;
+        for change in changes {
+            let is_written = matches!(change.verb(), ConfigEntryVerb::Set | ConfigEntryVerb::Cas);
+            if let Some(row) = &mut change.entry
+                && is_written
+                && KINDS_WITH_SECRET
+                    .iter()
+                    .any(|kind| row.kind == kind.as_str())
+                && self.reaches_version(SEALED_KEYS_MIN_VERSION).await
+            {
+                self.seal_row(row)?;
+            }
         }
-        Ok(Command::ConfigEntry(command))
+        Ok(command)
     }
 
     fn seal_row(&self, row: &mut v1::ConfigEntry) -> Result<(), WriteFailure> {

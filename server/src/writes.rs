@@ -97,8 +97,10 @@ impl ServerCore {
         stamped: &mut v1::Stamped,
     ) -> Result<v1::Outcome, WriteFailure> {
         self.check_rights_are_current(stamped.rights_before_index)?;
-        if let Some(Command::ConfigEntry(entry)) = &stamped.command {
-            let command = Command::ConfigEntry(entry.clone());
+        if let Some(command @ (Command::ConfigEntry(_) | Command::ConfigEntries(_))) =
+            &stamped.command
+        {
+            let command = command.clone();
             stamped.command = Some(Box::pin(self.seal_keys(command)).await?);
         }
         if let Some(Command::Acl(acl)) = &mut stamped.command

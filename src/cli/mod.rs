@@ -27,10 +27,10 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, OutputFormat};
 use weft_cli::{
-    acl, acme, argv, audit, ca, canary, catalog, changes, config, debug, edges, event, explain,
-    force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave, lock, login,
-    maint, members, migrate, monitor, operator, peering, reload, revoke, rtt, services, session,
-    tap, tls, validate, views, watch,
+    acl, acme, apply, argv, audit, ca, canary, catalog, changes, config, debug, edges, event,
+    explain, force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave,
+    lock, login, maint, members, migrate, monitor, operator, peering, reload, revoke, rtt, run,
+    services, session, tap, tls, validate, views, watch,
 };
 
 use version::ProgramName;
@@ -63,6 +63,7 @@ enum TopLevelCommand {
     Acl(acl::AclArgs),
     Acme(acme::AcmeArgs),
     Agent(agent::AgentArgs),
+    Apply(apply::ApplyArgs),
     Audit(audit::AuditArgs),
     Ca(ca::CaCommandArgs),
     Canary(canary::CanaryArgs),
@@ -102,6 +103,7 @@ enum TopLevelCommand {
     Reload(reload::ReloadArgs),
     Revoke(revoke::RevokeArgs),
     Rtt(rtt::RttArgs),
+    Run(run::RunArgs),
     Services(services::ServicesCommandArgs),
     Session(session::SessionArgs),
     Snapshot(snapshot::SnapshotArgs),
@@ -237,6 +239,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Acl(args) => acl::run(args),
         TopLevelCommand::Acme(args) => acme::run(args),
         TopLevelCommand::Agent(_) => Ok(()),
+        TopLevelCommand::Apply(args) => apply::run(args),
         TopLevelCommand::Audit(args) => audit::run(args),
         TopLevelCommand::Ca(args) => ca::run(args),
         TopLevelCommand::Canary(args) => canary::run(args),
@@ -276,6 +279,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Reload(args) => reload::run(args),
         TopLevelCommand::Revoke(args) => revoke::run(args),
         TopLevelCommand::Rtt(args) => rtt::run(args),
+        TopLevelCommand::Run(args) => run::run(args),
         TopLevelCommand::Services(args) => services::run(args),
         TopLevelCommand::Session(args) => session::run(args),
         TopLevelCommand::Snapshot(args) => snapshot::run(args),

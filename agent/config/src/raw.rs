@@ -149,6 +149,7 @@ raw! {
         initial_tokens: Vec<RawInitialToken>,
         policy_ttl: String,
         readable_secrets: bool,
+        local_registration: bool,
         role_ttl: String,
         token_ttl: String,
         tokens: RawAclTokens,

@@ -154,6 +154,8 @@ pub struct HttpApiConfig {
     pub session_ttl_min: Duration,
     /// File in the data directory that allows another bootstrap of the ACL system; `None` on client agents.
     pub acl_reset_file: Option<PathBuf>,
+    /// `acl.local_registration`.
+    pub local_registration: bool,
     /// `default_intention_policy`: applies where no intention matches.
     pub default_intention_policy: DefaultPolicy,
     /// The web UI; `None`: it is disabled.
@@ -186,6 +188,7 @@ impl Default for HttpApiConfig {
             validate_kv_keys: true,
             session_ttl_min: Duration::from_secs(10),
             acl_reset_file: None,
+            local_registration: false,
             default_intention_policy: DefaultPolicy::Allow,
             ui: None,
             limits: HttpLimits::default(),

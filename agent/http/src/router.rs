@@ -417,7 +417,7 @@ async fn dispatch(
         api.deps.backend.barrier(ReadConsistency::Default).await?;
     }
     let caller = api
-        .resolve_caller(route, &query, &head.headers, is_forwarded)
+        .resolve_caller(route, &query, &head.headers, (client, is_forwarded))
         .await?;
     if let Some(trail) = &facts.trail {
         trail.set_caller(&caller.authorizer);

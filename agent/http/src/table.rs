@@ -13,7 +13,7 @@ use super::routed_handler::{RouteHandler, RoutedHandler, route};
 use crate::endpoints::agent::{
     agent_check, agent_service, explain, host, monitor, self_check, telemetry, views_endpoint,
 };
-use crate::endpoints::config::{canary, config_entry, discovery_chain};
+use crate::endpoints::config::{canary, config_entry, config_txn, discovery_chain};
 use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
 use crate::endpoints::operator::{autopilot, join_token, keyring, replicated_rows, revoke};
 use crate::endpoints::ui::{internal_ui, observation, service_topology};
@@ -145,6 +145,8 @@ const KEYRING_WRITE: RequiredPermission =
 const JOIN_TOKEN_CREATE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Operator, AclAccess::Write),
     (AclResource::Node, AclAccess::Write),
+    (AclResource::Service, AclAccess::Write),
+    (AclResource::Mesh, AclAccess::Read),
 ]);
 /// It deletes tokens and cuts services off, which needs both.
 const NODE_REVOKE: RequiredPermission = RequiredPermission::Named(&[
@@ -330,6 +332,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
     // Config entries
     route(PUT, "/v1/config", CONFIG_WRITE, &["cas", "dry-run", "wait-for-proxies"], to!(config_entry::put),
         "Writes a config entry, optionally only if it has not changed. `dry-run` writes nothing and shows what would change.", "api-docs/config#apply-configuration"),
+    route(PUT, "/v1/txn/config", CONFIG_WRITE, &["dry-run", "wait-for-proxies"], to!(config_txn::put),
+        "Writes and deletes config entries, all or none.", "weft"),
     route(GET, "/v1/config/", CONFIG_SEEN, FILTERED, to!(config_entry::get),
         "Shows a config entry, or lists those of a kind.", "api-docs/config#get-configuration"),
     route(DELETE, "/v1/config/", CONFIG_WRITE, &["cas", "dry-run", "wait-for-proxies"], to!(config_entry::delete),

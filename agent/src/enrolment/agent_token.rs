@@ -1,6 +1,7 @@
 //! The ACL token of a new machine, which it receives together with its certificate.
 //!
-//! Owns: what the token allows: to write the machine's own node, and to read what DNS and the mesh need.
+//! Owns: what the token allows: to write the machine's own node, to read what DNS and the mesh need, and to run the services
+//! that its join token names.
 //! Never: stores the secret; the replicated state has only its hash.
 
 use weft_catalog::acl::secret_hash;
@@ -15,6 +16,8 @@ use super::service::{EnrolmentRefusal, write};
 
 /// Templated policy that allows to read all nodes, services and prepared queries.
 const DNS_TEMPLATE: &str = "builtin/dns";
+/// Templated policy that allows to register a gateway, and to read its routes and certificates.
+const GATEWAY_TEMPLATE: &str = "builtin/api-gateway";
 
 /// Creates the token for a machine whose join token has just been redeemed, and returns its secret. Its accessor id is
 /// the id of the join token: a machine that did not receive the reply repeats its request, and the new token then
@@ -27,12 +30,12 @@ pub(super) async fn create(
     now: UnixMillis,
 ) -> Result<String, EnrolmentRefusal> {
     let state = server.state();
-    let Some(id) = join_token_id(&state, &request.secret) else {
+    let Some(used) = join_token(&state, &request.secret) else {
         let text = "this join token was revoked while it was used; make a new one with `weft join-token create`";
         return Err(EnrolmentRefusal::new("join_token.unknown", text));
     };
     let secret = new_uuid();
-    let create = command(Op::TokenSet(agent_token(request, &id, &secret, now)));
+    let create = command(Op::TokenSet(agent_token(request, &used, &secret, now)));
     if required_cluster_version(&create) > state.cluster_version() {
         tracing::warn!(
             node.name = %request.node,
@@ -41,9 +44,12 @@ pub(super) async fn create(
         );
         return Ok(String::new());
     }
-    if state.resolve_accessor(&id, &request.datacenter).is_some() {
+    if state
+        .resolve_accessor(&used.id, &request.datacenter)
+        .is_some()
+    {
         let first = v1::AclTokensDelete {
-            accessor_ids: vec![id],
+            accessor_ids: vec![used.id],
             expired: false,
         };
         write(server, command(Op::TokensDelete(first))).await?;
@@ -81,32 +87,53 @@ pub(super) fn exists_for(state: &CatalogState, node: &str, datacenter: &str) -> 
     })
 }
 
-/// The id of the join token with this secret.
-fn join_token_id(state: &CatalogState, secret: &[u8]) -> Option<String> {
+/// Whether the join token with this secret names services or gateways.
+pub(super) fn runs_services(state: &CatalogState, secret: &[u8]) -> bool {
+    join_token(state, secret)
+        .is_some_and(|token| !token.services.is_empty() || !token.gateways.is_empty())
+}
+
+fn join_token(state: &CatalogState, secret: &[u8]) -> Option<v1::JoinToken> {
     let (hash, trace) = (enrolment::secret_hash(secret), ReadTrace::off());
     let tokens = state.read(&trace).join_tokens().rows;
-    let used = tokens.iter().find(|token| token.secret_hash == hash)?;
-    Some(used.id.clone())
+    tokens
+        .iter()
+        .find(|token| token.secret_hash == hash)
+        .map(|token| v1::JoinToken::clone(token))
 }
 
 fn agent_token(
     request: &v1::EnrolRequest,
-    accessor_id: &str,
+    used: &v1::JoinToken,
     secret: &str,
     now: UnixMillis,
 ) -> v1::AclToken {
+    let template = |template: &str, name: &str| v1::AclTemplatedPolicy {
+        template_name: template.to_owned(),
+        variable_name: name.to_owned(),
+        datacenters: Vec::new(),
+    };
+    let gateways = used
+        .gateways
+        .iter()
+        .map(|name| template(GATEWAY_TEMPLATE, name));
+    let services = used.services.iter().map(|name| v1::AclServiceIdentity {
+        service_name: name.clone(),
+        datacenters: Vec::new(),
+    });
     v1::AclToken {
-        accessor_id: accessor_id.to_owned(),
+        accessor_id: used.id.clone(),
         secret_hash: secret_hash(secret).to_vec().into(),
         description: format!("Agent token of {}, created by its join token", request.node),
         node_identities: vec![v1::AclNodeIdentity {
             node_name: request.node.clone(),
             datacenter: request.datacenter.clone(),
         }],
-        templated_policies: vec![v1::AclTemplatedPolicy {
-            template_name: DNS_TEMPLATE.to_owned(),
-            ..v1::AclTemplatedPolicy::default()
-        }],
+        service_identities: services.collect(),
+        templated_policies: [template(DNS_TEMPLATE, "")]
+            .into_iter()
+            .chain(gateways)
+            .collect(),
         local: true,
         created_millis: now.get(),
         ..v1::AclToken::default()
@@ -132,7 +159,12 @@ mod tests {
             datacenter: "dc1".to_owned(),
             ..v1::EnrolRequest::default()
         };
-        let token = agent_token(&request, "id", "the secret", UnixMillis(7));
+        let token = agent_token(
+            &request,
+            &v1::JoinToken::default(),
+            "the secret",
+            UnixMillis(7),
+        );
         assert_eq!(token.secret_hash[..], secret_hash("the secret"));
         assert_eq!(
             token.node_identities,

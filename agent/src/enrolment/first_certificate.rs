@@ -314,11 +314,15 @@ fn settings(files: &IdentityFiles, ticket: &v1::JoinTicket, enrolled: &v1::Enrol
     if !enrolled.agent_token.is_empty() {
         let token = &enrolled.agent_token;
         // The servers do not say which policy they apply by default. `deny` exposes nothing on this machine.
-        let acl = json!({
+        let mut acl = json!({
             "enabled": true, "default_policy": "deny", "tokens": {"agent": token, "dns": token},
             // A token that replaces this one must outlast a restart, too.
             "enable_token_persistence": true,
         });
+        if enrolled.runs_services {
+            acl["tokens"]["config_file_service_registration"] = json!(token);
+            acl["local_registration"] = json!(true);
+        }
         set("acl", acl);
     }
     Value::Object(settings)

@@ -394,6 +394,7 @@ impl EnrolmentService {
                 .server_addresses(|member, _| SocketAddr::new(member.address, member.port)),
             expires_seconds: u64::try_from(issued.not_after).unwrap_or_default(),
             agent_token: acl_token,
+            runs_services: agent_token::runs_services(&self.server.state(), &request.secret),
         })
     }
 

@@ -40,6 +40,7 @@ pub(crate) fn http_config(
         use_cache: config.http.use_cache,
         prometheus: !config.prometheus_retention.is_zero(),
         session_ttl_min: config.session_ttl_min,
+        local_registration: config.acl.local_registration,
         default_intention_policy: config.default_intention_policy,
         limits: http_limits(config),
         rates: http_rates(config),

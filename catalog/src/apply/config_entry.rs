@@ -18,10 +18,68 @@ use crate::config_entry::{
 use crate::keys::{self, NamePairRef};
 use crate::refusal::{CatalogCommandResult, applied, conflict, invalid};
 use crate::rows::StateChange;
+use crate::topics::TouchedTopics;
 
 pub(crate) fn command(
     change: &mut StateChange<'_>,
     command: &v1::ConfigEntryCommand,
+) -> CatalogCommandResult {
+    apply(change, command, true)
+}
+
+/// Applies all changes or none. They are tried on a copy, where each entry is checked among the others as they will be.
+pub(crate) fn batch(
+    change: &mut StateChange<'_>,
+    batch: &v1::ConfigEntryBatch,
+) -> CatalogCommandResult {
+    let mut copy = change.state.clone();
+    let mut trial = StateChange {
+        state: &mut copy,
+        touched: &mut TouchedTopics::default(),
+        rows: None,
+        index: change.index,
+        stale_nodes: None,
+        is_rebuild: false,
+    };
+    for command in &batch.changes {
+        if apply(&mut trial, command, false)? == applied(false) {
+            return Ok(applied(false));
+        }
+    }
+    // One limit for all, which bounds the time of the command.
+    let mut steps = 0;
+    for row in batch
+        .changes
+        .iter()
+        .filter_map(|command| command.entry.as_ref())
+    {
+        let (kind, name) = (kind_of(row)?, keys::name(&row.name));
+        let view = ProposedConfig {
+            entries: &copy.config,
+            references: &copy.config_references,
+            kind,
+            name: &name,
+            entry: copy.config.get(&NamePairRef(kind.as_str(), &name)),
+            steps: Cell::new(steps),
+        };
+        view.check()?;
+        steps = view.steps.get();
+    }
+    for command in &batch.changes {
+        apply(change, command, false)?;
+    }
+    Ok(applied(true))
+}
+
+fn kind_of(row: &v1::ConfigEntry) -> Result<Kind, v1::Refusal> {
+    Kind::parse(&row.kind).map_err(|error| invalid("config.kind", error.to_string()))
+}
+
+/// `checks_others`: refuses a change that breaks other entries.
+fn apply(
+    change: &mut StateChange<'_>,
+    command: &v1::ConfigEntryCommand,
+    checks_others: bool,
 ) -> CatalogCommandResult {
     let Some(row) = &command.entry else {
         return Err(invalid(
@@ -29,7 +87,7 @@ pub(crate) fn command(
             "the command names no config entry",
         ));
     };
-    let kind = Kind::parse(&row.kind).map_err(|error| invalid("config.kind", error.to_string()))?;
+    let kind = kind_of(row)?;
     let name = keys::name(&row.name);
     let current = change
         .state
@@ -37,9 +95,9 @@ pub(crate) fn command(
         .get(&NamePairRef(kind.as_str(), &name))
         .map_or(0, |entry| entry.modify_index);
     match command.verb() {
-        ConfigEntryVerb::Set => set(change, row),
+        ConfigEntryVerb::Set => set(change, row, checks_others),
         ConfigEntryVerb::Cas if row.modify_index != current => Ok(applied(false)),
-        ConfigEntryVerb::Cas => set(change, row),
+        ConfigEntryVerb::Cas => set(change, row, checks_others),
         ConfigEntryVerb::DeleteCas if current == 0 || row.modify_index != current => {
             Ok(applied(false))
         }
@@ -52,7 +110,7 @@ pub(crate) fn command(
                 entry: None,
                 steps: Cell::default(),
             };
-            if current != 0 {
+            if current != 0 && checks_others {
                 view.check()?;
             }
             change.drop_config(kind, &name);
@@ -65,7 +123,11 @@ pub(crate) fn command(
     }
 }
 
-fn set(change: &mut StateChange<'_>, row: &v1::ConfigEntry) -> CatalogCommandResult {
+fn set(
+    change: &mut StateChange<'_>,
+    row: &v1::ConfigEntry,
+    checks_others: bool,
+) -> CatalogCommandResult {
     if row.json.len() > CONFIG_ENTRY_BYTES_MAX {
         return Err(invalid(
             "config.too_large",
@@ -110,15 +172,17 @@ fn set(change: &mut StateChange<'_>, row: &v1::ConfigEntry) -> CatalogCommandRes
     // Only the leader changes it, with a command of its own.
     entry.acme = before.and_then(|before| before.acme.clone());
     let entry = Arc::new(entry);
-    ProposedConfig {
+    let view = ProposedConfig {
         entries: &change.state.config,
         references: &change.state.config_references,
         kind: entry.kind,
         name: &name,
         entry: Some(&entry),
         steps: Cell::default(),
+    };
+    if checks_others {
+        view.check()?;
     }
-    .check()?;
     change.put_config(Arc::unwrap_or_clone(entry));
     Ok(applied(true))
 }

@@ -76,6 +76,8 @@ fn create_token(
         id: create.id.clone(),
         secret_hash: create.secret_hash.clone(),
         node: create.node.clone(),
+        services: create.services.clone(),
+        gateways: create.gateways.clone(),
         created_millis: now.get(),
         expires_millis: now.get().saturating_add(create.ttl_millis),
         create_index: change.index,

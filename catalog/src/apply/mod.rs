@@ -307,6 +307,7 @@ impl Catalog {
             Command::ServerKey(command) => cluster::server_key(&mut change, command),
             Command::Autopilot(command) => cluster::autopilot(&mut change, command),
             Command::ConfigEntry(command) => config_entry::command(&mut change, command),
+            Command::ConfigEntries(batch) => config_entry::batch(&mut change, batch),
             Command::PreparedQuery(command) => prepared_query::command(&mut change, command),
             Command::Coordinates(command) => coordinate::batch(&mut change, command),
             Command::JoinToken(command) => join_token::command(&mut change, now, command),

@@ -98,6 +98,10 @@ fn names_recovery_key(command: &v1::MeshCaCommand) -> bool {
         .is_some_and(|wanted| !wanted.recovery_key.is_empty())
 }
 
+fn names_services(command: &v1::JoinTokenCommand) -> bool {
+    matches!(&command.op, Some(v1::join_token_command::Op::Create(create)) if !create.services.is_empty() || !create.gateways.is_empty())
+}
+
 /// Lowest cluster version in which `command` may be proposed. The match has no catch-all arm, so that a new command
 /// does not compile until its version is set.
 #[must_use]
@@ -114,7 +118,8 @@ pub fn required_cluster_version(command: &Command) -> u32 {
             TOKEN_SECRETS_MIN_VERSION
         }
         Command::RevokeNode(_) => REVOCATION_MIN_VERSION,
-        Command::Intention(_) => 5,
+        Command::Intention(_) | Command::ConfigEntries(_) => 5,
+        Command::JoinToken(command) if names_services(command) => 5,
         Command::MeshCa(command) if has_intermediate(command) => INTERMEDIATE_MIN_VERSION,
         Command::Register(_)
         | Command::Deregister(_)

@@ -26,12 +26,7 @@ pub struct RecordProbe<'a>(ProbedRecords<'a>);
 enum ProbedRecords<'a> {
     /// [`Catalog`] has collected them.
     Rows,
-    ConfigEntry {
-        kind: Kind,
-        /// Folded.
-        name: Cow<'a, str>,
-        before: Option<Arc<ParsedConfigEntry>>,
-    },
+    ConfigEntries(Vec<ProbedEntry<'a>>),
     MeshCa(Option<Arc<v1::MeshCa>>),
     Acl(Vec<AclRecordChange>),
 }
@@ -45,17 +40,20 @@ impl<'a> RecordProbe<'a> {
             Command::Register(_) | Command::Deregister(_) => ProbedRecords::Rows,
             Command::Txn(command) if changes_rows(command) => ProbedRecords::Rows,
             Command::ConfigEntry(command) => {
-                let entry = command.entry.as_ref()?;
-                let kind = Kind::parse(&entry.kind).ok()?;
-                let name = keys::fold(&entry.name);
-                let before = config_entry(state, kind, &name).cloned();
-                ProbedRecords::ConfigEntry { kind, name, before }
+                ProbedRecords::ConfigEntries(vec![ProbedEntry::of(state, command)?])
             }
-            Command::Intention(command) => {
-                let (kind, name) = (Kind::ServiceIntentions, keys::fold(&command.destination));
-                let before = config_entry(state, kind, &name).cloned();
-                ProbedRecords::ConfigEntry { kind, name, before }
-            }
+            Command::ConfigEntries(batch) => ProbedRecords::ConfigEntries(
+                batch
+                    .changes
+                    .iter()
+                    .filter_map(|command| ProbedEntry::of(state, command))
+                    .collect(),
+            ),
+            Command::Intention(command) => ProbedRecords::ConfigEntries(vec![ProbedEntry::new(
+                state,
+                Kind::ServiceIntentions,
+                &command.destination,
+            )]),
             Command::MeshCa(_) => ProbedRecords::MeshCa(state.mesh_ca.get(MESH_CA_KEY).cloned()),
             Command::Acl(command) => ProbedRecords::Acl(acl_changes(state, command)),
             _ => return None,
@@ -72,17 +70,10 @@ impl<'a> RecordProbe<'a> {
         let state = catalog.state();
         match self.0 {
             ProbedRecords::Rows => Vec::new(),
-            ProbedRecords::ConfigEntry { kind, name, before } => {
-                let after = config_entry(state, kind, &name);
-                let hashes = [before.as_ref(), after].map(|entry| entry.map(|entry| entry.hash()));
-                // A private key may have been sealed for other servers.
-                let is_same_content = hashes[0].is_some() && hashes[0] == hashes[1];
-                if is_same_row(before.as_ref(), after) || is_same_content {
-                    return Vec::new();
-                }
-                let after = after.cloned();
-                vec![RecordChange::ConfigEntry { before, after }]
-            }
+            ProbedRecords::ConfigEntries(entries) => entries
+                .into_iter()
+                .filter_map(|entry| entry.change(state))
+                .collect(),
             ProbedRecords::MeshCa(before) => {
                 let after = state.mesh_ca.get(MESH_CA_KEY);
                 ca_changes(before.as_deref(), after.map(|row| &**row))
@@ -93,6 +84,43 @@ impl<'a> RecordProbe<'a> {
             }
             ProbedRecords::Acl(_) => Vec::new(),
         }
+    }
+}
+
+#[derive(Debug)]
+struct ProbedEntry<'a> {
+    kind: Kind,
+    /// Folded.
+    name: Cow<'a, str>,
+    before: Option<Arc<ParsedConfigEntry>>,
+}
+
+impl<'a> ProbedEntry<'a> {
+    fn new(state: &CatalogState, kind: Kind, name: &'a str) -> Self {
+        let name = keys::fold(name);
+        let before = config_entry(state, kind, &name).cloned();
+        Self { kind, name, before }
+    }
+
+    fn of(state: &CatalogState, command: &'a v1::ConfigEntryCommand) -> Option<Self> {
+        let entry = command.entry.as_ref()?;
+        Some(Self::new(
+            state,
+            Kind::parse(&entry.kind).ok()?,
+            &entry.name,
+        ))
+    }
+
+    fn change(self, state: &CatalogState) -> Option<RecordChange> {
+        let (before, after) = (self.before, config_entry(state, self.kind, &self.name));
+        let hashes = [before.as_ref(), after].map(|entry| entry.map(|entry| entry.hash()));
+        // A private key may have been sealed for other servers.
+        let is_same_content = hashes[0].is_some() && hashes[0] == hashes[1];
+        let is_same = is_same_row(before.as_ref(), after) || is_same_content;
+        (!is_same).then(|| RecordChange::ConfigEntry {
+            before,
+            after: after.cloned(),
+        })
     }
 }
 

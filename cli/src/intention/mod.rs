@@ -4,6 +4,7 @@
 mod audit;
 mod egress;
 mod enforce;
+pub(crate) mod sources;
 mod suggest;
 mod suggestion;
 
@@ -32,7 +33,7 @@ pub struct IntentionArgs {
 enum IntentionSubcommand {
     /// Allow one service to call another, or deny it with -deny
     #[command(
-        after_help = "Examples:\n  weft intention create web db\n  weft intention create -deny '*' db\n  weft intention create -wait=10s web db\n  weft intention create -replace -file web-db.json"
+        after_help = "Examples:\n  weft intention create web db\n  weft intention create -deny '*' db\n  weft intention create -peer=east -wait=10s web db\n  weft intention create -replace -file web-db.json"
     )]
     Create(IntentionCreateArgs),
     /// Check whether one service may call another; exit code 2 if not
@@ -100,6 +101,9 @@ struct IntentionCreateArgs {
     /// Deny the calls
     #[arg(long)]
     deny: bool,
+    /// The source is a service of this peered cluster
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["file", "meta"])]
+    peer: Option<String>,
     /// Replace an existing intention
     #[arg(long)]
     replace: bool,
@@ -124,6 +128,9 @@ struct IntentionPairArgs {
 
 #[derive(clap::Args)]
 struct IntentionDeleteArgs {
+    /// The source is a service of this peered cluster
+    #[arg(long, value_name = "NAME", requires = "destination")]
+    peer: Option<String>,
     #[command(flatten)]
     wait: ProxyWaitArgs,
     #[command(flatten)]
@@ -199,7 +206,10 @@ async fn create(client: AgentHttpClient, args: &IntentionCreateArgs) -> CliResul
         vec![intention_from_arguments(args)?]
     };
     for intention in &wanted {
-        create_one(&client, intention, args).await?;
+        match field_text(intention, "SourcePeer").is_empty() {
+            true => create_one(&client, intention, args).await?,
+            false => create_for_peer(&client, intention, args).await?,
+        }
         warn_if_unknown(&client, intention).await;
     }
     Ok(())
@@ -221,6 +231,9 @@ fn intention_from_arguments(args: &IntentionCreateArgs) -> Result<Value, CliFail
         "SourceName": source, "DestinationName": destination, "SourceType": "consul",
         "Action": if args.deny { "deny" } else { "allow" },
     });
+    if let Some(peer) = &args.peer {
+        intention["SourcePeer"] = peer.as_str().into();
+    }
     if !meta.is_empty() {
         intention["Meta"] = Value::Object(meta);
     }
@@ -304,6 +317,52 @@ async fn create_one(
         json!({"source": source, "destination": destination, "action": action}),
         proxies.as_ref(),
     )
+}
+
+async fn create_for_peer(
+    client: &AgentHttpClient,
+    intention: &Value,
+    args: &IntentionCreateArgs,
+) -> CliResult {
+    let (source, destination) = (
+        source_label(intention),
+        field_text(intention, "DestinationName"),
+    );
+    let mut new = json!({"Name": intention["SourceName"], "Peer": intention["SourcePeer"]});
+    for name in ["Action", "Permissions", "Description"] {
+        new[name] = intention[name].clone();
+    }
+    let proxies = sources::change(client, &destination, &args.wait, |known| {
+        if known
+            .extract_if(.., |old| sources::is_same_source(old, &new))
+            .count()
+            > 0
+            && !args.replace
+        {
+            let text = format!(
+                "there is an intention {source} => {destination} already; -replace puts this one in its place"
+            );
+            return Err(CliFailure::new(CliExit::Negative, text));
+        }
+        known.push(new);
+        Ok(())
+    });
+    let (proxies, action) = (proxies.await?, action(intention));
+    let object = json!({"source": intention["SourceName"], "peer": intention["SourcePeer"], "destination": destination, "action": action});
+    proxy_wait::print_change(
+        client.format(),
+        format!("Created: {source} => {destination} ({action})"),
+        object,
+        proxies.as_ref(),
+    )
+}
+
+/// `web`, or `web (peer east)`.
+fn source_label(intention: &Value) -> String {
+    match ["SourceName", "SourcePeer"].map(|name| field_text(intention, name)) {
+        [name, peer] if peer.is_empty() => name,
+        [name, peer] => format!("{name} (peer {peer})"),
+    }
 }
 
 async fn check(client: AgentHttpClient, args: &IntentionCheckArgs) -> CliResult {
@@ -406,7 +465,7 @@ fn table(intentions: &Value) -> CliResult {
     let mut rows = vec![row(["Source", "Destination", "Action", "Precedence"])];
     for intention in intentions.as_array().into_iter().flatten() {
         rows.push(vec![
-            field_text(intention, "SourceName"),
+            source_label(intention),
             field_text(intention, "DestinationName"),
             action(intention),
             field_text(intention, "Precedence"),
@@ -417,12 +476,30 @@ fn table(intentions: &Value) -> CliResult {
 
 async fn delete(client: AgentHttpClient, args: &IntentionDeleteArgs) -> CliResult {
     let pair = &args.pair;
-    let (path, mut query) = intention_path(pair)?;
-    query.extend(args.wait.query());
-    let answer = client
-        .call(Method::DELETE, &path, &query, Bytes::new())
-        .await?;
-    let proxies = args.wait.outcome(&answer)?.proxies;
+    let proxies = if let (Some(peer), Some(destination)) = (&args.peer, &pair.destination) {
+        let source = json!({"Name": pair.source, "Peer": peer});
+        let remove = |known: &mut Vec<Value>| match known
+            .extract_if(.., |old| sources::is_same_source(old, &source))
+            .count()
+        {
+            0 => Err(CliFailure::new(
+                CliExit::NotFound,
+                format!(
+                    "there is no intention {} for the peer {peer}",
+                    intention_name(pair)
+                ),
+            )),
+            _ => Ok(()),
+        };
+        sources::change(&client, destination, &args.wait, remove).await?
+    } else {
+        let (path, mut query) = intention_path(pair)?;
+        query.extend(args.wait.query());
+        let answer = client
+            .call(Method::DELETE, &path, &query, Bytes::new())
+            .await?;
+        args.wait.outcome(&answer)?.proxies
+    };
     let deleted = match &pair.destination {
         Some(destination) => json!({"source": pair.source, "destination": destination}),
         None => json!({"id": pair.source}),

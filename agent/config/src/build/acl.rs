@@ -47,6 +47,7 @@ impl ConfigBuilder<'_> {
             key_list_policy: raw.enable_key_list_policy.unwrap_or(false),
             token_persistence: raw.enable_token_persistence.unwrap_or(false),
             token_replication: raw.enable_token_replication.unwrap_or(false),
+            local_registration: raw.local_registration.unwrap_or(false),
             readable_secrets: raw.readable_secrets,
             tokens: self.acl_tokens(raw.tokens.unwrap_or_default()),
             initial_tokens: self

@@ -32,6 +32,8 @@ pub struct AclConfig {
     /// Whether the secrets of tokens are stored, so that they can be read back. `None`: they are in a new cluster, and an
     /// existing one stays as it is.
     pub readable_secrets: Option<bool>,
+    /// Whether programs on this machine may register services without a token, with the rights of configuration files.
+    pub local_registration: bool,
     pub tokens: AclTokensConfig,
     /// Tokens that the leader creates in a cluster without ACL data. They have the hash of their secret, not the secret.
     pub initial_tokens: Vec<v1::AclToken>,

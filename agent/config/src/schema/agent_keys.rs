@@ -288,6 +288,7 @@ const ACL: &[SchemaKey] = &[
     key("initial_tokens", Definitions(INITIAL_TOKEN)),
     inert("msp_disable_bootstrap", Bool),
     key("readable_secrets", Bool),
+    key("local_registration", Bool),
     key("tokens", Section(ACL_TOKENS)),
 ];
 

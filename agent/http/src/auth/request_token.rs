@@ -5,6 +5,7 @@
 //! Never: logs a token, or returns one to a client.
 //! Source: Consul HTTP API, "Authentication".
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -56,6 +57,14 @@ fn bearer_token(authorization: &str) -> Option<&str> {
     is_bearer.then(|| rest.split_whitespace().next().unwrap_or(""))
 }
 
+/// The routes that `weft run` and `weft services` need.
+const REGISTRATION_ROUTES: [&str; 4] = [
+    "/v1/agent/service/register",
+    "/v1/agent/service/deregister/",
+    "/v1/agent/service/maintenance/",
+    "/v1/agent/health/service/id/",
+];
+
 impl HttpApi {
     /// Resolves the token of a request that this agent answers. A request without one uses this agent's default token,
     /// unless another agent forwarded it: that one has added its own.
@@ -64,7 +73,7 @@ impl HttpApi {
         route: &ApiRoute,
         query: &QueryString,
         headers: &HeaderMap,
-        is_forwarded: bool,
+        (client, is_forwarded): (Option<IpAddr>, bool),
     ) -> Result<RequestCaller, ApiError> {
         if !self.deps.access.is_enabled() {
             return Ok(RequestCaller {
@@ -78,6 +87,7 @@ impl HttpApi {
         let sent = sent_token(query, headers);
         let default_token = if sent.is_empty() && !is_forwarded {
             self.default_token()
+                .or_else(|| self.machine_token(route, headers, client))
         } else {
             None
         };
@@ -106,6 +116,30 @@ impl HttpApi {
     pub(crate) fn default_token(&self) -> Option<Arc<str>> {
         let token = self.deps.access.token(TokenSlot::Default);
         (!token.is_empty()).then_some(token)
+    }
+
+    /// The token for a program on this machine that registers a service without one (`acl.local_registration`). It opens
+    /// no other route, so such a program gets no private key.
+    fn machine_token(
+        &self,
+        route: &ApiRoute,
+        headers: &HeaderMap,
+        client: Option<IpAddr>,
+    ) -> Option<Arc<str>> {
+        if !self.config.local_registration || !REGISTRATION_ROUTES.contains(&route.path) {
+            return None;
+        }
+        // A reverse proxy on this machine brings the requests of others.
+        let is_relayed = ["forwarded", "x-forwarded-for", "x-real-ip"]
+            .iter()
+            .any(|name| headers.contains_key(*name));
+        let is_local =
+            client.is_none_or(|address| address.to_canonical().is_loopback()) && !is_relayed;
+        let token = self
+            .deps
+            .access
+            .token(TokenSlot::ConfigFileServiceRegistration);
+        (is_local && !token.is_empty()).then_some(token)
     }
 
     /// The permissions of a token. `is_default`: the client did not send it.

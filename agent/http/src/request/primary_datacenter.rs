@@ -53,7 +53,7 @@ const SHARED: [&str; 17] = [
     "/v1/operator/ca/rotate",
 ];
 /// Paths of which only some changes do: it depends on the body, or on a row of this datacenter.
-const PARTLY_SHARED: [&str; 12] = [
+const PARTLY_SHARED: [&str; 13] = [
     "/v1/acl/auth-method",
     "/v1/acl/auth-method/",
     "/v1/acl/binding-rule",
@@ -66,6 +66,7 @@ const PARTLY_SHARED: [&str; 12] = [
     "/v1/acl/token/",
     "/v1/config",
     "/v1/config/",
+    "/v1/txn/config",
 ];
 
 /// What became of a request.
@@ -220,6 +221,14 @@ impl RequestedChange<'_> {
         };
         match self.path {
             "/v1/config" => is_shared_kind(&text("Kind")),
+            "/v1/txn/config" => self.body.as_array().into_iter().flatten().any(|operation| {
+                let entry = JsonObject::root(&operation["Entry"]).ok();
+                is_shared_kind(
+                    &entry
+                        .and_then(|entry| entry.text("Kind").ok())
+                        .unwrap_or_default(),
+                )
+            }),
             "/v1/config/" => is_shared_kind(self.name.split('/').next().unwrap_or_default()),
             "/v1/acl/token/" if !self.name.is_empty() => {
                 let accessor = self.name.split('/').next().unwrap_or_default();

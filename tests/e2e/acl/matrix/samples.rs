@@ -175,6 +175,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     hide("/v1/health/ingress/", "web", GATEWAY, r#""n1""#),
     hide("/v1/health/state/", "any", INSTANCES, r#""alive""#),
     deny("PUT", "/v1/config", "", r#"{"Kind":"service-defaults","Name":"web","Protocol":"tcp"}"#, WEB_WRITE),
+    deny("PUT", "/v1/txn/config", "", r#"[{"Verb":"set","Entry":{"Kind":"service-defaults","Name":"web","Protocol":"tcp"}}]"#, WEB_WRITE),
     hide("/v1/config/", "service-defaults", WEB_READ, r#""web""#),
     deny("DELETE", "/v1/config/", "service-defaults/web", "", WEB_WRITE),
     // Canaries

@@ -18,7 +18,7 @@ mod grants;
 mod json;
 pub(crate) mod login;
 mod masked_config;
-mod names;
+pub(crate) mod names;
 pub(crate) mod policy;
 pub(crate) mod replication;
 mod right;

@@ -27,7 +27,7 @@ fn is_plain(name: &str, max: usize) -> bool {
 }
 
 /// Whether a service or node may have an identity with this name.
-pub(super) fn is_identity_name(name: &str) -> bool {
+pub(crate) fn is_identity_name(name: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let allowed = |byte: u8| is_word(byte) || matches!(byte, b'-' | b'_');
     name.len() <= LONG_NAME_MAX

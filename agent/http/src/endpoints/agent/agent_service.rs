@@ -49,7 +49,13 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         authorize(&call, one)?;
         host_access::authorize(&call, &one.service, &definition.service)?;
     }
-    keep_token(&mut definition, call.sent_token());
+    // The default token is not stored, because it may change. The machine's token for registrations is not the default one.
+    let token = if call.api.default_token().is_some() {
+        call.sent_token()
+    } else {
+        call.token()
+    };
+    keep_token(&mut definition, token);
     let subject = format!("service {}", definition.service.id);
     let replace = call.query.get("replace-existing-checks");
     let options = RegisterOptions {

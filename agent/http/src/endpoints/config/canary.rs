@@ -4,6 +4,7 @@
 //! Never: changes a share; the leader does.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::{Map, Value};
@@ -27,6 +28,8 @@ use crate::request::reply::ApiReply;
 
 /// Maximum number of attempts to write a person's change.
 const WRITES_MAX: usize = 4;
+const SPLITTER_INTERVAL: Duration = Duration::from_millis(20);
+const SPLITTER_TIMEOUT: Duration = Duration::from_secs(10);
 const NAME_MISSING: &str = "Missing service name";
 
 /// What is known about the current step.
@@ -108,10 +111,28 @@ async fn change(call: ApiCall, change: CanaryChange) -> Result<ApiReply, ApiErro
         let next = change_canary(&entry.name, canary_of(&entry)?, change, now)?;
         if write(&call, &entry.name, &next, entry.modify_index).await? {
             tracing::info!(service.name = %entry.name, canary.change = ?change, "canary changed by a user");
+            if matches!(change, CanaryChange::Abort) {
+                wait_for_splitter(&call, &service).await;
+            }
             return Ok(shown(&entry.name, &next));
         }
     }
     Err(contended(&service))
+}
+
+/// Waits until the leader has written the canary's share. Before that, it would undo a change of the splitter.
+async fn wait_for_splitter(call: &ApiCall, service: &str) {
+    let is_pending = || {
+        known_entry(&call.api.deps.backend.state(), service)
+            .is_ok_and(|entry| canary_of(&entry).is_ok_and(|canary| canary.pending))
+    };
+    let written = async {
+        while is_pending() {
+            tokio::time::sleep(SPLITTER_INTERVAL).await;
+        }
+    };
+    // The canary is aborted in any case.
+    let _ = tokio::time::timeout(SPLITTER_TIMEOUT, written).await;
 }
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {

@@ -15,7 +15,7 @@ use weft_catalog::config_entry::{
 };
 use weft_catalog::gateway;
 use weft_catalog::intention::DefaultPolicy;
-use weft_catalog::{ReadTrace, required_cluster_version};
+use weft_catalog::{CatalogState, ReadTrace, required_cluster_version};
 use weft_proto::json::{JsonWriter, decode};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
@@ -39,29 +39,8 @@ const WARNING_CHARS_MAX: usize = 400;
 
 pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let is_dry_run = config_plan::is_requested(&call)?;
-    let max = call
-        .api
-        .config
-        .limits
-        .max_body_bytes
-        .min(CONFIG_ENTRY_BYTES_MAX as u64);
-    let body = call
-        .body(
-            max,
-            "limits.http_max_request_body_size (at most 512KiB here)",
-        )
-        .await?;
-    let value = decode::parse(&body)
-        .map_err(|error| decode_failure("config.decode", &error.to_string()))?;
-    let (kind, name, body) = ParsedConfigEntry::decode(&value).map_err(refused)?;
-    // Before the validation, which can take seconds to compile the patterns of a large entry.
-    call.guard
-        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
-    let entry = Arc::new(ParsedConfigEntry::checked(kind, name, body).map_err(refused)?);
-    let expired = entry
-        .check_at(call.api.deps.clock.wall())
-        .map_err(refused)?;
-    authorize_destinations(&call, &entry)?;
+    let value = written_json(&mut call).await?;
+    let (entry, expired) = authorized_entry(&call, &value)?;
     let expected = cas(&call)?;
     if is_dry_run {
         let mut warnings = without_effect(&entry);
@@ -99,6 +78,40 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     wait.finish(&call, reply, concerned).await
 }
 
+/// A valid entry that the caller may write, and warnings about its parts that have expired.
+pub(super) fn authorized_entry(
+    call: &ApiCall,
+    value: &serde_json::Value,
+) -> Result<(Arc<ParsedConfigEntry>, Vec<String>), ApiError> {
+    let (kind, name, body) = ParsedConfigEntry::decode(value).map_err(refused)?;
+    // Before the validation, which can take seconds to compile the patterns of a large entry.
+    call.guard
+        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
+    let entry = Arc::new(ParsedConfigEntry::checked(kind, name, body).map_err(refused)?);
+    let expired = entry
+        .check_at(call.api.deps.clock.wall())
+        .map_err(refused)?;
+    authorize_destinations(call, &entry)?;
+    Ok((entry, expired))
+}
+
+/// The body of a request that writes entries.
+pub(super) async fn written_json(call: &mut ApiCall) -> Result<serde_json::Value, ApiError> {
+    let max = call
+        .api
+        .config
+        .limits
+        .max_body_bytes
+        .min(CONFIG_ENTRY_BYTES_MAX as u64);
+    let body = call
+        .body(
+            max,
+            "limits.http_max_request_body_size (at most 512KiB here)",
+        )
+        .await?;
+    decode::parse(&body).map_err(|error| decode_failure("config.decode", &error.to_string()))
+}
+
 /// Requires read access to the services to which the entry leads requests.
 fn authorize_destinations(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(), ApiError> {
     if !call.guard.is_enforced() {
@@ -113,7 +126,7 @@ fn authorize_destinations(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(
 }
 
 /// Warnings for settings of an entry that have no effect.
-fn without_effect(entry: &ParsedConfigEntry) -> Vec<String> {
+pub(super) fn without_effect(entry: &ParsedConfigEntry) -> Vec<String> {
     if entry.notices().is_empty() {
         return Vec::new();
     }
@@ -125,7 +138,14 @@ fn without_effect(entry: &ParsedConfigEntry) -> Vec<String> {
 /// Warnings for parts of a router, splitter or resolver that no proxy can apply, given the other entries as they are
 /// now.
 fn chain_warnings(call: &ApiCall, entry: &Arc<ParsedConfigEntry>) -> Vec<String> {
-    let state = call.api.deps.backend.state();
+    chain_warnings_in(&call.api.deps.backend.state(), call, entry)
+}
+
+pub(super) fn chain_warnings_in(
+    state: &CatalogState,
+    call: &ApiCall,
+    entry: &Arc<ParsedConfigEntry>,
+) -> Vec<String> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let datacenter = &call.api.deps.info.datacenter;
@@ -200,7 +220,7 @@ async fn run(
 }
 
 /// Refuses an entry that some servers could not store.
-fn check_cluster_version(call: &ApiCall, command: &Command) -> Result<(), ApiError> {
+pub(super) fn check_cluster_version(call: &ApiCall, command: &Command) -> Result<(), ApiError> {
     let state = call.api.deps.backend.state();
     if required_cluster_version(command) <= state.cluster_version().max(1) {
         return Ok(());

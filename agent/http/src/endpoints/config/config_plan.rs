@@ -4,6 +4,7 @@
 //! Never: writes. Chains and decisions come from the same code as those of the proxies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use weft_catalog::config_entry::Kind;
 use weft_catalog::intention::{CallingService, DefaultPolicy, is_in_audit_mode};
@@ -122,7 +123,30 @@ pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
         let current = before.read(&trace).config_entry(change.kind, &change.name);
         expected == current.rows.map_or(0, |entry| entry.modify_index)
     });
-    let rates = match changes_calls(change.kind) {
+    let mut warnings = change.warnings;
+    if !is_valid {
+        warnings.push("the entry has changed since: with cas, the write would do nothing".into());
+    }
+    let valid = |json: &mut JsonWriter| json.key("Valid").boolean(is_valid);
+    plan_reply(
+        call,
+        (before, after),
+        vec![(change.kind, change.name)],
+        warnings,
+        valid,
+    )
+    .await
+}
+
+/// The plan for two states that differ in the `changed` entries. `first` writes the first members of the response.
+pub(super) async fn plan_reply(
+    call: &ApiCall,
+    (before, after): (Arc<CatalogState>, CatalogState),
+    changed: Vec<(Kind, String)>,
+    mut warnings: Vec<String>,
+    first: impl Fn(&mut JsonWriter),
+) -> Result<ApiReply, ApiError> {
+    let rates = match changed.iter().any(|(kind, _)| changes_calls(*kind)) {
         true => requests_per_minute(call).await,
         false => CallRates::default(),
     };
@@ -130,15 +154,10 @@ pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
         datacenter: call.api.deps.info.datacenter.clone(),
         default_policy: call.api.config.default_intention_policy,
     };
-    let (kind, name) = (change.kind, change.name.clone());
     // Many chains may have to be resolved.
-    let compare = move || compare((&before, &after), (kind, &name), &rates, &context);
+    let compare = move || compare((&before, &after), &changed, &rates, &context);
     let plan = tokio::task::spawn_blocking(compare).await;
     let plan = plan.map_err(|error| ApiError::internal("config.plan", error.to_string()))?;
-    let mut warnings = change.warnings;
-    if !is_valid {
-        warnings.push("the entry has changed since: with cas, the write would do nothing".into());
-    }
     if plan.is_audited {
         let text = "calls that this would deny pass, because audit mode is on: `weft intention audit` lists them";
         warnings.push(text.into());
@@ -156,7 +175,7 @@ pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
     }
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
-            json.key("Valid").boolean(is_valid);
+            first(json);
             json.key("Warnings").strings(&warnings);
             plan.write(json, call);
         });
@@ -205,10 +224,10 @@ fn changes_routes(kind: Kind) -> bool {
     )
 }
 
-/// Compares two states that differ in one entry. `rates`: the observed calls.
+/// Compares two states that differ in the `changed` entries. `rates`: the observed calls.
 fn compare(
     (before, after): (&CatalogState, &CatalogState),
-    (kind, name): (Kind, &str),
+    changed: &[(Kind, String)],
     rates: &CallRates,
     context: &PlanContext,
 ) -> ConfigPlan {
@@ -216,14 +235,22 @@ fn compare(
     let (before, after) = (before.read(&traces.0), after.read(&traces.1));
     let calls = known_calls(before, rates);
     let mut plan = ConfigPlan::default();
-    if changes_routes(kind) {
-        let services = match kind {
+    let rerouted: Vec<_> = changed
+        .iter()
+        .filter(|(kind, _)| changes_routes(*kind))
+        .collect();
+    if !rerouted.is_empty() {
+        let services = rerouted.iter().flat_map(|(kind, name)| match kind {
             Kind::ProxyDefaults => all_services(before),
             _ => services_leading_to(before, name),
-        };
-        let mut services: Vec<String> = services.into_iter().collect();
-        // The service of the entry is compared in any case.
-        services.sort_by_key(|service| !service.eq_ignore_ascii_case(name));
+        });
+        let mut services = Vec::from_iter(services.collect::<BTreeSet<String>>());
+        // The services of the entries are compared in any case.
+        services.sort_by_key(|service| {
+            !rerouted
+                .iter()
+                .any(|(_, name)| service.eq_ignore_ascii_case(name))
+        });
         plan.omitted = services.len().saturating_sub(SERVICES_MAX);
         services.truncate(SERVICES_MAX);
         let mut written_bytes = 0;
@@ -252,7 +279,7 @@ fn compare(
             }
         }
     }
-    if changes_decisions(kind) {
+    if changed.iter().any(|(kind, _)| changes_decisions(*kind)) {
         for (call, requests_per_minute) in &calls {
             let outcome = |reader| call_outcome(reader, call, context.default_policy);
             let (old, new) = (outcome(before), outcome(after));

@@ -4,6 +4,7 @@ pub(crate) mod canary;
 pub(crate) mod chain_routes;
 pub(crate) mod config_entry;
 pub(crate) mod config_plan;
+pub(crate) mod config_txn;
 pub(crate) mod discovery_chain;
 pub(crate) mod merge_central_config;
 pub(crate) mod proxy_wait;

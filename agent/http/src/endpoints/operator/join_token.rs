@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use weft_catalog::JOIN_TOKEN_TTL_MILLIS_MAX;
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::required_cluster_version;
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::{self, UnixMillis};
@@ -14,6 +15,7 @@ use weft_proto::json::{JsonObject, JsonWriter};
 use weft_proto::v1::join_token_command::Op;
 use weft_proto::v1::{self, stamped::Command};
 
+use crate::endpoints::acl::names::is_identity_name;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -21,6 +23,8 @@ use crate::request::reply::ApiReply;
 
 /// Default of `TTL`.
 const TTL_DEFAULT: Duration = Duration::from_hours(1);
+
+const SERVICES_MAX: usize = 64;
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     call.guard
@@ -37,6 +41,8 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     // The new agent gets an ACL token with write access to its node.
     call.guard
         .require(AclResource::Node, node.as_bytes(), AclAccess::Write)?;
+    let (services, gateways) = (body.texts("Services")?, body.texts("Gateways")?);
+    authorize_services(&call, &services, &gateways)?;
     let ttl = body.duration("TTL")?.unwrap_or(TTL_DEFAULT);
     let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     if !(1_000..=JOIN_TOKEN_TTL_MILLIS_MAX).contains(&ttl_millis) {
@@ -54,11 +60,19 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         secret_hash: ticket.secret_hash,
         node: node.clone(),
         ttl_millis,
+        services,
+        gateways,
     };
-    call.write(Command::JoinToken(v1::JoinTokenCommand {
+    let command = Command::JoinToken(v1::JoinTokenCommand {
         op: Some(Op::Create(create)),
-    }))
-    .await?;
+    });
+    if required_cluster_version(&command) > deps.backend.state().cluster_version().max(1) {
+        return Err(ApiError::internal(
+            "join_token.not_ready",
+            "all servers must run this version of weft before a join token can name services",
+        ));
+    }
+    call.write(command).await?;
     Ok(ApiReply::json_from(|json| {
         json.object(|json| {
             json.key("ID").string(&id);
@@ -67,6 +81,40 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             json.key("ExpiresAt").string(&rfc3339(UnixMillis(expires)));
         });
     }))
+}
+
+/// Requires the rights that the machine gets for its services and gateways.
+fn authorize_services(
+    call: &ApiCall,
+    services: &[String],
+    gateways: &[String],
+) -> Result<(), ApiError> {
+    let invalid = |text| Err(ApiError::bad_request("join_token.service", text));
+    if services.len() + gateways.len() > SERVICES_MAX {
+        return invalid(format!(
+            "a join token names at most {SERVICES_MAX} services and gateways"
+        ));
+    }
+    for name in services.iter().chain(gateways) {
+        if !is_identity_name(name) {
+            return invalid(format!(
+                "{name:?} cannot be the name of a service in a token: use lower-case letters, digits, - and _"
+            ));
+        }
+        call.guard
+            .require(AclResource::Service, name.as_bytes(), AclAccess::Write)?;
+    }
+    for name in services {
+        call.guard.require(
+            AclResource::Service,
+            format!("{name}-sidecar-proxy").as_bytes(),
+            AclAccess::Write,
+        )?;
+    }
+    match gateways {
+        [] => Ok(()),
+        _ => call.guard.require(AclResource::Mesh, b"", AclAccess::Read),
+    }
 }
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -92,6 +140,11 @@ fn row(json: &mut JsonWriter, token: &v1::JoinToken, now: u64) {
         json.key("ID").string(&token.id);
         json.key("Node").string(&token.node);
         json.key("Status").string(status);
+        for (key, names) in [("Services", &token.services), ("Gateways", &token.gateways)] {
+            if !names.is_empty() {
+                json.key(key).strings(names);
+            }
+        }
         json.key("CreatedAt")
             .string(&rfc3339(UnixMillis(token.created_millis)));
         json.key("ExpiresAt")

@@ -189,7 +189,7 @@ proptest! {
                     continue;
                 }
             };
-            let plan = compare((&before, &after), (change.kind, &change.name), &rates, &context());
+            let plan = compare((&before, &after), &[(change.kind, change.name.clone())], &rates, &context());
             prop_assert_eq!(plan.omitted, 0);
             let now = world.catalog.state();
             for service in SERVICES {
@@ -227,7 +227,12 @@ fn the_end_of_audit_mode_denies_calls() {
         world.apply(Command::ConfigEntry(planned(&entry, false).command()));
         let states = (&before, world.catalog.state());
         let rates = CallRates::default();
-        compare(states, (entry.kind, &entry.name), &rates, &context())
+        compare(
+            states,
+            &[(entry.kind, entry.name.clone())],
+            &rates,
+            &context(),
+        )
     };
     let mesh = json!({"Kind": "mesh", "Meta": {"weft-mode": "audit"}});
     assert_eq!(write(&mut world, mesh), ConfigPlan::default());
@@ -242,7 +247,7 @@ fn the_end_of_audit_mode_denies_calls() {
     let before = world.catalog.state();
     let after = before.preview(Command::ConfigEntry(deletion.command()));
     let rates = CallRates::default();
-    let of_mesh = (deletion.kind, deletion.name.as_str());
+    let of_mesh = &[(deletion.kind, deletion.name)];
     let plan = compare((before, &after.unwrap()), of_mesh, &rates, &context());
     let decisions = plan.decisions.iter();
     let decisions = decisions.map(|one| (&*one.source, &*one.destination, one.before, one.after));

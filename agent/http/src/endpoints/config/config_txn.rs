@@ -1,0 +1,240 @@
+//! `PUT /v1/txn/config`: writes and deletes several config entries, all or none.
+//!
+//! Owns: the form of the request, and which of its operations change something. Permissions and validation are those of
+//! `/v1/config`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_json::Value;
+use weft_catalog::acl::AclAccess;
+use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_cluster::ReadConsistency;
+use weft_proto::json::JsonWriter;
+use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
+
+use super::config_entry::{
+    authorized_entry, chain_warnings_in, check_cluster_version, without_effect, written_json,
+};
+use super::config_plan;
+use super::proxy_wait::{ConcernedProxies, ProxyWait};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+const OPERATIONS_MAX: usize = 1_024;
+
+/// One item of the request: `{"Verb": "set" | "delete", "Entry": {…}, "Index": …}`.
+struct EntryOperation {
+    kind: Kind,
+    name: String,
+    /// `None`: it is deleted.
+    entry: Option<Arc<ParsedConfigEntry>>,
+    /// The modify index that the stored entry must have; 0: there must be none.
+    expected: Option<u64>,
+}
+
+pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let is_dry_run = config_plan::is_requested(&call)?;
+    let body = written_json(&mut call).await?;
+    let mut warnings = Vec::new();
+    let operations = operations(&call, &body, &mut warnings)?;
+    let wait = ProxyWait::prepare(&call)?;
+    call.barrier(ReadConsistency::Default).await?;
+    let before = call.api.deps.backend.state();
+    let planned = operations.iter().map(|operation| operation.plan(&before));
+    let (actions, changes): (Vec<_>, Vec<_>) =
+        planned.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
+    let changed = operations
+        .iter()
+        .zip(&changes)
+        .filter(|(_, change)| change.is_some());
+    let changed: Vec<_> = changed
+        .map(|(operation, _)| (operation.kind, operation.name.clone()))
+        .collect();
+    let command = Command::ConfigEntries(v1::ConfigEntryBatch {
+        changes: changes.into_iter().flatten().collect(),
+    });
+    check_cluster_version(&call, &command)?;
+    let after = before.preview(command.clone())?;
+    for entry in operations
+        .iter()
+        .filter_map(|operation| operation.entry.as_ref())
+    {
+        warnings.extend(without_effect(entry));
+        warnings.extend(chain_warnings_in(&after, &call, entry));
+    }
+    let write_changes = |json: &mut JsonWriter| {
+        json.key("Changes").list(
+            operations.iter().zip(&actions),
+            |json, (operation, action)| {
+                json.object(|json| {
+                    json.key("Kind").string(operation.kind.as_str());
+                    json.key("Name").string(&operation.name);
+                    json.key("Action").string(action);
+                });
+            },
+        );
+    };
+    if is_dry_run {
+        return config_plan::plan_reply(&call, (before, after), changed, warnings, write_changes)
+            .await;
+    }
+    if !changed.is_empty() {
+        if call.write(command).await?.result != Some(v1::outcome::Result::Applied(true)) {
+            return Err(changed_since("one of the entries"));
+        }
+        tracing::info!(
+            config.changes = changed.len(),
+            "config entries written together"
+        );
+    }
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            write_changes(json);
+            json.key("Warnings").strings(&warnings);
+        });
+    });
+    let concerned = match &changed[..] {
+        [] => ConcernedProxies::Nothing,
+        [(kind, name)] => ConcernedProxies::of_entry(*kind, name),
+        _ => ConcernedProxies::All,
+    };
+    wait.finish(&call, reply, concerned).await
+}
+
+fn operations(
+    call: &ApiCall,
+    body: &Value,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<EntryOperation>, ApiError> {
+    let invalid =
+        |text: String| ApiError::bad_request("config.txn", format!("{text}. Nothing was written"));
+    let items = body
+        .as_array()
+        .filter(|items| items.len() <= OPERATIONS_MAX);
+    let items = items.ok_or_else(|| {
+        invalid(format!(
+            "the body must be a list of at most {OPERATIONS_MAX} operations"
+        ))
+    })?;
+    let (mut operations, mut named) = (Vec::new(), BTreeSet::new());
+    for (at, item) in items.iter().enumerate() {
+        let text = |name: &str| {
+            let members = item["Entry"].as_object().into_iter().flatten();
+            members
+                .filter(|(key, _)| key.eq_ignore_ascii_case(name))
+                .find_map(|(_, value)| value.as_str())
+                .unwrap_or_default()
+        };
+        let (kind, name, entry) = match item["Verb"].as_str() {
+            Some("set") => {
+                let read = authorized_entry(call, &item["Entry"]);
+                let (entry, expired) = read.map_err(|refusal| {
+                    refusal.with_hint(&format!(
+                        "that is about {}/{}, and nothing was written",
+                        text("Kind"),
+                        text("Name")
+                    ))
+                })?;
+                warnings.extend(expired);
+                (entry.kind, entry.name.clone(), Some(entry))
+            }
+            Some("delete") if !text("Name").is_empty() => {
+                let kind = Kind::parse(text("Kind"))
+                    .map_err(|why| invalid(format!("operation {at}: {why}")))?;
+                call.guard
+                    .require(kind.resource(), text("Name").as_bytes(), AclAccess::Write)?;
+                (kind, text("Name").to_owned(), None)
+            }
+            _ => {
+                return Err(invalid(format!(
+                    "operation {at} needs the Verb set or delete, and an Entry with Kind and Name"
+                )));
+            }
+        };
+        let expected = item["Index"].as_u64();
+        if expected.is_none() && !item["Index"].is_null() {
+            return Err(invalid(format!(
+                "the Index of operation {at} is no whole number"
+            )));
+        }
+        if !named.insert((kind, name.to_ascii_lowercase())) {
+            return Err(invalid(format!("{kind}/{name} is named twice")));
+        }
+        operations.push(EntryOperation {
+            kind,
+            name,
+            entry,
+            expected,
+        });
+    }
+    let shared = operations
+        .iter()
+        .filter(|operation| operation.kind.is_shared())
+        .count();
+    let is_across = call.api.deps.primary.is_some() || call.origin_datacenter().is_some();
+    if is_across
+        && shared > 0
+        && let Some(own) = operations
+            .iter()
+            .find(|operation| !operation.kind.is_shared())
+    {
+        return Err(invalid(format!(
+            "{}/{} belongs to this datacenter, and other entries to the primary one: write them apart",
+            own.kind, own.name
+        )));
+    }
+    Ok(operations)
+}
+
+impl EntryOperation {
+    /// The word for what it does in `state`, and its command if that is anything.
+    fn plan(
+        &self,
+        state: &CatalogState,
+    ) -> Result<(&'static str, Option<v1::ConfigEntryCommand>), ApiError> {
+        let trace = ReadTrace::off();
+        let stored = state.read(&trace).config_entry(self.kind, &self.name).rows;
+        let modify_index = stored.map_or(0, |stored| stored.modify_index);
+        if self
+            .expected
+            .is_some_and(|expected| expected != modify_index)
+        {
+            return Err(changed_since(&format!("{}/{}", self.kind, self.name)));
+        }
+        let (action, verb, row) = match (stored, &self.entry) {
+            (None, None) => return Ok(("none", None)),
+            (Some(stored), Some(entry)) if stored.hash() == entry.hash() => {
+                return Ok(("none", None));
+            }
+            (None, Some(entry)) => ("create", ConfigEntryVerb::Cas, entry.row()),
+            (Some(_), Some(entry)) => ("update", ConfigEntryVerb::Cas, entry.row()),
+            (Some(stored), None) => {
+                let row = v1::ConfigEntry {
+                    kind: self.kind.as_str().to_owned(),
+                    name: stored.name.clone(),
+                    ..v1::ConfigEntry::default()
+                };
+                ("delete", ConfigEntryVerb::DeleteCas, row)
+            }
+        };
+        let entry = Some(v1::ConfigEntry {
+            modify_index,
+            ..row
+        });
+        Ok((
+            action,
+            Some(v1::ConfigEntryCommand {
+                verb: verb.into(),
+                entry,
+            }),
+        ))
+    }
+}
+
+fn changed_since(what: &str) -> ApiError {
+    let text = format!("{what} has changed meanwhile. Nothing was written: try again");
+    ApiError::new(http::StatusCode::CONFLICT, "config.txn.changed", text)
+}
