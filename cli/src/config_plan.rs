@@ -220,11 +220,13 @@ fn decided(decision: &Value) -> String {
     let rate = match rate {
         rate if rate <= 0.0 => "no requests lately".to_owned(),
         rate if rate < 1.0 => "less than one request a minute".to_owned(),
+        rate if rate < 1.5 => "one request a minute".to_owned(),
         rate => format!("{rate:.0} requests a minute"),
     };
     let after = match after.as_str() {
         "allow" => "allowed",
         "deny" => "denied",
+        "permissions" => "decided for each request",
         other => other,
     };
     format!("{source} => {destination} would be {after} ({rate})")

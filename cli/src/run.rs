@@ -18,6 +18,7 @@ use super::output::field_text;
 const READY_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which a registration that the agent has lost is noticed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for the agent while the program stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -73,10 +74,23 @@ pub fn run(args: RunArgs) -> CliResult {
 async fn supervise(client: AgentHttpClient, args: &RunArgs) -> CliResult {
     let mut signals = ForwardedSignals::listen();
     let upstreams = upstreams(&client, &args.upstream).await?;
+    // The registration may then belong to that program, and must stay.
+    if is_in_use(args.port) {
+        return Err(CliFailure::new(
+            CliExit::Conflict,
+            format!("another program listens at 127.0.0.1:{}", args.port),
+        )
+        .hint("stop it, or use another -port"));
+    }
+    if let Some((name, port)) = upstreams.iter().find(|(_, port)| *port == args.port) {
+        return Err(CliFailure::usage(format!(
+            "{port} is the port of the program, and of its upstream {name}"
+        )));
+    }
     let service = RunningService::new(client, args, &upstreams)?;
     let mut progress = String::new();
     let started = tokio::select! {
-        started = tokio::time::timeout(args.timeout, service.start(&mut progress)) => started,
+        started = tokio::time::timeout(args.timeout, service.start(&upstreams, &mut progress)) => started,
         signal = signals.stop_requested() => Ok(Err(CliFailure::new(CliExit::Negative, format!("stopped by {signal} before the program ran")))),
     };
     let late = |_| {
@@ -197,6 +211,32 @@ async fn upstreams(
     Ok(upstreams)
 }
 
+fn is_in_use(port: u16) -> bool {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        .is_err_and(|why| why.kind() == std::io::ErrorKind::AddrInUse)
+}
+
+/// Fails if the program would call another one at the port of an upstream. The proxy of a predecessor needs a moment to go.
+async fn require_free(upstreams: &[(String, u16)]) -> CliResult {
+    for (name, port) in upstreams {
+        let freed = async {
+            while is_in_use(*port) {
+                tokio::time::sleep(READY_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(PORT_TIMEOUT, freed)
+            .await
+            .map_err(|_| {
+                CliFailure::new(
+                    CliExit::Conflict,
+                    format!("127.0.0.1:{port}, for the upstream {name}, is in use"),
+                )
+                .hint("each upstream on a machine needs a port of its own")
+            })?;
+    }
+    Ok(())
+}
+
 fn variables(upstreams: &[(String, u16)]) -> Vec<(String, String)> {
     let variables = upstreams.iter().flat_map(|(name, port)| {
         let name = name
@@ -261,7 +301,7 @@ impl RunningService {
     }
 
     /// Registers the service, and waits until its proxy listens. `progress`: what it waits for.
-    async fn start(&self, progress: &mut String) -> CliResult {
+    async fn start(&self, upstreams: &[(String, u16)], progress: &mut String) -> CliResult {
         let mut wait = async |text: String| {
             if progress.is_empty() && text.starts_with("no agent") {
                 note!("waiting: {text}");
@@ -269,7 +309,17 @@ impl RunningService {
             *progress = text;
             tokio::time::sleep(READY_INTERVAL).await;
         };
+        let predecessor = format!("/v1/agent/service/deregister/{}", self.id);
         loop {
+            // One that was killed has left its ports, and perhaps its maintenance.
+            if self
+                .client
+                .send(Method::PUT, &predecessor, &[], Bytes::new())
+                .await
+                .is_ok_and(|answer| !answer.status.is_server_error())
+            {
+                require_free(upstreams).await?;
+            }
             match self.register().await {
                 Ok(answer) if answer.status.is_success() => break,
                 Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
@@ -310,13 +360,11 @@ impl RunningService {
     }
 
     async fn register(&self) -> Result<AgentResponse, CliFailure> {
-        // This also ends the maintenance of a predecessor that was killed while it drained.
-        let query = [("replace-existing-checks", "true")];
         self.client
             .send(
                 Method::PUT,
                 "/v1/agent/service/register",
-                &query,
+                &[],
                 self.registration.clone(),
             )
             .await

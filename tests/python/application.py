@@ -90,11 +90,23 @@ def check_run(app):
     app.expect("the program's first call works, and its exit code is kept", app.weft("run", *once, token=""), 3, "900")
     check("it is deregistered", [name for name in app.api.get("/agent/services") if "web" in name], [])
     web = app.run(
-        "web", "-service=web", "-port=8080", "-upstream=db:5000", "--", "sh", "-c", "trap 'echo reloaded' HUP; echo up; while sleep 0.1; do :; done"
+        "web",
+        "-service=web",
+        "-port=8080",
+        "-upstream=db:5000",
+        "--",
+        "sh",
+        "-c",
+        "trap 'echo reloaded' HUP; echo up; while sleep 0.1; do :; done",
     )
     until(lambda: "up" in web.tail())
     web.process.send_signal(signal.SIGHUP)
     check("a signal is passed on", until(lambda: "reloaded" in web.tail()), True)
+    for name, flags, text in [
+        ("a second run", ["-service=db", "-port=9002"], "9002"),
+        ("a taken upstream port", ["-service=web", "-port=8081", "-upstream=db:5000"], "5000"),
+    ]:
+        app.expect(f"{name} is refused", app.weft("run", *flags, "--", "true", token=""), 6, text)
     answers, stop = collections.Counter(), threading.Event()
 
     def load():
@@ -120,6 +132,17 @@ def check_run(app):
         [name for name in app.api.get("/agent/services") if name.startswith("db")],
         ["db-9002", "db-9002-sidecar-proxy"],
     )
+
+
+def check_restart(app):
+    """A predecessor was killed while it drained."""
+    app.api.put("/agent/service/register", {"ID": "db-9004", "Name": "db", "Port": 9004, "Connect": {"SidecarService": {}}})
+    app.api.put("/agent/service/maintenance/db-9004?enable=true")
+    again = app.run_db(9004)
+    app.report.check("its successor gets calls", until(call, "9004"), "9004")
+    again.process.terminate()
+    again.process.wait(60)
+    until(lambda: len(app.api.get("/health/connect/db")), 1)
 
 
 def check_rights(app):
@@ -188,7 +211,7 @@ def main():
         folder = pathlib.Path(top)
         (folder / "weft").symlink_to(weft)
         app = Application(folder, stack, report)
-        for part in (check_run, check_rights, check_apply):
+        for part in (check_run, check_restart, check_rights, check_apply):
             part(app)
         if report.failed:
             print_logs(folder)

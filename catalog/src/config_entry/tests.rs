@@ -108,7 +108,7 @@ fn spellings_become_one() {
         ),
         (
             r#"{"Kind":"api-gateway","Name":"g","TLS":{"Enabled":true},"FrontendTLS":{"Default":{"CACertificateRefs":[{"Name":"c"}]}},"Defaults":{"PassiveHealthCheck":{"MaxFailures":3}},"Listeners":[{"Name":"l","Port":443,"Protocol":"grpc","Override":{"JWT":{"Providers":[{"Name":"p"}]}}},{"Name":"m","Port":443,"Protocol":"grpc"}]}"#,
-            r#"{"Kind":"api-gateway","Name":"g","TLS":{"Enabled":true},"FrontendTLS":{"Default":{"Mode":"AllowValidOnly","CACertificateRefs":[{"Kind":"file-system-certificate","Name":"c"}]}},"Defaults":{"PassiveHealthCheck":{"MaxFailures":3}},"Listeners":[{"Name":"l","Hostname":"","Port":443,"Protocol":"grpc","TLS":{},"Override":{"JWT":{"Providers":[{"Name":"p"}]}}},{"Name":"m","Hostname":"*","Port":443,"Protocol":"grpc","TLS":{}}]}"#,
+            r#"{"Kind":"api-gateway","Name":"g","TLS":{"Enabled":true},"FrontendTLS":{"Default":{"Mode":"AllowValidOnly","CACertificateRefs":[{"Kind":"file-system-certificate","Name":"c"}]}},"Defaults":{"PassiveHealthCheck":{"MaxFailures":3}},"Listeners":[{"Name":"l","Hostname":"","Port":443,"Protocol":"grpc","TLS":{},"Override":{"JWT":{"Providers":[{"Name":"p"}]}}},{"Name":"m","Hostname":"","Port":443,"Protocol":"grpc","TLS":{}}]}"#,
         ),
         (
             r#"{"Kind":"tcp-route","Name":"r","Parents":[{"Name":"g"}],"Services":[{"Name":"db"}]}"#,

@@ -162,7 +162,7 @@ fn labelled(value: &Value) -> Option<Vec<(&str, &Map<String, Value>)>> {
     Some(blocks)
 }
 
-fn one_or_many(value: &Value) -> &[Value] {
+pub(super) fn one_or_many(value: &Value) -> &[Value] {
     value
         .as_array()
         .map_or(std::slice::from_ref(value), Vec::as_slice)

@@ -25,7 +25,7 @@ use super::{catalog_names, config_plan};
 /// an entry or denies calls that have traffic.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft apply shop.hcl\n  weft apply -dry-run mesh/\n  weft apply -prune -name=shop -o json mesh/"
+    after_help = "Examples:\n  weft apply shop.hcl\n  weft apply -dry-run shop/\n  weft apply -prune -name=store -o json shop/"
 )]
 pub struct ApplyArgs {
     /// Files in HCL or JSON, or directories with such files; - reads standard input
@@ -63,7 +63,16 @@ async fn apply(client: AgentHttpClient, args: &ApplyArgs) -> CliResult {
             source["Name"].as_str().filter(|_| is_local(source)),
         ]
     });
-    let named: std::collections::BTreeSet<_> = named.flatten().map(str::to_owned).collect();
+    let of_entries = declared
+        .entries
+        .iter()
+        .filter(|entry| entry["Kind"] == "service-defaults")
+        .map(|entry| entry["Name"].as_str());
+    let named: std::collections::BTreeSet<_> = named
+        .chain(of_entries)
+        .flatten()
+        .map(str::to_owned)
+        .collect();
     let stored = client.get("/v1/config/", &[]).await?;
     let stored = stored.as_array().map_or(&[][..], Vec::as_slice);
     let (operations, warnings) = operations::operations(declared, stored, &set, args.prune)
@@ -72,16 +81,19 @@ async fn apply(client: AgentHttpClient, args: &ApplyArgs) -> CliResult {
     let changes = EntryActions::of(&plan);
     let is_text = client.format() == OutputFormat::Table;
     if is_text {
-        for line in changes
-            .lines()
-            .into_iter()
-            .chain(config_plan::effects(&plan))
+        for line in [
+            changes.lines(),
+            operations::intention_lines(&operations, stored),
+            config_plan::effects(&plan),
+        ]
+        .concat()
         {
             output::line(line)?;
         }
     }
     let denied = config_plan::denied_calls(&plan);
-    for warning in warnings.iter().chain(&denied) {
+    let all_warnings: Vec<_> = warnings.iter().chain(&denied).collect();
+    for warning in &all_warnings {
         weft_config::stderr::note!("warning: {warning}");
     }
     catalog_names::warn_if_unknown(
@@ -89,7 +101,7 @@ async fn apply(client: AgentHttpClient, args: &ApplyArgs) -> CliResult {
         &named.iter().map(String::as_str).collect::<Vec<_>>(),
     )
     .await;
-    let mut result = json!({"name": set, "plan": plan, "applied": false});
+    let mut result = json!({"name": set, "plan": plan, "warnings": all_warnings, "applied": false});
     if args.dry_run || changes.is_empty() {
         let text = if changes.is_empty() {
             "The cluster agrees with the files."

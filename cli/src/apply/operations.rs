@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::declared::DeclaredConfig;
+use super::declared::{DeclaredConfig, one_or_many};
+use crate::config::field_in_any_case;
 use crate::intention::sources::{INTENTIONS, is_same_source, writable_sources};
 use crate::output::field_text;
 
@@ -90,7 +91,12 @@ pub(super) fn operations(
         // In their stored order, so that nothing changes if the files have not.
         for source in writable_sources(&entry) {
             match declared.iter().position(|new| is_same_source(new, &source)) {
-                Some(at) => sources.push(declared.remove(at)),
+                Some(at) => {
+                    if !is_ours(&source) {
+                        warnings.push(format!("the intention {} => {destination} exists already, and becomes a part of {set}", field_text(&source, "Name")));
+                    }
+                    sources.push(declared.remove(at));
+                }
                 None => sources.extend((!prunes || !is_ours(&source)).then_some(source)),
             }
         }
@@ -111,6 +117,67 @@ pub(super) fn operations(
         }
     });
     Ok((operations.collect(), warnings))
+}
+
+/// The intentions that the operations remove (`-`) and add (`+`), indented.
+pub(super) fn intention_lines(operations: &[Value], stored: &[Value]) -> Vec<String> {
+    let described = |entry: &Value| -> Vec<String> {
+        let members = entry.as_object().into_iter().flatten();
+        let sources = members
+            .filter(|(key, _)| key.eq_ignore_ascii_case("Sources"))
+            .flat_map(|(_, sources)| one_or_many(sources));
+        let lines = sources.map(|source| {
+            let [name, peer, action] =
+                ["Name", "Peer", "Action"].map(|field| field_in_any_case(source, field));
+            let peer = if peer.is_empty() {
+                peer
+            } else {
+                format!(" (peer {peer})")
+            };
+            format!(
+                "{name}{peer} => {}: {}",
+                field_text(entry, "Name").to_ascii_lowercase(),
+                if action.is_empty() {
+                    "permissions"
+                } else {
+                    &action
+                }
+            )
+        });
+        lines.collect()
+    };
+    let mut lines = Vec::new();
+    for entry in operations
+        .iter()
+        .map(|operation| &operation["Entry"])
+        .filter(|entry| entry["Kind"] == INTENTIONS)
+    {
+        let is_same = |was: &&Value| {
+            was["Kind"] == INTENTIONS
+                && field_text(was, "Name").eq_ignore_ascii_case(&field_text(entry, "Name"))
+        };
+        let (before, after) = (
+            stored
+                .iter()
+                .find(is_same)
+                .map(described)
+                .unwrap_or_default(),
+            described(entry),
+        );
+        lines.extend(
+            before
+                .iter()
+                .filter(|line| !after.contains(line))
+                .map(|line| format!("  - {line}")),
+        );
+        lines.extend(
+            after
+                .iter()
+                .filter(|line| !before.contains(line))
+                .map(|line| format!("  + {line}")),
+        );
+    }
+    lines
 }
 
 #[cfg(test)]

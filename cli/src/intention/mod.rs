@@ -506,7 +506,14 @@ async fn delete(client: AgentHttpClient, args: &IntentionDeleteArgs) -> CliResul
     };
     proxy_wait::print_change(
         client.format(),
-        format!("Intention deleted: {}", intention_name(pair)),
+        format!(
+            "Intention deleted: {}{}",
+            intention_name(pair),
+            args.peer
+                .as_ref()
+                .map(|peer| format!(" for the peer {peer}"))
+                .unwrap_or_default()
+        ),
         json!({"deleted": deleted}),
         proxies.as_ref(),
     )

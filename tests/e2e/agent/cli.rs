@@ -214,9 +214,12 @@ impl Stage {
         let (bin, files) = (world.path("bin"), world.path("files"));
         std::fs::create_dir(&bin).unwrap();
         std::fs::create_dir_all(files.join("weft.d")).unwrap();
+        std::fs::create_dir(files.join("shop")).unwrap();
         std::os::unix::fs::symlink(weft(), bin.join("weft")).unwrap();
         for (name, text) in [
             ("value.txt", "blue"),
+            ("shop.hcl", "intention \"shop\" \"db\" {}"),
+            ("shop/mesh.hcl", "intention \"shop\" \"web\" {}"),
             ("web.hcl", "service {\n  name = \"web\"\n  port = 80\n}\n"),
             ("db.json", r#"{"service": {"name": "db", "port": 5432}}"#),
             (
@@ -261,7 +264,7 @@ impl Stage {
         ] {
             std::fs::write(files.join(name), text).unwrap();
         }
-        for name in ["backup.sh", "import"] {
+        for name in ["backup.sh", "import", "server", "api"] {
             std::fs::write(files.join(name), "#!/bin/sh\necho \"$0 $*\"\n").unwrap();
             let mode = std::fs::Permissions::from_mode(0o755);
             std::fs::set_permissions(files.join(name), mode).unwrap();

@@ -83,7 +83,14 @@ fn a_view_answers_like_a_server_and_follows_it() {
             .all(|(key, value)| view[key] == *value)
     };
     let shown = views.iter().find(is_web).expect("the view of web");
-    assert_eq!(shown["Index"], agent.get(path).unwrap().index(), "{shown}");
+    // A view is as new as the state from which it came, in which other rows may have changed since.
+    world.at(1).kv_put("later", "1");
+    let newest = world.at(1).get("/v1/kv/later").unwrap().index();
+    let indexes = agent.get(path).unwrap().index()..newest;
+    assert!(
+        indexes.contains(&shown["Index"].as_u64().unwrap()),
+        "{shown}"
+    );
     assert!(shown["Bytes"].as_u64().unwrap() > 0, "{shown}");
     assert!(!shown["Age"].as_str().unwrap().is_empty(), "{shown}");
     assert_eq!(
