@@ -5,7 +5,7 @@
 #   ./demo.sh kill-leader     end the server that leads
 #   ./demo.sh servers-down    stop every server for a while
 #   ./demo.sh rotate-ca       give the mesh a new root
-#   ./demo.sh lose-node       lose a machine of two that take payments
+#   ./demo.sh lose-node       lose one of the two containers that take payments
 #   ./demo.sh lose-home       lose all payments; those of a second cluster go on (docker compose --profile peers up)
 #   ./demo.sh all             one after the other
 set -euo pipefail
@@ -27,7 +27,7 @@ compose() {
   if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi
 }
 quietly() { compose "$@" >/dev/null 2>&1 || die "docker compose $*"; }
-weft() { compose exec -T agent-web /weft "$@"; }
+weft() { compose exec -T agent /weft "$@"; }
 # Status of an order, and what it was answered: all on one line.
 order() {
   local answer
@@ -58,9 +58,10 @@ closed() {
 }
 failed() { grep -vc '^200 ' "$orders" || true; }
 failures() { grep -v '^200 ' "$orders" | tail -n 3; }
+has_orders() { [ "$(wc -l <"$orders")" -gt 20 ]; }
 none_failed() {
+  until_true 20 has_orders || die "hardly an order came in"
   closed
-  [ "$(wc -l <"$orders")" -gt 20 ] || die "hardly an order came in"
   [ "$(failed)" = 0 ] || die "$(failed) of $(wc -l <"$orders") orders failed: $(failures)"
   well "$(wc -l <"$orders") orders came in meanwhile, none failed"
 }
@@ -71,7 +72,7 @@ leads_another() { local now; now=$(leader); [ -n "$now" ] && [ "$now" != "$1" ];
 root() { curl -s -m 5 "$API/v1/connect/ca/roots" | grep -o '"ActiveRootID": *"[^"]*"'; }
 is_written() { curl -s -m 5 -X PUT -d "$1" "$API/v1/kv/demo" | grep -q true; }
 servers_are_well() { curl -s -m 5 "$API/v1/operator/autopilot/health" | grep -q '"FailureTolerance": *1'; }
-payments() { curl -s -m 5 "$API/v1/health/service/payments?passing" | grep -o '"Node": *"payments-[12]"' | sort -u | wc -l; }
+payments() { curl -s -m 5 "$API/v1/health/service/payments?passing" | grep -o '"version": *"v[12]"' | sort -u | wc -l; }
 takers_are() { [ "$(payments)" = "$1" ]; }
 has_peer() { curl -s -m 5 "$API/v1/health/service/payments?peer=away&passing" | grep -q PeerName; }
 # The version of the payments may be a pattern.
@@ -136,16 +137,15 @@ rotate_ca() {
 }
 
 lose_node() {
-  say "the machine of payments v1 is lost"
+  say "the container of payments v1 is killed"
   open
-  undo="quietly start agent-payments-1 payments-v1"
-  quietly kill agent-payments-1 payments-v1
+  undo="quietly start payments-v1"
+  quietly kill payments-v1
   until_true 30 takers_are 1 || die "its payments still count as well after 30 s"
-  well "all agents know after $took s"
+  well "the catalog knows after $took s"
   sleep 10
   none_failed
   say "it comes back"
-  quietly start agent-payments-1
   quietly start payments-v1
   undo=
   until_true 60 takers_are 2 || die "its payments are not well after 60 s"

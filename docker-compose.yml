@@ -1,4 +1,4 @@
-# A shop in a mesh: three servers, five agents with their proxies, six services, and a customer.
+# A shop in a mesh: three servers, one agent for this host, six containers with labels, and a customer.
 #   docker compose up      then http://localhost:8080; ./demo.sh has things to try
 #   docker compose --profile observability up      as well: dashboards at http://localhost:3000, Prometheus at 9090, and
 #                                                  traces of one request in ten at 16686
@@ -19,9 +19,10 @@ x-server: &server
   <<: *weft
   healthcheck: { test: ["CMD", "/weft", "operator", "raft", "list-peers"], interval: 2s, timeout: 5s, retries: 30 }
 
-x-agent: &agent
+# As in deploy/compose/weft.yml, but in the network of the shop.
+x-host: &host
   <<: *weft
-  healthcheck: { test: ["CMD", "/weft", "catalog", "datacenters"], interval: 2s, timeout: 5s, retries: 30 }
+  user: "0"
 
 x-options: &options >-
   allow_unencrypted = true allow_open_http = true default_intention_policy = "deny" leave_on_terminate = false
@@ -30,6 +31,7 @@ x-options: &options >-
 x-service: &service
   <<: *weft
   entrypoint: ["/weft-demo"]
+  networks: [shop]
 
 x-observer: &observer
   profiles: [observability]
@@ -54,67 +56,58 @@ services:
     volumes: ["server-3:/data"]
     networks: { shop: { ipv4_address: 172.31.177.13 } }
 
-  # Each agent is a machine: its services share its network, and call 127.0.0.1 only.
-  agent-web:
-    <<: *agent
-    command: ["agent", "-node=web", "-data-dir=/data", "-bind=172.31.177.21", "-client=0.0.0.0", "-ui", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-web:/data", "./examples/demo/config/web.hcl:/services.hcl:ro"]
-    networks: { shop: { ipv4_address: 172.31.177.21 } }
-    ports: ["127.0.0.1:8080:8080", "127.0.0.1:8500:8500", "127.0.0.1:8600:8600", "127.0.0.1:8600:8600/udp"]
-  agent-api:
-    <<: *agent
-    command: ["agent", "-node=api", "-data-dir=/data", "-bind=172.31.177.22", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-api:/data", "./examples/demo/config/api.hcl:/services.hcl:ro"]
-    networks: { shop: { ipv4_address: 172.31.177.22 } }
-  agent-payments-1:
-    <<: *agent
-    command: ["agent", "-node=payments-1", "-data-dir=/data", "-bind=172.31.177.23", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-payments-1:/data", "./examples/demo/config/payments-v1.hcl:/services.hcl:ro"]
-    networks: { shop: { ipv4_address: 172.31.177.23 } }
-  agent-payments-2:
-    <<: *agent
-    command: ["agent", "-node=payments-2", "-data-dir=/data", "-bind=172.31.177.24", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-payments-2:/data", "./examples/demo/config/payments-v2.hcl:/services.hcl:ro"]
-    networks: { shop: { ipv4_address: 172.31.177.24 } }
-  agent-back:
-    <<: *agent
-    command: ["agent", "-node=back", "-data-dir=/data", "-bind=172.31.177.25", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-back:/data", "./examples/demo/config/back.hcl:/services.hcl:ro"]
-    networks: { shop: { ipv4_address: 172.31.177.25 } }
+  # One agent for the host. It makes services of the containers below by their labels.
+  agent:
+    <<: *host
+    command: ["agent", "-node=host", "-data-dir=/var/lib/weft", "-bind=172.31.177.21", "-client=0.0.0.0", "-ui", "-hcl", *options,
+              "-hcl=docker { enabled = true } proxy { socket = \"/run/weft-capture/proxy.sock\" }"]
+    volumes: ["agent:/var/lib/weft", "sockets:/run/weft-capture", "/var/run/docker.sock:/var/run/docker.sock"]
+    network_mode: "service:proxy"
+  proxy:
+    <<: *host
+    command: ["proxy", "run", "-socket", "/run/weft-capture/proxy.sock"]
+    volumes: ["sockets:/run/weft-capture"]
+    networks: { shop: { ipv4_address: 172.31.177.21, aliases: [agent] } }
+    ports: ["127.0.0.1:8500:8500", "127.0.0.1:8600:8600", "127.0.0.1:8600:8600/udp"]
+  capture:
+    <<: *host
+    command: ["capture"]
+    cap_add: [SYS_ADMIN, NET_ADMIN]
+    volumes: ["sockets:/run/weft-capture", "/var/run/docker/netns:/run/docker/netns:ro,rslave"]
+    network_mode: host
 
   web:
     <<: *service
-    command: ["web", "0.0.0.0:8080", "127.0.0.1:5000", "127.0.0.1:5001"]
-    network_mode: "service:agent-web"
+    command: ["web", "0.0.0.0:8080", "api:9000", "stock:9002"]
+    ports: ["127.0.0.1:8080:8080"]
+    labels: [weft.mesh=true, weft.port=8080, weft.public=8080]
   api:
     <<: *service
-    command: ["api", "127.0.0.1:9000", "127.0.0.1:5000", "127.0.0.1:5001", "127.0.0.1:5002"]
-    network_mode: "service:agent-api"
+    command: ["api", "0.0.0.0:9000", "payments:9001", "stock:9002", "currency:9003"]
+    labels: [weft.mesh=true, weft.port=9000]
   payments-v1:
     <<: *service
-    command: ["payments", "127.0.0.1:9001", "v1"]
-    network_mode: "service:agent-payments-1"
+    command: ["payments", "0.0.0.0:9001", "v1"]
+    labels: [weft.mesh=true, weft.port=9001, weft.service=payments, weft.meta.version=v1]
   payments-v2:
     <<: *service
-    command: ["payments", "127.0.0.1:9001", "v2"]
-    network_mode: "service:agent-payments-2"
+    command: ["payments", "0.0.0.0:9001", "v2"]
+    labels: [weft.mesh=true, weft.port=9001, weft.service=payments, weft.meta.version=v2]
   stock:
     <<: *service
-    command: ["stock", "127.0.0.1:9002"]
-    network_mode: "service:agent-back"
+    command: ["stock", "0.0.0.0:9002"]
+    labels: [weft.mesh=true, weft.port=9002]
   currency:
     <<: *service
-    command: ["currency", "127.0.0.1:9003"]
-    network_mode: "service:agent-back"
+    command: ["currency", "0.0.0.0:9003"]
+    labels: [weft.mesh=true, weft.port=9003]
 
   customer:
     <<: *service
-    command: ["customer", "127.0.0.1:8080"]
-    network_mode: "service:agent-web"
+    command: ["customer", "web:8080"]
   welcome:
     <<: *service
-    command: ["welcome", "127.0.0.1:8500", "127.0.0.1:8080"]
-    network_mode: "service:agent-web"
+    command: ["welcome", "agent:8500", "web:8080"]
     restart: "no"
 
   # A second cluster, with the profile `peers`. Its server is the machine of its services, too.
@@ -125,13 +118,15 @@ services:
     volumes: ["away:/data", "./examples/demo/config/away.hcl:/services.hcl:ro"]
     networks: { shop: { ipv4_address: 172.31.177.41 } }
   payments-away-1:
-    <<: *service
+    <<: *weft
     profiles: [peers]
+    entrypoint: ["/weft-demo"]
     command: ["payments", "127.0.0.1:9001", "away"]
     network_mode: "service:away"
   payments-away-2:
-    <<: *service
+    <<: *weft
     profiles: [peers]
+    entrypoint: ["/weft-demo"]
     command: ["payments", "127.0.0.1:9002", "away"]
     network_mode: "service:away"
   # Peers the clusters, after `welcome` has set the rules of the shop.
@@ -140,7 +135,6 @@ services:
     profiles: [peers]
     command: ["peer", "172.31.177.21:8500", "172.31.177.41:8500"]
     volumes: ["./examples/demo/config/peering:/peering:ro"]
-    networks: { shop: {} }
     depends_on: { welcome: { condition: service_completed_successfully }, away: { condition: service_healthy } }
     restart: "no"
 
@@ -185,15 +179,12 @@ services:
 
 networks:
   shop:
-    ipam: { config: [{ subnet: 172.31.177.0/24 }] }
+    ipam: { config: [{ subnet: 172.31.177.0/24, ip_range: 172.31.177.128/25 }] }
 
 volumes:
   away:
   server-1:
   server-2:
   server-3:
-  agent-web:
-  agent-api:
-  agent-payments-1:
-  agent-payments-2:
-  agent-back:
+  agent:
+  sockets:

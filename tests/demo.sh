@@ -6,18 +6,17 @@
 set -Eeuo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
+. tools/docker.sh
 
 if [ "${2:-}" != inside ]; then
   exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$1" inside
 fi
-ip link set lo up
-PATH=/usr/bin:$PATH   # the client that came with the daemon: a newer one wants plugins to build with
+docker_prepare
 
 BUILT=$(realpath "$1")
-IMAGE_REST_MAX_MIB=5   # the image without the two programs, whose size depends on the build
+IMAGE_REST_MAX_MIB=8   # the image without weft and the demo, whose size depends on the build
 MEMORY_MAX_MIB=600
 place=$(mktemp -d)
-daemon=
 
 ended() {
   local status=$?
@@ -27,29 +26,17 @@ ended() {
     docker-compose logs --no-color --tail=20 || true
   fi
   docker-compose --profile peers down -v --timeout 2 >/dev/null 2>&1 || true
-  [ -z "$daemon" ] || { kill "$daemon"; wait "$daemon"; } || true
   [ $status = 0 ] || tail -n 20 "$place/log"
-  # dockerd mounts its folder onto itself, and leaves that mount if the file system is itself a bind mount.
-  ! mountpoint -q "$place/data" || umount --recursive "$place/data"
   rm -rf "$place"
   exit $status
 }
 trap ended EXIT
 
-own_docker() {
-  export DOCKER_HOST=unix://$place/socket
-  dockerd --host "$DOCKER_HOST" --data-root "$place/data" --exec-root "$place/exec" --pidfile "$place/pid" >"$place/log" 2>&1 &
-  daemon=$!
-  wait_for 60 docker version || die "dockerd does not answer: $(tail -n 5 "$place/log")"
-}
-
 image() {
-  deploy/image/collect.sh "$BUILT" "$place/image/out"
-  tar -C "$place/image" -c . | docker import - weft-built >/dev/null
-  DOCKER_BUILDKIT=1 docker build --quiet --build-arg BUILT=weft-built -f deploy/image/Dockerfile -t weft . >/dev/null
+  docker_weft_image "$BUILT"
   local mib=$(($(docker image inspect -f '{{.Size}}' weft) >> 20))
   local programs
-  programs=$(find "$place/image" -type f -printf '%s\n' | awk '{ sum += $1 } END { print int(sum / 1048576) }')
+  programs=$(docker export "$(docker create weft)" | tar -tv weft weft-demo | awk '{ sum += $3 } END { print int(sum / 1048576) }')
   echo "the image has $mib MiB, its programs $programs"
   [ "$mib" -le $((programs + IMAGE_REST_MAX_MIB)) ] || die "besides its programs, the image may have $IMAGE_REST_MAX_MIB MiB"
 }
@@ -60,7 +47,7 @@ memory_mib() {
     awk '{ mib = $1 + 0 } $1 ~ /GiB/ { mib *= 1024 } $1 ~ /KiB/ { mib /= 1024 } $1 ~ /[0-9]B/ { mib = 0 } { sum += mib } END { print int(sum) }'
 }
 
-own_docker
+docker_start "$place/log"
 docker-compose config --quiet
 step "demo: the image"
 image
@@ -78,7 +65,7 @@ echo "all containers together take $mib MiB"
 
 step "demo: what the guide shows"
 for verb in check edges; do
-  docker-compose exec -T agent-web /weft $verb || die "weft $verb"
+  docker-compose exec -T agent /weft $verb || die "weft $verb"
 done
 dig @127.0.0.1 -p 8600 +short payments.service.consul | grep -q 172.31.177 || die "payments has no address"
 

@@ -4,7 +4,7 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-OTHERS=(packages differential traffic ui demo docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
+OTHERS=(packages differential traffic ui demo containers docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
 LONG_OTHERS=(long_unit diagnoses jobs vault chaos clusters away gateways streams upgrade oldest)
@@ -48,6 +48,14 @@ need_nomad() {
   need_deb python3:python3 curl:curl jq:jq openssl:openssl iptables:iptables /usr/lib/cni/bridge:containernetworking-plugins
   need_conda nomad 1.11.3 nomad
   need_vault
+}
+
+need_docker() {
+  need_root
+  need_namespaces
+  need_deb dockerd:docker.io docker-compose:docker-compose iptables:iptables curl:curl dig:bind9-dnsutils nft:nftables \
+    /etc/protocols:netbase /etc/ssl/certs/ca-certificates.crt:ca-certificates \
+    apparmor_parser:apparmor   # where the kernel has it, containers do not start without
 }
 
 install_for() {
@@ -94,11 +102,10 @@ install_for() {
     diagnosis | diagnoses)
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
       need_namespaces ;;
-    demo)
-      need_root
-      need_deb dockerd:docker.io docker-compose:docker-compose iptables:iptables curl:curl dig:bind9-dnsutils \
-        apparmor_parser:apparmor   # where the kernel has it, containers do not start without
-      need_namespaces ;;
+    demo) need_docker ;;
+    containers)
+      need_docker
+      need_deb /usr/bin/python3:python3 /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server ;;
     observability)
       tools/setup-peers.sh observability
       need_deb docker-compose:docker-compose dig:bind9-dnsutils
@@ -121,7 +128,7 @@ install_for() {
       need_conda terraform-provider-consul $TERRAFORM_PROVIDER ;;
     jobs)
       need_nomad
-      need_deb dockerd:docker.io apparmor_parser:apparmor
+      need_docker
       tools/setup-peers.sh mesh ;;
     vault)
       need_deb python3:python3 openssl:openssl
@@ -259,6 +266,11 @@ stage_traffic() {
 
 stage_demo() {
   as_root tests/demo.sh "$TARGET/debug"
+}
+
+stage_containers() {
+  as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/compose.md
+  as_root python3 -B -m tests.python.containers "$WEFT"
 }
 
 stage_observability() {

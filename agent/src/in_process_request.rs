@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use http::{Method, Request, Response, header};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use weft_http::{InProcessApi, percent_encode};
 
@@ -13,7 +13,7 @@ pub(crate) fn get_request<'a>(
     path: &str,
     query: impl Iterator<Item = (&'a str, &'a str)>,
     token: &str,
-) -> Result<Request<Empty<Bytes>>, String> {
+) -> Result<Request<Full<Bytes>>, String> {
     let mut uri = percent_encode(path, true);
     for (nth, (name, value)) in query.enumerate() {
         uri.push(if nth == 0 { '?' } else { '&' });
@@ -29,14 +29,14 @@ pub(crate) fn get_request<'a>(
         request = request.header("X-Consul-Token", token);
     }
     request
-        .body(Empty::new())
+        .body(Full::default())
         .map_err(|error| error.to_string())
 }
 
 /// Sends a request and reads the whole response, of at most `max_bytes`.
 pub(crate) async fn send_request(
     api: &InProcessApi,
-    request: Request<Empty<Bytes>>,
+    request: Request<Full<Bytes>>,
     max_bytes: usize,
 ) -> Result<Response<Bytes>, String> {
     let stream = api.connect()?;

@@ -8,6 +8,7 @@ mod agent;
 mod auto_encrypt;
 mod auto_reload;
 pub mod cloud_join;
+mod containers;
 mod coordinate_reporter;
 mod datacenters;
 mod debug_config;

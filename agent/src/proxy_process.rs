@@ -13,15 +13,19 @@ use sd_notify::NotifyState;
 use weft_config::RuntimeConfig;
 use weft_mesh::ProcessConfig;
 use weft_proto::clock::SystemClock;
+use weft_proxy::process::ControlSocketSource;
 
 use super::memory;
 
-/// Runs the proxy process until it is no longer needed. Blocks.
-pub fn run() -> io::Result<()> {
-    // The control socket for agents, if a service manager opened it.
-    let passed = ListenFd::from_env().take_unix_listener(0)?;
+/// Runs the proxy process until it is no longer needed; with a `socket` of its own, until SIGTERM. Blocks.
+pub fn run(socket: Option<&Path>) -> io::Result<()> {
+    let source = match (socket, ListenFd::from_env().take_unix_listener(0)?) {
+        (Some(path), _) => ControlSocketSource::Own(weft_capture::listen_privately(path)?),
+        (None, Some(passed)) => ControlSocketSource::ServiceManager(passed),
+        (None, None) => ControlSocketSource::StandardInput,
+    };
     let clock = Arc::new(SystemClock::new());
-    weft_proxy::process::serve(env!("CARGO_PKG_VERSION"), passed, clock, || {
+    weft_proxy::process::serve(env!("CARGO_PKG_VERSION"), source, clock, || {
         // A process that took over from a previous one is the service's main process now. Has no effect without a
         // service manager.
         let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::MainPid(std::process::id())]);
@@ -45,7 +49,12 @@ pub(super) fn settings(config: &RuntimeConfig) -> anyhow::Result<Option<ProcessC
     Ok(Some(ProcessConfig {
         program: program().context("the path of this program")?,
         dir: std::path::absolute(dir)?.join("proxy"),
-        manager_socket: std::env::var_os(PROXY_SOCKET_VARIABLE).map(PathBuf::from),
+        manager_socket: config
+            .proxy
+            .socket
+            .clone()
+            .or_else(|| std::env::var_os(PROXY_SOCKET_VARIABLE).map(PathBuf::from)),
+        is_external: config.proxy.socket.is_some(),
         user: config.proxy.user.as_deref().map(lookup_user).transpose()?,
         log_level: config.log.level.as_str().to_owned(),
     }))
@@ -71,7 +80,7 @@ fn ids_in_passwd_line(line: &str, name: &str) -> Option<(u32, u32)> {
 }
 
 /// Path from which this program was started; a newer version may be there by now.
-fn program() -> Option<PathBuf> {
+pub(crate) fn program() -> Option<PathBuf> {
     let path = std::env::current_exe().ok()?;
     let text = path.to_str()?;
     Some(

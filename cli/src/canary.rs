@@ -101,6 +101,9 @@ struct CanaryStartArgs {
     /// Requests to the new version that each step needs; default: 100
     #[arg(long, value_name = "NUMBER")]
     min_requests: Option<u32>,
+    /// Start before the new version has instances; it gets its first share when one is healthy
+    #[arg(long, requires = "to")]
+    prepare: bool,
     /// Rising shares of the new version in percent; default: 5,25,50,100
     #[arg(long, value_name = "PERCENT,…", value_delimiter = ',')]
     steps: Vec<String>,
@@ -158,6 +161,7 @@ async fn start(client: AgentHttpClient, args: &CanaryStartArgs) -> CliResult {
             "MaxLatency",
             args.max_latency.as_ref().map(|time| json!(time)),
         ),
+        ("Prepare", args.prepare.then(|| json!(true))),
         ("MinRequests", args.min_requests.map(|count| json!(count))),
     ];
     let fields = fields.into_iter();
@@ -268,6 +272,10 @@ fn summary(canary: &Value) -> String {
     );
     let state = text("State");
     match state.as_str() {
+        "running" if canary["Step"] == 0 => format!(
+            "{split}; waits for a healthy instance of {}",
+            text("Version")
+        ),
         "running" => {
             let steps = canary["Steps"].as_array().map_or(0, Vec::len);
             format!(

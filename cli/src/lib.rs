@@ -28,6 +28,7 @@ pub mod config;
 mod config_chain;
 mod config_plan;
 mod config_txn;
+pub mod containers;
 pub mod debug;
 pub mod edges;
 pub mod event;

@@ -215,7 +215,10 @@ async fn check_port_is_unique(client: &AgentHttpClient, id: &str, port: u16) -> 
         let Ok(answer) = client.get(&path, &[]).await else {
             continue;
         };
-        let taken = answer["Config"]["Captured"].as_str();
+        // A container has ports of its own.
+        let taken = answer["Config"]["Captured"]
+            .as_str()
+            .filter(|_| answer["Config"]["Namespace"].is_null());
         if taken.is_some_and(|taken| taken.ends_with(&format!(":{port}"))) {
             let what =
                 format!("{other} uses port {port}, too: calls of {id} would get its identity");

@@ -1,10 +1,11 @@
-# weft, and the services of its demo, in an image that holds nothing else.
+# weft and the services of its demo, in an image without a shell.
 #   docker build -f deploy/image/Dockerfile -t weft .
 #   docker build -f deploy/image/Dockerfile --target sidecar -t weft-sidecar .     weft's proxy for Nomad jobs
 # `--build-arg BUILT=IMAGE` takes /out from an image that has it already, and compiles nothing.
 ARG BUILT=built
 
 FROM rust:1.95-bookworm AS built
+RUN apt-get update && apt-get install -y --no-install-recommends nftables
 WORKDIR /source
 COPY . .
 RUN cargo build --profile dist -p weft -p weft-demo --bin weft --bin weft-demo \

@@ -21,7 +21,7 @@ scrape_configs:
   # add `token: SECRET_ID` to consul_sd_configs.
   # bearer_token: SECRET_ID
   consul_sd_configs:
-  - server: agent-web:8500
+  - server: agent:8500
     refresh_interval: 5s
   # A machine with five services is listed five times. With the same labels, these entries become one target.
   relabel_configs:

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
+use weft_capture::NetworkNamespace;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::token::RequestVerdict;
@@ -43,7 +44,7 @@ use crate::observe::access_log::logged_value::LoggedAddress;
 use crate::observe::request_tap::ActiveTap;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::RequestTracer;
-use crate::plan::ExposedPathPlan;
+use crate::plan::{ContainerPlan, ExposedPathPlan};
 use crate::tls::ServiceIdentity;
 
 pub use self::external::{ExternalService, ExternalTls};
@@ -70,6 +71,17 @@ impl RunningConfig {
     #[must_use]
     pub fn service(&self, id: &str) -> Option<&Arc<MeshService>> {
         self.services.iter().find(|service| *service.id == *id)
+    }
+
+    /// The container of the mesh that an address belongs to.
+    pub(crate) fn container_at(&self, address: std::net::IpAddr) -> Option<&ContainerPlan> {
+        let containers = self
+            .services
+            .iter()
+            .filter_map(|service| service.container());
+        containers
+            .map(|container| &container.plan)
+            .find(|plan| plan.addresses.contains(&address))
     }
 
     /// The mesh gateway with the registration `id`.
@@ -106,6 +118,19 @@ pub struct MeshService {
 }
 
 impl MeshService {
+    pub(crate) fn container(&self) -> Option<&Arc<CapturedContainer>> {
+        self.captured.as_ref()?.container.as_ref()
+    }
+
+    /// Connects from the network of the application.
+    pub(crate) async fn connect(&self, to: SocketAddr) -> io::Result<tokio::net::TcpStream> {
+        match self.container() {
+            // Boxed, so that the tasks of other services have no room for it.
+            Some(container) => Box::pin(container.namespace.connect(to)).await,
+            None => tokio::net::TcpStream::connect(to).await,
+        }
+    }
+
     /// The balancers of all upstreams, and that of a service outside the mesh.
     pub fn balancers(&self) -> impl Iterator<Item = &EndpointBalancer> {
         let targets = self.outbounds.iter().flat_map(|one| one.targets());
@@ -123,6 +148,14 @@ pub struct CaptureListener {
     pub address_requests: Arc<LineQueue>,
     /// Shared by all proxies of a node.
     pub outside_calls: Arc<OpenOutsideCalls>,
+    pub container: Option<Arc<CapturedContainer>>,
+}
+
+/// The container that a service runs in.
+#[derive(Debug)]
+pub struct CapturedContainer {
+    pub plan: ContainerPlan,
+    pub namespace: Arc<NetworkNamespace>,
 }
 
 /// Treatment of connections without a client certificate, which the system redirects here from the application's own

@@ -29,8 +29,8 @@ use self::rate_states::RateStates;
 use self::trust::{ActiveTrust, called_peers};
 use crate::balance::EndpointBalancer;
 use crate::config::{
-    CaptureListener, ConcurrencyLimit, GatewayPort, InboundListener, MeshService, OutboundListener,
-    RunningConfig, UpstreamBranch, UpstreamTarget,
+    CaptureListener, CapturedContainer, ConcurrencyLimit, GatewayPort, InboundListener,
+    MeshService, OutboundListener, RunningConfig, UpstreamBranch, UpstreamTarget,
 };
 use crate::control;
 use crate::egress::{EgressPlan, EgressPolicy, OpenOutsideCalls};
@@ -44,7 +44,8 @@ use crate::observe::telemetry::ProxyMetrics;
 use crate::observe::telemetry::static_reason;
 use crate::observe::trace::RequestTracer;
 use crate::plan::{
-    BranchPlan, InboundPlan, LeafPlan, ProxySnapshot, ServicePlan, TargetPlan, UpstreamPlan,
+    BranchPlan, ContainerPlan, InboundPlan, LeafPlan, ProxySnapshot, ServicePlan, TargetPlan,
+    UpstreamPlan,
 };
 use crate::shard::{PassedListener, ShardHandle, SharedPorts};
 use crate::tls::{ExternalAuthorities, PreparedLeaf, ProxyTls, PublicTls, ServiceIdentity};
@@ -397,6 +398,10 @@ impl DataPlane {
                 bind,
                 address_requests: self.outbox.clone(),
                 outside_calls: self.outside_calls.clone(),
+                container: plan
+                    .container
+                    .as_ref()
+                    .map(|container| captured_container(container, before)),
             }),
             gateway_ports,
             gateway_rates: match before.filter(|kept| kept.plan.gateway_rates == plan.gateway_rates)
@@ -620,6 +625,26 @@ impl SnapshotFault {
             detail: detail.to_string(),
         }
     }
+}
+
+/// Keeps the spare sockets of a namespace that stays.
+fn captured_container(
+    plan: &ContainerPlan,
+    before: Option<&AppliedService>,
+) -> Arc<CapturedContainer> {
+    let same = before
+        .and_then(|kept| kept.service.container())
+        .filter(|was| was.plan.namespace == plan.namespace && was.plan.helper == plan.helper);
+    let new = || {
+        Arc::new(weft_capture::NetworkNamespace::new(
+            plan.helper.clone(),
+            plan.namespace.clone(),
+        ))
+    };
+    Arc::new(CapturedContainer {
+        plan: plan.clone(),
+        namespace: same.map_or_else(new, |was| was.namespace.clone()),
+    })
 }
 
 /// Whether two lists share all their items.

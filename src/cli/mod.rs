@@ -5,6 +5,7 @@
 //! Source: Consul docs, "Consul commands (CLI)".
 
 pub(crate) mod agent;
+mod capture;
 mod check;
 mod completion;
 mod connect;
@@ -67,12 +68,14 @@ enum TopLevelCommand {
     Audit(audit::AuditArgs),
     Ca(ca::CaCommandArgs),
     Canary(canary::CanaryArgs),
+    Capture(capture::CaptureArgs),
     Catalog(catalog::CatalogArgs),
     Changes(changes::ChangesArgs),
     Check(check::HealthCheckArgs),
     Completion(completion::CompletionArgs),
     Config(config::ConfigEntryArgs),
     Connect(connect::ConnectArgs),
+    Containers(weft_cli::containers::ContainersArgs),
     Debug(debug::DebugArgs),
     Discover(discover::DiscoverArgs),
     Edges(edges::EdgesArgs),
@@ -139,7 +142,10 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
     if proxy::is_proxy_process(&argv) {
-        return Invocation::Finished(exit_code(proxy::run_proxy_process(), OutputFormat::Table));
+        return Invocation::Finished(exit_code(
+            proxy::run_proxy_process(argv.get(4).map(std::path::Path::new)),
+            OutputFormat::Table,
+        ));
     }
     if sidecar::is_called_envoy(&argv) {
         return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));
@@ -243,12 +249,14 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Audit(args) => audit::run(args),
         TopLevelCommand::Ca(args) => ca::run(args),
         TopLevelCommand::Canary(args) => canary::run(args),
+        TopLevelCommand::Capture(args) => capture::run(args),
         TopLevelCommand::Catalog(args) => catalog::run(args),
         TopLevelCommand::Changes(args) => changes::run(args),
         TopLevelCommand::Check(args) => check::run(args),
         TopLevelCommand::Completion(args) => completion::run(args),
         TopLevelCommand::Config(args) => config::run(args),
         TopLevelCommand::Connect(args) => connect::run(args),
+        TopLevelCommand::Containers(args) => weft_cli::containers::run(args),
         TopLevelCommand::Debug(args) => debug::run(args),
         TopLevelCommand::Discover(args) => discover::run(args),
         TopLevelCommand::Edges(args) => edges::edges(args),

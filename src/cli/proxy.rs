@@ -123,11 +123,15 @@ fn flatten(value: &Value, place: String, into: &mut BTreeMap<String, String>) {
 /// Whether the command line starts the proxy process. It is checked before the tree of commands is built, which keeps
 /// that process small.
 pub(super) fn is_proxy_process(argv: &[String]) -> bool {
-    matches!(argv, [_, proxy, run] if proxy == "proxy" && run == "run")
+    let words: Vec<&str> = argv.iter().map(String::as_str).collect();
+    matches!(
+        words[..],
+        [_, "proxy", "run"] | [_, "proxy", "run", "-socket", _]
+    )
 }
 
-pub(super) fn run_proxy_process() -> CliResult {
-    weft_agent::proxy_process::run().map_err(|why| {
+pub(super) fn run_proxy_process(socket: Option<&std::path::Path>) -> CliResult {
+    weft_agent::proxy_process::run(socket).map_err(|why| {
         CliFailure::new(
             CliExit::Internal,
             format!("the proxy process failed: {why}"),

@@ -2,6 +2,7 @@
 and every alert asks. Run by observability.sh in namespaces that end with it. Usage: observability.py WEFT WEFT-DEMO FOLDER.
 
 Owns: one network namespace for each container that has an address, and the programs in it, as the compose file has them.
+The shop's services are those of tests/data/shop, because labels need Docker.
 Never: repeats what stands there; Grafana is not run, and in place of Jaeger stands somebody who takes everything.
 """
 
@@ -20,6 +21,8 @@ import yaml
 WEFT, DEMO, FOLDER = sys.argv[1], sys.argv[2], pathlib.Path(sys.argv[3])
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 COMPOSED = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+COMPOSED |= yaml.safe_load((ROOT / "tests/data/shop/machines.yml").read_text())["services"]
+del COMPOSED["proxy"], COMPOSED["capture"]
 # Without the second cluster, which Prometheus does not observe.
 SERVICES = {name: service for name, service in COMPOSED.items() if "peers" not in service.get("profiles", [])}
 ADDRESSES = {name: service["networks"]["shop"]["ipv4_address"] for name, service in SERVICES.items()
@@ -100,7 +103,7 @@ def fetch(url):
 
 def trouble():
     """What the panels about failures are for, and what hardly anybody does in the shop."""
-    web, api = ADDRESSES["agent-web"], ADDRESSES["agent-api"]
+    web, api = ADDRESSES["agent"], ADDRESSES["agent-api"]
     fetch(f"http://{web}:8080/peek")                             # an intention denies it
     fetch(f"http://{web}:8500/v1/catalog/nodes?dc=elsewhere")    # 500
     fetch(f"http://{api}:21000/")                                # no certificate

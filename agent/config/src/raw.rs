@@ -58,6 +58,7 @@ raw! {
         discard_check_output: bool,
         discovery_max_stale: String,
         dns_config: RawDns,
+        docker: RawDocker,
         domain: String,
         enable_agent_tls_for_checks: bool,
         enable_link_local_checks: bool,
@@ -369,7 +370,10 @@ raw! {
     RawLocality { region: String, zone: String }
 }
 raw! {
-    RawProxy { in_process: bool, user: String }
+    RawProxy { in_process: bool, socket: String, user: String }
+}
+raw! {
+    RawDocker { capture_socket: String, enabled: bool, socket: String, token: String }
 }
 raw! {
     RawUnixSockets { group: String, mode: String, user: String }

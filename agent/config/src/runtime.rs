@@ -108,6 +108,8 @@ pub struct RuntimeConfig {
     /// How long a metric is exported after its last update. Zero disables the Prometheus format. Default: 60 s.
     pub prometheus_retention: Duration,
     pub telemetry: TelemetryConfig,
+    /// `None`: containers are not followed.
+    pub docker: Option<DockerConfig>,
     pub unix_sockets: UnixSocketsConfig,
     pub pid_file: Option<PathBuf>,
     /// The files and directories to watch for changes (`auto_reload_config`); empty: none.
@@ -696,6 +698,19 @@ pub struct ProxyConfig {
     pub in_process: bool,
     /// User name or id of the separate process, if the agent runs as root.
     pub user: Option<String>,
+    /// Control socket of a `weft proxy run -socket` that runs on its own. The agent then starts no process.
+    pub socket: Option<PathBuf>,
+}
+
+/// How containers become services (`docker`).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DockerConfig {
+    /// Socket of the engine; `None`: that of `DOCKER_HOST`, or Docker's default.
+    pub socket: Option<PathBuf>,
+    /// Socket of `weft capture`; `None`: its default.
+    pub capture_socket: Option<PathBuf>,
+    /// Registers containers, and writes what their labels declare; `None`: the token for services from files.
+    pub token: Option<Secret<String>>,
 }
 
 /// Owner and mode of Unix sockets.

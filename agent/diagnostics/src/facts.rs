@@ -27,6 +27,7 @@ pub(crate) const HOST: &str = "/v1/agent/host";
 pub(crate) const CHECKS: &str = "/v1/agent/checks";
 pub(crate) const SERVICES: &str = "/v1/agent/services";
 pub(crate) const VIEWS: &str = "/v1/agent/views";
+pub(crate) const CONTAINERS: &str = "/v1/agent/containers";
 pub(crate) const PROXIES: &str = "/v1/agent/connect/proxies";
 pub(crate) const OWN_TOKENS: &str = "/v1/agent/own-tokens";
 /// What the agent finds itself. It needs neither a token nor a server.

@@ -38,6 +38,7 @@ pub(crate) static GROUPS: &[CheckGroup] = &[
     group(THE_AGENT, CheckScope::Command, agent::COMMAND_CHECKS),
     group(THE_AGENT, CheckScope::Cluster, agent::CLUSTER_CHECKS),
     group(THE_AGENT, CheckScope::Agent, agent::CHECKS),
+    group(THE_AGENT, CheckScope::Agent, crate::containers::CHECKS),
     group(SERVERS, CheckScope::Cluster, servers::CLUSTER_CHECKS),
     group(SERVERS, CheckScope::Agent, servers::CHECKS),
     group(MEMBERSHIP, CheckScope::Cluster, gossip::CLUSTER_CHECKS),

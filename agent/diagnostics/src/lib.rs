@@ -13,6 +13,7 @@
 mod access;
 mod agent;
 mod certificates;
+mod containers;
 mod diagnostic_check;
 mod dns;
 mod entries;

@@ -251,7 +251,17 @@ fn application_address(service: &Value) -> Option<String> {
 
 fn services(facts: &CheckFacts) -> CheckResult {
     let services = facts.rows(SERVICES)?.into_iter().filter(is_in_host_network);
-    let tests = services.filter_map(|service| {
+    let checks = facts.response(crate::facts::CHECKS)?;
+    // Its ports refuse every connection from here.
+    let is_container = |proxy: &Value| {
+        checks
+            .get(format!(
+                "container:{}",
+                field_text(&proxy["Proxy"], "DestinationServiceID")
+            ))
+            .is_some()
+    };
+    let tests = services.filter(|proxy| !is_container(proxy)).filter_map(|service| {
         let address = application_address(service)?;
         let name = field_text(&service["Proxy"], "DestinationServiceName");
         let closed = CheckProblem::new(format!("{name} does not accept connections at {address}"))

@@ -46,6 +46,8 @@ pub(super) struct HttpApi {
     /// Weak, because the diagnostics read this API.
     pub(super) diagnostics:
         std::sync::OnceLock<std::sync::Weak<dyn crate::config::AgentDiagnostics>>,
+    /// Not set unless the agent follows containers.
+    pub(super) containers: std::sync::OnceLock<crate::config::ContainerReport>,
     pub(super) explainer: DecisionExplainer,
     pub(super) blocking_queries: BlockingQueryLimiter,
     pub(super) writes: WriteQueues,
@@ -92,6 +94,7 @@ impl HttpApi {
             all_allowed: Arc::new(AllowAll),
             nothing_allowed: without_permissions(),
             diagnostics: std::sync::OnceLock::new(),
+            containers: std::sync::OnceLock::new(),
             explainer: DecisionExplainer::default(),
             blocking_queries: BlockingQueryLimiter::new(metrics.waiting()),
             writes: WriteQueues::new(&metrics.writes),

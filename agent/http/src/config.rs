@@ -332,6 +332,9 @@ pub trait AgentDiagnostics: Send + Sync + 'static {
     async fn cluster_findings(&self) -> Option<Arc<[weft_proto::v1::ObservedFinding]>>;
 }
 
+/// Returns the response of `/v1/agent/containers`.
+pub(crate) type ContainerReport = Box<dyn Fn() -> serde_json::Value + Send + Sync>;
+
 /// Stream of log lines.
 pub type LogLines = tokio::sync::mpsc::Receiver<Result<bytes::Bytes, std::io::Error>>;
 

@@ -51,7 +51,11 @@ pub(super) enum SavedCheckValidity {
 
 pub(super) fn service_object(definition: &ServiceDefinition) -> Value {
     let service = service_parse::to_value(&definition.service, "");
-    json!({"Token": definition.token, "Service": service, "LocallyRegisteredAsSidecar": definition.is_sidecar})
+    let mut object = json!({"Token": definition.token, "Service": service, "LocallyRegisteredAsSidecar": definition.is_sidecar});
+    if let Some(container) = &definition.container {
+        object["Container"] = json!(container);
+    }
+    object
 }
 
 pub(super) fn check_object(check: &CheckDefinition) -> Value {
@@ -143,6 +147,8 @@ fn read_service(object: &Value) -> Result<ServiceDefinition, String> {
         .map_err(|error| error.to_string())?;
     definition.token = object["Token"].as_str().unwrap_or_default().to_owned();
     definition.is_sidecar = object["LocallyRegisteredAsSidecar"] == Value::Bool(true);
+    definition.container =
+        serde_json::from_value(object["Container"].clone()).map_err(|error| error.to_string())?;
     Ok(definition)
 }
 

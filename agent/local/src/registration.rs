@@ -25,6 +25,7 @@ pub struct LocalService {
     pub source: RegistrationSource,
     /// Registered through `Connect.SidecarService` of another service, and deregistered together with it.
     pub is_sidecar: bool,
+    pub container: Option<Arc<weft_config::definition::ContainerOrigin>>,
 }
 
 /// A registered check and its current status.

@@ -100,6 +100,7 @@ mod tests {
             token: token.to_owned(),
             source,
             is_sidecar: false,
+            container: None,
         }
     }
 

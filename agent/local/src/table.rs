@@ -230,6 +230,7 @@ impl LocalTable {
             token: definition.token.clone(),
             source,
             is_sidecar: definition.is_sidecar,
+            container: definition.container.clone(),
         };
         self.insert_service(Arc::new(local), revision);
         let mut removed = Vec::new();

@@ -46,6 +46,10 @@ pub struct MeshConfig {
     pub default_policy: DefaultPolicy,
     /// Ports of the agent's own APIs, to which config entries must not lead a proxy.
     pub agent_ports: BTreeSet<u16>,
+    /// Address of the agent's DNS, for the queries of containers.
+    pub dns: Option<std::net::SocketAddr>,
+    /// Its domain, in lowercase and without dots at its ends.
+    pub domain: String,
     /// Whether this agent runs the proxies whose registrations do not decide it (`connect.builtin_proxy`).
     pub builtin_proxy: bool,
     /// Seed of the random number generator (jitter, load balancing).

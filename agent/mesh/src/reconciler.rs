@@ -247,6 +247,10 @@ impl MeshReconciler {
         self.inherited = registration_fingerprint::decode(&held.memo);
         self.state.requests.token_keys.inherit(&held.snapshot);
         self.state.requests.server_names.inherit(&held.snapshot);
+        self.state
+            .requests
+            .virtual_addresses
+            .inherit(&held.snapshot);
         let made = CompiledMesh {
             snapshot: held.snapshot,
             ..CompiledMesh::default()
@@ -534,6 +538,9 @@ impl MeshReconciler {
             let merged = self.inputs.with_requested_upstreams(
                 service,
                 (!requests.claims.needs_all_addresses(id)).then_some(&*requests.virtual_addresses),
+                self.local
+                    .registration(id)
+                    .is_some_and(|local| local.container.is_some()),
             );
             let is_doubtful = self.inputs.catalog.take_unconfirmed();
             match ProxyRegistration::from_service(&merged) {
@@ -717,7 +724,13 @@ impl MeshReconciler {
         };
         for plan in &made.snapshot.services {
             let before = self.applied.as_ref();
-            let did = before.is_some_and(|(was, faults)| listens(was, faults, &plan.id));
+            // A container that has restarted is registered anew, perhaps between two reconciliations.
+            let namespace = |plan: &ServicePlan| Some(plan.container.as_ref()?.namespace.clone());
+            let is_same =
+                |was: &Arc<ServicePlan>| was.id == plan.id && namespace(was) == namespace(plan);
+            let did = before.is_some_and(|(was, faults)| {
+                listens(was, faults, &plan.id) && was.snapshot.services.iter().any(is_same)
+            });
             if !did && listens(made, faults, &plan.id) {
                 self.local.rerun_critical_checks(plan.registration());
             }

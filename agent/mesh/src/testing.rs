@@ -46,6 +46,8 @@ pub(crate) fn input_reader(catalog: &mut Catalog, node: &str) -> CatalogInputRea
     CatalogInputReader {
         catalog: CatalogReader::new(backend, None, None),
         config: MeshConfig {
+            dns: None,
+            domain: "consul".to_owned(),
             agent_ports: Default::default(),
             node_name: node.to_owned(),
             datacenter: "dc1".to_owned(),

@@ -160,6 +160,14 @@ impl RunningAgent {
         crate::socket_owner::apply(&base.config)?;
         parts.role.attach_api(http.in_process());
         start_reporter(&base, &parts, &mesh, http.in_process());
+        let containers = crate::containers::follow(
+            &base.config,
+            (&parts.local, &parts.access),
+            http.in_process(),
+            &mut base.registry.lock(),
+            base.clock.clone(),
+        );
+        tokio::spawn(base.stop.clone().run_until_cancelled_owned(containers));
         let viewing = start_role_tasks(&base, &parts, primary);
         let watches =
             WatchManager::new(http.in_process(), parts.access.clone(), watch_metrics, seed);

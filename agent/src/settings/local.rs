@@ -27,6 +27,7 @@ pub(crate) fn local_config(
         connector: CheckConnector {
             link_local: config.checks.link_local,
             agent_tls: tls.checks(),
+            namespace: None,
         },
         docker_host: std::env::var("DOCKER_HOST").unwrap_or_default(),
         sidecar_ports: config.network.sidecar_ports.clone(),

@@ -1,5 +1,7 @@
 //! Settings of the mesh's proxies on this node.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
 use weft_config::RuntimeConfig;
 use weft_mesh::{MeshConfig, ProcessConfig};
 
@@ -8,10 +10,11 @@ pub(crate) fn mesh_config(
     seed: u64,
     process: Option<ProcessConfig>,
 ) -> MeshConfig {
-    let (process, left_behind) = match config.dev || config.proxy.in_process {
-        true => (None, process),
-        false => (process, None),
-    };
+    let (process, left_behind) =
+        match (config.dev && config.proxy.socket.is_none()) || config.proxy.in_process {
+            true => (None, process),
+            false => (process, None),
+        };
     MeshConfig {
         node_name: config.node.name.clone(),
         datacenter: config.datacenter.clone(),
@@ -19,6 +22,16 @@ pub(crate) fn mesh_config(
         default_policy: config.default_intention_policy,
         builtin_proxy: config.builtin_proxy,
         agent_ports: super::http::places(config).ports,
+        dns: config.network.dns.first().map(|dns| match dns.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => {
+                SocketAddr::new(Ipv4Addr::LOCALHOST.into(), dns.port())
+            }
+            IpAddr::V6(ip) if ip.is_unspecified() => {
+                SocketAddr::new(Ipv6Addr::LOCALHOST.into(), dns.port())
+            }
+            _ => *dns,
+        }),
+        domain: super::dns::dns_options(config).domain,
         seed,
         process,
         previous_process: left_behind,

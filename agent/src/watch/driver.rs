@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
-use http_body_util::Empty;
+use http_body_util::Full;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -216,7 +216,7 @@ fn request(
     definition: &WatchDefinition,
     token: &str,
     mut question: WatchRequest,
-) -> Result<Request<Empty<Bytes>>, String> {
+) -> Result<Request<Full<Bytes>>, String> {
     if !definition.datacenter.is_empty() {
         question.query.push(("dc", definition.datacenter.clone()));
     }
@@ -230,7 +230,7 @@ fn request(
 
 async fn exchange(
     api: &InProcessApi,
-    request: Request<Empty<Bytes>>,
+    request: Request<Full<Bytes>>,
 ) -> Result<WatchResponse, String> {
     let response = send_request(api, request, ANSWER_MAX_BYTES).await?;
     let index = response.headers().get("X-Consul-Index");

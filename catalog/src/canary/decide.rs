@@ -64,6 +64,8 @@ pub enum CanaryWait {
     Resume,
     /// Observations of the agents.
     Reports,
+    /// The first healthy instance of the new version.
+    Instances,
 }
 
 impl CanaryWait {
@@ -76,6 +78,7 @@ impl CanaryWait {
             Self::Requests => "requests",
             Self::Resume => "resume",
             Self::Reports => "reports",
+            Self::Instances => "instances",
         }
     }
 }
@@ -125,6 +128,20 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
     if facts.splitter != Some(&expected) {
         return save(stopped(service, canary, facts.now));
     }
+    if canary.step == 0 {
+        return match canary.steps.first().filter(|_| facts.healthy_instances > 0) {
+            _ if canary.canary_state() == Some(CanaryState::Paused) => {
+                CanaryAction::Wait(CanaryWait::Resume)
+            }
+            Some(share) => save(CanaryEntry {
+                step: 1,
+                share: *share,
+                pending: true,
+                ..canary.clone()
+            }),
+            None => CanaryAction::Wait(CanaryWait::Instances),
+        };
+    }
     let end = |reason, message| {
         let entry = returned(canary, CanaryState::Failed, (reason, message), facts.now);
         save(entry)
@@ -172,7 +189,7 @@ fn millis(duration: Duration) -> u64 {
 
 /// Brings the splitter to the share of the entry.
 fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -> CanaryAction {
-    let is_return = canary.share.hundredths == 0;
+    let is_return = canary.share.hundredths == 0 && !canary.is_active();
     let wanted = splitter_for(canary, canary.share);
     if facts.splitter == Some(&wanted) || (is_return && is_at_start(canary, facts)) {
         return save(CanaryEntry {

@@ -53,6 +53,8 @@ form! {
         max_errors: Option<SplitWeight> = "MaxErrors",
         max_latency: GoDuration = "MaxLatency",
         min_requests: Option<u32> = "MinRequests",
+        /// The new version has no instances yet, and gets no requests until one is healthy.
+        prepare: bool = "Prepare",
     }
 }
 
@@ -106,9 +108,13 @@ pub fn plan_canary(
             return Err(invalid("canary.target", text));
         }
         (to, "") => {
-            let target = version_subset(service, to, &resolver, &rows)?;
+            let target = version_subset(service, to, &resolver, &rows, request.prepare)?;
             let baseline = remaining_subset(service, &target, &present, &resolver, &rows)?;
             (target, baseline)
+        }
+        ("", _) if request.prepare => {
+            let text = "Prepare is for a version: another service gets no requests before its canary anyway";
+            return Err(invalid("canary.setting", text));
         }
         ("", to) => (service_subset(reader, service, to)?, present),
         _ => {
@@ -181,14 +187,18 @@ fn settings(request: &CanaryRequest) -> Result<CanaryEntry, v1::Refusal> {
         );
     }
     Ok(CanaryEntry {
-        share: steps.first().copied().unwrap_or_default(),
+        share: steps
+            .first()
+            .copied()
+            .filter(|_| !request.prepare)
+            .unwrap_or_default(),
         steps,
         every: GoDuration { nanos: every },
         max_errors,
         max_latency: request.max_latency,
         min_requests,
         state: CanaryState::Running.as_str().to_owned(),
-        step: 1,
+        step: u32::from(!request.prepare),
         pending: true,
         ..CanaryEntry::default()
     })
@@ -280,6 +290,7 @@ fn version_subset(
     to: &str,
     resolver: &ServiceResolver,
     rows: &[InstanceHealth<'_>],
+    may_be_missing: bool,
 ) -> Result<PlannedLeg, v1::Refusal> {
     let name = subset_name(to);
     let known = resolver.subsets.get(&name);
@@ -297,6 +308,7 @@ fn version_subset(
         Some(_) => known.filter(selected),
         None => created.iter().find(selected),
     };
+    let found = found.or(known.or(created.first()).filter(|_| may_be_missing));
     let Some(subset) = found.filter(|_| !name.is_empty()) else {
         let versions = rows
             .iter()
@@ -308,12 +320,15 @@ fn version_subset(
             false => format!("there are: {}", versions.join(", ")),
         };
         let text = format!(
-            "no instance of {service} is of the version {to:?} ({versions}): register the new instances with `meta {{ version = {literal} }}`, or with this tag"
+            "no instance of {service} is of the version {to:?} ({versions}): register the new instances with `meta {{ version = {literal} }}`, or with this tag; -prepare starts the canary before them"
         );
         return Err(not_found("canary.version_unknown", text));
     };
     let is_new = selection(subset);
-    check_ready(to, rows.iter().any(|row| is_new(row) && is_healthy(row)))?;
+    check_ready(
+        to,
+        may_be_missing || rows.iter().any(|row| is_new(row) && is_healthy(row)),
+    )?;
     Ok(PlannedLeg {
         destination: CanaryDestination {
             service: String::new(),

@@ -437,3 +437,21 @@ fn each_limit_has_its_reason() {
         ["7", "1,204", "1,000,000"]
     );
 }
+
+#[test]
+fn a_prepared_version_gets_no_requests_until_it_is_healthy() {
+    let mut world = CanaryWorld::new();
+    assert!(world.plan(&json!({"To": "v3"})).is_err());
+    world.start(&json!({"To": "v3", "Prepare": true}));
+    assert_eq!(world.run(0), CanaryWait::Instances);
+    world.register("db", "v3", "critical");
+    assert_eq!(
+        (world.run(0), world.splits().as_str()),
+        (CanaryWait::Instances, "not-v3 100")
+    );
+    world.register("db", "v3", "passing");
+    assert_eq!(
+        (world.run(0), world.splits().as_str()),
+        (CanaryWait::Time, "v3 5, not-v3 95")
+    );
+}

@@ -39,7 +39,7 @@ form! {
         max_latency: GoDuration = "MaxLatency",
         min_requests: u32 = "MinRequests" always,
         state: String = "State" always,
-        /// Number of the current step, from 1.
+        /// Number of the current step, from 1; 0 until a prepared canary has its first instance.
         step: u32 = "Step" always,
         share: SplitWeight = "Share" always,
         /// Whether the splitter does not have the share yet.

@@ -84,7 +84,7 @@ pub(crate) async fn serve(listen: SocketAddr) -> Result<()> {
 }
 
 /// Converts an amount in US cents.
-pub(crate) async fn price(address: SocketAddr, cents: u64, currency: &str) -> Result<String> {
+pub(crate) async fn price(address: &str, cents: u64, currency: &str) -> Result<String> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await?;

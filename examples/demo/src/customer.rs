@@ -1,6 +1,5 @@
 //! A customer who orders all the time, so that the demo has traffic.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -13,7 +12,7 @@ const REST_BEFORE: Duration = Duration::from_secs(2);
 /// A summary is printed after this many orders, about once a minute.
 const ORDERS_PER_SUMMARY: u32 = 300;
 
-pub(crate) async fn order_forever(web: SocketAddr) -> Result<()> {
+pub(crate) async fn order_forever(web: &str) -> Result<()> {
     let (mut orders, mut failed, mut is_open) = (0_u32, 0_u32, false);
     loop {
         let is_well = get(web, "/order")

@@ -76,12 +76,12 @@ pub(crate) async fn serve(
 }
 
 /// Sends one request over a new connection.
-pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<DemoResponse> {
+pub(crate) async fn get(address: &str, path: &str) -> Result<DemoResponse> {
     request(address, "GET", path, "").await
 }
 
 pub(crate) async fn request(
-    address: SocketAddr,
+    address: &str,
     method: &str,
     path: &str,
     body: &str,
@@ -93,7 +93,7 @@ pub(crate) async fn request(
         let request = hyper::Request::builder()
             .method(method)
             .uri(path)
-            .header("host", address.to_string())
+            .header("host", address)
             .body(Full::new(Bytes::copy_from_slice(body.as_bytes())))?;
         let answering = async {
             let response = requests.send_request(request).await?;

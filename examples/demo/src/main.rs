@@ -1,5 +1,5 @@
 //! The demo's shop: `web` calls `api`, which calls `payments`, `stock` and `currency`. None of them knows about the
-//! mesh: each calls ports on its own machine.
+//! mesh: each calls the others by name and port.
 //!
 //! Owns: the code of each service, a customer who orders all the time, the message after the start, and the connection to a
 //! second cluster.
@@ -21,18 +21,17 @@ const USAGE: &str = "usage: weft-demo web LISTEN API STOCK | api LISTEN PAYMENTS
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    // They are needed until the program ends.
+    let words: Vec<&'static str> = std::env::args().skip(1).map(|word| &*word.leak()).collect();
     match *words {
         ["web", listen, api, stock] => {
-            let (api, stock) = (at(api)?, at(stock)?);
             http::serve(at(listen)?, async move |path| {
                 shop::web(&path, api, stock).await
             })
             .await
         }
         ["api", listen, payments, stock, currency] => {
-            let called = [at(payments)?, at(stock)?, at(currency)?];
+            let called = [payments, stock, currency];
             http::serve(at(listen)?, async move |path| {
                 shop::api(&path, called).await
             })
@@ -47,11 +46,11 @@ async fn main() -> Result<()> {
         }
         ["stock", listen] => http::serve(at(listen)?, async |path| shop::stock(&path).await).await,
         ["currency", listen] => currency::serve(at(listen)?).await,
-        ["customer", web] => customer::order_forever(at(web)?).await,
-        ["welcome", agent, web] => welcome::greet(at(agent)?, at(web)?).await,
-        ["peer", home, away] => peering::connect(at(home)?, at(away)?).await,
+        ["customer", web] => customer::order_forever(web).await,
+        ["welcome", agent, web] => welcome::greet(agent, web).await,
+        ["peer", home, away] => peering::connect(home, away).await,
         // Health check of a container: any response counts as healthy.
-        ["answers", address] => http::get(at(address)?, "/health").await.map(drop),
+        ["answers", address] => http::get(address, "/health").await.map(drop),
         _ => bail!(USAGE),
     }
 }

@@ -4,7 +4,6 @@
 //! Never: waits for anything but the start of the second cluster and the first import.
 
 use std::io::Write as _;
-use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
@@ -17,7 +16,7 @@ const WEFT: &str = "/weft";
 const TOKEN: &str = "peering generate-token -name=home";
 const IMPORTED: &str = "/v1/health/service/payments?peer=away&passing";
 
-pub(crate) async fn connect(home: SocketAddr, away: SocketAddr) -> Result<()> {
+pub(crate) async fn connect(home: &str, away: &str) -> Result<()> {
     println!("$ weft {TOKEN} -http-addr={away}");
     let mut token = String::new();
     until("the second cluster did not start", async || {
@@ -56,7 +55,7 @@ pub(crate) async fn connect(home: SocketAddr, away: SocketAddr) -> Result<()> {
 }
 
 /// Runs a command with an agent, and returns its output.
-fn weft(agent: SocketAddr, arguments: &str, input: &str) -> Result<String> {
+fn weft(agent: &str, arguments: &str, input: &str) -> Result<String> {
     let mut command = Command::new(WEFT);
     command
         .args(arguments.split(' '))

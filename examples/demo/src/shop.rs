@@ -1,6 +1,5 @@
 //! The behaviour of the shop's services.
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use crate::{currency, http};
 const PAGE: &str = include_str!("page.html");
 
 /// The web page and its data: an order through the whole shop, and a call that an intention denies.
-pub(crate) async fn web(path: &str, api: SocketAddr, stock: SocketAddr) -> DemoResponse {
+pub(crate) async fn web(path: &str, api: &str, stock: &str) -> DemoResponse {
     match path {
         "/" => DemoResponse {
             status: 200,
@@ -31,7 +30,7 @@ pub(crate) async fn web(path: &str, api: SocketAddr, stock: SocketAddr) -> DemoR
 }
 
 /// Handles an order, which needs all three services.
-pub(crate) async fn api(path: &str, called: [SocketAddr; 3]) -> DemoResponse {
+pub(crate) async fn api(path: &str, called: [&str; 3]) -> DemoResponse {
     if path != "/order" {
         return nothing(path);
     }

@@ -1,6 +1,5 @@
 //! Configures the mesh for the shop, waits until the shop works, and prints what to try.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -14,7 +13,7 @@ const REST: Duration = Duration::from_millis(200);
 /// Number of attempts; with the pauses, about two minutes.
 const TRIES: u32 = 600;
 
-pub(crate) async fn greet(agent: SocketAddr, web: SocketAddr) -> Result<()> {
+pub(crate) async fn greet(agent: &str, web: &str) -> Result<()> {
     let entries: Vec<serde_json::Value> = serde_json::from_str(ENTRIES)?;
     for entry in entries {
         until(SHOP, async || {

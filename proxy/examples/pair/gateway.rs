@@ -79,6 +79,7 @@ pub(super) fn run(dir: &Path, listen: SocketAddr, endpoint: SocketAddr) {
         inbound: None,
         upstreams: vec![upstream],
         captured: None,
+        container: None,
         passthrough: None,
         gateway_ports: vec![GatewayPortPlan {
             bind: listen,

@@ -360,6 +360,7 @@ fn many(dir: &str, first: SocketAddr, count: u16, endpoints: &[&str]) {
             log: None,
             tracing: None,
             captured: None,
+            container: None,
             gateway_ports: Vec::new(),
             passthrough: None,
         };

@@ -56,7 +56,10 @@ pub fn probe_upstream(
     // Without HTTP, a connection to the local port would be a call.
     let local_port = called.iter().find_map(|(upstream, _)| match upstream.bind {
         TcpOrUnixAddress::Tcp(address)
-            if upstream.http.is_some() && address.port() != 0 && !endpoints.is_empty() =>
+            if upstream.http.is_some()
+                && address.port() != 0
+                && !crate::egress::is_virtual(address.ip())
+                && !endpoints.is_empty() =>
         {
             Some(address)
         }

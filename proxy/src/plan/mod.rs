@@ -3,6 +3,7 @@
 //! Owns: its shape. [`data_plane`](crate::data_plane) builds the running [`config`](crate::config) from it.
 //! Never: holds sockets, TLS state or counters. It can be sent to another process.
 
+mod container;
 mod exposed;
 pub mod external;
 pub mod gateway;
@@ -39,6 +40,7 @@ use crate::plan::external::ExternalServicePlan;
 use crate::plan::gateway::GatewayPortPlan;
 use crate::plan::passthrough::PassthroughPlan;
 
+pub use self::container::ContainerPlan;
 pub use self::exposed::ExposedPathPlan;
 pub use self::upstream::{
     BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,
@@ -117,6 +119,8 @@ pub struct ServicePlan {
     pub upstreams: Vec<UpstreamPlan>,
     /// Listener for captured connections; `None`: transparent capture is off.
     pub captured: Option<SocketAddr>,
+    /// The container in whose network `captured` and the application are; `None`: this process's network.
+    pub container: Option<ContainerPlan>,
     /// For gateways: the ports at which they accept connections from outside the mesh.
     pub gateway_ports: Vec<GatewayPortPlan>,
     /// For gateways: limits for all their requests; the first one that matches applies.
@@ -264,7 +268,12 @@ impl From<&ServicePlan> for control::ServiceMessage {
                 .collect(),
             log: plan.log.as_ref().map(control::AccessLogMessage::from),
             tracing: plan.tracing.as_ref().map(control::TracingMessage::from),
-            captured: plan.captured.map(|at| at.to_string()).unwrap_or_default(),
+            captured: plan
+                .captured
+                .filter(|_| plan.container.is_none())
+                .map(|at| at.to_string())
+                .unwrap_or_default(),
+            container: plan.container.as_ref().map(Into::into),
             gateway_ports: plan
                 .gateway_ports
                 .iter()
@@ -302,9 +311,10 @@ impl TryFrom<control::ServiceMessage> for ServicePlan {
             log: message.log.map(AccessLogPlan::from),
             tracing: message.tracing.map(TracePlan::from),
             captured: match &*message.captured {
-                "" => None,
+                "" => message.container.as_ref().map(|_| ContainerPlan::CAPTURED),
                 at => Some(socket(at)?),
             },
+            container: message.container.map(TryInto::try_into).transpose()?,
             gateway_ports: message
                 .gateway_ports
                 .into_iter()

@@ -23,7 +23,7 @@ mod tests;
 
 pub use client::{InheritedState, ProxyProcessClient, ProxyProcessInfo};
 pub use log_forwarding::{FIELDS, packed_fields};
-pub use serve::serve;
+pub use serve::{ControlSocketSource, serve};
 pub use start::{ProxyProcessOptions, start};
 
 use std::os::unix::fs::MetadataExt as _;

@@ -40,29 +40,46 @@ pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a process ends that no agent has configured.
 const UNCONFIGURED_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Where the process gets its control socket from.
+pub enum ControlSocketSource {
+    /// From an agent, or from the process to take over from.
+    StandardInput,
+    /// A service manager has opened it, and starts the process on demand.
+    ServiceManager(StdListener),
+    /// The process has opened it. Nothing would start it on demand, so it runs until SIGTERM.
+    Own(StdListener),
+}
+
 /// Runs the proxies of a node until the process has no reason to continue. Blocks. Must be called before other threads
 /// exist.
 ///
-/// `passed`: control socket from a service manager. Without it, the control socket is received over standard input,
-/// from an agent or from the process to take over from. `ready` is called once agents can connect.
+/// `ready` is called once agents can connect.
 ///
 /// # Errors
 /// The control socket, the log or the runtime cannot be set up.
 pub fn serve(
     version: &str,
-    passed: Option<StdListener>,
+    source: ControlSocketSource,
     clock: Arc<dyn Clock>,
     ready: impl FnOnce(),
 ) -> io::Result<()> {
-    let build = build(Path::new(RUNNING));
+    let is_permanent = matches!(source, ControlSocketSource::Own(_));
+    // Without a build it is not replaced: the agent's program is in another container.
+    let build = if is_permanent {
+        String::new()
+    } else {
+        build(Path::new(RUNNING))
+    };
     start::restrict();
-    let begun = match passed {
-        Some(control) => ProcessStartup {
-            control,
-            is_managed: true,
-            before: None,
-        },
-        None => ProcessStartup::by_stdin()?,
+    let begun = match source {
+        ControlSocketSource::ServiceManager(control) | ControlSocketSource::Own(control) => {
+            ProcessStartup {
+                control,
+                is_managed: true,
+                before: None,
+            }
+        }
+        ControlSocketSource::StandardInput => ProcessStartup::by_stdin()?,
     };
     let lines = LogForwarder::begin()
         .ok_or_else(|| invalid("another log subscriber is already installed"))?;
@@ -72,6 +89,7 @@ pub fn serve(
     runtime.block_on(async {
         let mut serving = ProxyServer::new(version, build, clock, lines);
         serving.is_managed = begun.is_managed;
+        serving.is_permanent = is_permanent;
         begun.control.set_nonblocking(true)?;
         let control = UnixListener::from_std(begun.control)?;
         if let Some(before) = begun.before {
@@ -126,6 +144,8 @@ pub(super) struct ProxyServer {
     /// Whether a service manager also listens on the control socket. No other process can be reached there while this
     /// one runs.
     pub(super) is_managed: bool,
+    /// Whether it also runs without proxies.
+    is_permanent: bool,
     /// Whether the process drains and accepts no new connections.
     pub(super) is_draining: bool,
     /// Whether the time limit for open connections is already running, because no agent will return or too many newer
@@ -159,6 +179,7 @@ impl ProxyServer {
             applied: Vec::new(),
             valid_until: 0,
             is_managed: false,
+            is_permanent: false,
             is_draining: false,
             has_drain_limit: false,
         }
@@ -194,6 +215,7 @@ impl ProxyServer {
                     self.send_message(ControlMessageKind::AccessLog(crate::control::AccessLogLines::from(batch))).await;
                 }
                 _ = terminate.recv() => {
+                    self.is_permanent = false;
                     self.end(DRAIN_TIMEOUT).await;
                     // The agent starts a new process.
                     control = None;
@@ -438,6 +460,9 @@ impl ProxyServer {
         }
         for plane in self.leaving.extract_if(.., |plane| plane.is_over()) {
             self.counted_before.add(&plane.counted().await);
+        }
+        if self.is_permanent {
+            return false;
         }
         if self.is_draining
             && self.plane.is_over()

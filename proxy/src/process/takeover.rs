@@ -88,6 +88,7 @@ fn by_shard(
         }
         shards[shard].push(PassedListener {
             address: crate::config::address(listener.address)?,
+            namespace: (!listener.namespace.is_empty()).then(|| listener.namespace.into()),
             socket,
         });
     }
@@ -172,9 +173,16 @@ impl ProxyServer {
         for (shard, listeners) in passed_sockets.iter().enumerate() {
             hand_over
                 .passed_sockets
-                .extend(listeners.iter().map(|listener| PassedListenerMessage {
-                    shard: shard as u32,
-                    address: Some((&listener.address).into()),
+                .extend(listeners.iter().map(|listener| {
+                    PassedListenerMessage {
+                        shard: shard as u32,
+                        address: Some((&listener.address).into()),
+                        namespace: listener
+                            .namespace
+                            .as_ref()
+                            .map(|path| path.to_string_lossy().into_owned())
+                            .unwrap_or_default(),
+                    }
                 }));
         }
         let (mut child, link) = start::successor(program)?;

@@ -63,6 +63,7 @@ fn snapshot() -> ProxySnapshot {
         exposed: Default::default(),
         gateway_rates: Default::default(),
         captured: None,
+        container: None,
         gateway_ports: Vec::new(),
         passthrough: None,
         id: "db-sidecar-proxy".to_owned(),
@@ -134,6 +135,7 @@ fn snapshot() -> ProxySnapshot {
         id: "web".to_owned(),
         name: "web".into(),
         captured: Some("127.0.0.1:15001".parse().unwrap()),
+        container: None,
         gateway_ports: vec![gateway_port()],
         passthrough: Some(Default::default()),
         ..ServicePlan::default()
@@ -445,6 +447,7 @@ fn listening_sockets_go_to_another_process_with_their_backlog() {
         .map(|one| one.local_addr().unwrap())
         .collect();
     let passed_sockets = addresses[1..].iter().map(|address| PassedListenerMessage {
+        namespace: String::new(),
         shard: 0,
         address: Some((&TcpOrUnixAddress::Tcp(*address)).into()),
     });

@@ -33,6 +33,8 @@ use crate::shard::recorder::ShardRecorder;
 
 /// Time for the agent to look up an address and to configure an upstream for it, or a route for a server name.
 const UPSTREAM_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which an address is requested again.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections of a shard that wait for either.
 const WAITING_MAX: u32 = 1_024;
 /// Name of callers without a client certificate in metrics and logs. No service can have this name.
@@ -77,6 +79,10 @@ impl ProxyShard {
             AppSocket::Tcp(stream) => destination(stream),
             AppSocket::Unix(_) | AppSocket::Tls(_) | AppSocket::Replayed(_) => None,
         };
+        let destination = match destination {
+            Some(to) if captured.container.is_some() => Some(self.service_address(to).await),
+            other => other,
+        };
         match (destination, local) {
             (Some(to), AppSocket::Tcp(stream)) if !is_virtual(to.ip()) => {
                 self.call_outside(service, captured, stream, to).await;
@@ -87,6 +93,20 @@ impl ProxyShard {
                 refuse_captured(&self.recorder, &service, &local, None, &cause);
             }
         }
+    }
+
+    /// The virtual address that stands for the address of a container in the mesh; any other address is unchanged.
+    async fn service_address(&self, to: SocketAddr) -> SocketAddr {
+        let find = || match self.context.config().container_at(to.ip()) {
+            Some(container) => container.virtual_address.map(IpAddr::V4),
+            None => Some(to.ip()),
+        };
+        // The service of a new container gets its address in a moment.
+        let found = self
+            .captured
+            .find_or_request(&self.context, find, || ())
+            .await;
+        SocketAddr::new(found.ok().flatten().unwrap_or(to.ip()), to.port())
     }
 
     /// Forwards a connection to the service with the virtual address `to`.
@@ -102,7 +122,12 @@ impl ProxyShard {
         let found = match serving {
             Ok(address) => {
                 self.captured
-                    .outbound_of(&self.context, &service.id, captured, address)
+                    .outbound_of(
+                        &self.context,
+                        &service.id,
+                        captured,
+                        SocketAddr::new(address, to.port()),
+                    )
                     .await
             }
             Err(why) => Err(RefusalCause::with("egress.port", &why)),
@@ -147,7 +172,7 @@ impl ProxyShard {
                 .gate
                 .try_acquire()
                 .ok_or(RefusalCause::new("proxy.limit"))?;
-            let application = dial(application, inbound.connect_timeout).await?;
+            let application = dial(Some(service), application, inbound.connect_timeout).await?;
             Ok((permit, application))
         };
         let (_permit, application) = match admitted.await {
@@ -199,12 +224,17 @@ impl PendingLookups {
         context: &ShardContext,
         id: &str,
         captured: &CaptureListener,
-        address: IpAddr,
+        to: SocketAddr,
     ) -> Result<(Arc<MeshService>, Arc<OutboundListener>), RefusalCause> {
-        let bind = TcpOrUnixAddress::Tcp(SocketAddr::new(address, 0));
+        let address = to.ip();
+        // A container has an upstream for each further port of the service.
+        let binds = [to, SocketAddr::new(address, 0)].map(TcpOrUnixAddress::Tcp);
         let find = || {
             let service = context.config().service(id).cloned()?;
-            let outbound = service.outbounds.iter().find(|o| o.bind == bind).cloned()?;
+            let outbound = binds
+                .iter()
+                .find_map(|bind| service.outbounds.iter().find(|o| o.bind == *bind))
+                .cloned()?;
             Some((service, outbound))
         };
         let request = || {
@@ -216,7 +246,18 @@ impl PendingLookups {
                 let _ = writeln!(line, "{address}");
             });
         };
-        let found = self.find_or_request(context, find, request).await?;
+        // An agent that is restarted forgets the request.
+        let repeating = async {
+            loop {
+                tokio::time::sleep(REQUEST_INTERVAL).await;
+                request();
+            }
+        };
+        let found = tokio::select! {
+            biased;
+            found = self.find_or_request(context, find, request) => found?,
+            never = repeating => never,
+        };
         found.ok_or_else(|| {
             let detail = format!("no service of the mesh was found at {address}");
             RefusalCause::with("proxy.no_upstream", &detail)

@@ -134,7 +134,7 @@ impl ProxyShard {
         (to, ends): (SocketAddr, ConnectionAddresses<'_>),
     ) {
         let (pair, began) = (outside(service), self.context.clock.monotonic());
-        let dialed = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await;
+        let dialed = timeout(CONNECT_TIMEOUT, service.connect(to)).await;
         let dialed = dialed.unwrap_or_else(|late| Err(late.into()));
         let connected = dialed.and_then(|stream| Ok((stream.local_addr()?, stream)));
         let (address, stream) = match connected {

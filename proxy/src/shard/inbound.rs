@@ -316,7 +316,7 @@ impl ProxyShard {
             let connected = self.dial_external(called, None, limit).await?;
             return Ok(((permit, Some(connected.active)), connected.socket));
         }
-        let local = dial(application, limit).await?;
+        let local = dial(Some(service), application, limit).await?;
         Ok(((permit, None), local))
     }
 }
@@ -333,13 +333,18 @@ impl RefusalCause {
     }
 }
 
+/// Connects in the network of a service's application; with `None`, in that of this process.
 pub(super) async fn dial(
+    service: Option<&MeshService>,
     address: &TcpOrUnixAddress,
     limit: Duration,
 ) -> Result<AppSocket, RefusalCause> {
     let dialing = async {
         Ok(match address {
-            TcpOrUnixAddress::Tcp(address) => TcpStream::connect(address).await?.into(),
+            TcpOrUnixAddress::Tcp(address) => match service {
+                Some(service) => service.connect(*address).await?.into(),
+                None => TcpStream::connect(address).await?.into(),
+            },
             TcpOrUnixAddress::Unix(path, _) => UnixStream::connect(path).await?.into(),
         })
     };

@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::AbortHandle;
 
+use super::container_listeners::ContainerListeners;
 use super::http::serve_exposed_paths;
 use super::ports::{PortShare, SharedPorts};
 use super::{PassedListener, ProxyShard};
@@ -39,7 +40,7 @@ pub struct ListenerFailure {
 
 /// Purpose of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum ListenerRole {
+pub(super) enum ListenerRole {
     /// Public port of a service. The value is the id of the proxy's registration.
     Inbound(Arc<str>),
     /// Upstream of a service: the id of the proxy's registration and the upstream's name.
@@ -83,6 +84,7 @@ pub(super) struct ShardListeners {
     is_missing_some: bool,
     open: BTreeMap<TcpOrUnixAddress, OpenListener>,
     ports: SharedPorts,
+    containers: ContainerListeners,
     /// Sockets that were taken over from the previous process and are not used yet.
     given: Vec<PassedListener>,
 }
@@ -114,6 +116,7 @@ impl ShardListeners {
         given: Vec<PassedListener>,
     ) -> Self {
         Self {
+            containers: ContainerListeners::new(shard.clone(), listens_at_paths),
             shard,
             listens_at_paths,
             is_missing_some: false,
@@ -125,7 +128,7 @@ impl ShardListeners {
 
     /// Opens and closes sockets as `config` requires. Returns those that could not be opened.
     pub(super) fn follow(&mut self, config: &RunningConfig) -> Vec<ListenerFailure> {
-        let mut failures = Vec::new();
+        let mut failures = self.containers.follow(config, &mut self.given);
         let mut wanted = BTreeMap::new();
         for (address, mut roles) in claims(config) {
             // If several proxies claim an address, the present owner keeps it.
@@ -187,6 +190,7 @@ impl ShardListeners {
     /// Closes all sockets.
     pub(super) fn close(&mut self) {
         self.is_missing_some = false;
+        self.containers.close();
         for (address, open) in std::mem::take(&mut self.open) {
             close(&address, &open.task);
         }
@@ -195,6 +199,7 @@ impl ShardListeners {
     /// Stops accepting without removing the paths of Unix sockets, which belong to another process now.
     pub(super) fn leave(&mut self) {
         self.is_missing_some = false;
+        self.containers.close();
         for open in std::mem::take(&mut self.open).into_values() {
             open.task.abort();
         }
@@ -212,17 +217,18 @@ impl ShardListeners {
                 .ok()?;
             Some(PassedListener {
                 address: address.clone(),
+                namespace: None,
                 socket,
             })
         });
-        passed_sockets.collect()
+        passed_sockets.chain(self.containers.lend()).collect()
     }
 
     fn take_given(&mut self, address: &TcpOrUnixAddress) -> Option<OwnedFd> {
         let at = self
             .given
             .iter()
-            .position(|given| given.address == *address)?;
+            .position(|given| given.address == *address && given.namespace.is_none())?;
         Some(self.given.swap_remove(at).socket)
     }
 
@@ -285,7 +291,7 @@ impl ShardListeners {
 
 impl ProxyShard {
     /// Serves an accepted connection according to the current configuration.
-    fn accepted(self: &Rc<Self>, role: &ListenerRole, local: AppSocket) {
+    pub(super) fn accepted(self: &Rc<Self>, role: &ListenerRole, local: AppSocket) {
         let shard = self.clone();
         let open = self.connections.count_connection();
         let config = self.context.config();
@@ -416,7 +422,9 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
             let address = TcpOrUnixAddress::Tcp(inbound.bind);
             claims.entry(address).or_default().push(role);
         }
-        if let Some(captured) = &service.captured {
+        if let Some(captured) = &service.captured
+            && captured.container.is_none()
+        {
             let role = ListenerRole::Captured(service.id.clone());
             let address = TcpOrUnixAddress::Tcp(captured.bind);
             claims.entry(address).or_default().push(role);
@@ -439,7 +447,13 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
             claims.entry(address).or_default().push(role);
         }
         let has_port = |outbound: &&Arc<OutboundListener>| !matches!(&outbound.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
-        for outbound in service.outbounds.iter().filter(has_port) {
+        // The upstreams of a container are all captured.
+        for outbound in service
+            .outbounds
+            .iter()
+            .filter(has_port)
+            .filter(|_| service.container().is_none())
+        {
             let role = ListenerRole::Outbound(service.id.clone(), outbound.name.clone());
             let address = outbound.bind.clone();
             claims.entry(address).or_default().push(role);
@@ -454,7 +468,11 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
     }
     // Last, so that no other listener loses its port to these.
     for service in &config.services {
-        let captured = service.captured.as_ref().map(|captured| captured.bind);
+        let captured = service
+            .captured
+            .as_ref()
+            .filter(|captured| captured.container.is_none())
+            .map(|captured| captured.bind);
         for bind in captured.into_iter().flat_map(egress_addresses) {
             let role = ListenerRole::Egress(service.id.clone());
             let address = TcpOrUnixAddress::Tcp(bind);
@@ -498,14 +516,14 @@ fn remove_socket(path: &Path) -> io::Result<()> {
 }
 
 /// Whether the machine lacks the address, such as one of IPv6.
-fn lacks_address(error: &io::Error) -> bool {
+pub(super) fn lacks_address(error: &io::Error) -> bool {
     let errors = [Errno::ADDRNOTAVAIL, Errno::AFNOSUPPORT].map(Errno::raw_os_error);
     error
         .raw_os_error()
         .is_some_and(|error| errors.contains(&error))
 }
 
-async fn pause(error: &io::Error) {
+pub(super) async fn pause(error: &io::Error) {
     tracing::warn!(%error, "cannot accept a connection");
     tokio::time::sleep(PAUSE).await;
 }

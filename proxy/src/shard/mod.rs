@@ -7,6 +7,8 @@
 
 mod acme_check;
 mod captured;
+mod container_listeners;
+mod container_names;
 mod context;
 mod egress;
 mod external;
@@ -161,6 +163,8 @@ enum ShardCommand {
 pub struct PassedListener {
     /// Address on which the socket listens.
     pub address: TcpOrUnixAddress,
+    /// Network namespace of a container; `None`: that of the process.
+    pub namespace: Option<std::path::PathBuf>,
     pub socket: OwnedFd,
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
 
-const BACKLOG: i32 = 4_096;
+pub(super) const BACKLOG: i32 = 4_096;
 
 /// Shared by the shards of a process.
 #[derive(Clone, Debug, Default)]

@@ -197,7 +197,7 @@ impl ProxyShard {
                     .await?
                     .socket
             }
-            None => dial(application, APPLICATION_TIMEOUT).await?,
+            None => dial(Some(service), application, APPLICATION_TIMEOUT).await?,
         };
         // The kernel accepts connections for a stopped process, too. One that runs closes them, or sends a greeting.
         let reacting = async {

@@ -82,6 +82,7 @@ fn a_port_that_is_taken_is_a_failure_of_its_proxy_only() {
         let service = |name: &str, bind| {
             let (service, _) = node.service(&mesh, name);
             let captured = CaptureListener {
+                container: None,
                 bind,
                 address_requests: Arc::default(),
                 outside_calls: Arc::default(),

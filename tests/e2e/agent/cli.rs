@@ -19,6 +19,10 @@ const NOT_RUN: &[(&str, &str)] = &[
         "weft acl bootstrap",
         "works once, and here there is a first token",
     ),
+    (
+        "weft capture",
+        "needs capabilities, and does not end by itself; tests/python/containers",
+    ),
     ("weft agent", "starts an agent"),
     (
         "weft revoke vm-7",

@@ -94,6 +94,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
         limits: values.limits(&raw.limits.unwrap_or_default()),
         views: values.views(&raw.views.unwrap_or_default()),
         proxy: proxy(raw.proxy.unwrap_or_default()),
+        docker: super::docker(raw.docker.unwrap_or_default()),
         log,
         checks,
         services,
@@ -380,7 +381,14 @@ fn leaving(
         "5s",
     );
     LeaveConfig {
-        on_terminate: raw.leave_on_terminate.unwrap_or(!server),
+        // Containers go on while their agent restarts.
+        on_terminate: raw.leave_on_terminate.unwrap_or(
+            !server
+                && !raw
+                    .docker
+                    .as_ref()
+                    .is_some_and(|docker| docker.enabled == Some(true)),
+        ),
         skip_on_interrupt: raw.skip_leave_on_interrupt.unwrap_or(server),
         drain_time,
     }

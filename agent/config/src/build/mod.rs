@@ -91,7 +91,22 @@ fn proxy(raw: super::raw::RawProxy) -> ProxyConfig {
     ProxyConfig {
         in_process: raw.in_process.unwrap_or(false),
         user: raw.user.filter(|user| !user.is_empty()),
+        socket: raw
+            .socket
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from),
     }
+}
+
+fn docker(raw: super::raw::RawDocker) -> Option<super::runtime::DockerConfig> {
+    let given = |text: Option<String>| text.filter(|text| !text.is_empty());
+    raw.enabled
+        .unwrap_or(false)
+        .then(|| super::runtime::DockerConfig {
+            socket: given(raw.socket).map(|path| path.trim_start_matches("unix://").into()),
+            capture_socket: given(raw.capture_socket).map(PathBuf::from),
+            token: given(raw.token).map(Secret::new),
+        })
 }
 
 /// Refuses a check whose command this agent may not run. The agent would refuse it too, but only late in its start.

@@ -7,6 +7,7 @@
 mod check;
 pub mod check_json;
 pub mod check_parse;
+mod container;
 mod fields;
 mod script_check_policy;
 mod service;
@@ -27,6 +28,7 @@ pub use check::{
     OsServiceCheck, SCRIPT_TIMEOUT_DEFAULT, ScriptCheck, TIMEOUT_DEFAULT, TargetTls, TcpCheck,
     UdpCheck,
 };
+pub use container::{ContainerNetwork, ContainerOrigin};
 pub use fields::{ObjectReader, UnknownKeys};
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};
 pub use service::{DefinitionError, ServiceDefinition};

@@ -83,6 +83,7 @@ pub struct ServiceDefinition {
     pub sidecar: Option<Box<ServiceDefinition>>,
     /// This definition is such a sidecar proxy.
     pub is_sidecar: bool,
+    pub container: Option<std::sync::Arc<super::ContainerOrigin>>,
 }
 
 impl ServiceDefinition {

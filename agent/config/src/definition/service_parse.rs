@@ -120,6 +120,7 @@ pub fn complete(
         service,
         sidecar: None,
         is_sidecar: false,
+        container: None,
     };
     fields.finish()?;
     Ok(definition)

@@ -70,6 +70,15 @@ pub(crate) const TOP: &[SchemaKey] = &[
     key("discard_check_output", Bool),
     key("discovery_max_stale", Duration),
     key("dns_config", Section(DNS)).live(),
+    key(
+        "docker",
+        Section(&[
+            key("capture_socket", Text),
+            key("enabled", Bool),
+            key("socket", Text),
+            key("token", Text),
+        ]),
+    ),
     key("domain", Text),
     key("enable_agent_tls_for_checks", Bool),
     inert("enable_central_service_config", Bool),
@@ -126,7 +135,11 @@ pub(crate) const TOP: &[SchemaKey] = &[
     silent("protocol", Int),
     key(
         "proxy",
-        Section(&[key("in_process", Bool), key("user", Text)]),
+        Section(&[
+            key("in_process", Bool),
+            key("socket", Text),
+            key("user", Text),
+        ]),
     ),
     inert("raft_boltdb", Any),
     key("raft_logstore", Section(LOGSTORE)),

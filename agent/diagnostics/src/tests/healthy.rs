@@ -90,6 +90,10 @@ fn of_agent() -> Vec<(&'static str, Value)> {
             json!([{"Kind": "service", "Name": "db", "State": "current", "Refused": ""}]),
         ),
         (
+            facts::CONTAINERS,
+            json!({"Enabled": true, "Containers": [{"Name": "db", "State": "captured", "Problems": []}], "Problems": []}),
+        ),
+        (
             facts::PROXIES,
             json!([{"ID": "p", "CarriedBy": "", "Listen": "10.0.0.2:21000", "Index": 7, "AppliedIndex": 7,
                     "IntentionsKnown": true, "LeafExpires": "2026-06-04T00:00:00Z", "TurnedAway": [], "Problems": [],

@@ -6,6 +6,10 @@ use super::{Fault, NOW, at};
 use crate::facts;
 
 pub(super) const FAULTS: &[Fault] = &[
+    (&["containers.labels"], |facts| {
+        at(facts, facts::CONTAINERS)["Containers"][0]["Problems"] =
+            json!(["there is no label weft.alow"]);
+    }),
     (&["services.healthy"], |facts| {
         let services = &mut at(facts, facts::OVERVIEW)["Services"];
         services[0]["Critical"] = 2.into();

@@ -90,6 +90,11 @@ impl InProcessApi {
         self.0.api.diagnostics.get_or_init(|| diagnostics);
     }
 
+    /// Lets the API show the containers that the agent follows.
+    pub fn attach_containers(&self, report: Box<dyn Fn() -> serde_json::Value + Send + Sync>) {
+        self.0.api.containers.get_or_init(|| report);
+    }
+
     /// Replaces the limits and rates, for new connections and requests.
     pub fn set_limits(&self, limits: crate::HttpLimits, rates: crate::HttpRateLimits) {
         self.0.api.set_limits(limits, rates);

@@ -24,6 +24,8 @@ pub struct CheckConnector {
     /// If set, checks over TLS present the agent's certificate and trust its CA roots
     /// (`enable_agent_tls_for_checks`).
     pub agent_tls: Option<ClientTlsSource>,
+    /// The container from whose network TCP connections are opened; `None`: the agent's.
+    pub namespace: Option<Arc<weft_capture::NetworkNamespace>>,
 }
 
 impl CheckConnector {
@@ -38,7 +40,21 @@ impl CheckConnector {
 
     /// Connects to the first permitted address of `host:port` that accepts a connection.
     pub(super) async fn dial(&self, address: &str) -> Result<TcpStream, String> {
-        connect_unless_refused(address, |to| self.refusal(to)).await
+        let Some(namespace) = &self.namespace else {
+            return connect_unless_refused(address, |to| self.refusal(to)).await;
+        };
+        let to = address.parse().map_err(|_| {
+            format!("dial tcp {address}: the checks of a container in the mesh need an IP address")
+        })?;
+        if let Some(refusal) = self.refusal(to) {
+            return Err(refusal);
+        }
+        namespace.connect(to).await.map_err(|error| {
+            format!(
+                "dial tcp {to}: connect: {}",
+                super::dial::go_error_text(&error)
+            )
+        })
     }
 
     /// Performs a TLS handshake with the target. `host` is the host name from its address; `protocols` are offered

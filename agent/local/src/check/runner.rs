@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
+use weft_capture::NetworkNamespace;
 use weft_cluster::Backend;
 use weft_config::definition::CheckStatus;
-use weft_config::definition::{CheckDefinition, CheckKind};
+use weft_config::definition::{CheckDefinition, CheckKind, ContainerNetwork};
 use weft_proto::clock::Clock;
 
 use super::connector::CheckConnector;
@@ -85,12 +86,13 @@ impl CheckRunner {
     }
 
     /// Starts a task for `check`. Does nothing if one with the same definition is running. `offset`: delay before
-    /// the first run.
+    /// the first run. `container`: that of its service, whose ports are closed from outside.
     pub(crate) fn start<R: CheckRegistry>(
         &mut self,
         registry: &Arc<R>,
         check: &Arc<CheckDefinition>,
         offset: Duration,
+        container: Option<&ContainerNetwork>,
     ) {
         let Some(runtime) = self.runtime.clone() else {
             return;
@@ -110,6 +112,15 @@ impl CheckRunner {
         let task = CheckTask {
             registry,
             settings: Arc::clone(&self.settings),
+            connector: CheckConnector {
+                namespace: container.map(|network| {
+                    Arc::new(NetworkNamespace::new(
+                        network.helper.clone(),
+                        network.namespace.clone(),
+                    ))
+                }),
+                ..self.settings.connector.clone()
+            },
             check: Arc::clone(check),
             backend: self.backend.clone(),
             permits: Arc::clone(if check.kind.starts_process() {
@@ -152,6 +163,7 @@ impl Drop for CheckRunner {
 struct CheckTask {
     registry: Weak<dyn CheckRegistry>,
     settings: Arc<CheckRunSettings>,
+    connector: CheckConnector,
     check: Arc<CheckDefinition>,
     backend: Option<Arc<dyn Backend>>,
     permits: Arc<Semaphore>,
@@ -234,11 +246,7 @@ impl CheckTask {
     }
 
     async fn run_network_check(&self, output_max: usize) -> (CheckStatus, String) {
-        let CheckRunSettings {
-            connector,
-            docker_host,
-            ..
-        } = &*self.settings;
+        let (connector, docker_host) = (&self.connector, &self.settings.docker_host);
         match &self.check.kind {
             CheckKind::Http(check) => http::run(check, output_max, connector).await,
             CheckKind::Tcp(check) => tcp::run(check, connector).await,

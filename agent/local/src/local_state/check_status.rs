@@ -28,6 +28,22 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
 /// definition.
 const CHANGED_WITHIN: Duration = Duration::from_secs(1);
 
+impl LocalTable {
+    /// The network in which the checks of a service run; `None`: the agent's. A sidecar listens there.
+    fn container_network(
+        &self,
+        service: &str,
+    ) -> Option<&weft_config::definition::ContainerNetwork> {
+        let local = &self.services.get(service)?.local;
+        local
+            .container
+            .as_ref()
+            .filter(|_| !local.is_sidecar)?
+            .network
+            .as_ref()
+    }
+}
+
 impl LocalStateInner {
     /// Starts the check's task, if checks are enabled.
     pub(crate) fn run_check(self: &Arc<Self>, table: &LocalTable, id: &str) {
@@ -43,7 +59,12 @@ impl LocalStateInner {
             spread = spread.min(CHANGED_WITHIN);
         }
         let offset = self.jitter(spread);
-        runners.start(self, &entry.definition, offset);
+        runners.start(
+            self,
+            &entry.definition,
+            offset,
+            table.container_network(&entry.definition.service_id),
+        );
     }
 
     /// Runs the critical checks of a service immediately.
@@ -58,7 +79,12 @@ impl LocalStateInner {
         let mut runners = self.runners.lock();
         for entry in checks {
             runners.stop(&entry.definition.id);
-            runners.start(self, &entry.definition, Duration::ZERO);
+            runners.start(
+                self,
+                &entry.definition,
+                Duration::ZERO,
+                table.container_network(service),
+            );
         }
     }
 

@@ -43,6 +43,7 @@ pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
         "LeafSerial": leaf.map(|leaf| &leaf.serial),
         "Inbound": plan.inbound.as_ref().map(inbound),
         "Captured": plan.captured.map(|at| at.to_string()),
+        "Namespace": plan.container.as_ref().map(|container| &container.namespace),
         "Observed": plan.captured.map(|at| observed_port(at).to_string()),
         "GatewayPorts": plan.gateway_ports.iter().map(gateway_port).collect::<Vec<_>>(),
         "GatewayRateLimits": plan.gateway_rates.iter().map(rate).collect::<Vec<_>>(),

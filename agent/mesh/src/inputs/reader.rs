@@ -86,10 +86,12 @@ pub(crate) struct CatalogInputReader {
 impl CatalogInputReader {
     /// The registration merged with config entries. A transparent proxy also gets an upstream for each virtual address
     /// that its application has called. An external proxy cannot report these, and gets all (`wanted` is `None`).
+    /// `is_container`: a call to the number of a further port of the service goes to that port, and an address stays the service's.
     pub(crate) fn with_requested_upstreams(
         &self,
         service: &v1::Service,
         wanted: Option<&RequestedVirtualAddresses>,
+        is_container: bool,
     ) -> v1::Service {
         let merged = self.with_central(service);
         if !is_transparent(&merged) {
@@ -116,6 +118,8 @@ impl CatalogInputReader {
                 None => self.catalog.read(&ViewTopic::Address(address), |reader| {
                     reader.virtual_service(address).rows.map(str::to_owned)
                 }),
+                // A service gets another address when its last instance is replaced, and programs keep the one that they have looked up.
+                Some(name) if is_container => Some(Some(name.clone())),
                 // The name is known from an earlier round: read only that service's view, not the one of all addresses.
                 Some(name) => self.catalog.read(&ViewTopic::connect(name), |reader| {
                     let is_its = reader.virtual_address(name).rows.map(IpAddr::from);
@@ -126,6 +130,12 @@ impl CatalogInputReader {
                 wanted.set_service(&service.id, address, found.as_deref());
             }
             if let Some(name) = found.unwrap_or(name) {
+                let ports = if is_container {
+                    self.further_ports(&name)
+                } else {
+                    BTreeMap::new()
+                };
+                more.extend(ports.into_iter().map(|(number, port)| json!({"DestinationName": name, "DestinationPort": port, "LocalBindAddress": address, "LocalBindPort": number})));
                 more.push(json!({"DestinationName": name, "LocalBindAddress": address}));
             }
         }
@@ -133,6 +143,17 @@ impl CatalogInputReader {
             return merged;
         }
         self.with_central(&with_upstreams(service, more))
+    }
+
+    /// The names of a service's ports other than the default one, by number.
+    fn further_ports(&self, service: &str) -> BTreeMap<u32, String> {
+        let ports = self.catalog.read(&ViewTopic::connect(service), |reader| {
+            let instances = reader.service_instances(service).rows.into_iter();
+            let ports = instances
+                .flat_map(|instance| instance.service.ports.iter().filter(|port| !port.default));
+            ports.map(|port| (port.port, port.name.clone())).collect()
+        });
+        ports.unwrap_or_default()
     }
 
     /// An upstream for each service with a virtual address.

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
+use weft_proxy::config::TcpOrUnixAddress;
+use weft_proxy::egress::is_virtual;
+use weft_proxy::plan::ProxySnapshot;
 
 /// Maximum number of addresses for one proxy.
 pub(super) const ADDRESSES_MAX: usize = 1_024;
@@ -35,6 +38,27 @@ impl RequestedVirtualAddresses {
             known.entry(address).or_default();
         }
         known.len() > before
+    }
+
+    /// Adds the addresses for which the proxies of an earlier agent have upstreams, so that no call waits for them again.
+    pub(crate) fn inherit(&self, snapshot: &ProxySnapshot) {
+        let mut all = self.0.lock();
+        for service in snapshot
+            .services
+            .iter()
+            .filter(|service| service.captured.is_some())
+        {
+            let called = service
+                .upstreams
+                .iter()
+                .filter_map(|upstream| match upstream.bind {
+                    TcpOrUnixAddress::Tcp(at) if at.port() == 0 && is_virtual(at.ip()) => {
+                        Some((at.ip(), Some(upstream.service().to_string())))
+                    }
+                    _ => None,
+                });
+            all.entry(service.id.clone()).or_default().extend(called);
+        }
     }
 
     /// The addresses that a proxy needs.

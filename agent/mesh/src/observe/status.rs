@@ -306,6 +306,7 @@ mod tests {
             inbound: None,
             upstreams: Vec::new(),
             captured: None,
+            container: None,
             gateway_ports: Vec::new(),
             passthrough: None,
             log: None,

@@ -10,7 +10,7 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_proto::v1;
-use weft_proxy::plan::ServicePlan;
+use weft_proxy::plan::{ContainerPlan, ServicePlan};
 
 use super::MeshReconciler;
 use crate::compile::compiled_mesh::CompiledMesh;
@@ -59,6 +59,7 @@ impl MeshReconciler {
         problems.extend(self.inputs.refused_views(registration));
         self.add_other_clusters(&mut plan, seen);
         self.apply_local_rules(&mut plan, &mut problems);
+        self.add_container(&mut plan, &mut problems);
         if let Some(inbound) = &mut plan.inbound {
             inbound.ports = proxy::named_ports(registration, ports);
             let keys = (&*self.state.requests.token_keys, &self.key_fetcher);
@@ -78,6 +79,33 @@ impl MeshReconciler {
                 .find(|before| ***before == plan)
         });
         (before.cloned().unwrap_or_else(|| Arc::new(plan)), problems)
+    }
+
+    /// Moves the proxy of a container into its network.
+    fn add_container(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
+        let registered = self.local.registration(&plan.id);
+        let Some(network) = registered
+            .as_ref()
+            .and_then(|local| local.container.as_ref()?.network.as_ref())
+        else {
+            return;
+        };
+        let address = self.inputs.catalog.read(
+            &weft_catalog::view::ViewTopic::connect(&plan.name),
+            |reader| reader.virtual_address(&plan.name).rows,
+        );
+        plan.captured = Some(ContainerPlan::CAPTURED);
+        plan.container = Some(ContainerPlan {
+            helper: network.helper.clone(),
+            namespace: network.namespace.clone(),
+            addresses: network.addresses.clone(),
+            virtual_address: address.flatten(),
+            resolver: network.resolver,
+            agent_dns: self.inputs.config.dns,
+            domain: self.inputs.config.domain.clone(),
+        });
+        // A container without a port only makes calls.
+        problems.retain(|problem| problem.reason != "proxy.local_service_port");
     }
 
     /// Adds the services that authorize callers, and leaves out what config entries must not make a proxy connect to.

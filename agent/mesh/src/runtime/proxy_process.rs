@@ -41,6 +41,8 @@ const DRAIN: Duration = Duration::from_secs(30);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// A process that ran for this long counts as healthy: the next restart begins with the shortest backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
+/// Interval of the attempts to reach a process that runs on its own.
+const EXTERNAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest path of a unix socket that Linux accepts, without the final zero byte.
 const PATH_BYTES_MAX: usize = 107;
 
@@ -53,6 +55,8 @@ pub struct ProcessConfig {
     pub dir: PathBuf,
     /// Socket at which a service manager (systemd) listens and starts the process on demand.
     pub manager_socket: Option<PathBuf>,
+    /// Whether the process at `manager_socket` runs on its own, and is waited for.
+    pub is_external: bool,
     /// User and group id of the process; `None` for the agent's.
     pub user: Option<(u32, u32)>,
     /// Log level, as in the agent's configuration.
@@ -283,6 +287,12 @@ impl ProxyProcessManager {
         }
         match greeted {
             Ok(_) => return Ok(()),
+            Err(error) if self.config.is_external => {
+                self.wake_in(EXTERNAL_RETRY_INTERVAL);
+                return Err(io::Error::other(format!(
+                    "weft proxy run does not answer at proxy.socket: {error}"
+                )));
+            }
             Err(error) if is_not_listening(&error) => self.log_exit(),
             Err(error) => return Err(error),
         }
@@ -419,6 +429,7 @@ impl ProxyProcessManager {
         // Without the service manager's socket, the process is a child of the agent.
         let stream = match managed {
             Some(Ok(stream)) => stream,
+            Some(Err(error)) if self.config.is_external => return Err(error),
             _ => connect(&self.path(SOCKET))?,
         };
         stream.set_nonblocking(true)?;

@@ -169,6 +169,7 @@ fn service(inbound: Option<InboundPlan>, upstreams: Vec<UpstreamPlan>) -> Servic
         inbound,
         upstreams,
         captured: None,
+        container: None,
         gateway_ports: Vec::new(),
         passthrough: None,
         log: None,

@@ -73,7 +73,7 @@ impl ProxyShard {
         );
         let Some(external) = &inbound.external else {
             return Ok((
-                connect_local(self, address, limit, (uses_http2, needs_new)).await?,
+                connect_local(self, Some(service), address, limit, (uses_http2, needs_new)).await?,
                 None,
             ));
         };
@@ -132,14 +132,20 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         ..HeaderOverrides::default()
     };
     loop {
-        let mut open = connect_local(shard, &address, limit, (uses_http2, attempts.needs_new))
-            .await
-            .map_err(|cause| {
-                ExchangeFailure::Refused(
-                    ErrorResponse::new(503, cause.reason, cause.detail),
-                    AttemptFailure::Connect,
-                )
-            })?;
+        let mut open = connect_local(
+            shard,
+            None,
+            &address,
+            limit,
+            (uses_http2, attempts.needs_new),
+        )
+        .await
+        .map_err(|cause| {
+            ExchangeFailure::Refused(
+                ErrorResponse::new(503, cause.reason, cause.detail),
+                AttemptFailure::Connect,
+            )
+        })?;
         flow.restart(forward::request(
             &request.head,
             &request.bytes,
@@ -191,6 +197,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
 
 async fn connect_local(
     shard: &ProxyShard,
+    service: Option<&MeshService>,
     address: &TcpOrUnixAddress,
     limit: Duration,
     (uses_http2, needs_new): (bool, bool),
@@ -199,7 +206,7 @@ async fn connect_local(
     if let Some(open) = shard.pools.take(key, needs_new, uses_http2).await {
         return Ok(open);
     }
-    let socket = dial(address, limit).await?;
+    let socket = dial(service, address, limit).await?;
     match uses_http2 {
         true => start_http2(shard, socket, (address, key), limit).await,
         false => Ok(HttpTransport::Local(socket).into()),

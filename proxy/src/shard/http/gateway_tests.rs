@@ -123,6 +123,7 @@ impl TestGateway {
                 inbound: None,
                 upstreams: vec![upstream],
                 captured: None,
+                container: None,
                 gateway_ports: Vec::new(),
                 passthrough: None,
                 log: None,

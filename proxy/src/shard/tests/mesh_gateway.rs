@@ -41,6 +41,7 @@ fn gateway(
         inbound: None,
         upstreams: Vec::new(),
         captured: None,
+        container: None,
         gateway_ports: Vec::new(),
         passthrough: Some(plan),
         log: None,

@@ -93,6 +93,7 @@ fn linked(
         }),
         upstreams: Vec::new(),
         captured: None,
+        container: None,
         gateway_ports: Vec::new(),
         passthrough: None,
         log: None,

@@ -132,6 +132,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     hide("/v1/agent/members", "", OWN_NODE_READ, r#""Name":"s1""#),
     deny("GET", "/v1/agent/host", "", "", OPERATOR_READ),
     deny("GET", "/v1/agent/views", "", "", OPERATOR_READ),
+    deny("GET", "/v1/agent/containers", "", "", OPERATOR_READ),
     deny("GET", "/v1/agent/explain/call", "?source=api&destination=web", "", API_AND_WEB_READ),
     Sample { method: "GET", route: "/v1/agent/explain/request/", tail: "none", body: "", rules: WEB_READ, without: Without::UnknownToken },
     deny("GET", "/v1/agent/explain/dns/", "web.service.consul", "", WEB_READ),

@@ -36,6 +36,16 @@ use crate::request::rows::RowSelection;
 const NO_COORDINATE: &str =
     r#"{"Adjustment":0,"Error":1.5,"Height":0.00001,"Vec":[0,0,0,0,0,0,0,0]}"#;
 
+pub(crate) async fn containers(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let off = || serde_json::json!({"Enabled": false, "Containers": [], "Problems": []});
+    let report = call
+        .api
+        .containers
+        .get()
+        .map_or_else(off, |report| report());
+    Ok(ApiReply::json_from(|json| json.raw(&report.to_string())))
+}
+
 pub(crate) async fn about(call: ApiCall) -> Result<ApiReply, ApiError> {
     let deps = &call.api.deps;
     let info = &deps.info;

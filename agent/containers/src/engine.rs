@@ -1,0 +1,305 @@
+//! Reads containers, networks and events from the Docker Engine API.
+//!
+//! Owns: the conversion of its types. Never: changes anything there.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::Read as _;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+
+use bollard::errors::Error;
+use bollard::models::{
+    ContainerInspectResponse, ContainerState, ContainerSummaryStateEnum, HealthStatusEnum,
+};
+use bollard::query_parameters::{
+    DownloadFromContainerOptions, EventsOptions, ListContainersOptions,
+};
+use bollard::{API_DEFAULT_VERSION, Docker};
+use futures::{Stream, StreamExt as _};
+
+use crate::container::{BridgeNetwork, Container, DEFAULT_NETWORK, RunningContainer};
+
+const TIMEOUT_SECONDS: u64 = 10;
+/// Docker's resolver in all networks but the default one.
+const EMBEDDED_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+const RESOLVER_FILE_BYTES_MAX: usize = 64 << 10;
+/// Swarm attaches namespaces to it that are no containers, and would never be admitted.
+const SWARM_NETWORK: &str = "docker_gwbridge";
+/// Without those of `docker exec`, which each `HEALTHCHECK` causes.
+const ACTIONS: [&str; 11] = [
+    "create",
+    "start",
+    "kill",
+    "die",
+    "destroy",
+    "rename",
+    "pause",
+    "unpause",
+    "health_status",
+    "connect",
+    "disconnect",
+];
+
+/// Something has happened to a container or a network.
+pub(crate) struct EngineEvent {
+    /// Id of the container; for an event of a network alone, that of the network.
+    pub(crate) container: String,
+    pub(crate) has_died: bool,
+    /// Number of the signal that it was sent.
+    pub(crate) signal: Option<String>,
+}
+
+pub(crate) struct ContainerEngine(Docker);
+
+impl ContainerEngine {
+    pub(crate) async fn connect(socket: &Path) -> Result<Self, Error> {
+        let docker = Docker::connect_with_unix(
+            &socket.to_string_lossy(),
+            TIMEOUT_SECONDS,
+            API_DEFAULT_VERSION,
+        )?;
+        // An engine refuses even the question for its version if the path has a newer one.
+        let unversioned = docker.clone().with_request_modifier(|mut request| {
+            let mut parts = request.uri().clone().into_parts();
+            parts.path_and_query = Some(http::uri::PathAndQuery::from_static("/version"));
+            if let Ok(uri) = http::Uri::from_parts(parts) {
+                *request.uri_mut() = uri;
+            }
+            request
+        });
+        let version = unversioned.negotiate_version().await?.client_version();
+        Docker::connect_with_unix(&socket.to_string_lossy(), TIMEOUT_SECONDS, &version).map(Self)
+    }
+
+    /// The events from a Unix time in seconds on.
+    pub(crate) fn events(&self, since: u64) -> impl Stream<Item = Result<EngineEvent, Error>> {
+        let filters = HashMap::from([
+            (
+                "type".to_owned(),
+                ["container", "network"].map(str::to_owned).into(),
+            ),
+            ("event".to_owned(), ACTIONS.map(str::to_owned).into()),
+        ]);
+        let events = self.0.events(Some(EventsOptions {
+            since: Some(since.to_string()),
+            until: None,
+            filters: Some(filters),
+        }));
+        events.map(|event| {
+            let event = event?;
+            let actor = event.actor.unwrap_or_default();
+            let mut attributes = actor.attributes.unwrap_or_default();
+            // The labels of a container are among its attributes, so these names count only for certain actions.
+            let action = event.action.unwrap_or_default();
+            let attached = attributes
+                .remove("container")
+                .filter(|_| action.ends_with("connect"));
+            Ok(EngineEvent {
+                container: attached.or(actor.id).unwrap_or_default(),
+                has_died: action == "die",
+                signal: attributes.remove("signal").filter(|_| action == "kill"),
+            })
+        })
+    }
+
+    /// All containers, without what [`Self::inspect`] finds, and whether each runs. This does not wait for one that is starting.
+    pub(crate) async fn containers(&self) -> Result<Vec<(Container, bool)>, Error> {
+        let listed = self
+            .0
+            .list_containers(Some(ListContainersOptions {
+                all: true,
+                ..Default::default()
+            }))
+            .await?;
+        let containers = listed.into_iter().map(|summary| {
+            let mut networks: std::collections::BTreeSet<_> = summary
+                .network_settings
+                .and_then(|settings| settings.networks)
+                .unwrap_or_default()
+                .into_keys()
+                .collect();
+            if networks.remove("default") {
+                networks.insert(DEFAULT_NETWORK.to_owned());
+            }
+            let container = Container {
+                id: summary.id.unwrap_or_default(),
+                // The names of links have a second slash.
+                name: summary
+                    .names
+                    .iter()
+                    .flatten()
+                    .filter_map(|name| name.strip_prefix('/'))
+                    .find(|name| !name.contains('/'))
+                    .unwrap_or_default()
+                    .to_owned(),
+                created: summary.created.unwrap_or_default(),
+                labels: summary.labels.unwrap_or_default().into_iter().collect(),
+                networks,
+                running: None,
+            };
+            (
+                container,
+                matches!(
+                    summary.state,
+                    Some(
+                        ContainerSummaryStateEnum::RUNNING
+                            | ContainerSummaryStateEnum::PAUSED
+                            | ContainerSummaryStateEnum::STOPPING
+                    )
+                ),
+            )
+        });
+        Ok(containers.collect())
+    }
+
+    /// `None`: it does not run any more.
+    pub(crate) async fn inspect(&self, id: &str) -> Result<Option<RunningContainer>, Error> {
+        match self.0.inspect_container(id, None).await {
+            Ok(inspected) => Ok(running(inspected)),
+            Err(Error::DockerResponseServerError {
+                status_code: 404, ..
+            }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The DNS server that a container asks first.
+    pub(crate) async fn resolver(
+        &self,
+        container: &Container,
+        namespace: &Path,
+    ) -> Option<Ipv4Addr> {
+        if !container.networks.contains(DEFAULT_NETWORK)
+            && namespace.to_string_lossy().contains("/docker/")
+        {
+            return Some(EMBEDDED_RESOLVER);
+        }
+        let options = DownloadFromContainerOptions {
+            path: "/etc/resolv.conf".to_owned(),
+        };
+        let (mut parts, mut archive) = (
+            std::pin::pin!(self.0.download_from_container(&container.id, Some(options))),
+            Vec::new(),
+        );
+        while let Some(part) = parts
+            .next()
+            .await
+            .filter(|_| archive.len() < RESOLVER_FILE_BYTES_MAX)
+        {
+            archive.extend_from_slice(&part.ok()?);
+        }
+        let mut text = String::new();
+        tar::Archive::new(&archive[..])
+            .entries()
+            .ok()?
+            .next()?
+            .ok()?
+            .read_to_string(&mut text)
+            .ok()?;
+        text.lines()
+            .find_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok())
+    }
+
+    pub(crate) async fn bridges(&self) -> Result<Vec<BridgeNetwork>, Error> {
+        let networks = self
+            .0
+            .list_networks(None)
+            .await?
+            .into_iter()
+            .filter(|network| network.driver.as_deref() == Some("bridge"));
+        let networks = networks.map(|network| {
+            let ranges = network
+                .ipam
+                .and_then(|ipam| ipam.config)
+                .unwrap_or_default();
+            BridgeNetwork {
+                name: network.name.unwrap_or_default(),
+                subnets: ranges
+                    .into_iter()
+                    .filter_map(|range| range.subnet?.parse().ok())
+                    .collect(),
+            }
+        });
+        let mut networks: Vec<_> = networks
+            .filter(|network| network.name != SWARM_NETWORK)
+            .collect();
+        networks.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(networks)
+    }
+}
+
+fn running(inspected: ContainerInspectResponse) -> Option<RunningContainer> {
+    let state = inspected
+        .state
+        .filter(|state| state.running == Some(true) && state.restarting != Some(true))?;
+    let (config, settings) = (
+        inspected.config.unwrap_or_default(),
+        inspected.network_settings.unwrap_or_default(),
+    );
+    let networks: BTreeMap<_, _> = settings.networks.unwrap_or_default().into_iter().collect();
+    let addresses = networks.values().map(|network| &network.ip_address).chain(
+        networks
+            .values()
+            .map(|network| &network.global_ipv6_address),
+    );
+    let published = settings.ports.unwrap_or_default();
+    let ports = config.exposed_ports.iter().flatten().filter_map(|name| {
+        let bindings = published.get(name).into_iter().flatten().flatten();
+        let mut outer = bindings.filter_map(|binding| {
+            let address = binding
+                .host_ip
+                .as_deref()
+                .and_then(|address| address.parse().ok());
+            Some(SocketAddr::new(
+                address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+                binding.host_port.as_deref()?.parse().ok()?,
+            ))
+        });
+        Some((name.trim_end_matches("/tcp").parse().ok()?, outer.next()))
+    });
+    let variables = config
+        .env
+        .iter()
+        .flatten()
+        .filter(|variable| variable.starts_with("SERVICE_"))
+        .filter_map(|variable| variable.split_once('='));
+    Some(RunningContainer {
+        namespace: settings
+            .sandbox_key
+            .filter(|path| !path.is_empty() && !networks.contains_key("host"))
+            .map(Into::into),
+        addresses: addresses
+            .filter_map(|address| address.as_deref()?.parse().ok())
+            .collect(),
+        resolver: None,
+        ports: ports.collect(),
+        variables: variables
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
+        illness: illness(&state),
+        stop_signal: config.stop_signal.clone().unwrap_or_default(),
+    })
+}
+
+fn illness(state: &ContainerState) -> Option<String> {
+    if state.paused == Some(true) {
+        return Some("the container is paused".to_owned());
+    }
+    let health = state.health.as_ref()?;
+    match health.status? {
+        HealthStatusEnum::STARTING => Some("its HEALTHCHECK has not passed yet".to_owned()),
+        HealthStatusEnum::UNHEALTHY => {
+            let output = health
+                .log
+                .iter()
+                .flatten()
+                .last()
+                .and_then(|run| run.output.as_deref());
+            Some(format!(
+                "its HEALTHCHECK fails: {}",
+                output.unwrap_or_default().trim()
+            ))
+        }
+        _ => None,
+    }
+}

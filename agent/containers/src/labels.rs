@@ -1,0 +1,361 @@
+//! Reads what the `weft.*` labels of a container ask for.
+//!
+//! Owns: their names and values. Never: guesses: one wrong label makes all of them wrong, because the missing one may restrict.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_base::nearest_name;
+use weft_capture::CaptureRules;
+
+const PREFIX: &str = "weft.";
+const META: &str = "weft.meta.";
+const MESH: &str = "weft.mesh";
+const OF_ALL: [&str; 8] = [
+    "weft.service",
+    "weft.port",
+    "weft.tags",
+    "weft.shared",
+    "weft.check.http",
+    "weft.check.tcp",
+    "weft.check.interval",
+    MESH,
+];
+const OF_MESH: [&str; 6] = [
+    "weft.allow",
+    "weft.public",
+    "weft.exclude",
+    "weft.protocol",
+    "weft.route",
+    "weft.gateway",
+];
+const PROTOCOLS: [&str; 4] = ["tcp", "http", "http2", "grpc"];
+
+type Labels = BTreeMap<String, String>;
+
+/// A service that a container asks to be an instance of.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LabelledService {
+    pub(crate) name: String,
+    /// Id of the instance; `None`: from the container's name.
+    pub(crate) id: Option<String>,
+    /// The container's own port; `None`: from the image.
+    pub(crate) port: Option<u16>,
+    pub(crate) tags: Vec<String>,
+    pub(crate) meta: BTreeMap<String, String>,
+    pub(crate) check_path: Option<String>,
+    pub(crate) checks_port: bool,
+    pub(crate) check_interval: Option<String>,
+    /// Whether other Compose projects may have instances of it.
+    pub(crate) is_shared: bool,
+    /// `None`: it is not in the mesh.
+    pub(crate) mesh: Option<(CaptureRules, DeclaredEntries)>,
+}
+
+/// What labels declare for a service in the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DeclaredEntries {
+    /// The only callers; `None`: the labels do not say.
+    pub(crate) allowed: Option<Vec<String>>,
+    pub(crate) protocol: Option<String>,
+    /// Host name, empty for all, and prefix of the path.
+    pub(crate) route: Option<(String, String)>,
+    pub(crate) gateway: Option<String>,
+}
+
+/// Whether the container asks for the mesh, or probably means to.
+pub(crate) fn asks_for_mesh(labels: &Labels) -> bool {
+    match labels.get(MESH) {
+        Some(value) => value != "false",
+        None => labels
+            .keys()
+            .filter_map(|name| meant(name))
+            .any(|name| name == MESH || OF_MESH.contains(&name)),
+    }
+}
+
+/// The label that a name is, or is a misspelling of.
+fn meant(name: &str) -> Option<&'static str> {
+    let name = name.to_ascii_lowercase();
+    // Labels of others, such as `web.port`, are not far from ours.
+    let edits_max = if name.starts_with(PREFIX) { 2 } else { 1 };
+    nearest_name(
+        &name,
+        OF_ALL.iter().chain(&OF_MESH).map(|known| (known, *known)),
+        edits_max,
+    )
+    .filter(|_| !name.starts_with(META))
+}
+
+/// `None`: the container has none of weft's labels.
+pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> {
+    let ours: Vec<_> = labels
+        .keys()
+        .filter(|name| name.starts_with(PREFIX) || meant(name).is_some())
+        .collect();
+    if let Some(name) = ours
+        .iter()
+        .find(|name| !name.starts_with(META) && meant(name) != Some(name))
+    {
+        return Err(match meant(name) {
+            Some(known) => format!("there is no label {name}; did you mean {known}?"),
+            None => format!("there is no label {name}"),
+        });
+    }
+    let get = |name: &str| labels.get(name).map(|value| value.trim().to_owned());
+    let is_in_mesh = flag(labels, MESH)?;
+    if ours.is_empty() || (ours == [MESH] && !is_in_mesh) {
+        return Ok(None);
+    }
+    if let Some(name) = OF_MESH
+        .iter()
+        .find(|name| !is_in_mesh && labels.contains_key(**name))
+    {
+        return Err(format!("{name} needs weft.mesh=true"));
+    }
+    let name = get("weft.service")
+        .or_else(|| get("com.docker.compose.service"))
+        .ok_or("the label weft.service is missing")?;
+    Ok(Some(LabelledService {
+        name: service_name("weft.service", &name)?,
+        id: None,
+        port: get("weft.port")
+            .map(|text| port("weft.port", &text))
+            .transpose()?,
+        tags: list(labels.get("weft.tags")),
+        meta: labels
+            .iter()
+            .filter_map(|(name, value)| Some((name.strip_prefix(META)?.to_owned(), value.clone())))
+            .collect(),
+        check_path: get("weft.check.http"),
+        checks_port: flag(labels, "weft.check.tcp")?,
+        check_interval: get("weft.check.interval"),
+        is_shared: flag(labels, "weft.shared")?,
+        mesh: match is_in_mesh {
+            true => Some((capture_rules(labels)?, declared_entries(labels)?)),
+            false => None,
+        },
+    }))
+}
+
+fn capture_rules(labels: &Labels) -> Result<CaptureRules, String> {
+    let public = list(labels.get("weft.public"));
+    let mut rules = CaptureRules {
+        public_ports: public
+            .iter()
+            .map(|text| port("weft.public", text))
+            .collect::<Result<_, _>>()?,
+        ..CaptureRules::default()
+    };
+    for text in list(labels.get("weft.exclude")) {
+        match (
+            text.parse(),
+            text.parse::<IpNet>()
+                .or_else(|_| text.parse::<IpAddr>().map(IpNet::from)),
+        ) {
+            (Ok(port), _) => rules.excluded_ports.push(port),
+            (_, Ok(network)) => rules.excluded_networks.push(network),
+            _ => {
+                return Err(format!(
+                    "weft.exclude: {text:?} is neither a port nor a network"
+                ));
+            }
+        }
+    }
+    Ok(rules)
+}
+
+fn declared_entries(labels: &Labels) -> Result<DeclaredEntries, String> {
+    let caller = |name: &String| {
+        if name == "*" {
+            Ok(name.clone())
+        } else {
+            service_name("weft.allow", name)
+        }
+    };
+    let allowed = labels
+        .get("weft.allow")
+        .map(|text| list(Some(text)).iter().map(caller).collect())
+        .transpose()?;
+    let protocol = labels.get("weft.protocol").cloned();
+    if let Some(other) = protocol
+        .as_ref()
+        .filter(|name| !PROTOCOLS.contains(&name.as_str()))
+    {
+        return Err(format!(
+            "weft.protocol: {other:?} is none of {}",
+            PROTOCOLS.join(", ")
+        ));
+    }
+    let route = match labels.get("weft.route").map(|text| text.trim()) {
+        Some(text) if text.is_empty() || text.contains([':', ',', ' ']) => {
+            return Err(format!(
+                "weft.route: {text:?} is not HOST, /PATH or HOST/PATH"
+            ));
+        }
+        Some(text) => Some(text.split_once('/').map_or_else(
+            || (text.to_owned(), "/".to_owned()),
+            |(host, path)| (host.to_owned(), format!("/{path}")),
+        )),
+        None if labels.contains_key("weft.gateway") => {
+            return Err("weft.gateway needs weft.route".to_owned());
+        }
+        None => None,
+    };
+    let gateway = labels
+        .get("weft.gateway")
+        .map(|name| service_name("weft.gateway", name))
+        .transpose()?;
+    Ok(DeclaredEntries {
+        allowed,
+        protocol,
+        route,
+        gateway,
+    })
+}
+
+pub(crate) fn service_name(label: &str, name: &str) -> Result<String, String> {
+    match !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    {
+        true => Ok(name.to_ascii_lowercase()),
+        false => Err(format!(
+            "{label}: {name:?} is not a name of letters, digits, - and _"
+        )),
+    }
+}
+
+fn flag(labels: &Labels, name: &str) -> Result<bool, String> {
+    labels.get(name).map_or(Ok(false), |text| {
+        text.to_ascii_lowercase()
+            .parse()
+            .map_err(|_| format!("{name}: {text:?} is neither true nor false"))
+    })
+}
+
+fn port(label: &str, text: &str) -> Result<u16, String> {
+    text.parse()
+        .ok()
+        .filter(|port| *port != 0)
+        .ok_or_else(|| format!("{label}: {text:?} is not a port"))
+}
+
+/// The items of a list with commas.
+pub(crate) fn list(text: Option<&String>) -> Vec<String> {
+    let items = text
+        .into_iter()
+        .flat_map(|text| text.split(','))
+        .map(str::trim);
+    items
+        .filter(|item| !item.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Labels from words such as `weft.port=80`.
+#[cfg(test)]
+pub(crate) fn written(words: &str) -> Labels {
+    words
+        .split(' ')
+        .filter_map(|word| word.split_once('='))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistake_is_named_and_closes_a_container_that_may_mean_the_mesh() {
+        for (words, error, is_closed) in [
+            (
+                "weft.service=a weft.mseh=true",
+                "did you mean weft.mesh?",
+                true,
+            ),
+            (
+                "weft.service=a wetf.mesh=true",
+                "did you mean weft.mesh?",
+                true,
+            ),
+            (
+                "weft.service=a Weft.Mesh=true",
+                "did you mean weft.mesh?",
+                true,
+            ),
+            (
+                "weft.service=a weft.mesh=ture",
+                "neither true nor false",
+                true,
+            ),
+            (
+                "weft.service=a weft.allow=b",
+                "weft.allow needs weft.mesh=true",
+                true,
+            ),
+            (
+                "weft.service=a weft.mesh=true weft.alow=b",
+                "did you mean weft.allow?",
+                true,
+            ),
+            (
+                "weft.service=a weft.mesh=true weft.route=http://a/",
+                "is not HOST",
+                true,
+            ),
+            (
+                "weft.service=a weft.mesh=true weft.exclude=a",
+                "neither a port nor a network",
+                true,
+            ),
+            ("weft.mesh=true", "weft.service is missing", true),
+            ("weft.service=a weft.port=0", "is not a port", false),
+            ("weft.service=a/b", "is not a name", false),
+            (
+                "weft.service=a weft.colour=red",
+                "there is no label weft.colour",
+                false,
+            ),
+        ] {
+            let labels = written(words);
+            let found = parse(&labels).unwrap_err();
+            assert!(found.contains(error), "{words}: {found}");
+            assert_eq!(asks_for_mesh(&labels), is_closed, "{words}");
+        }
+    }
+
+    #[test]
+    fn labels_of_others_are_no_mistakes() {
+        for words in [
+            "",
+            "web.port=80 test.mesh=true",
+            "weft.mesh=false",
+            "com.docker.compose.service=db",
+        ] {
+            assert_eq!(
+                (parse(&written(words)), asks_for_mesh(&written(words))),
+                (Ok(None), false),
+                "{words}"
+            );
+        }
+    }
+
+    #[test]
+    fn compose_names_the_service_and_an_empty_list_allows_nobody() {
+        let service = parse(&written("com.docker.compose.service=DB weft.mesh=true weft.allow= weft.route=shop.example/api/v1 weft.meta.mesh=a")).unwrap().unwrap();
+        let (_, entries) = service.mesh.unwrap();
+        assert_eq!(
+            (service.name.as_str(), service.meta["mesh"].as_str()),
+            ("db", "a")
+        );
+        assert_eq!(entries.allowed, Some(Vec::new()));
+        assert_eq!(
+            entries.route,
+            Some(("shop.example".to_owned(), "/api/v1".to_owned()))
+        );
+    }
+}

@@ -1,0 +1,516 @@
+//! The loop that follows the engine.
+//!
+//! Owns: the last known containers, when to look again, and the order: a container is closed, registered, captured, and only then admitted.
+//! Never: forgets a container because the engine does not answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use tokio::sync::watch;
+use weft_config::definition::{CheckStatus, RegistrationSource, ServiceDefinition};
+use weft_local::{LocalState, RegisterOptions};
+use weft_proto::clock::Clock;
+
+use crate::container::{BridgeNetwork, Container, RunningContainer};
+use crate::engine::{ContainerEngine, EngineEvent};
+use crate::entries::{self, ConfigEntryApi};
+use crate::instances::{InstancePlanner, PlannedContainer, health_check_id, port_check_id};
+use crate::labels::{DeclaredEntries, asks_for_mesh};
+use crate::protection::{ContainerProtection, ProtectionState};
+use crate::status::{ContainerStatus, ContainerStatuses};
+
+/// Interval at which everything is read again, whatever the events have said.
+const FULL_READ_INTERVAL: Duration = Duration::from_secs(10);
+/// Pause while a new container waits for its proxy.
+const STARTING_PAUSE: Duration = Duration::from_millis(25);
+/// Time after which that wait is a problem.
+const STARTING_MAX: Duration = Duration::from_secs(5);
+/// Pause after a failure, and while there is a problem.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A container that outlives its stop signal by this time is in service again.
+const STOPPING_MAX: Duration = Duration::from_mins(2);
+const INSPECTIONS_AT_ONCE: usize = 8;
+
+/// Settings and dependencies of the watcher.
+pub struct WatcherConfig {
+    pub engine_socket: PathBuf,
+    pub helper_socket: PathBuf,
+    /// The secret for registrations. It may change while the agent runs.
+    pub token: Box<dyn Fn() -> Arc<str> + Send + Sync>,
+    /// Called while no helper answers.
+    pub start_helper: Box<dyn FnMut() + Send + Sync>,
+    pub api: Arc<dyn ConfigEntryApi>,
+    pub local: LocalState,
+    pub statuses: ContainerStatuses,
+    pub clock: Arc<dyn Clock>,
+}
+
+/// Keeps registrations and capture in line with the containers of this host.
+pub struct ContainerWatcher {
+    config: WatcherConfig,
+    planner: InstancePlanner,
+    protection: ContainerProtection,
+    containers: Vec<Container>,
+    bridges: Vec<BridgeNetwork>,
+    /// When everything was last read; `None`: nothing is known yet.
+    read_at: Option<Duration>,
+    engine_error: Option<String>,
+    /// Ids of the containers that events have named since.
+    changed: BTreeSet<String>,
+    /// When a container was sent its stop signal, by id.
+    stopping: BTreeMap<String, Duration>,
+    registered: BTreeMap<String, RegisteredInstance>,
+    declared: watch::Sender<BTreeMap<String, DeclaredEntries>>,
+    entry_errors: watch::Receiver<BTreeMap<String, String>>,
+}
+
+struct RegisteredInstance {
+    definition: ServiceDefinition,
+    since: Duration,
+    /// The last reported health, and the [`ContainerWatcher::read_at`] behind it.
+    health: Option<((CheckStatus, String), Option<Duration>)>,
+}
+
+impl ContainerWatcher {
+    /// Runs until it is dropped. Registrations and rules stay, for the next agent.
+    pub async fn run(config: WatcherConfig) {
+        let ((declared, to_write), (errors, entry_errors)) = (
+            watch::channel(BTreeMap::new()),
+            watch::channel(BTreeMap::new()),
+        );
+        let services = config.local.services();
+        let networks = services
+            .values()
+            .filter(|local| !local.is_sidecar)
+            .filter_map(|local| {
+                Some((
+                    local.container.as_ref()?.network.as_ref()?,
+                    &local.service.name,
+                ))
+            });
+        let known = networks
+            .flat_map(|(network, name)| {
+                network
+                    .addresses
+                    .iter()
+                    .map(|address| (*address, name.clone()))
+            })
+            .collect();
+        let writing = entries::follow(config.api.clone(), to_write, errors);
+        let mut watcher = Self {
+            planner: InstancePlanner::new(config.helper_socket.clone(), known),
+            protection: ContainerProtection::new(config.helper_socket.clone()),
+            config,
+            containers: Vec::new(),
+            bridges: Vec::new(),
+            read_at: None,
+            engine_error: None,
+            changed: BTreeSet::new(),
+            stopping: BTreeMap::new(),
+            registered: BTreeMap::new(),
+            declared,
+            entry_errors,
+        };
+        tokio::join!(writing, async {
+            loop {
+                let error = watcher.follow_engine().await;
+                watcher.engine_error = Some(format!(
+                    "the container engine does not answer at {}: {error}",
+                    watcher.config.engine_socket.display()
+                ));
+                watcher.apply().await;
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        });
+    }
+
+    /// Returns why the engine was lost.
+    async fn follow_engine(&mut self) -> String {
+        let engine = match ContainerEngine::connect(&self.config.engine_socket).await {
+            Ok(engine) => engine,
+            Err(error) => return with_cause(&error),
+        };
+        let mut events = std::pin::pin!(engine.events(self.config.clock.wall().get() / 1_000));
+        let mut next_full_read = Duration::ZERO;
+        loop {
+            let now = self.config.clock.monotonic();
+            let is_full = now >= next_full_read;
+            if is_full || !self.changed.is_empty() {
+                if let Err(error) = self.read(&engine, is_full).await {
+                    return with_cause(&error);
+                }
+                if is_full {
+                    (self.read_at, self.engine_error, next_full_read) =
+                        (Some(now), None, now + FULL_READ_INTERVAL);
+                }
+            }
+            let pause = self
+                .apply()
+                .await
+                .min(next_full_read.saturating_sub(self.config.clock.monotonic()));
+            let mut next = tokio::select! {
+                event = events.next() => Some(event),
+                _ = self.entry_errors.changed() => None,
+                () = tokio::time::sleep(pause) => None,
+            };
+            while let Some(event) = next {
+                match event {
+                    Some(Ok(event)) => self.note(event),
+                    Some(Err(error)) => return with_cause(&error),
+                    None => return "it has ended the stream of events".to_owned(),
+                }
+                next = events.next().now_or_never();
+            }
+        }
+    }
+
+    /// Applies at once what must not wait for an engine that is stopping too.
+    fn note(&mut self, event: EngineEvent) {
+        if let Some(container) = self
+            .containers
+            .iter_mut()
+            .find(|container| container.id == event.container)
+        {
+            if let (Some(signal), Some(state)) = (&event.signal, &container.running)
+                && state.is_stopped_by(signal)
+            {
+                self.stopping
+                    .insert(container.id.clone(), self.config.clock.monotonic());
+            }
+            if event.has_died {
+                self.stopping.remove(&container.id);
+                container.running = None;
+            }
+        }
+        self.changed.insert(event.container);
+    }
+
+    async fn read(
+        &mut self,
+        engine: &ContainerEngine,
+        is_full: bool,
+    ) -> Result<(), bollard::errors::Error> {
+        let (listed, bridges) = tokio::try_join!(engine.containers(), engine.bridges())?;
+        let changed = std::mem::take(&mut self.changed);
+        let before: BTreeMap<_, _> = self
+            .containers
+            .iter()
+            .filter_map(|container| Some((container.id.clone(), container.running.clone()?)))
+            .collect();
+        let reads: Vec<_> = listed
+            .into_iter()
+            .map(|(container, is_running)| {
+                let was = before.get(&container.id).filter(|_| is_running).cloned();
+                let is_stale =
+                    is_running && (is_full || was.is_none() || changed.contains(&container.id));
+                read_container(engine, container, was, is_stale)
+            })
+            .collect();
+        self.containers = stream::iter(reads)
+            .buffered(INSPECTIONS_AT_ONCE)
+            .collect()
+            .await;
+        self.bridges = bridges;
+        let now = self.config.clock.monotonic();
+        for container in &self.containers {
+            let (was, is) = (before.get(&container.id), container.running.as_ref());
+            if was.map(|state| &state.addresses) != is.map(|state| &state.addresses)
+                || (is.is_some() && changed.contains(&container.id))
+            {
+                self.protection.forget_gate();
+            }
+            if was.map(|state| &state.namespace) != is.map(|state| &state.namespace) {
+                self.stopping.remove(&container.id);
+            }
+        }
+        self.stopping.retain(|_, since| now < *since + STOPPING_MAX);
+        Ok(())
+    }
+
+    /// Brings everything in line with the known containers. Returns when to do that again.
+    async fn apply(&mut self) -> Duration {
+        if self.read_at.is_none() {
+            self.config
+                .statuses
+                .set(Vec::new(), self.engine_error.iter().cloned().collect());
+            return RETRY_PAUSE;
+        }
+        let containers = self.containers.clone();
+        let mut planned = self.planner.plan(&containers, &(self.config.token)());
+        self.register(&mut planned).await;
+        let now = self.config.clock.monotonic();
+        let in_mesh = planned.iter().filter(|(.., one)| one.asks_for_mesh);
+        let wanted = in_mesh
+            .filter_map(|(_, state, one)| Some((state.namespace.clone()?, one.capture.clone())))
+            .collect();
+        self.protection.protect(wanted, now).await;
+        // Without the engine nobody would be admitted, so the networks outside the mesh must open.
+        if self.engine_error.is_none() {
+            self.protection.admit(&containers, &self.bridges, now).await;
+        }
+        // The newest container of a service decides.
+        let declared: BTreeMap<_, _> = planned
+            .iter()
+            .filter_map(|(.., one)| one.entries.clone())
+            .collect();
+        self.declared
+            .send_if_modified(|was| std::mem::replace(was, declared.clone()) != declared);
+        let needs_helper = containers
+            .iter()
+            .any(|container| asks_for_mesh(&container.labels));
+        let gate_error = self.protection.gate_error.as_ref();
+        if gate_error.is_some_and(|error| error.kind() == std::io::ErrorKind::NotConnected) {
+            (self.config.start_helper)();
+        }
+        let gate_error = gate_error
+            .filter(|_| needs_helper)
+            .map(|error| format!("new containers are not held until they are captured: {error}"));
+        let problems: Vec<_> = self
+            .engine_error
+            .iter()
+            .cloned()
+            .chain(gate_error)
+            .collect();
+        let statuses: Vec<_> = planned
+            .iter()
+            .filter_map(|(container, state, one)| self.status(container, state, one, now))
+            .collect();
+        let pause = match statuses.iter().any(|one| one.state == "starting") {
+            true => STARTING_PAUSE,
+            false if problems.is_empty() && statuses.iter().all(|one| one.problems.is_empty()) => {
+                FULL_READ_INTERVAL
+            }
+            false => RETRY_PAUSE,
+        };
+        self.config.statuses.set(statuses, problems);
+        pause
+    }
+
+    /// Registers first, so that the address of a container that has ended leads to its successor without a gap.
+    async fn register(
+        &mut self,
+        planned: &mut [(&Container, &RunningContainer, PlannedContainer)],
+    ) {
+        let mut before = std::mem::take(&mut self.registered);
+        for (container, state, one) in planned {
+            let health = state.health(self.stopping.contains_key(&container.id));
+            for definition in &one.instances {
+                let id = &definition.service.id;
+                let registered = match self.registered.contains_key(id) {
+                    true => Err(format!("another container has the instance id {id}")),
+                    false => {
+                        self.register_one(definition, before.remove(id), &health)
+                            .await
+                    }
+                };
+                match registered {
+                    Ok(instance) => _ = self.registered.insert(id.clone(), instance),
+                    Err(why) => (one.refusal, one.capture) = (Some(why), None),
+                }
+            }
+        }
+        remove_registrations(&self.config.local, |id| !self.registered.contains_key(id)).await;
+    }
+
+    async fn register_one(
+        &self,
+        definition: &ServiceDefinition,
+        was: Option<RegisteredInstance>,
+        health: &(CheckStatus, String),
+    ) -> Result<RegisteredInstance, String> {
+        let (local, id) = (&self.config.local, &definition.service.id);
+        let existing = local.registration(id);
+        let is_complete = existing
+            .as_ref()
+            .is_some_and(|local| local.container == definition.container)
+            && definition.sidecar.iter().all(|sidecar| {
+                local
+                    .registration(&sidecar.service.id)
+                    .is_some_and(|local| local.container.is_some())
+            });
+        let mut instance = match was.filter(|was| is_complete && was.definition == *definition) {
+            Some(same) => same,
+            None => {
+                let namespace = |origin: &Option<Arc<weft_config::definition::ContainerOrigin>>| {
+                    Some(origin.as_ref()?.network.as_ref()?.namespace.clone())
+                };
+                match existing {
+                    Some(other) if other.container.is_none() => {
+                        return Err(format!("another registration has the id {id}"));
+                    }
+                    // Its checks run in the old namespace, and its sidecar may have to go.
+                    Some(old) if namespace(&old.container) != namespace(&definition.container) => {
+                        local
+                            .deregister_service(id)
+                            .await
+                            .map_err(|why| why.to_string())?
+                    }
+                    _ => {}
+                }
+                let options = RegisterOptions {
+                    replace_existing_checks: true,
+                    source: RegistrationSource::Api,
+                };
+                local
+                    .register_service(definition.clone(), options)
+                    .await
+                    .map_err(|why| why.to_string())?;
+                local.rerun_critical_checks(id);
+                RegisteredInstance {
+                    definition: definition.clone(),
+                    since: self.config.clock.monotonic(),
+                    health: None,
+                }
+            }
+        };
+        let report = Some((health.clone(), self.read_at));
+        // If it is not saved, the next round tries again.
+        if instance.health != report
+            && local
+                .update_ttl(&health_check_id(id), health.0, &health.1)
+                .await
+                .is_ok()
+        {
+            instance.health = report;
+        }
+        Ok(instance)
+    }
+
+    /// `None`: the container asks for nothing.
+    fn status(
+        &self,
+        container: &Container,
+        running: &RunningContainer,
+        planned: &PlannedContainer,
+        now: Duration,
+    ) -> Option<ContainerStatus> {
+        let mut problems: Vec<_> = planned
+            .refusal
+            .iter()
+            .chain(&planned.warnings)
+            .cloned()
+            .collect();
+        let protection = running
+            .namespace
+            .as_ref()
+            .and_then(|namespace| self.protection.state(namespace));
+        let state = match protection {
+            Some((ProtectionState::Captured(_), _)) => "captured",
+            Some((ProtectionState::Closed, _)) if planned.capture.is_none() => "closed",
+            Some((_, since)) if planned.capture.is_some() && now < *since + STARTING_MAX => {
+                "starting"
+            }
+            Some((ProtectionState::Closed, _)) => {
+                problems.push("its proxy does not listen; weft proxy status shows why".to_owned());
+                "closed"
+            }
+            Some((ProtectionState::Unknown(why), _)) => {
+                problems.push(why.clone());
+                "unprotected"
+            }
+            None if planned.asks_for_mesh => "unprotected",
+            None if planned.refusal.is_some() => "refused",
+            None if planned.instances.is_empty() => return None,
+            None => "registered",
+        };
+        for definition in &planned.instances {
+            let is_new = self
+                .registered
+                .get(&definition.service.id)
+                .is_none_or(|one| now < one.since + STARTING_MAX);
+            if is_new
+                || running
+                    .ports
+                    .keys()
+                    .any(|port| u32::from(*port) == definition.service.port)
+            {
+                continue;
+            }
+            let check = self
+                .config
+                .local
+                .check(&port_check_id(&definition.service.id));
+            let failed = check.filter(|check| check.record.output.contains("refused"));
+            problems.extend(failed.map(|_| {
+                format!(
+                    "nothing listens at its port {}; the image exposes {:?}",
+                    definition.service.port,
+                    running.ports.keys()
+                )
+            }));
+        }
+        let error = planned
+            .entries
+            .as_ref()
+            .and_then(|(service, _)| self.entry_errors.borrow().get(service).cloned());
+        problems.extend(error.map(|why| format!("what its labels declare is not written: {why}")));
+        Some(ContainerStatus {
+            id: container.id.clone(),
+            name: container.name.clone(),
+            services: planned
+                .instances
+                .iter()
+                .map(|definition| definition.service.name.clone())
+                .collect(),
+            state,
+            problems,
+        })
+    }
+}
+
+/// A container that cannot be inspected stays as it `was`, and does not hold up the others.
+async fn read_container(
+    engine: &ContainerEngine,
+    mut container: Container,
+    was: Option<RunningContainer>,
+    is_stale: bool,
+) -> Container {
+    let mut running = was.clone();
+    if is_stale {
+        match engine.inspect(&container.id).await {
+            Ok(inspected) => running = inspected,
+            Err(error) => {
+                tracing::warn!(reason = "container.inspect", container.name = %container.name, %error, "cannot inspect a container")
+            }
+        }
+    }
+    if let Some(state) = running
+        .as_mut()
+        .filter(|_| is_stale && asks_for_mesh(&container.labels))
+    {
+        state.resolver = match (
+            was.filter(|was| was.namespace == state.namespace && was.resolver.is_some()),
+            &state.namespace,
+        ) {
+            (Some(was), _) => was.resolver,
+            (None, Some(namespace)) => engine.resolver(&container, namespace).await,
+            (None, None) => None,
+        };
+    }
+    container.running = running;
+    container
+}
+
+/// Deregisters the instances of containers whose id `is_gone`.
+pub async fn remove_registrations(local: &LocalState, is_gone: impl Fn(&str) -> bool) {
+    for (id, _) in local
+        .services()
+        .into_iter()
+        .filter(|(id, one)| one.container.is_some() && !one.is_sidecar && is_gone(id))
+    {
+        if let Err(error) = local.deregister_service(&id).await {
+            tracing::warn!(reason = "container.deregister", service.id = %id, %error, "cannot deregister the instance of a container");
+        }
+    }
+}
+
+/// The engine's client names only the step that has failed.
+fn with_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    std::iter::successors(Some(error), |error| error.source())
+        .last()
+        .unwrap_or(error)
+        .to_string()
+}

@@ -1,0 +1,156 @@
+//! Connects the watcher of containers with this agent: its token, its HTTP API, and the helper that it may start.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::{Method, StatusCode};
+use prometheus_client::registry::Registry;
+use weft_acl::{AccessControl, TokenSlot};
+use weft_config::RuntimeConfig;
+use weft_containers::{
+    ConfigEntryApi, ContainerStatuses, ContainerWatcher, WatcherConfig, remove_registrations,
+};
+use weft_http::InProcessApi;
+use weft_local::LocalState;
+use weft_proto::clock::Clock;
+
+use crate::in_process_request::{get_request, send_request};
+
+const ENGINE_SOCKET: &str = "/var/run/docker.sock";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Pause between two starts of a helper that fails.
+const HELPER_PAUSE: Duration = Duration::from_secs(5);
+
+/// The work of following containers. If that is turned off, it only removes what an earlier agent has registered for them.
+pub(crate) fn follow(
+    config: &RuntimeConfig,
+    (local, access): (&LocalState, &AccessControl),
+    api: InProcessApi,
+    registry: &mut Registry,
+    clock: Arc<dyn Clock>,
+) -> impl Future<Output = ()> + use<> {
+    let watcher = config.docker.as_ref().map(|docker| {
+        let statuses = ContainerStatuses::default();
+        statuses.register_metrics(registry);
+        let shown = statuses.clone();
+        api.attach_containers(Box::new(move || shown.to_json()));
+        let own = docker
+            .token
+            .as_ref()
+            .map(|token| Arc::from(token.reveal().as_str()));
+        let api = Arc::new(ContainerRequests {
+            api,
+            access: access.clone(),
+            own,
+        });
+        let of_variable = || {
+            Some(PathBuf::from(
+                std::env::var("DOCKER_HOST").ok()?.strip_prefix("unix://")?,
+            ))
+        };
+        let helper_socket = docker
+            .capture_socket
+            .clone()
+            .unwrap_or_else(|| weft_capture::HELPER_SOCKET.into());
+        let requests = api.clone();
+        WatcherConfig {
+            engine_socket: docker
+                .socket
+                .clone()
+                .or_else(of_variable)
+                .unwrap_or_else(|| ENGINE_SOCKET.into()),
+            start_helper: Box::new(helper_starter(helper_socket.clone(), clock.clone())),
+            helper_socket,
+            token: Box::new(move || requests.token()),
+            api,
+            local: local.clone(),
+            statuses,
+            clock,
+        }
+    });
+    let local = local.clone();
+    async move {
+        match watcher {
+            Some(watcher) => Box::pin(ContainerWatcher::run(watcher)).await,
+            None => remove_registrations(&local, |_| true).await,
+        }
+    }
+}
+
+/// An agent that has the capabilities starts the helper itself. Like the proxies, that outlives the agent.
+fn helper_starter(socket: PathBuf, clock: Arc<dyn Clock>) -> impl FnMut() {
+    let (mut child, mut not_before) = (None::<Child>, Duration::ZERO);
+    move || {
+        let is_running = child
+            .as_mut()
+            .is_some_and(|child| matches!(child.try_wait(), Ok(None)));
+        if is_running || clock.monotonic() < not_before || !weft_capture::helper::is_privileged() {
+            return;
+        }
+        not_before = clock.monotonic() + HELPER_PAUSE;
+        child = start_helper(&socket).inspect_err(|error| tracing::error!(reason = "container.helper", %error, "cannot start weft capture")).ok();
+    }
+}
+
+fn start_helper(socket: &Path) -> std::io::Result<Child> {
+    let mut command =
+        Command::new(crate::proxy_process::program().ok_or(std::io::ErrorKind::NotFound)?);
+    command
+        .arg("capture")
+        .arg("-socket")
+        .arg(std::path::absolute(socket)?);
+    // Environment variables may contain tokens, and signals of the agent's terminal must not reach it.
+    command
+        .env_clear()
+        .current_dir("/")
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+}
+
+struct ContainerRequests {
+    api: InProcessApi,
+    access: AccessControl,
+    /// `docker.token`.
+    own: Option<Arc<str>>,
+}
+
+impl ContainerRequests {
+    fn token(&self) -> Arc<str> {
+        self.own
+            .clone()
+            .unwrap_or_else(|| self.access.token(TokenSlot::ConfigFileServiceRegistration))
+    }
+}
+
+#[async_trait]
+impl ConfigEntryApi for ContainerRequests {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<(StatusCode, String), String> {
+        let mut request =
+            get_request(path, std::iter::empty(), &self.token())?.map(|_| body.into());
+        *request.method_mut() = method;
+        let response = tokio::time::timeout(
+            REQUEST_TIMEOUT,
+            send_request(&self.api, request, RESPONSE_BYTES_MAX),
+        )
+        .await;
+        let response =
+            response.map_err(|_| format!("no answer to {path} within {REQUEST_TIMEOUT:?}"))??;
+        Ok((
+            response.status(),
+            String::from_utf8_lossy(response.body()).into_owned(),
+        ))
+    }
+}

@@ -1,0 +1,22 @@
+//! Access to the network namespaces of containers, through a small helper that alone has the capabilities for it (ADR 55).
+//!
+//! Owns: the helper ([`helper::serve`]), its requests, and the packet filter rules that lead a container's connections to the
+//! proxy.
+//! Never: knows a service, a certificate or a container engine, or carries traffic.
+#![forbid(unsafe_code)]
+
+mod client;
+pub mod helper;
+mod links;
+mod protocol;
+mod rules;
+mod waiting_calls;
+
+pub use client::{CaptureClient, NetworkNamespace};
+pub use helper::listen_privately;
+pub use protocol::{
+    CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, NetworkHold, SocketKind,
+};
+
+/// Default path of the helper's socket.
+pub const HELPER_SOCKET: &str = "/run/weft-capture/helper.sock";

@@ -1,0 +1,98 @@
+//! Requests to the helper, and its responses: one JSON text each way on a Unix socket. Sockets come as ancillary data.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// Port on a container's loopback addresses to which its TCP connections are redirected.
+pub const CALLS_PORT: u16 = 15_001;
+/// Port on a container's loopback address to which its DNS queries are redirected.
+pub const DNS_PORT: u16 = 15_053;
+/// Mark of the sockets that the helper opens. The rules do not redirect them.
+pub(crate) const PROXY_MARK: u32 = 0x7765_6674;
+/// Maximum number of sockets in a response.
+pub(crate) const SOCKETS_MAX: usize = 8;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum HelperRequest {
+    Sockets {
+        namespace: PathBuf,
+        kind: SocketKind,
+        count: usize,
+    },
+    Capture {
+        namespace: PathBuf,
+        rules: CaptureRules,
+    },
+    Close {
+        namespace: PathBuf,
+    },
+    Admit(HostGate),
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum HelperResponse {
+    Done,
+    /// No proxy listens in the namespace, and nothing was changed.
+    NoProxy,
+    Failed(String),
+}
+
+/// Protocol and IP version of a socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SocketKind {
+    Tcp4,
+    Tcp6,
+    Udp4,
+}
+
+impl SocketKind {
+    #[must_use]
+    pub const fn tcp(address: SocketAddr) -> Self {
+        if address.is_ipv4() {
+            Self::Tcp4
+        } else {
+            Self::Tcp6
+        }
+    }
+}
+
+/// Exceptions from the capture of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CaptureRules {
+    /// Its DNS server, whose queries the proxy gets first.
+    pub resolver: Option<Ipv4Addr>,
+    /// Its ports that accept callers without a certificate.
+    pub public_ports: Vec<u16>,
+    /// Calls to these ports and networks do not go through the proxy.
+    pub excluded_ports: Vec<u16>,
+    pub excluded_networks: Vec<IpNet>,
+}
+
+/// The containers of a host that may have connections. All others wait, because they may still have to be captured.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostGate {
+    pub networks: Vec<HeldNetwork>,
+    /// Namespaces of the containers that are captured, or that do not ask for it.
+    pub admitted: Vec<PathBuf>,
+}
+
+/// A network on a bridge of the host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldNetwork {
+    pub subnet: IpNet,
+    pub hold: NetworkHold,
+}
+
+/// Which connections of a container wait until it is admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NetworkHold {
+    /// Those to it, and only while the gate is renewed: the network has no container of the mesh yet.
+    CallersWhileRenewed,
+    /// Those to it, and its own to this network and to virtual addresses. For a network that image builds use too, which are never
+    /// admitted.
+    MeshCalls,
+    All,
+}

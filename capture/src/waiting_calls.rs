@@ -1,0 +1,151 @@
+//! Lets the calls that have waited at the gate be redirected.
+//!
+//! The kernel decides that at a connection's first packet, and remembers it. Once that entry is deleted, the next attempt is a first packet.
+//! Source: proc_net(5); the kernel's `nfnetlink_conntrack.h`.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use socket2::{Domain, Protocol, Socket, Type};
+
+use crate::links::AF_NETLINK;
+
+const NETLINK_NETFILTER: i32 = 12;
+/// `NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_DELETE`.
+const DELETE: u16 = 0x102;
+const NLM_F_REQUEST: u16 = 1;
+const NLA_F_NESTED: u16 = 0x8000;
+const SYN_SENT: &str = "02";
+
+/// Deletes the entries of all connections in this thread's namespace that have no answer yet.
+pub(crate) fn forget() -> io::Result<()> {
+    let mut calls = unanswered();
+    if !calls.is_empty() {
+        // A call that was redirected just now has its answer by then, and needs its entry.
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        calls = &calls & &unanswered();
+    }
+    for (from, to) in calls {
+        Socket::new(
+            Domain::from(AF_NETLINK),
+            Type::RAW,
+            Some(Protocol::from(NETLINK_NETFILTER)),
+        )?
+        .send(&deletion(from, to))?;
+    }
+    Ok(())
+}
+
+fn unanswered() -> BTreeSet<(SocketAddr, SocketAddr)> {
+    // A kernel without IPv6 lacks the second file.
+    let tables = ["tcp", "tcp6"].map(|name| {
+        std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
+    });
+    tables
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter_map(waiting_call)
+        .collect()
+}
+
+fn waiting_call(line: &str) -> Option<(SocketAddr, SocketAddr)> {
+    let mut columns = line.split_whitespace().skip(1);
+    let (from, to, state) = (columns.next()?, columns.next()?, columns.next()?);
+    (state == SYN_SENT).then(|| address(from).zip(address(to)))?
+}
+
+/// The address is written as 32-bit numbers in the machine's byte order.
+fn address(text: &str) -> Option<SocketAddr> {
+    let (words, port) = text.split_once(':')?;
+    let mut bytes = Vec::new();
+    for at in (0..words.len()).step_by(8) {
+        bytes.extend(
+            u32::from_str_radix(words.get(at..at + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        );
+    }
+    let ip = <[u8; 4]>::try_from(&bytes[..])
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from))
+        .ok()?;
+    Some(SocketAddr::new(
+        ip.to_canonical(),
+        u16::from_str_radix(port, 16).ok()?,
+    ))
+}
+
+fn deletion(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
+    let octets = |address: SocketAddr| match address.ip() {
+        IpAddr::V4(ip) => ip.octets().to_vec(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    };
+    // The address family, and `CTA_IP_V4_SRC` or `CTA_IP_V6_SRC`; the destination has the next number.
+    let (family, source) = if to.is_ipv4() { (2, 1) } else { (10, 3) };
+    let addresses = [
+        attribute(source, &octets(from)),
+        attribute(source + 1, &octets(to)),
+    ]
+    .concat();
+    // `CTA_PROTO_NUM` with TCP, `CTA_PROTO_SRC_PORT` and `CTA_PROTO_DST_PORT`.
+    let ports = [
+        attribute(1, &[6]),
+        attribute(2, &from.port().to_be_bytes()),
+        attribute(3, &to.port().to_be_bytes()),
+    ]
+    .concat();
+    // `CTA_TUPLE_ORIG` of `CTA_TUPLE_IP` and `CTA_TUPLE_PROTO`.
+    let tuple = attribute(
+        NLA_F_NESTED | 1,
+        &[
+            attribute(NLA_F_NESTED | 1, &addresses),
+            attribute(NLA_F_NESTED | 2, &ports),
+        ]
+        .concat(),
+    );
+    let length = 20 + tuple.len() as u32;
+    [
+        &length.to_ne_bytes()[..],
+        &DELETE.to_ne_bytes(),
+        &NLM_F_REQUEST.to_ne_bytes(),
+        &[0; 8],
+        &[family, 0, 0, 0],
+        &tuple,
+    ]
+    .concat()
+}
+
+/// A netlink attribute with a short value.
+pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let mut bytes = [
+        &(4 + value.len() as u16).to_ne_bytes(),
+        &kind.to_ne_bytes(),
+        value,
+    ]
+    .concat();
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn a_call_by_ipv4_is_tracked_as_that_whatever_its_socket() {
+        let call = Some((
+            "172.30.0.3:40000".parse().unwrap(),
+            "172.30.0.2:6379".parse().unwrap(),
+        ));
+        assert_eq!(waiting_call("  0: 03001EAC:9C40 02001EAC:18EB 02 0"), call);
+        assert_eq!(
+            waiting_call(
+                "  0: 0000000000000000FFFF000003001EAC:9C40 0000000000000000FFFF000002001EAC:18EB 02 0"
+            ),
+            call
+        );
+        assert_eq!(waiting_call("  0: 03001EAC:9C40 02001EAC:18EB 01 0"), None);
+    }
+}

@@ -1,0 +1,110 @@
+//! The container that a service runs in.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use crate::control::{self, invalid_value};
+
+/// The network in which a proxy receives the calls of its application, and connects to it (ADR 55).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ContainerPlan {
+    /// Socket of `weft capture`.
+    pub helper: PathBuf,
+    pub namespace: PathBuf,
+    /// Calls of other containers to these addresses go to `virtual_address`.
+    pub addresses: Vec<IpAddr>,
+    /// Virtual address of the service; `None`: not known yet.
+    pub virtual_address: Option<Ipv4Addr>,
+    /// The container's own DNS server.
+    pub resolver: Option<Ipv4Addr>,
+    pub agent_dns: Option<SocketAddr>,
+    /// The domain that `agent_dns` answers, in lowercase and without dots at its ends.
+    pub domain: String,
+}
+
+impl ContainerPlan {
+    /// Where its connections are redirected to.
+    pub const CAPTURED: SocketAddr =
+        SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), weft_capture::CALLS_PORT);
+    /// Where its DNS queries are redirected to.
+    pub(crate) const NAMES: SocketAddr =
+        SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), weft_capture::DNS_PORT);
+}
+
+impl From<&ContainerPlan> for control::ContainerMessage {
+    fn from(plan: &ContainerPlan) -> Self {
+        Self {
+            helper: plan.helper.to_string_lossy().into_owned(),
+            namespace: plan.namespace.to_string_lossy().into_owned(),
+            addresses: plan.addresses.iter().map(ToString::to_string).collect(),
+            resolver: text_or_empty(plan.resolver),
+            virtual_address: text_or_empty(plan.virtual_address),
+            agent_dns: text_or_empty(plan.agent_dns),
+            domain: plan.domain.clone(),
+        }
+    }
+}
+
+impl TryFrom<control::ContainerMessage> for ContainerPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::ContainerMessage) -> io::Result<Self> {
+        Ok(Self {
+            addresses: message
+                .addresses
+                .iter()
+                .filter_map(|text| address(text).transpose())
+                .collect::<io::Result<_>>()?,
+            resolver: address(&message.resolver)?,
+            virtual_address: address(&message.virtual_address)?,
+            agent_dns: address(&message.agent_dns)?,
+            helper: message.helper.into(),
+            namespace: message.namespace.into(),
+            domain: message.domain,
+        })
+    }
+}
+
+fn text_or_empty(address: Option<impl ToString>) -> String {
+    address
+        .map(|address| address.to_string())
+        .unwrap_or_default()
+}
+
+fn address<T: FromStr<Err = std::net::AddrParseError>>(text: &str) -> io::Result<Option<T>> {
+    (!text.is_empty())
+        .then(|| {
+            text.parse()
+                .map_err(|why| invalid_value("address of a container", &why))
+        })
+        .transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::ServicePlan;
+
+    #[test]
+    fn a_process_that_does_not_know_containers_captures_nothing_for_them() {
+        let container = ContainerPlan {
+            helper: "/run/helper".into(),
+            namespace: "/run/netns/web".into(),
+            addresses: vec![[172, 18, 0, 2].into()],
+            virtual_address: Some([240, 0, 0, 1].into()),
+            resolver: None,
+            agent_dns: Some(([127, 0, 0, 1], 8600).into()),
+            domain: "consul".to_owned(),
+        };
+        let plan = ServicePlan {
+            captured: Some(ContainerPlan::CAPTURED),
+            container: Some(container),
+            ..ServicePlan::default()
+        };
+        let message = control::ServiceMessage::from(&plan);
+        assert_eq!(message.captured, "");
+        assert_eq!(ServicePlan::try_from(message).unwrap(), plan);
+    }
+}

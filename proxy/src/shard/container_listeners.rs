@@ -1,0 +1,182 @@
+//! Keeps the sockets in the networks of containers in line with the configuration.
+//!
+//! Owns: for each container, the listeners for its redirected connections, and on one shard the socket for its DNS queries.
+//! Never: keeps a socket of a container that is gone, because that would keep its namespace.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::task::{AbortHandle, spawn_local};
+use weft_capture::{NetworkNamespace, SocketKind};
+
+use super::listen::{ListenerFailure, ListenerRole, lacks_address, pause};
+use super::{PassedListener, ProxyShard, container_names, ports};
+use crate::config::{RunningConfig, TcpOrUnixAddress};
+use crate::plan::ContainerPlan;
+
+/// The sockets of a shard in containers.
+pub(super) struct ContainerListeners {
+    shard: Rc<ProxyShard>,
+    answers_names: bool,
+    /// By namespace and id of the proxy.
+    open: BTreeMap<(PathBuf, Arc<str>), Vec<ContainerSocket>>,
+}
+
+struct ContainerSocket {
+    address: SocketAddr,
+    socket: Rc<dyn AsFd>,
+    task: AbortHandle,
+}
+
+impl Drop for ContainerSocket {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl ContainerListeners {
+    pub(super) fn new(shard: Rc<ProxyShard>, answers_names: bool) -> Self {
+        Self {
+            shard,
+            answers_names,
+            open: BTreeMap::new(),
+        }
+    }
+
+    /// Opens and closes sockets as `config` requires. `given`: those of the previous process.
+    pub(super) fn follow(
+        &mut self,
+        config: &RunningConfig,
+        given: &mut Vec<PassedListener>,
+    ) -> Vec<ListenerFailure> {
+        let (mut before, mut failures) = (std::mem::take(&mut self.open), Vec::new());
+        for service in &config.services {
+            let Some(container) = service.container() else {
+                continue;
+            };
+            let key = (container.plan.namespace.clone(), service.id.clone());
+            let sockets = match before.remove(&key) {
+                Some(sockets) => Ok(sockets),
+                // Without the policy its calls to the outside would be denied. Until it is captured, they wait.
+                None if config.egress.is_none() => continue,
+                None => self.listen(&service.id, &container.namespace, given),
+            };
+            match sockets {
+                Ok(sockets) => _ = self.open.insert(key, sockets),
+                Err(error) => failures.push(ListenerFailure {
+                    proxy: service.id.clone(),
+                    detail: format!("cannot listen in the container: {error}"),
+                }),
+            }
+        }
+        failures
+    }
+
+    pub(super) fn close(&mut self) {
+        self.open.clear();
+    }
+
+    /// Handles of all sockets.
+    pub(super) fn lend(&self) -> impl Iterator<Item = PassedListener> {
+        self.open.iter().flat_map(|((namespace, _), sockets)| {
+            sockets.iter().filter_map(|open| {
+                let socket = open.socket.as_fd().try_clone_to_owned().ok()?;
+                Some(PassedListener {
+                    address: TcpOrUnixAddress::Tcp(open.address),
+                    namespace: Some(namespace.clone()),
+                    socket,
+                })
+            })
+        })
+    }
+
+    fn listen(
+        &self,
+        id: &Arc<str>,
+        namespace: &NetworkNamespace,
+        given: &mut Vec<PassedListener>,
+    ) -> io::Result<Vec<ContainerSocket>> {
+        let mut open = |address: SocketAddr, kind| {
+            let is_same = |old: &PassedListener| {
+                old.namespace.as_deref() == Some(namespace.path())
+                    && old.address == TcpOrUnixAddress::Tcp(address)
+            };
+            match given.iter().position(is_same) {
+                Some(at) => Ok(given.swap_remove(at).socket),
+                None => bound(namespace, address, kind),
+            }
+        };
+        let mut sockets = Vec::new();
+        for address in [
+            ContainerPlan::CAPTURED,
+            SocketAddr::new(Ipv6Addr::LOCALHOST.into(), ContainerPlan::CAPTURED.port()),
+        ] {
+            let listener = match open(address, SocketKind::tcp(address)) {
+                Ok(socket) => Rc::new(TcpListener::from_std(socket.into())?),
+                // Most containers have no IPv6, and the helper's error for a kernel without it has no number.
+                Err(error)
+                    if address.is_ipv6()
+                        && (lacks_address(&error) || error.kind() == io::ErrorKind::Other) =>
+                {
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let (shard, role, socket) = (
+                self.shard.clone(),
+                ListenerRole::Captured(id.clone()),
+                listener.clone(),
+            );
+            let task = spawn_local(async move {
+                loop {
+                    match listener.accept().await {
+                        Ok((stream, _)) => shard.accepted(&role, stream.into()),
+                        Err(error) => pause(&error).await,
+                    }
+                }
+            });
+            sockets.push(ContainerSocket {
+                address,
+                socket,
+                task: task.abort_handle(),
+            });
+        }
+        if self.answers_names {
+            let socket = Rc::new(UdpSocket::from_std(
+                open(ContainerPlan::NAMES, SocketKind::Udp4)?.into(),
+            )?);
+            let task = spawn_local(container_names::serve(
+                self.shard.clone(),
+                id.clone(),
+                socket.clone(),
+            ));
+            sockets.push(ContainerSocket {
+                address: ContainerPlan::NAMES,
+                socket,
+                task: task.abort_handle(),
+            });
+        }
+        Ok(sockets)
+    }
+}
+
+fn bound(
+    namespace: &NetworkNamespace,
+    address: SocketAddr,
+    kind: SocketKind,
+) -> io::Result<OwnedFd> {
+    let socket = namespace.socket_now(kind)?;
+    // Each shard has a socket of its own.
+    socket.set_reuse_port(true)?;
+    socket.bind(&address.into())?;
+    if kind != SocketKind::Udp4 {
+        socket.listen(ports::BACKLOG)?;
+    }
+    Ok(socket.into())
+}

@@ -1,0 +1,57 @@
+//! `weft capture`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::signal::unix::{SignalKind, signal};
+use weft_capture::helper::{self, HelperConfig};
+use weft_cli::failure::{CliExit, CliFailure, CliResult};
+use weft_config::stderr::note;
+
+/// Run the helper that opens the networks of containers to the mesh
+///
+/// It opens sockets for the proxy in the containers, and writes their packet filter rules. It needs the host's network, the capabilities
+/// SYS_ADMIN and NET_ADMIN, and nft. An agent that has these starts it itself. It ends when its socket is removed; the rules stay.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  weft capture -data-dir /var/lib/weft-capture")]
+pub(crate) struct CaptureArgs {
+    /// Where agent and proxy reach it; only its own user and root can
+    #[arg(long, value_name = "PATH", default_value = weft_capture::HELPER_SOCKET)]
+    socket: PathBuf,
+    /// A directory with the network namespaces that it may enter; may be repeated
+    #[arg(long, value_name = "PATH", default_values = ["/run/docker/netns", "/run/netns"])]
+    namespaces: Vec<PathBuf>,
+    /// Where it remembers the networks of the mesh, to hold their containers from its start after a reboot
+    #[arg(long, value_name = "PATH")]
+    data_dir: Option<PathBuf>,
+}
+
+pub(crate) fn run(args: CaptureArgs) -> CliResult {
+    let failed = |why: std::io::Error| {
+        CliFailure::new(CliExit::Internal, format!("the helper cannot run: {why}"))
+    };
+    helper::serve(HelperConfig {
+        socket: args.socket.clone(),
+        namespace_dirs: args.namespaces,
+        data_dir: args.data_dir,
+    })
+    .map_err(failed)?;
+    note!("listening at {}", args.socket.display());
+    // Has no effect without a service manager.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    let waiting = async {
+        // The first process of a container gets no signal that it does not handle.
+        let mut terminate = signal(SignalKind::terminate())?;
+        while args.socket.exists()
+            && tokio::time::timeout(Duration::from_secs(5), terminate.recv())
+                .await
+                .is_err()
+        {}
+        Ok(())
+    };
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .and_then(|runtime| runtime.block_on(waiting))
+        .map_err(failed)
+}

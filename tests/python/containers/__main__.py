@@ -1,0 +1,482 @@
+"""Containers in a closed mesh, on a real Docker daemon. Needs root.
+
+    python3 -B -m tests.python.containers WEFT [figures]
+
+One line per check; exit 1 when any fails. `figures` measures in place of the checks."""
+
+import contextlib
+import os
+import pathlib
+import signal
+import subprocess
+import sys
+import tempfile
+
+from ..harness import Program, Report, ask, in_own_network, print_logs, until
+from .figures import measure
+from .host import SERVER, DockerHost, packets
+
+REFUSED = "Connection refused"
+# Calls by name all the time, beside one connection to db that has to last.
+CALLER = """
+import os, socket, time, urllib.request
+db, calls = socket.create_connection(("db", 6379), 20), 0
+while not os.path.exists("/tmp/stop"):
+    calls += 1
+    try:
+        urllib.request.urlopen("http://backend:8000/", timeout=20).read()
+        db.sendall(b"PING\\r\\n")
+        assert db.recv(64) == b"+PONG\\r\\n"
+    except Exception as error:
+        print(time.strftime("%T"), repr(error), flush=True)
+    time.sleep(0.02)
+print("enough calls" if calls > 50 else calls)
+"""
+# Tries to connect to an address every few milliseconds.
+KNOCKER = """
+import socket, sys, time
+print("knocking", flush=True)
+while True:
+    with socket.socket() as door:
+        door.settimeout(0.005)
+        if door.connect_ex((sys.argv[1], 6379)) == 0:
+            print("got in", flush=True)
+    time.sleep(0.001)
+"""
+
+
+class Checks:
+    def __init__(self, host, report):
+        self.host, self.report = host, report
+
+    def now(self, name, got, text):
+        self.report.check(name, text if text in str(got) else got, text)
+
+    def soon(self, name, probe, text):
+        self.now(name, until(probe, lambda got: text in str(got)), text)
+
+    def calls(self):
+        host = self.host
+        host.run("db", "service=db mesh=true", "--restart=always", "redis")
+        host.run("web", "service=web mesh=true", "--restart=always", "nginx")
+        host.run("outside", "", "redis")
+        host.run_api("api-1", "v1")
+        for source, destination in [
+            ("web", "db"),
+            ("web", "api"),
+            ("web", "ledger"),
+            ("ledger", "api"),
+            ("early", "db"),
+        ]:
+            host.allow(source, destination)
+        for name in ("db", "web", "api-1"):
+            self.soon(
+                f"{name} is captured", lambda name=name: host.status(name), "captured"
+            )
+        with packets() as seen:
+            for target in ("db", "db.virtual.consul", host.address("db")):
+                self.soon(
+                    f"a call to {target}",
+                    lambda to=target: host.inside(
+                        "web", "redis-cli", "-h", to, "echo", "meshed-text"
+                    ),
+                    "meshed-text",
+                )
+            self.soon(
+                "a call to a machine by its short name",
+                lambda: host.curl("web", "ledger/meshed-text"),
+                "vm:9100",
+            )
+            self.soon(
+                "a call from that machine",
+                lambda: subprocess.getoutput("curl -sm5 127.0.0.1:5000/meshed-text"),
+                "v1:8000",
+            )
+            self.now(
+                "a call to a container outside the mesh",
+                host.inside("web", "redis-cli", "-h", "outside", "echo", "plain-text"),
+                "plain-text",
+            )
+            self.now(
+                "a call to a further port", host.curl("web", "backend:8001"), "v1:8001"
+            )
+        self.report.check(
+            "only that call is in clear text",
+            [
+                any(text in packet for packet in seen)
+                for text in (b"meshed-text", b"plain-text")
+            ],
+            [False, True],
+        )
+        self.now(
+            "other names of the domain",
+            host.inside(
+                "web",
+                "python3",
+                "-c",
+                "import socket; print(socket.gethostbyname('db.service.consul'))",
+            ),
+            host.address("db"),
+        )
+        self.report.check(
+            "a call without an intention",
+            "PONG" in host.inside("api-1", "redis-cli", "-h", "db", "ping"),
+            False,
+        )
+        self.now(
+            "a caller without a certificate",
+            host.inside("outside", "redis-cli", "-h", "db", "ping"),
+            REFUSED,
+        )
+        self.now(
+            "the host itself",
+            subprocess.getoutput(f"redis-cli -h {host.address('db')} ping"),
+            REFUSED,
+        )
+        host.run(
+            "job",
+            "service=job mesh=true",
+            "--init",
+            "python",
+            "python3",
+            "-c",
+            "import time; time.sleep(999)",
+            network="bridge",
+        )
+        host.allow("job", "db")
+        self.soon(
+            "a call from the default network",
+            lambda: host.inside("job", "redis-cli", "-h", "db.virtual.consul", "ping"),
+            "PONG",
+        )
+        host.docker("rm", "-f", "job")
+
+    def first_millisecond(self):
+        host, db = self.host, self.host.address("db")
+        host.docker("network", "create", "--subnet=172.30.1.0/24", "new")
+        host.run(
+            "knocker",
+            "",
+            "python",
+            "python3",
+            "-c",
+            KNOCKER,
+            "172.30.1.99",
+            network="new",
+        )
+        until(lambda: host.docker("logs", "knocker"))
+        host.run(
+            "early-1",
+            "service=early mesh=true",
+            "--ip=172.30.1.99",
+            "redis",
+            network="new",
+        )
+        self.soon(
+            "the first container of the mesh in a network",
+            lambda: host.status("early-1"),
+            "captured",
+        )
+        # The moment before the capture lasts as long as the agent does not act.
+        with host.agent_stopped():
+            host.docker("restart", "early-1")
+            host.run(
+                "early-2",
+                "service=early mesh=true",
+                "redis",
+                "redis-cli",
+                "-h",
+                db,
+                "set",
+                "first",
+                "call",
+            )
+            host.run(
+                "early-3",
+                "service=early mesh=true",
+                "redis",
+                "redis-cli",
+                "-h",
+                "outside",
+                "set",
+                "leaked",
+                "call",
+            )
+            until(lambda: host.docker("logs", "early-1").count("Ready to accept"), 2)
+            self.report.check(
+                "no call leaves before the capture",
+                host.inside("outside", "redis-cli", "exists", "leaked"),
+                "0",
+            )
+        self.report.check(
+            "a call that has waited goes through the mesh",
+            (host.docker("wait", "early-2"), host.docker("logs", "early-2")),
+            ("0", "OK"),
+        )
+        until(lambda: host.status("early-1"), "captured")
+        self.report.check(
+            "nobody gets in before the capture",
+            host.docker("logs", "knocker"),
+            "knocking",
+        )
+        host.docker("rm", "-f", "early-1", "early-2", "early-3")
+        host.run("unlabelled", "", "--ip=172.30.1.99", "redis", network="new")
+        self.soon(
+            "a container outside the mesh is reached there",
+            lambda: host.docker("logs", "--tail=1", "knocker"),
+            "got in",
+        )
+        host.docker("rm", "-f", "knocker", "unlabelled")
+
+    def changes(self):
+        host = self.host
+        host.agent.api.put(
+            "/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"}
+        )
+        caller = subprocess.Popen(
+            ["docker", "exec", "web", "python3", "-c", CALLER],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        first_address = host.address("api-1")
+        host.run_api("api-2", "v1")
+        until(lambda: host.healthy("api"), 2)
+        host.docker("restart", "api-2")
+        until(lambda: host.healthy("api"), 2)
+        host.run_api("api-3", "v2")
+        until(lambda: host.healthy("api"), 3)
+        for name in ("api-1", "api-2"):
+            host.docker("stop", name)
+        self.now(
+            "the address of an instance that is gone",
+            host.curl("web", f"{first_address}:8000"),
+            "v2:8000",
+        )
+        host.restart_agent()
+        before = host.pids("proxy", "run")
+        host.upgrade_agent()
+        self.report.check(
+            "the proxy process is replaced",
+            until(lambda: bool(set(host.pids("proxy", "run")) - set(before))),
+            True,
+        )
+        helpers = host.pids("capture")
+        os.kill(helpers[0], signal.SIGKILL)
+        with host.agent_stopped():
+            host.shell(f"{host.folder}/weft capture >>{host.folder}/capture.log 2>&1 &")
+            self.now(
+                "a call while the agent does not answer",
+                host.curl("web", "ledger"),
+                "vm:9100",
+            )
+        host.inside("web", "sh", "-c", ": >/tmp/stop")
+        self.report.check(
+            "no call fails while instances, agent, proxy and helper are replaced",
+            caller.communicate(timeout=60)[0].strip(),
+            "enough calls",
+        )
+
+    def last_instance(self):
+        host = self.host
+        address = host.inside(
+            "web",
+            "python3",
+            "-c",
+            "import socket; print(socket.gethostbyname('backend'))",
+        )
+        host.docker("rm", "-f", "api-3")
+        until(lambda: host.cluster.operator().get("/catalog/connect/api"), [])
+        host.run_api("api-3", "v3")
+        self.soon(
+            "the address that was looked up before the last instance was replaced",
+            lambda: host.curl("web", address),
+            "v3:8000",
+        )
+
+    def declarations(self):
+        host, api = self.host, self.host.agent.api
+        api.put(
+            "/config",
+            {
+                "Kind": "api-gateway",
+                "Name": "edge",
+                "Listeners": [{"Name": "http", "Port": 8080, "Protocol": "http"}],
+            },
+        )
+        host.run(
+            "cache",
+            "service=cache mesh=true allow=web route=shop.example/api",
+            "--expose=80",
+            "python",
+            "python3",
+            "-c",
+            SERVER,
+            "cache",
+            "80",
+        )
+        self.soon(
+            "labels that the machine's token may not write",
+            lambda: host.status("cache"),
+            "docker.token",
+        )
+        rules = 'mesh = "write"\nservice_prefix "" { policy = "write" intentions = "write" }\nnode_prefix "" { policy = "read" }'
+        policy = api.put("/acl/policy", {"Name": "containers", "Rules": rules})
+        host.cluster.docker["token"] = api.put(
+            "/acl/token", {"Policies": [{"ID": policy["ID"]}]}
+        )["SecretID"]
+        host.restart_agent()
+        self.soon("weft.allow", lambda: host.curl("web", "cache"), "cache:80")
+        self.soon(
+            "weft.route",
+            lambda: subprocess.getoutput(
+                f"curl -sm5 -H 'Host: shop.example' {host.agent.address}:8080/api/"
+            ),
+            "cache:80",
+        )
+        self.report.check(
+            "the token is not shown",
+            host.cluster.docker["token"]
+            in ask(f"http://{host.agent.address}:8500/v1/agent/self", token=api.token),
+            False,
+        )
+        host.docker("rm", "-f", "cache")
+
+    def discovery(self):
+        host = self.host
+        health = [
+            "--health-cmd=test -e /tmp/well",
+            "--health-interval=200ms",
+            "--health-retries=1",
+        ]
+        host.run(
+            "plain",
+            "",
+            "--env=SERVICE_NAME=plain",
+            "--env=SERVICE_TAGS=a,b",
+            "--publish=16379:6379",
+            *health,
+            "redis",
+        )
+        self.soon("Registrator's variables", lambda: host.status("plain"), "registered")
+        self.report.check(
+            "it is not healthy before its HEALTHCHECK",
+            host.healthy("plain", "service"),
+            0,
+        )
+        host.inside("plain", "sh", "-c", ": >/tmp/well")
+        self.soon(
+            "DNS has its published port",
+            lambda: subprocess.getoutput(
+                f"dig +short @{host.agent.address} -p8600 b.plain.service.consul SRV"
+            ),
+            "16379",
+        )
+        host.agent.kill()
+        host.docker("rm", "-f", "plain")
+        host.cluster.start(host.agent)
+        self.report.check(
+            "a missed event leaves no instance",
+            until(lambda: host.cluster.operator().get("/catalog/service/plain"), []),
+            [],
+        )
+
+    def bad_input(self):
+        host = self.host
+        host.run("misspelt", "service=cache mseh=true", "redis")
+        host.run("wrong-port", "service=cache port=7000 mesh=true", "redis")
+        for project in ("one", "two"):
+            host.run(
+                project,
+                "service=job mesh=true",
+                f"--label=com.docker.compose.project={project}",
+                "redis",
+            )
+            until(lambda name=project: host.status(name))
+        for name, finding in [
+            ("misspelt", "closed: there is no label weft.mseh"),
+            ("wrong-port", "captured: nothing listens at its port 7000"),
+            ("two", "closed: the name job belongs to the project one"),
+        ]:
+            self.soon(
+                f"the container {name}", lambda name=name: host.status(name), finding
+            )
+            self.report.check(
+                f"{name} lets nobody in",
+                host.inside(
+                    "outside", "curl", "-sm1", "-w%{num_connects}", f"{name}:6379"
+                ),
+                "0",
+            )
+        findings = host.weft("check")
+        self.now("weft check", findings, "the container misspelt is closed")
+        self.report.check(
+            "closed ports are no finding", "db does not accept" in findings, False
+        )
+        host.docker("rm", "-f", "misspelt", "wrong-port", "one", "two")
+        self.now(
+            "an engine that is gone",
+            host.restart_docker(),
+            "the container engine does not answer",
+        )
+        self.soon(
+            "calls after its restart",
+            lambda: host.inside("web", "redis-cli", "-h", "db.virtual.consul", "ping"),
+            "PONG",
+        )
+        self.report.check(
+            "containers that it has not started again are gone",
+            until(lambda: host.healthy("api"), 0),
+            0,
+        )
+
+
+def main():
+    if not in_own_network():
+        sys.exit("cannot run here: Docker needs root")
+    report = Report("containers")
+    with (
+        tempfile.TemporaryDirectory(prefix="weft-containers-") as name,
+        contextlib.ExitStack() as stack,
+    ):
+        folder = pathlib.Path(name)
+        (folder / "weft").symlink_to(pathlib.Path(sys.argv[1]).resolve())
+        try:
+            host = DockerHost(folder, stack)
+            stack.callback(
+                host.shell, "docker ps -q | xargs -r docker rm -f >/dev/null"
+            )
+            if sys.argv[2:] == ["figures"]:
+                return measure(host)
+            stack.enter_context(
+                Program(
+                    [
+                        sys.executable,
+                        "-c",
+                        SERVER.replace('("",', '("127.0.0.1",'),
+                        "vm",
+                        "9100",
+                    ],
+                    folder / "ledger.log",
+                )
+            )
+            checks = Checks(host, report)
+            for part in (
+                checks.calls,
+                checks.first_millisecond,
+                checks.changes,
+                checks.last_instance,
+                checks.declarations,
+                checks.discovery,
+                checks.bad_input,
+            ):
+                part()
+        except BaseException:
+            print_logs(folder)
+            raise
+        if report.failed:
+            print_logs(folder)
+    sys.exit(1 if report.failed else 0)
+
+
+main()

@@ -1,0 +1,57 @@
+# shellcheck shell=bash
+# A Docker daemon of a test's own. Sourced in network, mount and process namespaces that end with the test; needs root.
+
+# The client that came with the daemon: a newer one wants plugins to build with.
+PATH=/usr/bin:$PATH:/usr/sbin:/sbin
+DOCKER_TOOLS=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+
+# docker_prepare gives this mount namespace a /run and a /var/lib of its own, so that Docker has its usual paths.
+docker_prepare() {
+  ip link set lo up
+  mount -t tmpfs none /run
+  mount -t tmpfs none /var/lib
+  # As under systemd: the namespaces of new containers appear in the helper's container.
+  mount --make-rshared /run
+}
+
+# docker_start LOG
+docker_start() {
+  dockerd >>"$1" 2>&1 &
+  for _ in {1..600}; do
+    ! docker version >/dev/null 2>&1 || return 0
+    sleep 0.1
+  done
+  echo "dockerd does not answer: $(tail -n 5 "$1")" >&2
+  return 1
+}
+
+# docker_weft_image BUILD-FOLDER builds the image `weft` from programs that are built already. Nothing is pulled.
+docker_weft_image() {
+  local files
+  files=$(mktemp -d -p /var/lib)
+  "$DOCKER_TOOLS/../deploy/image/collect.sh" "$1" "$files/out"
+  tar -C "$files" -c . | docker import - weft-built >/dev/null
+  rm -rf "$files"
+  DOCKER_BUILDKIT=1 docker build --quiet --build-arg BUILT=weft-built -f "$DOCKER_TOOLS/../deploy/image/Dockerfile" -t weft "$DOCKER_TOOLS/../deploy/image" >/dev/null
+}
+
+# docker_application_images makes `nginx`, `redis` and `python` from Debian's programs, with the ports, commands and stop signals of
+# the public images.
+docker_application_images() {
+  local files program library
+  files=$(mktemp -d -p /var/lib)
+  mkdir -p "$files"/{data,run,var/lib/nginx,var/log/nginx,etc/nginx/conf.d} && install -d -m1777 "$files/tmp"
+  for program in /usr/sbin/nginx /usr/bin/{redis-server,redis-cli,python3,curl} /bin/sh; do
+    install -D "$program" "$files$program"
+    for library in $(ldd "$program" | grep -o '/[^ ]*'); do install -D "$library" "$files$library"; done
+  done
+  tar -c --exclude=test --exclude='config-*' /usr/lib/python3.*/ 2>/dev/null | tar -x -C "$files"
+  printf 'root:x:0:0::/:\nnobody:x:65534:65534::/:\n' >"$files/etc/passwd"
+  echo nogroup:x:65534: >"$files/etc/group"
+  echo 'daemon off; events {} http { access_log off; include /etc/nginx/conf.d/*.conf; }' >"$files/etc/nginx/nginx.conf"
+  chmod 755 "$files"
+  tar -C "$files" -c . | docker import -c 'ENV PATH=/usr/sbin:/usr/bin:/bin' - python >/dev/null
+  rm -rf "$files"
+  printf 'FROM python\nEXPOSE 80\nSTOPSIGNAL SIGQUIT\nCMD ["nginx"]' | DOCKER_BUILDKIT=1 docker build --quiet -t nginx - >/dev/null
+  printf 'FROM python\nEXPOSE 6379\nWORKDIR /data\nCMD ["redis-server", "--protected-mode", "no"]' | DOCKER_BUILDKIT=1 docker build --quiet -t redis - >/dev/null
+}
