@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # The demo as its users run it: the image, docker-compose.yml, and all that demo.sh promises.
 #   tests/demo.sh BUILD-FOLDER     where weft and weft-demo were built
-# Nothing is pulled: the image takes its programs from BUILD-FOLDER. It all runs in a docker and a network of its own, so that
-# nothing of it stays, and nobody's demo is in its way. Needs root.
+# Nothing is pulled: a stand-in for the compiler takes the programs from BUILD-FOLDER.
+# It all runs in a docker and a network of its own, so that nothing of it stays, and nobody's demo is in its way. Needs root.
 set -Eeuo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
@@ -33,7 +33,8 @@ ended() {
 trap ended EXIT
 
 image() {
-  docker_weft_image "$BUILT"
+  docker_compiler_image "$BUILT"
+  sh -ec "$(grep -m1 '^docker build ' README.md)" >"$place/build.log" 2>&1 || die "the README's command fails: $(tail "$place/build.log")"
   local mib=$(($(docker image inspect -f '{{.Size}}' weft) >> 20))
   local programs
   programs=$(docker export "$(docker create weft)" | tar -tv weft weft-demo | awk '{ sum += $3 } END { print int(sum / 1048576) }')

@@ -35,16 +35,42 @@ docker_weft_image() {
   DOCKER_BUILDKIT=1 docker build --quiet --build-arg BUILT=weft-built -f "$DOCKER_TOOLS/../deploy/image/Dockerfile" -t weft "$DOCKER_TOOLS/../deploy/image" >/dev/null
 }
 
+# docker_compiler_image BUILD-FOLDER makes a stand-in for the image that compiles weft. Its cargo checks that the sources of all crates
+# are there, and then copies the programs that are built already.
+docker_compiler_image() {
+  local files
+  files=$(mktemp -d -p /var/lib)
+  docker_copy_programs "$files" /bin/sh /bin/bash /usr/sbin/nft /usr/bin/{env,install,strip,ldd,grep,realpath,mkdir,ln,chown,true}
+  cp --parents -L /etc/protocols /etc/ssl/certs/ca-certificates.crt "$files"
+  docker_copy_programs "$files" "$(realpath "$1")"/weft{,-demo}
+  mv "$files$(realpath "$1")"/weft{,-demo} "$files"
+  ln -s true "$files/usr/bin/apt-get"
+  cat >"$files/usr/bin/cargo" <<'END'
+#!/bin/sh -e
+for crate in $(grep ^members Cargo.toml | grep -o '[a-z/]\+"' | grep -o '[a-z/]*') .; do grep -q package "$crate/Cargo.toml"; done
+mkdir -p target/dist && ln -s /weft /weft-demo target/dist
+END
+  chmod 755 "$files" "$files/usr/bin/cargo"
+  tar -C "$files" -c . | docker import -c 'ENV PATH=/usr/bin:/bin' - "$(grep -om1 'rust:[^ ]*' "$DOCKER_TOOLS/../deploy/image/Dockerfile")" >/dev/null
+  rm -rf "$files"
+}
+
+# docker_copy_programs FOLDER PROGRAM... with their libraries.
+docker_copy_programs() {
+  local program library
+  for program in "${@:2}"; do
+    install -D "$program" "$1$program"
+    for library in $(ldd "$program" 2>/dev/null | grep -o '/[^ ]*' || true); do install -D "$library" "$1$library"; done
+  done
+}
+
 # docker_application_images makes `nginx`, `redis` and `python` from Debian's programs, with the ports, commands and stop signals of
 # the public images.
 docker_application_images() {
-  local files program library
+  local files
   files=$(mktemp -d -p /var/lib)
   mkdir -p "$files"/{data,run,var/lib/nginx,var/log/nginx,etc/nginx/conf.d} && install -d -m1777 "$files/tmp"
-  for program in /usr/sbin/nginx /usr/bin/{redis-server,redis-cli,python3,curl} /bin/sh; do
-    install -D "$program" "$files$program"
-    for library in $(ldd "$program" | grep -o '/[^ ]*'); do install -D "$library" "$files$library"; done
-  done
+  docker_copy_programs "$files" /usr/sbin/nginx /usr/bin/{redis-server,redis-cli,python3,curl} /bin/sh
   tar -c --exclude=test --exclude='config-*' /usr/lib/python3.*/ 2>/dev/null | tar -x -C "$files"
   printf 'root:x:0:0::/:\nnobody:x:65534:65534::/:\n' >"$files/etc/passwd"
   echo nogroup:x:65534: >"$files/etc/group"

@@ -34,6 +34,11 @@ pub(crate) fn captured(rules: &CaptureRules) -> String {
         )
     }));
     let (mut calls, mut missed) = (exceptions.clone(), exceptions);
+    // A virtual address leads nowhere else, so no exclusion applies to it.
+    calls.insert(
+        1,
+        format!("ip daddr 240.0.0.0/4 {OPENS} redirect to :{CALLS_PORT}"),
+    );
     calls.extend(
         rules
             .resolver
@@ -42,7 +47,16 @@ pub(crate) fn captured(rules: &CaptureRules) -> String {
     calls.push(format!("{OPENS} redirect to :{CALLS_PORT}"));
     // A call that was tracked before the capture is not redirected.
     missed.push(format!("{OPENS} drop"));
+    // Otherwise a query of the container from a port that the proxy has used lately would follow that one to the resolver.
+    let own_queries = [format!(
+        "meta mark {PROXY_MARK} udp dport 53 ct original zone set 1"
+    )];
     let chains = [
+        chain(
+            "own_queries",
+            "filter hook output priority -300",
+            &own_queries,
+        ),
         // Before the rules of Docker's resolver.
         chain("calls", "nat hook output priority -110", &calls),
         chain("missed", "filter hook output priority 0", &missed),
@@ -166,7 +180,7 @@ mod tests {
         let at = |text: &str| rules.find(text).unwrap();
         assert!(
             at("tcp dport 25 return").max(at("ip daddr 10.0.0.0/8 return"))
-                < at("redirect to :15001")
+                < rules.rfind("redirect to :15001").unwrap()
         );
         assert!(at("th dport 80 return") < at("reject"));
     }

@@ -161,7 +161,7 @@ async fn start(client: AgentHttpClient, args: &CanaryStartArgs) -> CliResult {
             "MaxLatency",
             args.max_latency.as_ref().map(|time| json!(time)),
         ),
-        ("Prepare", args.prepare.then(|| json!(true))),
+        ("Prepare", args.prepare.then_some(json!(true))),
         ("MinRequests", args.min_requests.map(|count| json!(count))),
     ];
     let fields = fields.into_iter();

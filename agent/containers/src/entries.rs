@@ -44,11 +44,12 @@ pub(crate) async fn follow(
         written.retain(|service, was| wanted.get(service) == Some(was));
         let mut failed = BTreeMap::new();
         for (service, entries) in wanted {
-            if !written.contains_key(&service) {
-                match write(&*api, &service, &entries).await {
-                    Ok(()) => _ = written.insert(service, entries),
-                    Err(why) => _ = failed.insert(service, why),
-                }
+            if written.get(&service) == Some(&entries) {
+                continue;
+            }
+            match write(&*api, &service, &entries).await {
+                Ok(()) => _ = written.insert(service, entries),
+                Err(why) => _ = failed.insert(service, why),
             }
         }
         let has_failed = !failed.is_empty();
@@ -76,7 +77,7 @@ async fn write(
         (_, Some(name)) => Some(name.clone()),
         (_, None) => Some(only_gateway(&read(api, "api-gateway", false).await?)?),
     };
-    let stored = StoredEntries {
+    let stored = EntriesOfService {
         intentions: read(api, &format!("service-intentions/{service}"), needs_nothing).await?,
         defaults: read(api, &format!("service-defaults/{service}"), needs_nothing).await?,
         route: read(
@@ -144,7 +145,7 @@ fn only_gateway(gateways: &Value) -> Result<String, String> {
 
 /// Each is `Null` if it does not exist.
 #[derive(Default)]
-struct StoredEntries {
+struct EntriesOfService {
     intentions: Value,
     defaults: Value,
     route: Value,
@@ -155,7 +156,7 @@ fn operations(
     service: &str,
     declared: &DeclaredEntries,
     gateway: Option<&str>,
-    stored: StoredEntries,
+    stored: EntriesOfService,
 ) -> Vec<Value> {
     let (key, value) = META_MARK;
     let mut operations = Vec::new();
@@ -291,13 +292,13 @@ mod tests {
             route: Some((String::new(), "/api".to_owned())),
             ..DeclaredEntries::default()
         };
-        let written = operations("api", &declared, Some("edge"), StoredEntries::default());
+        let written = operations("api", &declared, Some("edge"), EntriesOfService::default());
         let [defaults, intentions, route] = [0, 1, 2].map(|at| written[at]["Entry"].clone());
         assert_eq!(
             (&defaults["Protocol"], &intentions["Sources"][0]["Name"]),
             (&json!("http"), &json!("edge"))
         );
-        let stored = || StoredEntries {
+        let stored = || EntriesOfService {
             intentions: intentions.clone(),
             defaults: defaults.clone(),
             route: route.clone(),

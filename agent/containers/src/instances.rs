@@ -224,6 +224,17 @@ impl InstancePlanner {
                     resolver: state.resolver,
                     ..rules.clone()
                 });
+                if definition.service.port == 0
+                    && (entries.route.is_some()
+                        || entries
+                            .allowed
+                            .as_ref()
+                            .is_some_and(|callers| !callers.is_empty()))
+                {
+                    planned
+                        .warnings
+                        .push("it has callers, but no port: add expose or weft.port".to_owned());
+                }
                 planned.entries = Some((service.name.clone(), entries.clone()));
                 let closed = state
                     .ports

@@ -247,6 +247,9 @@ impl ContainerWatcher {
             .filter_map(|(_, state, one)| Some((state.namespace.clone()?, one.capture.clone())))
             .collect();
         self.protection.protect(wanted, now).await;
+        for (container, state, one) in planned.iter().filter(|(.., one)| one.refusal.is_none()) {
+            self.report_health(container, state, one, now).await;
+        }
         // Without the engine nobody would be admitted, so the networks outside the mesh must open.
         if self.engine_error.is_none() {
             self.protection.admit(&containers, &self.bridges, now).await;
@@ -295,16 +298,12 @@ impl ContainerWatcher {
         planned: &mut [(&Container, &RunningContainer, PlannedContainer)],
     ) {
         let mut before = std::mem::take(&mut self.registered);
-        for (container, state, one) in planned {
-            let health = state.health(self.stopping.contains_key(&container.id));
+        for (.., one) in planned {
             for definition in &one.instances {
                 let id = &definition.service.id;
                 let registered = match self.registered.contains_key(id) {
                     true => Err(format!("another container has the instance id {id}")),
-                    false => {
-                        self.register_one(definition, before.remove(id), &health)
-                            .await
-                    }
+                    false => self.register_one(definition, before.remove(id)).await,
                 };
                 match registered {
                     Ok(instance) => _ = self.registered.insert(id.clone(), instance),
@@ -319,7 +318,6 @@ impl ContainerWatcher {
         &self,
         definition: &ServiceDefinition,
         was: Option<RegisteredInstance>,
-        health: &(CheckStatus, String),
     ) -> Result<RegisteredInstance, String> {
         let (local, id) = (&self.config.local, &definition.service.id);
         let existing = local.registration(id);
@@ -331,52 +329,97 @@ impl ContainerWatcher {
                     .registration(&sidecar.service.id)
                     .is_some_and(|local| local.container.is_some())
             });
-        let mut instance = match was.filter(|was| is_complete && was.definition == *definition) {
-            Some(same) => same,
-            None => {
-                let namespace = |origin: &Option<Arc<weft_config::definition::ContainerOrigin>>| {
-                    Some(origin.as_ref()?.network.as_ref()?.namespace.clone())
-                };
-                match existing {
-                    Some(other) if other.container.is_none() => {
-                        return Err(format!("another registration has the id {id}"));
+        Ok(
+            match was.filter(|was| is_complete && was.definition == *definition) {
+                Some(same) => same,
+                None => {
+                    let namespace =
+                        |origin: &Option<Arc<weft_config::definition::ContainerOrigin>>| {
+                            Some(origin.as_ref()?.network.as_ref()?.namespace.clone())
+                        };
+                    match existing {
+                        Some(other) if other.container.is_none() => {
+                            return Err(format!("another registration has the id {id}"));
+                        }
+                        // Its checks run in the old namespace, and its sidecar may have to go.
+                        Some(old)
+                            if namespace(&old.container) != namespace(&definition.container) =>
+                        {
+                            local
+                                .deregister_service(id)
+                                .await
+                                .map_err(|why| why.to_string())?
+                        }
+                        _ => {}
                     }
-                    // Its checks run in the old namespace, and its sidecar may have to go.
-                    Some(old) if namespace(&old.container) != namespace(&definition.container) => {
-                        local
-                            .deregister_service(id)
-                            .await
-                            .map_err(|why| why.to_string())?
+                    let options = RegisterOptions {
+                        replace_existing_checks: true,
+                        source: RegistrationSource::Api,
+                    };
+                    local
+                        .register_service(definition.clone(), options)
+                        .await
+                        .map_err(|why| why.to_string())?;
+                    local.rerun_critical_checks(id);
+                    RegisteredInstance {
+                        definition: definition.clone(),
+                        since: self.config.clock.monotonic(),
+                        health: None,
                     }
-                    _ => {}
                 }
-                let options = RegisterOptions {
-                    replace_existing_checks: true,
-                    source: RegistrationSource::Api,
-                };
-                local
-                    .register_service(definition.clone(), options)
-                    .await
-                    .map_err(|why| why.to_string())?;
-                local.rerun_critical_checks(id);
-                RegisteredInstance {
-                    definition: definition.clone(),
-                    since: self.config.clock.monotonic(),
-                    health: None,
-                }
+            },
+        )
+    }
+
+    /// Reports the health of a container's instances. In the mesh, one is not healthy before it is captured.
+    async fn report_health(
+        &mut self,
+        container: &Container,
+        state: &RunningContainer,
+        planned: &PlannedContainer,
+        now: Duration,
+    ) {
+        let mut health = state.health(self.stopping.contains_key(&container.id));
+        match state
+            .namespace
+            .as_ref()
+            .and_then(|namespace| self.protection.state(namespace))
+            .filter(|_| health.0 == CheckStatus::Passing)
+        {
+            None | Some((ProtectionState::Captured(_), _)) => {}
+            // A new instance is critical already, and one of an earlier agent is probably captured.
+            Some((_, since)) if now < *since + STARTING_MAX => return,
+            Some(_) => {
+                health = (
+                    CheckStatus::Critical,
+                    "the container is not captured; weft containers shows why".to_owned(),
+                )
             }
-        };
+        }
         let report = Some((health.clone(), self.read_at));
-        // If it is not saved, the next round tries again.
-        if instance.health != report
-            && local
+        for id in planned
+            .instances
+            .iter()
+            .map(|definition| &definition.service.id)
+        {
+            let Some(instance) = self
+                .registered
+                .get_mut(id)
+                .filter(|instance| instance.health != report)
+            else {
+                continue;
+            };
+            // If it is not saved, the next round tries again.
+            if self
+                .config
+                .local
                 .update_ttl(&health_check_id(id), health.0, &health.1)
                 .await
                 .is_ok()
-        {
-            instance.health = report;
+            {
+                instance.health.clone_from(&report);
+            }
         }
-        Ok(instance)
     }
 
     /// `None`: the container asks for nothing.
@@ -400,9 +443,7 @@ impl ContainerWatcher {
         let state = match protection {
             Some((ProtectionState::Captured(_), _)) => "captured",
             Some((ProtectionState::Closed, _)) if planned.capture.is_none() => "closed",
-            Some((_, since)) if planned.capture.is_some() && now < *since + STARTING_MAX => {
-                "starting"
-            }
+            Some((ProtectionState::Closed, since)) if now < *since + STARTING_MAX => "starting",
             Some((ProtectionState::Closed, _)) => {
                 problems.push("its proxy does not listen; weft proxy status shows why".to_owned());
                 "closed"

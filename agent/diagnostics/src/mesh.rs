@@ -79,7 +79,10 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         hint: "it refuses all callers until a server has sent the intentions: see servers.leader",
         evaluate: |facts| {
             for_each_proxy(facts, CheckVerdict::Failed, |proxy| {
-                let is_known = proxy["IntentionsKnown"] != false;
+                // A container without a port has no callers.
+                let has_no_callers = proxy["Listen"] == ""
+                    && proxy["Problems"].as_array().is_some_and(Vec::is_empty);
+                let is_known = proxy["IntentionsKnown"] != false || has_no_callers;
                 Some(if is_known {
                     String::new()
                 } else {
@@ -197,7 +200,13 @@ fn problems(facts: &CheckFacts) -> CheckResult {
     fail_if_marked(found.map(|(proxy, one)| {
         let (reason, service) = (field_text(one, "Reason"), field_text(proxy, "Service"));
         let remedy = match reason.as_str() {
+            "proxy.process" if field_text(one, "Detail").contains("proxy.socket") => {
+                "start weft proxy run, or its container".to_owned()
+            }
             "proxy.process" | "proxy.start" => "systemctl restart weft-proxy".to_owned(),
+            "proxy.listen" if field_text(one, "Detail").contains("weft capture") => {
+                "start weft capture".to_owned()
+            }
             "proxy.listen" => {
                 "find the other program with ss -lntp and stop it, or give the proxy another port"
                     .to_owned()
@@ -297,7 +306,12 @@ fn upstreams(facts: &CheckFacts) -> CheckResult {
         let upstreams = proxy["Upstreams"].as_array()?.iter();
         let empty = upstreams.filter(|one| one["Endpoints"].as_array().is_some_and(Vec::is_empty));
         let empty = empty.map(|one| {
-            let name = field_text(one, "Name");
+            // Further upstreams of one service have a number.
+            let name = field_text(one, "Name")
+                .split('#')
+                .next()
+                .unwrap_or_default()
+                .to_owned();
             let known = KnownServices::read(facts);
             let name = known.map_or_else(|_| name.clone(), |known| known.with_correction(&name));
             format!("no instance of {name}")

@@ -720,11 +720,13 @@ impl MeshReconciler {
         let listens = |made: &CompiledMesh, faults: &[SnapshotFault], id: &str| {
             let plan = made.snapshot.services.iter().find(|plan| plan.id == id);
             plan.is_some_and(|plan| plan.inbound.is_some() || plan.is_gateway())
-                && !faults.iter().any(|fault| fault.service == id)
+                && !faults
+                    .iter()
+                    .any(|fault| fault.service == id || fault.reason == "proxy.process")
         };
         for plan in &made.snapshot.services {
             let before = self.applied.as_ref();
-            // A container that has restarted is registered anew, perhaps between two reconciliations.
+            // A container that has restarted is registered again, perhaps between two reconciliations.
             let namespace = |plan: &ServicePlan| Some(plan.container.as_ref()?.namespace.clone());
             let is_same =
                 |was: &Arc<ServicePlan>| was.id == plan.id && namespace(was) == namespace(plan);

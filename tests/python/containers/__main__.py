@@ -118,6 +118,12 @@ class Checks:
             ),
             host.address("db"),
         )
+        lookups = "import socket; print({socket.gethostbyname('db')[:4] for _ in range(1000)})"
+        self.report.check(
+            "no query slips past the proxy",
+            host.inside("web", "python3", "-c", lookups),
+            "{'240.'}",
+        )
         self.report.check(
             "a call without an intention",
             "PONG" in host.inside("api-1", "redis-cli", "-h", "db", "ping"),
@@ -408,12 +414,31 @@ class Checks:
                 ),
                 "0",
             )
+        host.run(
+            "worker",
+            "service=early mesh=true exclude=6379",
+            "--interactive",
+            "python",
+            "sh",
+        )
+        self.soon(
+            "an excluded port of a service in the mesh",
+            lambda: host.inside(
+                "worker", "redis-cli", "-h", "db.virtual.consul", "ping"
+            ),
+            "PONG",
+        )
         findings = host.weft("check")
+        self.report.check(
+            "a container without a port is no finding",
+            "docker-worker" in findings,
+            False,
+        )
         self.now("weft check", findings, "the container misspelt is closed")
         self.report.check(
             "closed ports are no finding", "db does not accept" in findings, False
         )
-        host.docker("rm", "-f", "misspelt", "wrong-port", "one", "two")
+        host.docker("rm", "-f", "misspelt", "wrong-port", "one", "two", "worker")
         self.now(
             "an engine that is gone",
             host.restart_docker(),

@@ -383,11 +383,7 @@ fn leaving(
     LeaveConfig {
         // Containers go on while their agent restarts.
         on_terminate: raw.leave_on_terminate.unwrap_or(
-            !server
-                && !raw
-                    .docker
-                    .as_ref()
-                    .is_some_and(|docker| docker.enabled == Some(true)),
+            !server && raw.docker.as_ref().and_then(|docker| docker.enabled) != Some(true),
         ),
         skip_on_interrupt: raw.skip_leave_on_interrupt.unwrap_or(server),
         drain_time,

@@ -1,6 +1,6 @@
 //! The container behind a registration.
 //!
-//! Never: comes from a file or a request. Whoever could name a namespace would get into that container's network.
+//! Never: comes from a file or a request. A client that could name a namespace would get into that container's network.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;

@@ -335,6 +335,17 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         let is_listening = proxy
             .and_then(|proxy| cluster.proxy(proxy.node(), proxy.id()))
             .filter(|observed| observed.problems.is_empty());
+        if is_listening
+            .is_some_and(|observed| observed.applied_index > 0 && observed.listen.is_empty())
+        {
+            let text = format!(
+                "the instance of {} on {node} has no port, so it only makes calls",
+                case.destination.name
+            );
+            return PROXIES.failed(text).because(&*request.reason).mended_by(
+                "register its port; for a container, with expose or the label weft.port",
+            );
+        }
         if let Some(observed) = is_listening
             .filter(|observed| observed.applied_index > 0 && !case.traffic.attempts.is_empty())
         {

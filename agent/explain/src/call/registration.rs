@@ -145,7 +145,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
     let Some(meant) = similar.first() else {
         let text = format!("no service is registered as {name}");
         let remedy = format!(
-            "register {name} with connect {{ sidecar_service {{}} }}: weft services register FILE"
+            "register {name} with connect {{ sidecar_service {{}} }}: weft services register FILE # for a container, see weft containers"
         );
         let step = kind.failed(text).because("call.unknown_service");
         // Which registrations are refused is not reported.
