@@ -8,7 +8,7 @@ use super::output::{self, OutputFormat, field_text, row};
 
 /// List the containers that the agent has made services of, and their problems
 #[derive(clap::Args)]
-#[command(after_help = "Examples:\n  weft containers -o json")]
+#[command(after_help = "Examples:\n  weft containers\n  weft containers -o json")]
 pub struct ContainersArgs {
     #[command(flatten)]
     client: ClientArgs,

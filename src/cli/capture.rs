@@ -13,7 +13,7 @@ use weft_config::stderr::note;
 /// It opens sockets for the proxy in the containers, and writes their packet filter rules. It needs the host's network, the capabilities
 /// SYS_ADMIN and NET_ADMIN, and nft. An agent that has these starts it itself. It ends when its socket is removed; the rules stay.
 #[derive(clap::Args)]
-#[command(after_help = "Examples:\n  weft capture -data-dir /var/lib/weft-capture")]
+#[command(after_help = "Examples:\n  weft capture\n  weft capture -data-dir /var/lib/weft-capture")]
 pub(crate) struct CaptureArgs {
     /// Where agent and proxy reach it; only its own user and root can
     #[arg(long, value_name = "PATH", default_value = weft_capture::HELPER_SOCKET)]

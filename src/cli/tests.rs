@@ -284,5 +284,5 @@ fn each_command_supports_json() {
             without.push(path.to_owned());
         }
     });
-    assert_eq!(without, ["agent", "completion", "man"]);
+    assert_eq!(without, ["agent", "capture", "completion", "man"]);
 }

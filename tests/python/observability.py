@@ -2,7 +2,7 @@
 and every alert asks. Run by observability.sh in namespaces that end with it. Usage: observability.py WEFT WEFT-DEMO FOLDER.
 
 Owns: one network namespace for each container that has an address, and the programs in it, as the compose file has them.
-The shop's services are those of tests/data/shop, because labels need Docker.
+The shop's services are those of tests/python/shop, because labels need Docker.
 Never: repeats what stands there; Grafana is not run, and in place of Jaeger stands somebody who takes everything.
 """
 
@@ -21,7 +21,7 @@ import yaml
 WEFT, DEMO, FOLDER = sys.argv[1], sys.argv[2], pathlib.Path(sys.argv[3])
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 COMPOSED = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
-COMPOSED |= yaml.safe_load((ROOT / "tests/data/shop/machines.yml").read_text())["services"]
+COMPOSED |= yaml.safe_load((ROOT / "tests/python/shop/machines.yml").read_text())["services"]
 del COMPOSED["proxy"], COMPOSED["capture"]
 # Without the second cluster, which Prometheus does not observe.
 SERVICES = {name: service for name, service in COMPOSED.items() if "peers" not in service.get("profiles", [])}

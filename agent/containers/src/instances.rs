@@ -54,15 +54,22 @@ pub(crate) struct InstancePlanner {
     services_by_address: BTreeMap<IpAddr, String>,
     /// The Compose project that a service name belongs to.
     owners: BTreeMap<String, String>,
+    /// Ids of the containers that an earlier agent has registered. Their projects keep their names.
+    inherited: BTreeSet<String>,
 }
 
 impl InstancePlanner {
     /// `known`: the addresses of the services that an earlier agent has registered.
-    pub(crate) fn new(helper: PathBuf, known: BTreeMap<IpAddr, String>) -> Self {
+    pub(crate) fn new(
+        helper: PathBuf,
+        known: BTreeMap<IpAddr, String>,
+        inherited: BTreeSet<String>,
+    ) -> Self {
         Self {
             helper,
             services_by_address: known,
             owners: BTreeMap::new(),
+            inherited,
         }
     }
 
@@ -133,9 +140,10 @@ impl InstancePlanner {
                 .flatten()
                 .map(move |service| (*container, service))
         });
-        let claims: Vec<_> = claims
+        let mut claims: Vec<_> = claims
             .filter(|(container, service)| !service.is_shared && !container.project().is_empty())
             .collect();
+        claims.sort_by_key(|(container, _)| !self.inherited.contains(&container.id));
         self.owners.retain(|name, project| {
             claims
                 .iter()
@@ -353,7 +361,7 @@ mod tests {
     }
 
     fn planner() -> InstancePlanner {
-        InstancePlanner::new(PathBuf::new(), BTreeMap::new())
+        InstancePlanner::new(PathBuf::new(), BTreeMap::new(), BTreeSet::new())
     }
 
     #[test]
@@ -424,6 +432,12 @@ mod tests {
             [true, false]
         );
         assert_eq!(refused(plan(&mut planner, &[of(3, "mail")])), [false]);
+        let mut restarted =
+            InstancePlanner::new(PathBuf::new(), BTreeMap::new(), ["id4".to_owned()].into());
+        assert_eq!(
+            refused(plan(&mut restarted, &[of(3, "mail"), of(4, "shop")])),
+            [true, false]
+        );
     }
 
     #[test]

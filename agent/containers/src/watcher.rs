@@ -99,9 +99,13 @@ impl ContainerWatcher {
                     .map(|address| (*address, name.clone()))
             })
             .collect();
+        let inherited = services
+            .values()
+            .filter_map(|local| Some(local.container.as_ref()?.id.clone()))
+            .collect();
         let writing = entries::follow(config.api.clone(), to_write, errors);
         let mut watcher = Self {
-            planner: InstancePlanner::new(config.helper_socket.clone(), known),
+            planner: InstancePlanner::new(config.helper_socket.clone(), known, inherited),
             protection: ContainerProtection::new(config.helper_socket.clone()),
             config,
             containers: Vec::new(),

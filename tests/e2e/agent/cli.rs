@@ -23,6 +23,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "weft capture",
         "needs capabilities, and does not end by itself; tests/python/containers",
     ),
+    ("weft containers", "needs Docker; the Compose tutorial"),
     ("weft agent", "starts an agent"),
     (
         "weft revoke vm-7",

@@ -9,23 +9,23 @@ x-service: &service
 services:
   agent:
     command: ["agent", "-node=web", "-data-dir=/data", "-bind=172.31.177.21", "-client=0.0.0.0", "-ui", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent:/data", "./tests/data/shop/web.hcl:/services.hcl:ro"]
+    volumes: ["agent:/data", "./tests/python/shop/web.hcl:/services.hcl:ro"]
     networks: { shop: { ipv4_address: 172.31.177.21 } }
   agent-api:
     command: ["agent", "-node=api", "-data-dir=/data", "-bind=172.31.177.22", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-api:/data", "./tests/data/shop/api.hcl:/services.hcl:ro"]
+    volumes: ["agent-api:/data", "./tests/python/shop/api.hcl:/services.hcl:ro"]
     networks: { shop: { ipv4_address: 172.31.177.22 } }
   agent-payments-1:
     command: ["agent", "-node=payments-1", "-data-dir=/data", "-bind=172.31.177.23", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-payments-1:/data", "./tests/data/shop/payments-v1.hcl:/services.hcl:ro"]
+    volumes: ["agent-payments-1:/data", "./tests/python/shop/payments-v1.hcl:/services.hcl:ro"]
     networks: { shop: { ipv4_address: 172.31.177.23 } }
   agent-payments-2:
     command: ["agent", "-node=payments-2", "-data-dir=/data", "-bind=172.31.177.24", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-payments-2:/data", "./tests/data/shop/payments-v2.hcl:/services.hcl:ro"]
+    volumes: ["agent-payments-2:/data", "./tests/python/shop/payments-v2.hcl:/services.hcl:ro"]
     networks: { shop: { ipv4_address: 172.31.177.24 } }
   agent-back:
     command: ["agent", "-node=back", "-data-dir=/data", "-bind=172.31.177.25", "-client=0.0.0.0", "-config-file=/services.hcl", "-hcl", *options]
-    volumes: ["agent-back:/data", "./tests/data/shop/back.hcl:/services.hcl:ro"]
+    volumes: ["agent-back:/data", "./tests/python/shop/back.hcl:/services.hcl:ro"]
     networks: { shop: { ipv4_address: 172.31.177.25 } }
 
   web:
