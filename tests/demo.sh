@@ -2,7 +2,7 @@
 # The demo as its users run it: the image, docker-compose.yml, and all that demo.sh promises.
 #   tests/demo.sh BUILD-FOLDER     where weft and weft-demo were built
 # Nothing is pulled: a stand-in for the compiler takes the programs from BUILD-FOLDER.
-# It all runs in a docker and a network of its own, so that nothing of it stays, and nobody's demo is in its way. Needs root.
+# It all runs in a docker and a network of its own, so that nothing stays and no running demo is in its way. Needs root.
 set -Eeuo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh

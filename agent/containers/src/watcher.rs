@@ -254,7 +254,7 @@ impl ContainerWatcher {
         for (container, state, one) in planned.iter().filter(|(.., one)| one.refusal.is_none()) {
             self.report_health(container, state, one, now).await;
         }
-        // Without the engine nobody would be admitted, so the networks outside the mesh must open.
+        // Without the engine no new container is admitted, so the lease must end: it holds networks outside the mesh.
         if self.engine_error.is_none() {
             self.protection.admit(&containers, &self.bridges, now).await;
         }

@@ -129,7 +129,7 @@ pub(super) fn run(
 }
 
 /// Prints the configuration of an Envoy for the registered proxy or gateway `id`, or replaces this process by that Envoy.
-/// `ready`: where it answers /ready, unless a flag says otherwise.
+/// `ready`: the default address of /ready; a flag overrides it.
 pub(super) async fn run_envoy(
     client: &AgentHttpClient,
     args: &EnvoySidecarArgs,

@@ -42,7 +42,7 @@ impl ProviderAddress {
         }
     }
 
-    /// Whether nobody on the network can read or change a response.
+    /// Whether a response is safe from being read or changed on the network.
     pub(crate) fn is_protected(&self) -> bool {
         let uri: Uri = self.url.parse().unwrap_or_default();
         uri.scheme_str() == Some("https") || uri.host().is_some_and(is_loopback)
