@@ -8,19 +8,25 @@ import { paymentShares } from "./cluster/shop.mjs";
 
 const focused = (page) => page.evaluate(() => document.activeElement.textContent);
 
-test("a change is marked on the time axis, and an earlier moment shows the graph as it was then", () =>
+test("a change is marked on the time axis", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.put("/v1/config", paymentShares(79, 21));
     await page.goto(`${ui}traffic`);
     await page.locator("[data-box=payments]", { hasText: "v2" }).waitFor();
     await page.getByRole("link", { name: /v2 gets 21 %/ }).waitFor();
+  }));
+
+// With a cluster of its own, which is younger than the time axis. On a slow machine, the shop is not.
+test("an earlier moment shows the graph as it was then", () =>
+  withCluster(startPair, {}, async (page, ui) => {
+    await page.goto(`${ui}traffic`);
+    await page.locator("[data-box=cart]").waitFor();
     await page.getByRole("slider", { name: "Moment that is shown" }).press("Home");
     await page.getByRole("heading", { name: /^The minute before/ }).waitFor();
     assert.match(page.url(), /\?at=\d+$/);
-    // The shop is younger than the time axis.
-    await page.locator("[data-box=payments]").waitFor({ state: "detached" });
+    await page.locator("[data-box=cart]").waitFor({ state: "detached" });
     await page.getByRole("button", { name: "Back to now" }).click();
-    await page.locator("[data-box=payments]", { hasText: "v2" }).waitFor();
+    await page.locator("[data-box=cart]").waitFor();
   }));
 
 test("a call that is always refused reads 100 %", () =>
