@@ -9,7 +9,7 @@ MACHINES_PREFIX=wpk$$   # of network namespaces, and nothing else on the host
 
 # The root is made once, from the mirror that this machine uses itself, and kept as a tar outside the tree: $MACHINES_TAR.
 machines_prepare() {
-  local packages="systemd-sysv systemd-resolved dbus iproute2 procps curl bind9-dnsutils python3 dnsmasq unbound dns-root-data cloud-init"
+  local packages="systemd-sysv systemd-resolved dbus iproute2 procps curl bind9-dnsutils python3 dnsmasq unbound dns-root-data cloud-init nginx-light redis-server"
   local cache=${XDG_CACHE_HOME:-$HOME/.cache}/weft-machines
   local tar new=$MACHINES/new mirror
   tar=$cache/bookworm-$(sha256sum <<<"$packages" | head -c 12).tar
@@ -28,7 +28,7 @@ machines_prepare() {
     rm -rf "$new"/var/cache/apt/archives/*.deb "$new"/var/lib/apt/lists/* "$new/etc/hostname"
     : >"$new/etc/machine-id"   # each makes its own, and is named by systemd-nspawn
     # What a test needs of these it starts itself.
-    systemctl --root="$new" --quiet disable dnsmasq unbound
+    systemctl --root="$new" --quiet disable dnsmasq unbound nginx redis-server
     touch "$new/etc/cloud/cloud-init.disabled"
     mkdir -p "$cache"
     tar -C "$new" -cf "$tar.part" . && mv "$tar.part" "$tar"

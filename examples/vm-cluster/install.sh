@@ -1,11 +1,16 @@
 #!/usr/bin/env bash
 # Installs weft on a machine and joins it to the cluster. Run it again with a newer package to upgrade the machine.
 #   ./install.sh 10.0.0.11 weft.deb cluster/s1   a server, with its folder from `weft init`
-#   ./install.sh 10.0.0.21 weft.deb vm1.token    a client agent, with a token from `weft join-token create`
+#   ./install.sh 10.0.0.21 weft.deb vm1.token    a client agent, with a token from `weft join-token create`; `-` reads it from standard input
 # The machine needs Debian or Ubuntu, and must be reachable with `ssh root@ADDRESS`.
 set -euo pipefail
-[ $# = 3 ] && [ -f "$2" ] && [ -e "$3" ] || { sed -n '2,5s/^# //p' "$0" >&2; exit 2; }
+[ $# = 3 ] && [ -f "$2" ] && { [ -e "$3" ] || [ "$3" = - ]; } || { sed -n '2,5s/^# //p' "$0" >&2; exit 2; }
 address=$1 package=$2 settings=$3
+
+if ! [ -d "$settings" ]; then
+  token=$(cat "$settings")
+  [ -n "$token" ] || { echo "the join token is empty; $address was not changed" >&2; exit 1; }
+fi
 
 on() { ssh "root@$address" "$@"; }
 
@@ -13,7 +18,7 @@ on 'cat >/var/tmp/weft.deb && DEBIAN_FRONTEND=noninteractive apt-get install -qq
 if [ -d "$settings" ]; then
   tar -C "$settings" -c . | on tar --no-same-owner --no-overwrite-dir -xC /etc/weft.d
 else
-  on 'umask 077; cat >/etc/weft.d/join-token; echo "join_token_file = \"/etc/weft.d/join-token\"" >/etc/weft.d/join.hcl' <"$settings"
+  on 'umask 077; cat >/etc/weft.d/join-token; echo "join_token_file = \"/etc/weft.d/join-token\"" >/etc/weft.d/join.hcl' <<<"$token"
 fi
 on systemctl enable --quiet --now weft
 echo "$address runs weft"

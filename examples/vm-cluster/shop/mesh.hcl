@@ -1,14 +1,24 @@
-# The shop's part of the mesh: who may call whom, and the way in from outside.
-intention "web" "db" {}
-intention "edge" "web" {}
+# Who may call whom.
+intention "edge" "nginx" {}
+intention "nginx" "app" {}
+intention "app" "redis" {}
 
-service_defaults "web" { protocol = "http" }
+service_defaults "nginx" { protocol = "http" }
+service_defaults "app" { protocol = "http" }
 
+# The way in from outside.
 api_gateway "edge" {
-  listeners = [{ name = "http", port = 8000, protocol = "http" }]
+  listeners = [{ name = "http", port = 8888, protocol = "http" }]
 }
 
 http_route "shop" {
   parents = [{ name = "edge" }]
-  rules   = [{ services = [{ name = "web" }] }]
+  rules   = [{ services = [{ name = "nginx" }] }]
 }
+
+# What the cluster `west` may call.
+exported_services "default" {
+  services = [{ name = "app", consumers = [{ peer = "west" }] }]
+}
+
+intention "report" "app" { peer = "west" }
