@@ -42,13 +42,13 @@ docker_compiler_image() {
   files=$(mktemp -d -p /var/lib)
   docker_copy_programs "$files" /bin/sh /bin/bash /usr/sbin/nft /usr/bin/{env,install,strip,ldd,grep,realpath,mkdir,ln,chown,true}
   cp --parents -L /etc/protocols /etc/ssl/certs/ca-certificates.crt "$files"
-  docker_copy_programs "$files" "$(realpath "$1")"/weft{,-demo}
-  mv "$files$(realpath "$1")"/weft{,-demo} "$files"
+  docker_copy_programs "$files" "$(realpath "$1")"/weft{,-demo,-kubernetes,-cni}
+  mv "$files$(realpath "$1")"/weft{,-demo,-kubernetes,-cni} "$files"
   ln -s true "$files/usr/bin/apt-get"
   cat >"$files/usr/bin/cargo" <<'END'
 #!/bin/sh -e
 for crate in $(grep ^members Cargo.toml | grep -o '[a-z/]\+"' | grep -o '[a-z/]*') .; do grep -q package "$crate/Cargo.toml"; done
-mkdir -p target/dist && ln -s /weft /weft-demo target/dist
+mkdir -p target/dist && ln -sf /weft /weft-* target/dist
 END
   chmod 755 "$files" "$files/usr/bin/cargo"
   tar -C "$files" -c . | docker import -c 'ENV PATH=/usr/bin:/bin' - "$(grep -om1 'rust:[^ ]*' "$DOCKER_TOOLS/../deploy/image/Dockerfile")" >/dev/null

@@ -24,6 +24,7 @@ pub mod logging;
 mod memory;
 mod node;
 mod offline;
+mod pods;
 mod process_control;
 pub mod proxy_process;
 mod replication;

@@ -18,8 +18,9 @@ use weft_proxy::process::ControlSocketSource;
 use super::memory;
 
 /// Runs the proxy process until it is no longer needed; with a `socket` of its own, until SIGTERM. Blocks.
-pub fn run(socket: Option<&Path>) -> io::Result<()> {
+pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
     let source = match (socket, ListenFd::from_env().take_unix_listener(0)?) {
+        (Some(path), _) if takes_over => ControlSocketSource::TakenOver(path.to_owned()),
         (Some(path), _) => ControlSocketSource::Own(weft_capture::listen_privately(path)?),
         (None, Some(passed)) => ControlSocketSource::ServiceManager(passed),
         (None, None) => ControlSocketSource::StandardInput,

@@ -1,8 +1,8 @@
 //! The side of agents and proxies: requests to the helper, and connections from inside a container's network.
 
-use std::io::{self, IoSliceMut, Write as _};
+use std::io::{self, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,8 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Mutex;
 
 use crate::protocol::{
-    CaptureRules, HelperRequest, HelperResponse, HostGate, SOCKETS_MAX, SocketKind,
+    CaptureRules, HelperRequest, HelperResponse, HostGate, NamespaceAddresses, SOCKETS_MAX,
+    SocketKind,
 };
 
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,6 +46,44 @@ impl CaptureClient {
         })
         .await
         .map(drop)
+    }
+
+    /// Captures a pod in which no proxy listens: its calls and its callers are refused, and its probes pass.
+    pub async fn capture_without_proxy(
+        &self,
+        namespace: &Path,
+        rules: &CaptureRules,
+    ) -> io::Result<()> {
+        self.send(HelperRequest::CaptureWithoutProxy {
+            namespace: namespace.to_owned(),
+            rules: rules.clone(),
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Removes the rules of a container, if it has any.
+    pub async fn release(&self, namespace: &Path) -> io::Result<()> {
+        self.send(HelperRequest::Release {
+            namespace: namespace.to_owned(),
+        })
+        .await
+        .map(drop)
+    }
+
+    /// The namespaces that the helper may enter.
+    pub async fn namespaces(&self) -> io::Result<NamespaceAddresses> {
+        match self.send(HelperRequest::Namespaces).await?.0 {
+            HelperResponse::Namespaces(found) => Ok(found),
+            _ => Err(io::Error::other(
+                "weft capture does not list the namespaces",
+            )),
+        }
+    }
+
+    /// Replaces the ports at which pods are probed.
+    pub async fn set_probes(&self, targets: Vec<SocketAddrV4>) -> io::Result<()> {
+        self.send(HelperRequest::Probes(targets)).await.map(drop)
     }
 
     /// Replaces the host's gate.
@@ -106,7 +145,12 @@ impl CaptureClient {
                 sockets.extend(received);
             }
         }
-        Ok((serde_json::from_slice(&response[..length])?, sockets))
+        let mut response = response[..length].to_vec();
+        if matches!(request, HelperRequest::Namespaces) {
+            // The only response that can be longer.
+            helper.read_to_end(&mut response)?;
+        }
+        Ok((serde_json::from_slice(&response)?, sockets))
     }
 }
 

@@ -3,9 +3,11 @@
 //! Owns: which namespaces may be entered. Never: reads from a network, or takes rules as text. It can be restarted at any time:
 //! rules and sockets outlive it.
 
+use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::mem::MaybeUninit;
+use std::net::Ipv4Addr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -20,8 +22,8 @@ use socket2::{Domain, Socket, Type};
 use weft_base::durable_file;
 
 use crate::protocol::{
-    DNS_PORT, HeldNetwork, HelperRequest, HelperResponse, HostGate, PROXY_MARK, SOCKETS_MAX,
-    SocketKind,
+    DNS_PORT, HeldNetwork, HelperRequest, HelperResponse, HostGate, NamespaceAddresses, PROXY_MARK,
+    SOCKETS_MAX, SocketKind,
 };
 use crate::{links, rules};
 
@@ -44,6 +46,8 @@ pub struct HelperConfig {
     pub namespace_dirs: Vec<PathBuf>,
     /// Where it saves the held networks, to hold them again after a reboot.
     pub data_dir: Option<PathBuf>,
+    /// On a Kubernetes node it sets no gate, and takes the socket from the helper that it replaces.
+    pub is_for_pods: bool,
 }
 
 struct CaptureHelper {
@@ -81,10 +85,13 @@ pub fn serve(config: HelperConfig) -> io::Result<()> {
     let saved: Vec<HeldNetwork> = saved
         .and_then(|json| serde_json::from_slice(&json).ok())
         .unwrap_or_default();
-    if nft(&format!("list table {}\n", rules::GATE_TABLE)).is_err() {
+    if !config.is_for_pods && nft(&format!("list table {}\n", rules::GATE_TABLE)).is_err() {
         nft(&rules::gate(&saved, &[]))?;
     }
-    let listener = listen_privately(&config.socket)?;
+    let listener = match config.is_for_pods {
+        true => replace_socket(&config.socket)?,
+        false => listen_privately(&config.socket)?,
+    };
     let helper = std::sync::Arc::new(CaptureHelper {
         config,
         own_namespace: (own.dev(), own.ino()),
@@ -102,6 +109,34 @@ pub fn serve(config: HelperConfig) -> io::Result<()> {
         })?;
     }
     Ok(())
+}
+
+/// Removes the rules of all pods, and those for their probes.
+///
+/// # Errors
+/// Some rules are still there.
+pub fn release_all(config: HelperConfig) -> io::Result<()> {
+    let own = std::fs::metadata("/proc/self/ns/net")?;
+    let helper = CaptureHelper {
+        config,
+        own_namespace: (own.dev(), own.ino()),
+        saved: Mutex::default(),
+    };
+    for (namespace, _) in helper.namespaces()? {
+        match helper.inside(&namespace, || nft(&rules::released())) {
+            Err(error) if namespace.exists() => return Err(error),
+            _ => {}
+        }
+    }
+    nft(&rules::probes(&[]))
+}
+
+/// Listens at `path` without a moment in which nothing does.
+fn replace_socket(path: &Path) -> io::Result<UnixListener> {
+    let next = path.with_extension("next");
+    let listener = listen_privately(&next)?;
+    std::fs::rename(next, path)?;
+    Ok(listener)
 }
 
 /// Listens at a Unix socket that only this user and root can connect to, in place of one that a process has left behind.
@@ -187,8 +222,31 @@ impl CaptureHelper {
                 self.inside(&namespace, || nft(&rules::closed()))?
             }
             HelperRequest::Admit(gate) => self.admit(gate)?,
+            HelperRequest::CaptureWithoutProxy { namespace, rules } => {
+                self.inside(&namespace, || nft(&rules::captured(&rules)))?
+            }
+            HelperRequest::Release { namespace } => {
+                self.inside(&namespace, || nft(&rules::released()))?
+            }
+            HelperRequest::Namespaces => return self.namespaces().map(HelperResponse::Namespaces),
+            HelperRequest::Probes(targets) => nft(&rules::probes(&targets))?,
         }
         Ok(HelperResponse::Done)
+    }
+
+    /// Leaves out what cannot be entered: namespaces come and go meanwhile.
+    fn namespaces(&self) -> io::Result<NamespaceAddresses> {
+        let mut found = Vec::new();
+        for dir in self.config.namespace_dirs.iter().filter(|dir| dir.exists()) {
+            for entry in std::fs::read_dir(dir)? {
+                let path = entry?.path();
+                let routes = self.inside(&path, || {
+                    std::fs::read_to_string("/proc/thread-self/net/fib_trie")
+                });
+                found.extend(routes.ok().map(|routes| (path, own_addresses(&routes))));
+            }
+        }
+        Ok(found)
     }
 
     fn admit(&self, gate: HostGate) -> io::Result<()> {
@@ -270,6 +328,18 @@ impl CaptureHelper {
     }
 }
 
+/// In `fib_trie`, the line after an address of this host is `/32 host LOCAL`.
+fn own_addresses(routes: &str) -> Vec<Ipv4Addr> {
+    let pairs = routes.lines().zip(routes.lines().skip(1));
+    let own = pairs
+        .filter(|(_, kind)| kind.trim() == "/32 host LOCAL")
+        .filter_map(|(line, _)| line.rsplit(' ').next()?.parse().ok());
+    own.filter(|address: &Ipv4Addr| !address.is_loopback())
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
+}
+
 fn marked_socket(kind: SocketKind) -> io::Result<OwnedFd> {
     let socket = match kind {
         SocketKind::Tcp4 => Socket::new(Domain::IPV4, Type::STREAM, None),
@@ -325,6 +395,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_addresses_of_a_namespace_are_read_from_its_routes() {
+        let table = "  +-- 10.244.1.0/24 2 0 2\n     |-- 10.244.1.0\n        /24 link UNICAST\n     |-- 10.244.1.7\n        /32 host LOCAL\n     |-- 127.0.0.1\n        /32 host LOCAL\n";
+        assert_eq!(
+            own_addresses(&format!("Main:\n{table}Local:\n{table}")),
+            [Ipv4Addr::new(10, 244, 1, 7)]
+        );
+    }
+
+    #[test]
     fn only_files_of_the_named_directories_are_opened_and_never_the_hosts_network() {
         let dir = tempfile::tempdir().unwrap();
         let (allowed, outside) = (dir.path().join("netns"), dir.path().join("other"));
@@ -339,6 +418,7 @@ mod tests {
                 socket: PathBuf::new(),
                 namespace_dirs: vec![allowed.clone()],
                 data_dir: None,
+                is_for_pods: false,
             },
             own_namespace: (host.dev(), host.ino()),
             saved: Mutex::default(),

@@ -15,7 +15,8 @@ mod waiting_calls;
 pub use client::{CaptureClient, NetworkNamespace};
 pub use helper::listen_privately;
 pub use protocol::{
-    CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, NetworkHold, SocketKind,
+    CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, NamespaceAddresses,
+    NetworkHold, PodRules, SocketKind,
 };
 
 /// Default path of the helper's socket.

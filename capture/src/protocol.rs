@@ -1,6 +1,6 @@
 //! Requests to the helper, and its responses: one JSON text each way on a Unix socket. Sockets come as ancillary data.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
 use ipnet::IpNet;
@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Port on a container's loopback addresses to which its TCP connections are redirected.
 pub const CALLS_PORT: u16 = 15_001;
+/// Port in a pod to which the connections of its callers are redirected.
+pub const CALLERS_PORT: u16 = weft_pod_records::CALLERS_PORT;
 /// Port on a container's loopback address to which its DNS queries are redirected.
 pub const DNS_PORT: u16 = 15_053;
 /// Mark of the sockets that the helper opens. The rules do not redirect them.
@@ -30,6 +32,17 @@ pub(crate) enum HelperRequest {
         namespace: PathBuf,
     },
     Admit(HostGate),
+    /// Writes the rules of [`Self::Capture`] although no proxy listens.
+    CaptureWithoutProxy {
+        namespace: PathBuf,
+        rules: CaptureRules,
+    },
+    Release {
+        namespace: PathBuf,
+    },
+    Namespaces,
+    /// The addresses and ports of all probes on this node.
+    Probes(Vec<SocketAddrV4>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,8 +50,12 @@ pub(crate) enum HelperResponse {
     Done,
     /// No proxy listens in the namespace, and nothing was changed.
     NoProxy,
+    Namespaces(NamespaceAddresses),
     Failed(String),
 }
+
+/// Network namespaces with their own IPv4 addresses.
+pub type NamespaceAddresses = Vec<(PathBuf, Vec<Ipv4Addr>)>;
 
 /// Protocol and IP version of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +86,17 @@ pub struct CaptureRules {
     /// Calls to these ports and networks do not go through the proxy.
     pub excluded_ports: Vec<u16>,
     pub excluded_networks: Vec<IpNet>,
+    #[serde(default)]
+    pub pod: Option<PodRules>,
+}
+
+/// A pod accepts its callers at its own ports (ADR 56).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodRules {
+    /// Its ports that the node's kubelet reaches without the proxy.
+    pub probe_ports: Vec<u16>,
+    /// The calls of these users do not go through the proxy.
+    pub excluded_users: Vec<u32>,
 }
 
 /// The containers of a host that may have connections. All others wait, because they may still have to be captured.

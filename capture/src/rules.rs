@@ -3,13 +3,20 @@
 //! Source: nft(8).
 
 use std::fmt::Write as _;
+use std::net::SocketAddrV4;
 
 use ipnet::IpNet;
 
-use crate::protocol::{CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, NetworkHold, PROXY_MARK};
+use crate::protocol::{
+    CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, NetworkHold, PROXY_MARK,
+    PodRules,
+};
 
 const CONTAINER_TABLE: &str = "inet weft_container";
 pub(crate) const GATE_TABLE: &str = "bridge weft_gate";
+const PROBES_TABLE: &str = "ip weft_probes";
+/// Source address of probes: the IPv4 dummy address (RFC 7600). The node's own would not do, because callers at a node port have it too.
+const PROBE_SOURCE: &str = "192.0.0.8";
 /// How long networks without a container of the mesh are held after the last renewal.
 const LEASE: &str = "30s";
 /// The first packet of a connection. Open connections are left alone.
@@ -33,6 +40,8 @@ pub(crate) fn captured(rules: &CaptureRules) -> String {
             address_match("daddr", network)
         )
     }));
+    let users = rules.pod.iter().flat_map(|pod| &pod.excluded_users);
+    exceptions.extend(users.map(|user| format!("meta skuid {user} return")));
     let (mut calls, mut missed) = (exceptions.clone(), exceptions);
     // A virtual address leads nowhere else, so no exclusion applies to it.
     calls.insert(
@@ -60,7 +69,10 @@ pub(crate) fn captured(rules: &CaptureRules) -> String {
         // Before the rules of Docker's resolver.
         chain("calls", "nat hook output priority -110", &calls),
         chain("missed", "filter hook output priority 0", &missed),
-        callers(&rules.public_ports),
+        match &rules.pod {
+            Some(pod) => pod_callers(&rules.public_ports, pod),
+            None => callers(&rules.public_ports),
+        },
     ];
     table(CONTAINER_TABLE, &chains.concat())
 }
@@ -88,6 +100,62 @@ fn callers(public_ports: &[u16]) -> String {
     rules.push(format!("{OPENS} reject with tcp reset"));
     rules.push("meta l4proto != { tcp, icmp, ipv6-icmp } ct state new drop".to_owned());
     chain("callers", "filter hook input priority 0", &rules)
+}
+
+/// Leads the connections of a pod's callers to the proxy.
+fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
+    let public = public_ports
+        .iter()
+        .map(|port| format!("tcp dport {port} return"));
+    let probes = pod
+        .probe_ports
+        .iter()
+        .map(|port| format!("ip saddr {PROBE_SOURCE} tcp dport {port} return"));
+    let exceptions: Vec<_> = ["iif lo return".to_owned()]
+        .into_iter()
+        .chain(public)
+        .chain(probes)
+        .collect();
+    let redirected = [
+        exceptions.clone(),
+        vec![format!("{OPENS} redirect to :{CALLERS_PORT}")],
+    ]
+    .concat();
+    // A connection that was tracked before the capture is not redirected.
+    let missed = [
+        exceptions,
+        vec![format!(
+            "tcp dport != {CALLERS_PORT} {OPENS} reject with tcp reset"
+        )],
+    ]
+    .concat();
+    chain("callers", "nat hook prerouting priority -110", &redirected)
+        + &chain("missed_callers", "filter hook input priority 0", &missed)
+}
+
+/// Takes a container out of the mesh.
+pub(crate) fn released() -> String {
+    without_table(CONTAINER_TABLE)
+}
+
+/// Marks the connections of the node's own root to these ports by their source address. The proxy runs with another group.
+pub(crate) fn probes(targets: &[SocketAddrV4]) -> String {
+    if targets.is_empty() {
+        return without_table(PROBES_TABLE);
+    }
+    let targets: Vec<_> = targets
+        .iter()
+        .map(|to| format!("{} . {}", to.ip(), to.port()))
+        .collect();
+    let rule = format!(
+        "meta skuid 0 meta skgid 0 ip daddr . tcp dport {{ {} }} snat to {PROBE_SOURCE}",
+        targets.join(", ")
+    );
+    // Before the rules of kube-proxy.
+    table(
+        PROBES_TABLE,
+        &chain("probes", "nat hook postrouting priority 90", &[rule]),
+    )
 }
 
 /// Holds the connections of all ports of bridges but the `admitted` ones, by interface index. An address would not do: a new container
@@ -162,7 +230,12 @@ fn chain(name: &str, hook: &str, rules: &[String]) -> String {
 }
 
 fn table(name: &str, body: &str) -> String {
-    format!("table {name}\ndelete table {name}\ntable {name} {{\n{body}}}\n")
+    format!("{}table {name} {{\n{body}}}\n", without_table(name))
+}
+
+/// Only a table that exists can be deleted.
+fn without_table(name: &str) -> String {
+    format!("table {name}\ndelete table {name}\n")
 }
 
 #[cfg(test)]
@@ -176,6 +249,7 @@ mod tests {
             public_ports: vec![80],
             excluded_ports: vec![25],
             excluded_networks: vec!["10.1.2.3/8".parse().unwrap()],
+            pod: None,
         });
         let at = |text: &str| rules.find(text).unwrap();
         assert!(
@@ -183,6 +257,24 @@ mod tests {
                 < rules.rfind("redirect to :15001").unwrap()
         );
         assert!(at("th dport 80 return") < at("reject"));
+    }
+
+    #[test]
+    fn a_probe_passes_only_at_its_ports() {
+        let rules = captured(&CaptureRules {
+            pod: Some(PodRules {
+                probe_ports: vec![8081],
+                ..PodRules::default()
+            }),
+            ..CaptureRules::default()
+        });
+        let of_probes: Vec<_> = rules
+            .lines()
+            .map(str::trim)
+            .filter(|line| line.contains(PROBE_SOURCE))
+            .collect();
+        assert_eq!(of_probes, ["ip saddr 192.0.0.8 tcp dport 8081 return"; 2]);
+        assert!(rules.find(PROBE_SOURCE) < rules.find("redirect to :15006"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-# weft and the services of its demo, in an image without a shell.
+# weft, its programs for Kubernetes and the services of its demo, in an image without a shell.
 #   docker build -f deploy/image/Dockerfile -t weft .
 #   docker build -f deploy/image/Dockerfile --target sidecar -t weft-sidecar .     weft's proxy for Nomad jobs
 # `--build-arg BUILT=IMAGE` takes /out from an image that has it already, and compiles nothing.
@@ -8,7 +8,9 @@ FROM rust:1.95-bookworm AS built
 RUN apt-get update && apt-get install -y --no-install-recommends nftables
 WORKDIR /source
 COPY . .
-RUN cargo build --profile dist -p weft -p weft-demo --bin weft --bin weft-demo \
+# The CNI plugin is static, because it runs on the nodes, with whatever libraries they have.
+RUN cargo build --profile dist -p weft -p weft-demo -p weft-kubernetes --bin weft --bin weft-demo --bin weft-kubernetes \
+ && cargo rustc --profile dist -p weft-cni -- -C target-feature=+crt-static \
  && deploy/image/collect.sh target/dist /out
 
 FROM ${BUILT} AS files

@@ -9,7 +9,8 @@ PATH=$PATH:/usr/sbin:/sbin
 add() {
   install -D -s -m755 "$1" "$out$2"
   # `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)`, and the loader without an arrow.
-  ldd "$1" | grep -o '/[^ ]*' | while read -r library; do
+  # A static program has none.
+  { ldd "$1" 2>/dev/null | grep -o '/[^ ]*' || true; } | while read -r library; do
     install -D -m755 "$(realpath "$library")" "$out$library"
   done
 }
@@ -17,6 +18,8 @@ add() {
 mkdir -p "$out"/{data,tmp,run,var}
 add "$from/weft" /weft
 add "$from/weft-demo" /weft-demo
+add "$from/weft-kubernetes" /weft-kubernetes
+add "$from/weft-cni" /weft-cni
 # For `weft capture`. It reads the names of protocols from a file.
 add "$(command -v nft)" /usr/sbin/nft
 install -D -m644 -t "$out/etc" /etc/protocols

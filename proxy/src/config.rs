@@ -44,7 +44,7 @@ use crate::observe::access_log::logged_value::LoggedAddress;
 use crate::observe::request_tap::ActiveTap;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::RequestTracer;
-use crate::plan::{ContainerPlan, ExposedPathPlan};
+use crate::plan::{ContainerPlan, ExposedPathPlan, PodPlan};
 use crate::tls::ServiceIdentity;
 
 pub use self::external::{ExternalService, ExternalTls};
@@ -120,6 +120,26 @@ pub struct MeshService {
 impl MeshService {
     pub(crate) fn container(&self) -> Option<&Arc<CapturedContainer>> {
         self.captured.as_ref()?.container.as_ref()
+    }
+
+    pub(crate) fn pod(&self) -> Option<PodPlan> {
+        self.container()?.plan.pod
+    }
+
+    /// Connects to another proxy. A pod does that from its own address, so that network policies apply as without the mesh.
+    pub(crate) async fn connect_to_proxy(
+        &self,
+        to: SocketAddr,
+    ) -> io::Result<tokio::net::TcpStream> {
+        match self.pod() {
+            // Connections within a pod are not redirected.
+            Some(pod) if pod.address == to.ip() => {
+                self.connect(SocketAddr::new(to.ip(), ContainerPlan::CALLERS.port()))
+                    .await
+            }
+            Some(_) => self.connect(to).await,
+            None => tokio::net::TcpStream::connect(to).await,
+        }
     }
 
     /// Connects from the network of the application.

@@ -725,6 +725,7 @@ mod tests {
                 ..v1::RequestTap::default()
             };
             let egress = EgressPlan {
+                mesh_addresses: Vec::new(),
                 denies_others,
                 ..EgressPlan::default()
             };

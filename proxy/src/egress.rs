@@ -35,6 +35,8 @@ pub struct EgressPlan {
     /// Whether calls are denied unless a service stands for the host. Consul's `MeshDestinationsOnly`.
     pub denies_others: bool,
     pub destinations: Vec<EgressDestination>,
+    /// The addresses of Kubernetes Services and pods in the mesh, sorted. Pods call them like virtual addresses.
+    pub mesh_addresses: Vec<IpAddr>,
 }
 
 /// A service that stands for hosts outside the mesh.
@@ -301,6 +303,11 @@ impl From<&EgressPlan> for control::EgressMessage {
         Self {
             denies_others: plan.denies_others,
             destinations: destinations.collect(),
+            mesh_addresses: plan
+                .mesh_addresses
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
         }
     }
 }
@@ -326,6 +333,14 @@ impl TryFrom<control::EgressMessage> for EgressPlan {
         Ok(Self {
             denies_others: message.denies_others,
             destinations: destinations.collect::<io::Result<_>>()?,
+            mesh_addresses: message
+                .mesh_addresses
+                .iter()
+                .map(|text| {
+                    text.parse()
+                        .map_err(|why| invalid_value("address in the mesh", &why))
+                })
+                .collect::<io::Result<_>>()?,
         })
     }
 }
@@ -379,6 +394,7 @@ mod tests {
     #[test]
     fn a_host_belongs_to_the_destination_with_its_port() {
         let policy = EgressPolicy::new(Arc::new(EgressPlan {
+            mesh_addresses: Vec::new(),
             denies_others: true,
             destinations: vec![
                 destination("unlinked", "api.bank.example", 443, None),

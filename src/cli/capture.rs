@@ -24,18 +24,28 @@ pub(crate) struct CaptureArgs {
     /// Where it remembers the networks of the mesh, to hold their containers from its start after a reboot
     #[arg(long, value_name = "PATH")]
     data_dir: Option<PathBuf>,
+    /// Serve the pods of a Kubernetes node, in place of a helper that runs already
+    #[arg(long)]
+    pods: bool,
+    /// Remove the rules of all pods, and end
+    #[arg(long)]
+    release: bool,
 }
 
 pub(crate) fn run(args: CaptureArgs) -> CliResult {
     let failed = |why: std::io::Error| {
         CliFailure::new(CliExit::Internal, format!("the helper cannot run: {why}"))
     };
-    helper::serve(HelperConfig {
+    let config = HelperConfig {
         socket: args.socket.clone(),
         namespace_dirs: args.namespaces,
         data_dir: args.data_dir,
-    })
-    .map_err(failed)?;
+        is_for_pods: args.pods,
+    };
+    if args.release {
+        return helper::release_all(config).map_err(failed);
+    }
+    helper::serve(config).map_err(failed)?;
     note!("listening at {}", args.socket.display());
     // Has no effect without a service manager.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);

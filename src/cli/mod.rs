@@ -141,9 +141,9 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
     let argv: Vec<String> = argv
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    if proxy::is_proxy_process(&argv) {
+    if let Some(args) = proxy::proxy_process_args(&argv) {
         return Invocation::Finished(exit_code(
-            proxy::run_proxy_process(argv.get(4).map(std::path::Path::new)),
+            proxy::run_proxy_process(&args),
             OutputFormat::Table,
         ));
     }

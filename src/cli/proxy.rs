@@ -30,6 +30,21 @@ enum ProxySubcommand {
         after_help = "Examples:\n  weft proxy config web-sidecar-proxy\n  weft proxy config web-sidecar-proxy -diff"
     )]
     Config(ProxyConfigArgs),
+    /// Run the process that carries the connections, apart from its agent
+    #[command(
+        after_help = "Examples:\n  weft proxy run -socket /run/weft-capture/proxy.sock\n  weft proxy run -socket /run/weft-pods/proxy.sock -take-over"
+    )]
+    Run(ProxyRunArgs),
+}
+
+#[derive(clap::Args)]
+pub(super) struct ProxyRunArgs {
+    /// Where it listens for the agent, which has this path as proxy.socket
+    #[arg(long, value_name = "PATH")]
+    socket: Option<std::path::PathBuf>,
+    /// Take the listeners from a process at that path. After SIGTERM, wait a minute for the next process to do the same
+    #[arg(long, requires = "socket")]
+    take_over: bool,
 }
 
 #[derive(clap::Args)]
@@ -52,6 +67,7 @@ struct ProxyStatusArgs {
 
 pub(crate) fn run(args: ProxyCommandArgs) -> CliResult {
     match args.what {
+        ProxySubcommand::Run(args) => run_proxy_process(&args),
         ProxySubcommand::Status(args) => weft_cli::with_client(&args.client, status),
         ProxySubcommand::Config(args) => {
             weft_cli::with_client(&args.client, |client| config(client, &args))
@@ -120,21 +136,29 @@ fn flatten(value: &Value, place: String, into: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Whether the command line starts the proxy process. It is checked before the tree of commands is built, which keeps
+/// The arguments if the command line starts the proxy process. It is checked before the tree of commands is built, which keeps
 /// that process small.
-pub(super) fn is_proxy_process(argv: &[String]) -> bool {
+pub(super) fn proxy_process_args(argv: &[String]) -> Option<ProxyRunArgs> {
     let words: Vec<&str> = argv.iter().map(String::as_str).collect();
-    matches!(
-        words[..],
-        [_, "proxy", "run"] | [_, "proxy", "run", "-socket", _]
-    )
+    let (socket, take_over) = match words[..] {
+        [_, "proxy", "run"] => (None, false),
+        [_, "proxy", "run", "-socket", path] => (Some(path.into()), false),
+        [_, "proxy", "run", "-socket", path, "-take-over"] => (Some(path.into()), true),
+        _ => return None,
+    };
+    Some(ProxyRunArgs { socket, take_over })
 }
 
-pub(super) fn run_proxy_process(socket: Option<&std::path::Path>) -> CliResult {
-    weft_agent::proxy_process::run(socket).map_err(|why| {
+pub(super) fn run_proxy_process(args: &ProxyRunArgs) -> CliResult {
+    weft_agent::proxy_process::run(args.socket.as_deref(), args.take_over).map_err(|why| {
+        let place = args
+            .socket
+            .as_ref()
+            .map(|path| format!(" at {}", path.display()))
+            .unwrap_or_default();
         CliFailure::new(
             CliExit::Internal,
-            format!("the proxy process failed: {why}"),
+            format!("the proxy process{place} failed: {why}"),
         )
     })
 }

@@ -59,6 +59,7 @@ raw! {
         discovery_max_stale: String,
         dns_config: RawDns,
         docker: RawDocker,
+        kubernetes: RawKubernetes,
         domain: String,
         enable_agent_tls_for_checks: bool,
         enable_link_local_checks: bool,
@@ -374,6 +375,9 @@ raw! {
 }
 raw! {
     RawDocker { capture_socket: String, enabled: bool, socket: String, token: String }
+}
+raw! {
+    RawKubernetes { cluster: String, token: String }
 }
 raw! {
     RawUnixSockets { group: String, mode: String, user: String }

@@ -110,6 +110,8 @@ pub struct RuntimeConfig {
     pub telemetry: TelemetryConfig,
     /// `None`: containers are not followed.
     pub docker: Option<DockerConfig>,
+    /// `None`: this is no node of a Kubernetes cluster.
+    pub kubernetes: Option<KubernetesNodeConfig>,
     pub unix_sockets: UnixSocketsConfig,
     pub pid_file: Option<PathBuf>,
     /// The files and directories to watch for changes (`auto_reload_config`); empty: none.
@@ -711,6 +713,15 @@ pub struct DockerConfig {
     pub capture_socket: Option<PathBuf>,
     /// Registers containers, and writes what their labels declare; `None`: the token for services from files.
     pub token: Option<Secret<String>>,
+}
+
+/// The pods of this node (`kubernetes`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KubernetesNodeConfig {
+    /// Name of the Kubernetes cluster.
+    pub cluster: String,
+    /// Reads the pods, and gets their certificates.
+    pub token: Secret<String>,
 }
 
 /// Owner and mode of Unix sockets.

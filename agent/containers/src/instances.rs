@@ -227,6 +227,7 @@ impl InstancePlanner {
                     namespace: namespace.clone(),
                     resolver: state.resolver,
                     addresses,
+                    pod: None,
                 });
                 planned.capture = Some(CaptureRules {
                     resolver: state.resolver,

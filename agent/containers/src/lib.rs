@@ -17,5 +17,5 @@ mod status;
 mod watcher;
 
 pub use entries::ConfigEntryApi;
-pub use status::ContainerStatuses;
+pub use status::{ContainerStatus, ContainerStatuses};
 pub use watcher::{ContainerWatcher, WatcherConfig, remove_registrations};

@@ -19,13 +19,13 @@ const STATES: [&str; 6] = [
 
 /// A running container with weft's labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ContainerStatus {
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) services: Vec<String>,
-    /// One of [`STATES`].
-    pub(crate) state: &'static str,
-    pub(crate) problems: Vec<String>,
+pub struct ContainerStatus {
+    pub id: String,
+    pub name: String,
+    pub services: Vec<String>,
+    /// One of `STATES`.
+    pub state: &'static str,
+    pub problems: Vec<String>,
 }
 
 /// The containers as the watcher has last seen them. Clones share them.
@@ -53,7 +53,7 @@ impl ContainerStatuses {
     }
 
     /// Replaces all, and logs what is new.
-    pub(crate) fn set(&self, containers: Vec<ContainerStatus>, problems: Vec<String>) {
+    pub fn set(&self, containers: Vec<ContainerStatus>, problems: Vec<String>) {
         let mut last = self.last.lock();
         for problem in problems.iter().filter(|problem| !last.1.contains(problem)) {
             tracing::warn!(reason = "container.host", error = %problem, "containers cannot be followed or protected");

@@ -77,15 +77,6 @@ struct PodStatus {
     pod_ip: String,
     #[serde(default, rename = "hostIP")]
     host_ip: String,
-    #[serde(default)]
-    conditions: Vec<PodCondition>,
-}
-
-#[derive(Deserialize)]
-struct PodCondition {
-    #[serde(rename = "type")]
-    kind: String,
-    status: String,
 }
 
 pub(crate) async fn addresses(
@@ -131,16 +122,15 @@ pub(crate) async fn addresses(
 }
 
 impl KubernetesPod {
-    /// Where to join this pod; `None` if it is not running, not ready, or has no such address or port.
+    /// Where to join this pod; `None` if it is not running, or has no such address or port. It need not be ready: a server
+    /// becomes ready only after it has found the others.
     fn address(&self, is_on_host: bool) -> Option<String> {
-        let mut conditions = self.status.conditions.iter();
-        let is_unready = conditions.any(|one| one.kind == "Ready" && one.status != "True");
         let ip = if is_on_host {
             &self.status.host_ip
         } else {
             &self.status.pod_ip
         };
-        if self.status.phase != "Running" || is_unready || ip.is_empty() {
+        if self.status.phase != "Running" || ip.is_empty() {
             return None;
         }
         let Some(port) = self.metadata.annotations.get(PORT_ANNOTATION) else {

@@ -411,7 +411,7 @@ async fn kubernetes_finds_pods_that_are_ready() {
     let environment = [("KUBECONFIG", path.to_str().unwrap())];
     let query = "provider=k8s namespace=infra label_selector=\"app=weft\"";
     let found = cloud.look_up(query, &environment).await;
-    assert_eq!(found.unwrap(), ["10.0.0.1", "10.0.0.3:8301"]);
+    assert_eq!(found.unwrap(), ["10.0.0.1", "10.0.0.2", "10.0.0.3:8301"]);
     let on_host = format!("{query} host_network=true");
     let found = cloud.look_up(&on_host, &environment).await;
     assert_eq!(found.unwrap(), ["192.0.2.1", "192.0.2.1:9301"]);

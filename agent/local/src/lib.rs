@@ -23,6 +23,7 @@ mod metrics;
 mod metrics_collector;
 mod node_id;
 mod persisted;
+mod pods;
 mod registration;
 mod registration_tokens;
 mod store;
@@ -44,6 +45,7 @@ pub use local_state::LocalState;
 pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 pub use metrics::{LocalMetrics, SyncKind};
 pub use node_id::node_id;
+pub use pods::NodePods;
 pub use registration::{LocalCheck, LocalCounts, LocalService, RegisterOptions, ServiceHealth};
 pub use registration_tokens::{RegistrationTokenSource, RegistrationTokens};
 #[cfg(any(test, fuzzing))]

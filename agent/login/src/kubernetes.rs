@@ -17,6 +17,8 @@ use crate::provider::ProviderConnector;
 use crate::settings::KubernetesSettings;
 
 const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
+/// The token of this pod. The kubelet replaces it before it expires.
+pub(crate) const OWN_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 /// JSON pointer of the annotation that replaces the name of the service account.
 const SERVICE_NAME: &str = "/metadata/annotations/consul.hashicorp.com~1service-name";
 
@@ -29,10 +31,22 @@ pub(crate) async fn review(
     let body = json!({
         "apiVersion": "authentication.k8s.io/v1",
         "kind": "TokenReview",
-        "spec": {"token": check_form(bearer)?},
+        "spec": {"token": check_form(bearer)?, "audiences": settings.audiences},
     });
     let review = call(connector, settings, TOKEN_REVIEWS, Some(body)).await?;
     let mut account = reviewed_account(&review)?;
+    // An API server that ignores audiences names none.
+    let confirmed = review
+        .pointer("/status/audiences")
+        .and_then(Value::as_array);
+    if !settings.audiences.is_empty()
+        && !confirmed
+            .into_iter()
+            .flatten()
+            .any(|one| settings.audiences.iter().any(|wanted| one == wanted))
+    {
+        return Err(refused("the token is for none of the Audiences"));
+    }
     let path = format!(
         "/api/v1/namespaces/{}/serviceaccounts/{}",
         escape(&account.namespace),
@@ -52,7 +66,15 @@ async fn call(
     body: Option<Value>,
 ) -> Result<Value, LoginError> {
     let address = settings.api.with_path(path);
-    let credential = format!("Bearer {}", settings.service_account_jwt.reveal().trim());
+    let token = match &settings.service_account_jwt {
+        Some(token) => token.reveal().clone(),
+        None => std::fs::read_to_string(OWN_TOKEN).map_err(|error| {
+            LoginError::invalid_method(format!(
+                "Config.ServiceAccountJWT is not set, and {OWN_TOKEN} cannot be read: {error}"
+            ))
+        })?,
+    };
+    let credential = format!("Bearer {}", token.trim());
     let request = Request::builder().header(AUTHORIZATION, credential);
     let response = match body {
         None => connector.call(&address, request, Bytes::new()).await?,

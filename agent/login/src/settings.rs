@@ -73,7 +73,10 @@ pub(crate) struct OidcSettings {
 /// An auth method of type `kubernetes`.
 pub(crate) struct KubernetesSettings {
     pub(crate) api: ProviderAddress,
-    pub(crate) service_account_jwt: Secret<String>,
+    /// `None`: the token of this server's pod.
+    pub(crate) service_account_jwt: Option<Secret<String>>,
+    /// Empty: that of the Kubernetes API.
+    pub(crate) audiences: Vec<String>,
 }
 
 impl MethodSettings {
@@ -167,7 +170,9 @@ fn kubernetes(reader: &SettingsReader<'_>) -> Result<KubernetesSettings, LoginEr
     };
     let mut host = required("Host")?;
     let ca_certificate = required("CACert")?;
-    let service_account_jwt = Secret::new(required("ServiceAccountJWT")?);
+    let service_account_jwt = Some(reader.text("ServiceAccountJWT")?)
+        .filter(|token| !token.is_empty())
+        .map(Secret::new);
     // As kubectl does with an address without a scheme.
     if !host.contains("://") {
         host.insert_str(0, "https://");
@@ -176,13 +181,23 @@ fn kubernetes(reader: &SettingsReader<'_>) -> Result<KubernetesSettings, LoginEr
     let api = api.map_err(|error| {
         LoginError::invalid_method(format!("'Host' or 'CACert' cannot be used: {error}"))
     })?;
-    if check_form(service_account_jwt.reveal()).is_err() {
+    if service_account_jwt
+        .as_ref()
+        .is_some_and(|token| check_form(token.reveal()).is_err())
+    {
         let message = "Config.ServiceAccountJWT is not a valid JWT";
         return Err(LoginError::invalid_method(message));
+    }
+    if service_account_jwt.is_none() && !std::path::Path::new(crate::kubernetes::OWN_TOKEN).exists()
+    {
+        return Err(LoginError::invalid_method(
+            "Config.ServiceAccountJWT is required, unless the servers run in pods",
+        ));
     }
     Ok(KubernetesSettings {
         api,
         service_account_jwt,
+        audiences: reader.texts("Audiences")?,
     })
 }
 

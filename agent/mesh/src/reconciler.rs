@@ -41,6 +41,7 @@ use crate::compile::compiled_mesh::CompiledMesh;
 use crate::compile::settings;
 use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
 use crate::inputs::hostnames::HostnameFollower;
+use crate::inputs::pod_addresses::{self, CallerPlace};
 use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
 use crate::observe::{access_log, history, status};
 use crate::runtime::proxy_process::{ProcessConfig, ProxyProcessManager, SnapshotMetadata};
@@ -289,7 +290,7 @@ impl MeshReconciler {
         // Not earlier: their last calls belong to this interval.
         self.state
             .sidecar_tasks
-            .keep(|id| self.local.registration(id).is_some());
+            .keep(|id| self.local.registration_or_pod(id).is_some());
     }
 
     /// Reconciles the proxies once. Returns when the next claim expires or a gateway stops waiting for data, on the
@@ -297,7 +298,7 @@ impl MeshReconciler {
     async fn reconcile(&mut self) -> Option<Duration> {
         let state = Arc::clone(&self.state);
         let requests = &state.requests;
-        let registered = located(self.local.services(), &self.local.node());
+        let registered = located(self.local.services_with_pods(), &self.local.node());
         let now = self.clock.monotonic();
         let is_registered = |id: &str| registered.contains_key(id);
         let lapses = requests.claims.begin_round(now, is_registered);
@@ -471,6 +472,11 @@ impl MeshReconciler {
             let has_transparent = read.iter().any(|(_, proxy)| proxy.is_transparent);
             before.egress.clone().filter(|_| has_transparent)
         });
+        made.snapshot.egress = made
+            .snapshot
+            .egress
+            .take()
+            .map(|plan| pod_addresses::with_mesh_addresses(plan, &self.local.pods().addresses));
         for (service, registration) in &read {
             let registered = proxies.get(service.id.as_str()).copied().unwrap_or(service);
             // `destination_id` is optional: find the application by its service name then.
@@ -532,15 +538,24 @@ impl MeshReconciler {
         made: &mut CompiledMesh,
     ) -> (Vec<(v1::Service, ProxyRegistration)>, BTreeSet<String>) {
         let mut read = Vec::new();
-        let mut doubtful = BTreeSet::new();
+        let (mut doubtful, pods) = (BTreeSet::new(), self.local.pods());
         proxies.retain(|id, service| {
             self.inputs.catalog.take_unconfirmed();
             let merged = self.inputs.with_requested_upstreams(
                 service,
                 (!requests.claims.needs_all_addresses(id)).then_some(&*requests.virtual_addresses),
-                self.local
-                    .registration(id)
-                    .is_some_and(|local| local.container.is_some()),
+                match pods.services.contains_key(*id) {
+                    true => CallerPlace::Pod(&pods.addresses),
+                    false
+                        if self
+                            .local
+                            .registration(id)
+                            .is_some_and(|local| local.container.is_some()) =>
+                    {
+                        CallerPlace::Container
+                    }
+                    false => CallerPlace::Host,
+                },
             );
             let is_doubtful = self.inputs.catalog.take_unconfirmed();
             match ProxyRegistration::from_service(&merged) {
@@ -670,7 +685,7 @@ impl MeshReconciler {
 
     /// Metadata that the proxy process stores with the snapshot.
     fn snapshot_metadata(&self, made: &CompiledMesh) -> SnapshotMetadata {
-        let registered = self.local.services();
+        let registered = self.local.services_with_pods();
         let plans = made.snapshot.services.iter();
         let marks = plans.filter_map(|plan| {
             let local = registered.get(plan.registration())?;

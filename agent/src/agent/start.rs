@@ -142,6 +142,7 @@ impl RunningAgent {
             clock: base.clock.clone(),
         };
         let dns = start_dns(listen, &base.config, &dns_deps, seed, &base.stop).await?;
+        let pods = crate::pods::RestoredPods::of(&base.config, &parts.local, base.clock.clone());
         let leaves = start_leaves(&base, &parts);
         if let Some(certificate) = automatic {
             let renewing = certificate.run(leaves.clone(), parts.access.clone(), base.tls.clone());
@@ -168,6 +169,10 @@ impl RunningAgent {
             base.clock.clone(),
         );
         tokio::spawn(base.stop.clone().run_until_cancelled_owned(containers));
+        if let Some(pods) = pods {
+            let following = pods.follow(http.in_process(), &mut base.registry.lock());
+            tokio::spawn(base.stop.clone().run_until_cancelled_owned(following));
+        }
         let viewing = start_role_tasks(&base, &parts, primary);
         let watches =
             WatchManager::new(http.in_process(), parts.access.clone(), watch_metrics, seed);

@@ -19,7 +19,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use weft_cluster::{JoinTicket, OperatorError};
 use weft_config::RuntimeConfig;
-use weft_gossip::{Gossip, GossipMember};
+use weft_gossip::{Gossip, GossipMember, GossipMemberStatus};
 use weft_identity::enrolment::{self, AgentCertificateSigner, IssuedAgentCertificate, JoinToken};
 use weft_identity::{CertificateFields, TlsContext, pki};
 use weft_proto::clock::Clock;
@@ -37,6 +37,7 @@ use crate::role::server_discovery;
 const REQUESTS_MAX: usize = 64;
 /// Maximum number of servers in a token, and of gossip addresses sent to a new agent.
 const ADDRESSES_MAX: usize = 32;
+const OTHER_AGENTS_MAX: usize = 5;
 
 /// Reason id if a server asks for its renewal here, and the CA's key is elsewhere.
 const NO_CA_KEY: &str = "join.no_ca_key";
@@ -178,6 +179,26 @@ impl EnrolmentService {
             text: JoinToken::new(ticket).text(),
             secret_hash: enrolment::secret_hash(&secret),
         })
+    }
+
+    /// The servers, and some other agents: all servers may get new addresses while a machine is off, as pods do.
+    fn gossip_addresses(&self, node: &str) -> Vec<String> {
+        let mut addresses = self.server_addresses(|member, _| member.socket_address());
+        let members = self
+            .gossip
+            .get()
+            .map(|gossip| gossip.members())
+            .unwrap_or_default();
+        let others = members
+            .iter()
+            .filter(|member| member.status == GossipMemberStatus::Alive && member.name != node)
+            .map(|member| member.socket_address().to_string());
+        let others: Vec<_> = others
+            .filter(|address| !addresses.contains(address))
+            .take(OTHER_AGENTS_MAX)
+            .collect();
+        addresses.extend(others);
+        addresses
     }
 
     /// Addresses of the live servers.
@@ -390,8 +411,7 @@ impl EnrolmentService {
             gossip_key: key.unwrap_or_default(),
             datacenter: self.datacenter.clone(),
             domain: self.domain.clone(),
-            retry_join: self
-                .server_addresses(|member, _| SocketAddr::new(member.address, member.port)),
+            retry_join: self.gossip_addresses(&request.node),
             expires_seconds: u64::try_from(issued.not_after).unwrap_or_default(),
             agent_token: acl_token,
             runs_services: agent_token::runs_services(&self.server.state(), &request.secret),

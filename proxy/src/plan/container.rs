@@ -22,12 +22,26 @@ pub struct ContainerPlan {
     pub agent_dns: Option<SocketAddr>,
     /// The domain that `agent_dns` answers, in lowercase and without dots at its ends.
     pub domain: String,
+    pub pod: Option<PodPlan>,
+}
+
+/// A pod has a proxy for each of its names. They accept callers in its network, at its own ports (ADR 56).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PodPlan {
+    pub address: IpAddr,
+    /// Whether the pod makes its calls under this name. The sockets in the pod belong to that proxy.
+    pub is_caller: bool,
 }
 
 impl ContainerPlan {
     /// Where its connections are redirected to.
     pub const CAPTURED: SocketAddr =
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), weft_capture::CALLS_PORT);
+    /// Where the connections of a pod's callers are redirected to.
+    pub(crate) const CALLERS: SocketAddr = SocketAddr::new(
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        weft_capture::CALLERS_PORT,
+    );
     /// Where its DNS queries are redirected to.
     pub(crate) const NAMES: SocketAddr =
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), weft_capture::DNS_PORT);
@@ -43,6 +57,8 @@ impl From<&ContainerPlan> for control::ContainerMessage {
             virtual_address: text_or_empty(plan.virtual_address),
             agent_dns: text_or_empty(plan.agent_dns),
             domain: plan.domain.clone(),
+            pod_address: text_or_empty(plan.pod.map(|pod| pod.address)),
+            is_pod_caller: plan.pod.is_some_and(|pod| pod.is_caller),
         }
     }
 }
@@ -60,6 +76,10 @@ impl TryFrom<control::ContainerMessage> for ContainerPlan {
             resolver: address(&message.resolver)?,
             virtual_address: address(&message.virtual_address)?,
             agent_dns: address(&message.agent_dns)?,
+            pod: address(&message.pod_address)?.map(|address| PodPlan {
+                address,
+                is_caller: message.is_pod_caller,
+            }),
             helper: message.helper.into(),
             namespace: message.namespace.into(),
             domain: message.domain,
@@ -97,6 +117,10 @@ mod tests {
             resolver: None,
             agent_dns: Some(([127, 0, 0, 1], 8600).into()),
             domain: "consul".to_owned(),
+            pod: Some(PodPlan {
+                address: [10, 244, 1, 7].into(),
+                is_caller: true,
+            }),
         };
         let plan = ServicePlan {
             captured: Some(ContainerPlan::CAPTURED),

@@ -40,7 +40,7 @@ use crate::plan::external::ExternalServicePlan;
 use crate::plan::gateway::GatewayPortPlan;
 use crate::plan::passthrough::PassthroughPlan;
 
-pub use self::container::ContainerPlan;
+pub use self::container::{ContainerPlan, PodPlan};
 pub use self::exposed::ExposedPathPlan;
 pub use self::upstream::{
     BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,

@@ -21,6 +21,10 @@ pub(crate) struct ControlFrames<Io> {
 }
 
 impl<Io: AsyncRead + Unpin> ControlFrames<Io> {
+    pub(crate) fn into_inner(self) -> Io {
+        self.io
+    }
+
     pub(crate) fn new(io: Io) -> Self {
         Self {
             io,

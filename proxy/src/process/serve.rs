@@ -5,7 +5,7 @@
 
 use std::io;
 use std::os::unix::net::UnixListener as StdListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +40,9 @@ pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a process ends that no agent has configured.
 const UNCONFIGURED_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Time for a successor to start after SIGTERM.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Where the process gets its control socket from.
 pub enum ControlSocketSource {
     /// From an agent, or from the process to take over from.
@@ -48,6 +51,8 @@ pub enum ControlSocketSource {
     ServiceManager(StdListener),
     /// The process has opened it. Nothing would start it on demand, so it runs until SIGTERM.
     Own(StdListener),
+    /// Like [`Self::Own`], and it takes over from a process that listens at this path. After SIGTERM it waits for its own successor.
+    TakenOver(PathBuf),
 }
 
 /// Runs the proxies of a node until the process has no reason to continue. Blocks. Must be called before other threads
@@ -63,7 +68,8 @@ pub fn serve(
     clock: Arc<dyn Clock>,
     ready: impl FnOnce(),
 ) -> io::Result<()> {
-    let is_permanent = matches!(source, ControlSocketSource::Own(_));
+    let expects_successor = matches!(source, ControlSocketSource::TakenOver(_));
+    let is_permanent = expects_successor || matches!(source, ControlSocketSource::Own(_));
     // Without a build it is not replaced: the agent's program is in another container.
     let build = if is_permanent {
         String::new()
@@ -80,6 +86,7 @@ pub fn serve(
             }
         }
         ControlSocketSource::StandardInput => ProcessStartup::by_stdin()?,
+        ControlSocketSource::TakenOver(path) => ProcessStartup::at(&path)?,
     };
     let lines = LogForwarder::begin()
         .ok_or_else(|| invalid("another log subscriber is already installed"))?;
@@ -90,6 +97,7 @@ pub fn serve(
         let mut serving = ProxyServer::new(version, build, clock, lines);
         serving.is_managed = begun.is_managed;
         serving.is_permanent = is_permanent;
+        serving.expects_successor = expects_successor;
         begun.control.set_nonblocking(true)?;
         let control = UnixListener::from_std(begun.control)?;
         if let Some(before) = begun.before {
@@ -116,6 +124,18 @@ impl ControlConnection {
             out,
             greeted: false,
         }
+    }
+
+    pub(super) fn into_blocking(self) -> io::Result<std::os::unix::net::UnixStream> {
+        let stream = self
+            .frames
+            .into_inner()
+            .reunite(self.out)
+            .map_err(io::Error::other)?
+            .into_std()?;
+        stream.set_nonblocking(false)?;
+        stream.set_write_timeout(Some(TIME_LIMIT))?;
+        Ok(stream)
     }
 }
 
@@ -146,6 +166,9 @@ pub(super) struct ProxyServer {
     pub(super) is_managed: bool,
     /// Whether it also runs without proxies.
     is_permanent: bool,
+    expects_successor: bool,
+    /// Whether another process has taken over.
+    pub(super) is_replaced: bool,
     /// Whether the process drains and accepts no new connections.
     pub(super) is_draining: bool,
     /// Whether the time limit for open connections is already running, because no agent will return or too many newer
@@ -180,6 +203,8 @@ impl ProxyServer {
             valid_until: 0,
             is_managed: false,
             is_permanent: false,
+            expects_successor: false,
+            is_replaced: false,
             is_draining: false,
             has_drain_limit: false,
         }
@@ -193,7 +218,23 @@ impl ProxyServer {
         // Kept across iterations, so that other events do not restart the waiting time for further lines.
         let outbox = self.outbox.clone();
         let mut gathered = Box::pin(outbox.next());
+        // After SIGTERM: when to stop accepting connections.
+        let mut stop_at = None;
         loop {
+            if self.expects_successor && self.is_replaced && stop_at.take().is_some() {
+                // It ends with its last connection, or is killed.
+                self.is_permanent = false;
+            }
+            if stop_at
+                .take_if(|at| *at <= self.clock.monotonic())
+                .is_some()
+            {
+                self.is_permanent = false;
+                self.end(DRAIN_TIMEOUT).await;
+                // The agent starts a new process.
+                control = None;
+                self.disconnect_agent();
+            }
             if self.is_draining && !self.is_managed {
                 // New connections are for another process.
                 control = None;
@@ -215,11 +256,8 @@ impl ProxyServer {
                     self.send_message(ControlMessageKind::AccessLog(crate::control::AccessLogLines::from(batch))).await;
                 }
                 _ = terminate.recv() => {
-                    self.is_permanent = false;
-                    self.end(DRAIN_TIMEOUT).await;
-                    // The agent starts a new process.
-                    control = None;
-                    self.disconnect_agent();
+                    let waits = self.expects_successor && !self.is_draining && !self.applied.is_empty();
+                    stop_at.get_or_insert(self.clock.monotonic() + if waits { SUCCESSOR_TIMEOUT } else { Duration::ZERO });
                 }
                 _ = look.tick() => {
                     if self.is_over().await {
@@ -351,10 +389,7 @@ impl ProxyServer {
         }
         self.valid_until = apply.valid_until;
         let snapshot: ProxySnapshot = apply.snapshot.unwrap_or_default().try_into()?;
-        if self.is_draining
-            && self.is_managed
-            && self.successor.is_none()
-            && !snapshot.services.is_empty()
+        if self.is_draining && self.is_managed && !self.is_replaced && !snapshot.services.is_empty()
         {
             self.restart_after_drain().await;
         }
@@ -471,7 +506,8 @@ impl ProxyServer {
         {
             return true;
         }
-        if self.link.is_some() {
+        // Its successor may have failed; its own connections go on.
+        if self.link.is_some() || (self.expects_successor && self.is_replaced) {
             return false;
         }
         let alone = self.clock.monotonic().saturating_sub(self.quiet_since);

@@ -2,7 +2,7 @@
 //!
 //! Owns: what a process starts with, and what it passes to its successor. Never: forwards a connection.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixListener as StdListener;
 use std::path::Path;
@@ -15,18 +15,19 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::client::ProxyProcessClient;
-use super::frames::invalid;
+use super::frames::{framed, invalid};
 use super::serve::{ControlConnection, DRAIN_TIMEOUT, ProxyServer, TIME_LIMIT, next_request};
 use super::{fd_passing, start};
 use crate::control::{
-    ApplyRequest, CommandResult, ControlMessageKind, ControlRequestKind, HandOver,
-    PassedListenerMessage,
+    ApplyRequest, CommandResult, ControlMessageKind, ControlRequest, ControlRequestKind, HandOver,
+    PassedListenerMessage, ReplaceRequest,
 };
 use crate::data_plane::DataPlane;
 use crate::shard::PassedListener;
 
 /// Time for the new process to take over.
 const TAKE_OVER: Duration = Duration::from_secs(30);
+const TAKE_OVER_ATTEMPTS: u32 = 3;
 /// Maximum number of earlier processes with open connections; the oldest is drained if there is another takeover.
 const RETIRING_MAX: u32 = 4;
 
@@ -48,15 +49,44 @@ impl ProcessStartup {
     pub(super) fn by_stdin() -> io::Result<Self> {
         let stdin = io::stdin().as_fd().try_clone_to_owned()?;
         let link = std::os::unix::net::UnixStream::from(stdin);
-        let taken = link
-            .set_read_timeout(Some(TIME_LIMIT))
-            .and_then(|()| fd_passing::receive_sockets(&link));
-        let (what, control, sockets) = taken.map_err(|why| {
-            let what = format!(
-                "standard input is not a socket of an agent ({why}); agents start this command themselves"
-            );
-            invalid(&what)
-        })?;
+        Self::receive(link).map_err(|why| invalid(&format!("standard input is not a socket of an agent ({why}); agents start this command themselves")))
+    }
+
+    /// Takes over from the process that listens at `path`, or else begins to listen there.
+    pub(super) fn at(path: &Path) -> io::Result<Self> {
+        let mut attempts = TAKE_OVER_ATTEMPTS;
+        loop {
+            let Ok(mut link) = std::os::unix::net::UnixStream::connect(path) else {
+                return Ok(Self {
+                    control: weft_capture::listen_privately(path)?,
+                    is_managed: true,
+                    before: None,
+                });
+            };
+            let request = ControlRequest {
+                kind: Some(ControlRequestKind::Replace(ReplaceRequest::default())),
+            };
+            match link
+                .write_all(&framed(&request))
+                .and_then(|()| Self::receive(link))
+            {
+                // The connection of an agent may have replaced this one.
+                Err(_) if attempts > 0 => attempts -= 1,
+                taken => {
+                    return taken.map_err(|why| {
+                        invalid(&format!(
+                            "the process at {} does not hand over: {why}",
+                            path.display()
+                        ))
+                    });
+                }
+            }
+        }
+    }
+
+    fn receive(link: std::os::unix::net::UnixStream) -> io::Result<Self> {
+        link.set_read_timeout(Some(TIME_LIMIT))?;
+        let (what, control, sockets) = fd_passing::receive_sockets(&link)?;
         let before = what.applied.map(|apply| {
             Ok::<_, io::Error>(PreviousProcess {
                 apply,
@@ -117,7 +147,7 @@ impl ProxyServer {
         Ok(())
     }
 
-    /// Starts another program that takes over.
+    /// Starts another program that takes over. Without a `program`, the sender of the request does.
     pub(super) async fn replace(&mut self, control: &mut Option<UnixListener>, program: &Path) {
         let replaced = match control {
             Some(control) => self.hand_over(control, program).await,
@@ -185,7 +215,16 @@ impl ProxyServer {
                     }
                 }));
         }
-        let (mut child, link) = start::successor(program)?;
+        let (child, link) = match program.as_os_str().is_empty() {
+            true => (
+                None,
+                self.link
+                    .take()
+                    .ok_or(io::ErrorKind::NotConnected)?
+                    .into_blocking()?,
+            ),
+            false => start::successor(program).map(|(child, link)| (Some(child), link))?,
+        };
         let giving = tokio::task::spawn_blocking(move || {
             let sockets = passed_sockets
                 .iter()
@@ -207,12 +246,14 @@ impl ProxyServer {
         let taken = taken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         match taken {
             Ok(link) => {
-                self.successor = Some(child);
+                (self.successor, self.is_replaced) = (child, true);
                 Ok(link)
             }
             Err(why) => {
-                let _ = child.kill();
-                let _ = child.wait();
+                if let Some(mut child) = child {
+                    let _ = child.kill();
+                    let _ = child.wait();
+                }
                 Err(why)
             }
         }

@@ -160,6 +160,7 @@ fn snapshot() -> ProxySnapshot {
         }]
         .into(),
         egress: Some(Arc::new(EgressPlan {
+            mesh_addresses: vec![[10, 96, 0, 7].into()],
             denies_others: true,
             destinations: [None, Some([240, 0, 0, 1].into())]
                 .map(|address| EgressDestination {

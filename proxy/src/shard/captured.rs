@@ -80,11 +80,13 @@ impl ProxyShard {
             AppSocket::Unix(_) | AppSocket::Tls(_) | AppSocket::Replayed(_) => None,
         };
         let destination = match destination {
-            Some(to) if captured.container.is_some() => Some(self.service_address(to).await),
+            Some(to) if captured.container.is_some() && service.pod().is_none() => {
+                Some(self.service_address(to).await)
+            }
             other => other,
         };
         match (destination, local) {
-            (Some(to), AppSocket::Tcp(stream)) if !is_virtual(to.ip()) => {
+            (Some(to), AppSocket::Tcp(stream)) if !self.is_in_mesh(&service, to.ip()) => {
                 self.call_outside(service, captured, stream, to).await;
             }
             (Some(to), local) => self.call_virtual(service, &captured, local, to).await,
@@ -93,6 +95,17 @@ impl ProxyShard {
                 refuse_captured(&self.recorder, &service, &local, None, &cause);
             }
         }
+    }
+
+    /// Whether an address that `caller` calls stands for a service.
+    fn is_in_mesh(&self, caller: &MeshService, address: IpAddr) -> bool {
+        let is_listed =
+            || {
+                self.context.config().egress.as_ref().is_some_and(|policy| {
+                    policy.plan.mesh_addresses.binary_search(&address).is_ok()
+                })
+            };
+        is_virtual(address) || (caller.pod().is_some() && is_listed())
     }
 
     /// The virtual address that stands for the address of a container in the mesh; any other address is unchanged.
@@ -143,9 +156,8 @@ impl ProxyShard {
         &self,
         service: &MeshService,
         (inbound, application): (&InboundListener, &TcpOrUnixAddress),
-        stream: TcpStream,
+        (stream, address): (AppSocket, Option<SocketAddr>),
     ) {
-        let address = stream.peer_addr().ok();
         if inbound.plaintext != PlaintextPolicy::Accept {
             let caller = address.map(|address| address.to_string());
             let detail = format!(
@@ -184,8 +196,7 @@ impl ProxyShard {
         let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), inbound.idle_timeout);
         self.connections.watch_call(service, None, relay);
         self.connections.watch_plaintext(service, &relay_handle);
-        let outcome =
-            ConnectionRelay::new(application, AppSocket::from(stream), relay_handle).await;
+        let outcome = ConnectionRelay::new(application, stream, relay_handle).await;
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 }

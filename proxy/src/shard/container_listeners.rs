@@ -17,16 +17,18 @@ use weft_capture::{NetworkNamespace, SocketKind};
 
 use super::listen::{ListenerFailure, ListenerRole, lacks_address, pause};
 use super::{PassedListener, ProxyShard, container_names, ports};
-use crate::config::{RunningConfig, TcpOrUnixAddress};
+use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress};
 use crate::plan::ContainerPlan;
 
 /// The sockets of a shard in containers.
 pub(super) struct ContainerListeners {
     shard: Rc<ProxyShard>,
     answers_names: bool,
-    /// By namespace and id of the proxy.
-    open: BTreeMap<(PathBuf, Arc<str>), Vec<ContainerSocket>>,
+    /// By namespace, with the TCP ports that they were opened for.
+    open: BTreeMap<PathBuf, (ContainerPorts, Vec<ContainerSocket>)>,
 }
+
+type ContainerPorts = Vec<(SocketAddr, ListenerRole)>;
 
 struct ContainerSocket {
     address: SocketAddr,
@@ -57,18 +59,21 @@ impl ContainerListeners {
     ) -> Vec<ListenerFailure> {
         let (mut before, mut failures) = (std::mem::take(&mut self.open), Vec::new());
         for service in &config.services {
-            let Some(container) = service.container() else {
+            let Some(container) = service
+                .container()
+                .filter(|_| service.pod().is_none_or(|pod| pod.is_caller))
+            else {
                 continue;
             };
-            let key = (container.plan.namespace.clone(), service.id.clone());
-            let sockets = match before.remove(&key) {
-                Some(sockets) => Ok(sockets),
+            let (namespace, ports) = (&container.plan.namespace, wanted_ports(service));
+            let sockets = match before.remove(namespace) {
+                Some((same, sockets)) if same == ports => Ok(sockets),
                 // Without the policy its calls to the outside would be denied. Until it is captured, they wait.
                 None if config.egress.is_none() => continue,
-                None => self.listen(&service.id, &container.namespace, given),
+                _ => self.listen((&service.id, &ports), &container.namespace, given),
             };
             match sockets {
-                Ok(sockets) => _ = self.open.insert(key, sockets),
+                Ok(sockets) => _ = self.open.insert(namespace.clone(), (ports, sockets)),
                 Err(error) => failures.push(ListenerFailure {
                     proxy: service.id.clone(),
                     detail: format!("cannot listen in the container: {error}"),
@@ -84,7 +89,7 @@ impl ContainerListeners {
 
     /// Handles of all sockets.
     pub(super) fn lend(&self) -> impl Iterator<Item = PassedListener> {
-        self.open.iter().flat_map(|((namespace, _), sockets)| {
+        self.open.iter().flat_map(|(namespace, (_, sockets))| {
             sockets.iter().filter_map(|open| {
                 let socket = open.socket.as_fd().try_clone_to_owned().ok()?;
                 Some(PassedListener {
@@ -98,7 +103,7 @@ impl ContainerListeners {
 
     fn listen(
         &self,
-        id: &Arc<str>,
+        (id, ports): (&Arc<str>, &ContainerPorts),
         namespace: &NetworkNamespace,
         given: &mut Vec<PassedListener>,
     ) -> io::Result<Vec<ContainerSocket>> {
@@ -113,10 +118,7 @@ impl ContainerListeners {
             }
         };
         let mut sockets = Vec::new();
-        for address in [
-            ContainerPlan::CAPTURED,
-            SocketAddr::new(Ipv6Addr::LOCALHOST.into(), ContainerPlan::CAPTURED.port()),
-        ] {
+        for (address, role) in ports.iter().cloned() {
             let listener = match open(address, SocketKind::tcp(address)) {
                 Ok(socket) => Rc::new(TcpListener::from_std(socket.into())?),
                 // Most containers have no IPv6, and the helper's error for a kernel without it has no number.
@@ -128,11 +130,7 @@ impl ContainerListeners {
                 }
                 Err(error) => return Err(error),
             };
-            let (shard, role, socket) = (
-                self.shard.clone(),
-                ListenerRole::Captured(id.clone()),
-                listener.clone(),
-            );
+            let (shard, socket) = (self.shard.clone(), listener.clone());
             let task = spawn_local(async move {
                 loop {
                     match listener.accept().await {
@@ -164,6 +162,32 @@ impl ContainerListeners {
         }
         Ok(sockets)
     }
+}
+
+/// The port for calls comes last: the helper takes it as the sign that all are open.
+fn wanted_ports(service: &MeshService) -> ContainerPorts {
+    let (id, mut ports) = (&service.id, Vec::new());
+    if service.pod().is_some() {
+        ports.push((ContainerPlan::CALLERS, ListenerRole::Pod(id.clone())));
+        ports.extend(
+            service
+                .outbounds
+                .iter()
+                .filter_map(|outbound| match outbound.bind {
+                    TcpOrUnixAddress::Tcp(at) if at.ip().is_loopback() && at.port() != 0 => Some((
+                        at,
+                        ListenerRole::Outbound(id.clone(), outbound.name.clone()),
+                    )),
+                    _ => None,
+                }),
+        );
+    }
+    let calls = [
+        ContainerPlan::CAPTURED,
+        SocketAddr::new(Ipv6Addr::LOCALHOST.into(), ContainerPlan::CAPTURED.port()),
+    ];
+    ports.extend(calls.map(|address| (address, ListenerRole::Captured(id.clone()))));
+    ports
 }
 
 fn bound(

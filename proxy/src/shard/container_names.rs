@@ -93,6 +93,13 @@ impl ContainerNames {
                 .await
                 .or_else(|| response(&query, ResponseCode::ServFail, None));
         }
+        if container.plan.pod.is_some() {
+            // The addresses that Kubernetes answers with lead into the mesh as they are.
+            return timeout(RESOLVER_TIMEOUT, ask_resolver(container, packet))
+                .await
+                .ok()?
+                .or_else(|| response(&query, ResponseCode::ServFail, None));
+        }
         let is_short = asks_address && !name.is_empty() && !name.contains('.');
         let mut resolving = std::pin::pin!(ask_resolver(container, packet));
         let early = timeout(

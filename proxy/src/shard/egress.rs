@@ -158,7 +158,7 @@ impl ProxyShard {
 }
 
 /// Reads the first bytes of a connection until they name a host. `None`: they do not, or not within `limit`.
-async fn read_host(
+pub(super) async fn read_host(
     stream: &mut TcpStream,
     received: &mut BytesMut,
     limit: Duration,

@@ -51,14 +51,14 @@ impl ProxyShard {
             return;
         };
         let _ = stream.set_nodelay(true);
+        let address = stream.peer_addr().ok();
         if inbound.plaintext != PlaintextPolicy::NotCaptured
             && let Some(application) = captured::wanted_application(&stream, &inbound)
         {
             return self
-                .serve_plaintext(&service, (&inbound, application), stream)
+                .serve_plaintext(&service, (&inbound, application), (stream.into(), address))
                 .await;
         }
-        let address = stream.peer_addr().ok();
         let proving = self.handshakes.authenticate(&service, stream);
         let proven = self
             .handshakes

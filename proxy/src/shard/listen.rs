@@ -43,6 +43,8 @@ pub struct ListenerFailure {
 pub(super) enum ListenerRole {
     /// Public port of a service. The value is the id of the proxy's registration.
     Inbound(Arc<str>),
+    /// The ports of a pod. The value is the id of the proxy that makes its calls.
+    Pod(Arc<str>),
     /// Upstream of a service: the id of the proxy's registration and the upstream's name.
     Outbound(Arc<str>, Arc<str>),
     /// Captured connections of a service. The value is the id of the proxy's registration.
@@ -65,6 +67,7 @@ impl ListenerRole {
     fn proxy(&self) -> &Arc<str> {
         match self {
             Self::Inbound(id)
+            | Self::Pod(id)
             | Self::Terminating(id)
             | Self::Passthrough(id)
             | Self::Outbound(id, _)
@@ -307,6 +310,16 @@ impl ProxyShard {
                     });
                 }
             }
+            ListenerRole::Pod(id) => {
+                if let (Some(service), AppSocket::Tcp(stream)) =
+                    (config.service(id).cloned(), local)
+                {
+                    spawn_boxed(async move {
+                        shard.answer_in_pod(service, stream).await;
+                        drop(open);
+                    });
+                }
+            }
             ListenerRole::Terminating(gateway) => {
                 let gateway = gateway.clone();
                 if let AppSocket::Tcp(stream) = local {
@@ -417,6 +430,7 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
         }
         if let Some(inbound) = &service.inbound
             && inbound.external.is_none()
+            && service.pod().is_none()
         {
             let role = ListenerRole::Inbound(service.id.clone());
             let address = TcpOrUnixAddress::Tcp(inbound.bind);

@@ -21,6 +21,7 @@ mod open_connections;
 mod outbound;
 mod passthrough;
 mod picker;
+mod pod_callers;
 mod pools;
 mod ports;
 pub(crate) mod probe;

@@ -95,6 +95,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
         views: values.views(&raw.views.unwrap_or_default()),
         proxy: proxy(raw.proxy.unwrap_or_default()),
         docker: super::docker(raw.docker.unwrap_or_default()),
+        kubernetes: super::kubernetes(raw.kubernetes.unwrap_or_default()),
         log,
         checks,
         services,

@@ -109,6 +109,14 @@ fn docker(raw: super::raw::RawDocker) -> Option<super::runtime::DockerConfig> {
         })
 }
 
+fn kubernetes(raw: super::raw::RawKubernetes) -> Option<super::runtime::KubernetesNodeConfig> {
+    let cluster = raw.cluster.filter(|name| !name.is_empty())?;
+    Some(super::runtime::KubernetesNodeConfig {
+        cluster,
+        token: Secret::new(raw.token.unwrap_or_default()),
+    })
+}
+
 /// Refuses a check whose command this agent may not run. The agent would refuse it too, but only late in its start.
 fn check_script_permission(
     scripts: ScriptCheckPolicy,

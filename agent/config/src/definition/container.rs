@@ -28,4 +28,15 @@ pub struct ContainerNetwork {
     pub resolver: Option<Ipv4Addr>,
     /// Calls of other containers to these addresses go to its service.
     pub addresses: Vec<IpAddr>,
+    /// Pods are not saved with the registrations.
+    #[serde(skip)]
+    pub pod: Option<PodOrigin>,
+}
+
+/// A proxy of a pod, which has one for each of its names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PodOrigin {
+    pub address: IpAddr,
+    /// Whether the pod makes its calls under this name.
+    pub is_caller: bool,
 }

@@ -28,7 +28,7 @@ pub use check::{
     OsServiceCheck, SCRIPT_TIMEOUT_DEFAULT, ScriptCheck, TIMEOUT_DEFAULT, TargetTls, TcpCheck,
     UdpCheck,
 };
-pub use container::{ContainerNetwork, ContainerOrigin};
+pub use container::{ContainerNetwork, ContainerOrigin, PodOrigin};
 pub use fields::{ObjectReader, UnknownKeys};
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};
 pub use service::{DefinitionError, ServiceDefinition};

@@ -98,6 +98,10 @@ pub(crate) const TOP: &[SchemaKey] = &[
     key("join_token", Text),
     key("join_token_file", Text),
     key("join_tokens", Section(JOIN_TOKENS)),
+    key(
+        "kubernetes",
+        Section(&[key("cluster", Text), key("token", Text)]),
+    ),
     key("leave_on_terminate", Bool),
     silent("license_path", Text),
     key("limits", Section(LIMITS)),

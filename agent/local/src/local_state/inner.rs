@@ -42,6 +42,8 @@ pub(crate) struct LocalStateInner {
     pub(crate) catalog_restored: Notify,
     /// Set when anti-entropy starts. Never locked together with another lock.
     pub(crate) token_source: Mutex<RegistrationTokenSource>,
+    /// Never locked together with another lock.
+    pub(crate) pods: Mutex<Arc<crate::NodePods>>,
 }
 
 impl LocalStateInner {

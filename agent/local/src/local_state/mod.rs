@@ -96,6 +96,7 @@ impl LocalState {
             write_speed: CatalogWriteSpeed::default(),
             sync_needed: Notify::new(),
             catalog_restored: Notify::new(),
+            pods: Mutex::default(),
             token_source: Mutex::new(Arc::new(RegistrationTokens::default)),
         };
         Ok(Self {
@@ -284,17 +285,52 @@ impl LocalState {
         Some(Arc::clone(&self.inner.table.lock().services.get(id)?.local))
     }
 
+    #[must_use]
+    pub fn pods(&self) -> Arc<crate::NodePods> {
+        self.inner.pods.lock().clone()
+    }
+
+    pub fn set_pods(&self, pods: crate::NodePods) {
+        if *self.pods() != pods {
+            *self.inner.pods.lock() = Arc::new(pods);
+            self.inner.touch_services();
+        }
+    }
+
+    /// [`Self::services`], and those of pods.
+    #[must_use]
+    pub fn services_with_pods(&self) -> BTreeMap<String, Arc<LocalService>> {
+        let mut services = self.services();
+        services.extend(self.pods().services.clone());
+        services
+    }
+
+    /// Like [`Self::registration`], also for the services of pods.
+    #[must_use]
+    pub fn registration_or_pod(&self, id: &str) -> Option<Arc<LocalService>> {
+        self.pods()
+            .services
+            .get(id)
+            .cloned()
+            .or_else(|| self.registration(id))
+    }
+
     /// The secret of the ACL token for requests in the name of a service: that of its registration or of its proxy's,
     /// else one of the agent's. Empty: none.
     #[must_use]
     pub fn service_token(&self, name: &str) -> Arc<str> {
+        let pods = self.pods();
         let tokens = self.inner.registration_tokens();
         let table = self.inner.table.lock();
         let belongs = |service: &v1::Service| {
             same_id(&service.name, name)
                 || mesh::destination(service).is_some_and(|proxied| same_id(&proxied, name))
         };
-        let locals = table.services.values().map(|entry| &entry.local);
+        let locals = table
+            .services
+            .values()
+            .map(|entry| &entry.local)
+            .chain(pods.services.values());
         let mut found: Vec<_> = locals.filter(|local| belongs(&local.service)).collect();
         // Registrations with a token of their own come first.
         found.sort_by_key(|local| local.token.is_empty());
@@ -307,11 +343,14 @@ impl LocalState {
     /// The secrets of the tokens with which this node's services are registered.
     #[must_use]
     pub fn service_tokens(&self) -> std::collections::BTreeSet<Arc<str>> {
+        let pods = self.pods();
         let (tokens, table) = (self.inner.registration_tokens(), self.inner.table.lock());
         table
             .services
             .values()
-            .map(|entry| tokens.for_service(&entry.local).secret)
+            .map(|entry| &entry.local)
+            .chain(pods.services.values())
+            .map(|local| tokens.for_service(local).secret)
             .collect()
     }
 

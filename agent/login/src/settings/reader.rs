@@ -17,7 +17,7 @@ const TOKENS: &[&str] = &["jwt", "oidc"];
 const KUBERNETES: &[&str] = &["kubernetes"];
 
 /// All settings, with the types of auth methods that have them.
-const SETTINGS: [(&str, &[&str]); 23] = [
+const SETTINGS: [(&str, &[&str]); 24] = [
     ("JWTSupportedAlgs", TOKENS),
     ("BoundAudiences", TOKENS),
     ("ClaimMappings", TOKENS),
@@ -41,6 +41,7 @@ const SETTINGS: [(&str, &[&str]); 23] = [
     ("Host", KUBERNETES),
     ("CACert", KUBERNETES),
     ("ServiceAccountJWT", KUBERNETES),
+    ("Audiences", KUBERNETES),
 ];
 
 /// The settings of one auth method, by their documented names.

@@ -47,6 +47,31 @@ async fn a_service_account_is_known_by_the_review_of_its_token() {
 }
 
 #[tokio::test]
+async fn with_audiences_the_api_must_confirm_one() {
+    for (confirmed, is_accepted) in [
+        (json!(["weft"]), true),
+        (json!(["vault"]), false),
+        (Value::Null, false),
+    ] {
+        let mut status = valid_status();
+        status["audiences"] = confirmed;
+        let login = reviewed(&status);
+        let ca = create_ca(&CaRequest::new("kubernetes"), login.clock.wall()).unwrap();
+        let config = json!({"Host": "10.0.0.1:6443", "CACert": ca.certificate, "ServiceAccountJWT": "reviewer.a.b", "Audiences": ["weft"]});
+        assert_eq!(
+            login
+                .verifier
+                .verify(&method("kubernetes", &config), "pod.a.b")
+                .await
+                .is_ok(),
+            is_accepted
+        );
+        let body: Value = serde_json::from_slice(login.provider.requests.lock()[0].body()).unwrap();
+        assert_eq!(body["spec"]["audiences"], json!(["weft"]));
+    }
+}
+
+#[tokio::test]
 async fn an_annotation_replaces_the_name() {
     let login = reviewed(&valid_status());
     let annotations = json!({"consul.hashicorp.com/service-name": "frontend"});

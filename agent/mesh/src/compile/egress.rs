@@ -27,6 +27,7 @@ impl CatalogInputReader {
             let answer = reader.destinations();
             let plan = EgressPlan {
                 denies_others,
+                mesh_addresses: Vec::new(),
                 destinations: answer.rows.iter().map(destination).collect(),
             };
             (answer.index.get(), Arc::new(plan))

@@ -425,7 +425,7 @@ fn upstream(
         });
     }
     // A call to a virtual address waits until the upstream exists, so the upstream must not exist without endpoints.
-    let is_virtual = matches!(&bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
+    let is_virtual = matches!(&bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 || (known.registration.is_transparent && is_captured(at.ip(), known.service)));
     let is_unknown = |problem: &ProxyProblem| problem.reason == "proxy.endpoints_unknown";
     if is_virtual && let Some(at) = problems[before..].iter().position(is_unknown) {
         return Err(problems.remove(before + at));
@@ -454,6 +454,11 @@ fn upstream(
         max_pending: limit("max_pending_requests"),
         http,
     })
+}
+
+/// Whether an upstream stands for an address that a pod has called.
+fn is_captured(address: IpAddr, proxy: &v1::Service) -> bool {
+    !address.is_loopback() && proxy.meta.contains_key(weft_pod_records::POD_META)
 }
 
 /// Compiles one branch of a discovery chain. `port`: the named port to call. `mode`: which mesh gateways are used for other
@@ -660,6 +665,11 @@ pub(crate) fn endpoints(
     let mut found: Vec<LocatedEndpoint> = rows
         .iter()
         .filter(is_meant)
+        // A caller that names an address means that instance, whatever its health.
+        .filter(|row| {
+            has_address(row, &target.instance)
+                || !row.checks.iter().any(|check| check.status == "critical")
+        })
         .filter_map(|row| endpoint(row, node, is_ours))
         .collect();
     found.sort_by_key(|endpoint| endpoint.plan.address);
@@ -667,9 +677,10 @@ pub(crate) fn endpoints(
     found
 }
 
-/// Whether a proxy, or an application that needs none, is the instance with this service id or node. Empty: any is.
+/// Whether a proxy, or an application that needs none, is the instance with this service id, node or address. Empty: any is.
 fn is_instance(row: &InstanceHealth<'_>, name: &str) -> bool {
     name.is_empty()
+        || has_address(row, name)
         || [
             &row.node.name,
             &row.service.id,
@@ -677,6 +688,10 @@ fn is_instance(row: &InstanceHealth<'_>, name: &str) -> bool {
         ]
         .iter()
         .any(|own| own.eq_ignore_ascii_case(name))
+}
+
+fn has_address(row: &InstanceHealth<'_>, address: &str) -> bool {
+    !address.is_empty() && row.service.address == address
 }
 
 /// Whether an instance belongs to the subset with this filter expression, which is empty for all.
@@ -713,9 +728,6 @@ fn endpoint(
     is_ours: &dyn Fn(&str) -> bool,
 ) -> Option<LocatedEndpoint> {
     let is = |status: &str| row.checks.iter().any(|check| check.status == status);
-    if is("critical") {
-        return None;
-    }
     let service = row.service;
     let address = match service.address.as_str() {
         "" => row.node.address.as_str(),

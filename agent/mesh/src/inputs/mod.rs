@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog_reader;
 pub(crate) mod hostnames;
+pub(crate) mod pod_addresses;
 pub(crate) mod reader;
 pub(crate) mod server_names;
 pub(crate) mod virtual_upstreams;

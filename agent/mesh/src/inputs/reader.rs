@@ -25,10 +25,11 @@ use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proxy::config::DestinationIntentions;
-use weft_proxy::egress::EgressPlan;
+use weft_proxy::egress::{EgressPlan, is_virtual};
 use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
+use super::pod_addresses::{self, CallerPlace};
 use super::virtual_upstreams::ADDRESSES_MAX;
 use super::virtual_upstreams::RequestedVirtualAddresses;
 use crate::central_config::CentralConfig;
@@ -86,13 +87,14 @@ pub(crate) struct CatalogInputReader {
 impl CatalogInputReader {
     /// The registration merged with config entries. A transparent proxy also gets an upstream for each virtual address
     /// that its application has called. An external proxy cannot report these, and gets all (`wanted` is `None`).
-    /// `is_container`: a call to the number of a further port of the service goes to that port, and an address stays the service's.
+    /// In containers and pods, a call to the number of a further port of the service goes to that port, and an address stays the service's.
     pub(crate) fn with_requested_upstreams(
         &self,
         service: &v1::Service,
         wanted: Option<&RequestedVirtualAddresses>,
-        is_container: bool,
+        place: CallerPlace<'_>,
     ) -> v1::Service {
+        let is_container = !matches!(place, CallerPlace::Host);
         let merged = self.with_central(service);
         if !is_transparent(&merged) {
             return merged;
@@ -103,6 +105,15 @@ impl CatalogInputReader {
         let mut more = Vec::new();
         let mut imported = None;
         for (address, name) in wanted.addresses(&service.id) {
+            if let CallerPlace::Pod(addresses) = place
+                && !is_virtual(address)
+            {
+                match addresses.get(&address) {
+                    Some(ports) => more.extend(pod_addresses::upstreams(address, ports)),
+                    None => wanted.set_service(&service.id, address, None),
+                }
+                continue;
+            }
             if is_imported_address(address) {
                 match imported
                     .get_or_insert_with(|| self.imported_upstreams())

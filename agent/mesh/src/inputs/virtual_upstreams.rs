@@ -48,12 +48,21 @@ impl RequestedVirtualAddresses {
             .iter()
             .filter(|service| service.captured.is_some())
         {
+            let is_pod = service
+                .container
+                .as_ref()
+                .is_some_and(|container| container.pod.is_some());
             let called = service
                 .upstreams
                 .iter()
                 .filter_map(|upstream| match upstream.bind {
                     TcpOrUnixAddress::Tcp(at) if at.port() == 0 && is_virtual(at.ip()) => {
                         Some((at.ip(), Some(upstream.service().to_string())))
+                    }
+                    TcpOrUnixAddress::Tcp(at)
+                        if is_pod && !at.ip().is_loopback() && !is_virtual(at.ip()) =>
+                    {
+                        Some((at.ip(), None))
                     }
                     _ => None,
                 });

@@ -10,7 +10,7 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_proto::v1;
-use weft_proxy::plan::{ContainerPlan, ServicePlan};
+use weft_proxy::plan::{ContainerPlan, PodPlan, ServicePlan};
 
 use super::MeshReconciler;
 use crate::compile::compiled_mesh::CompiledMesh;
@@ -83,7 +83,7 @@ impl MeshReconciler {
 
     /// Moves the proxy of a container into its network.
     fn add_container(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
-        let registered = self.local.registration(&plan.id);
+        let registered = self.local.registration_or_pod(&plan.id);
         let Some(network) = registered
             .as_ref()
             .and_then(|local| local.container.as_ref()?.network.as_ref())
@@ -103,6 +103,10 @@ impl MeshReconciler {
             resolver: network.resolver,
             agent_dns: self.inputs.config.dns,
             domain: self.inputs.config.domain.clone(),
+            pod: network.pod.map(|pod| PodPlan {
+                address: pod.address,
+                is_caller: pod.is_caller,
+            }),
         });
         // A container without a port only makes calls.
         problems.retain(|problem| problem.reason != "proxy.local_service_port");

@@ -230,7 +230,7 @@ impl ConnectionPools {
             if let Some(hop) = &endpoint.behind {
                 hop.begin_connection(begun);
             }
-            let connection = handshake(target, endpoint, &is_reached).await?;
+            let connection = handshake(service, target, endpoint, &is_reached).await?;
             let now = self.context.clock.monotonic();
             endpoint
                 .state
@@ -321,12 +321,13 @@ fn configured_keys(config: &RunningConfig) -> HashSet<TunnelKey> {
 
 /// `is_reached` is set once the address has accepted the connection.
 async fn handshake(
+    service: &MeshService,
     target: &UpstreamTarget,
     endpoint: &Endpoint,
     is_reached: &Cell<bool>,
 ) -> Result<AuthenticatedStream<TcpStream>, RefusalCause> {
     let address = endpoint.address;
-    let stream = TcpStream::connect(address).await;
+    let stream = service.connect_to_proxy(address).await;
     let stream = stream.map_err(|error| {
         RefusalCause::unreachable("proxy.connect", &TcpOrUnixAddress::Tcp(address), &error)
     })?;

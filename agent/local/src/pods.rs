@@ -1,0 +1,17 @@
+//! The proxies of the pods on this node.
+//!
+//! Never: saves them, or writes them to the catalog. The controller registers pods, so that their health does not depend on this agent.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use weft_pod_records::ClusterAddresses;
+
+use crate::registration::LocalService;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NodePods {
+    /// Services and their proxies, by id.
+    pub services: BTreeMap<String, Arc<LocalService>>,
+    pub addresses: Arc<ClusterAddresses>,
+}

@@ -1,0 +1,301 @@
+//! Decides which network belongs to each pod, and which proxies and rules a pod of the mesh gets.
+//!
+//! Never: does any IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use weft_capture::{CALLERS_PORT, CaptureRules, NamespaceAddresses, PodRules};
+use weft_config::definition::{
+    ContainerNetwork, ContainerOrigin, PodOrigin, RegistrationSource, ServiceDefinition,
+    UnknownKeys,
+};
+use weft_local::{LocalService, NodePods};
+use weft_pod_records::node_files::PodSandbox;
+use weft_pod_records::{
+    CalledService, ClusterAddresses, ClusterSettings, MeshPod, POD_META, PodRecord,
+};
+
+/// A name without ports still needs a listener: it refuses the pod's other callers, or accepts them in permissive mode.
+const NO_PORT: u16 = 1;
+
+/// What is known about a node. The next agent starts with it, so that it takes no proxy away.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct KnownPods {
+    /// `None`: not read yet.
+    pub(crate) settings: Option<ClusterSettings>,
+    pub(crate) addresses: Arc<ClusterAddresses>,
+    /// By uid, like the networks.
+    pub(crate) records: BTreeMap<String, PodRecord>,
+    pub(crate) networks: BTreeMap<String, (PathBuf, IpAddr)>,
+}
+
+impl KnownPods {
+    /// Finds the network of each pod. Its address decides only if the plugin has not seen it: the API may have an address that another
+    /// pod has got since.
+    pub(crate) fn assign_networks(
+        &mut self,
+        sandboxes: &BTreeMap<String, PodSandbox>,
+        namespaces: Option<&NamespaceAddresses>,
+    ) {
+        let mut taken: BTreeSet<PathBuf> = sandboxes
+            .values()
+            .map(|sandbox| sandbox.namespace.clone())
+            .collect();
+        let before = std::mem::take(&mut self.networks);
+        for (uid, pod) in &self.records {
+            let by_address = || {
+                let address = pod.address?;
+                let kept = before
+                    .get(uid)
+                    .filter(|(_, was)| *was == address)
+                    .map(|(namespace, _)| namespace);
+                let Some(namespaces) = namespaces else {
+                    return Some((kept?.clone(), address));
+                };
+                let with_address = namespaces
+                    .iter()
+                    .filter(|(_, own)| own.iter().any(|own| address == *own))
+                    .map(|(namespace, _)| namespace);
+                let is_claimed = |namespace: &PathBuf| {
+                    before
+                        .iter()
+                        .any(|(other, (was, _))| other != uid && was == namespace)
+                };
+                let mut possible = with_address.filter(|namespace| {
+                    kept == Some(namespace) || !(pod.is_terminating || is_claimed(namespace))
+                });
+                possible
+                    .next()
+                    .map(|namespace| (namespace.clone(), address))
+            };
+            let network = match sandboxes.get(uid) {
+                Some(sandbox) => sandbox
+                    .address
+                    .or(pod.address)
+                    .map(|address| (sandbox.namespace.clone(), address)),
+                None => by_address().filter(|(namespace, _)| taken.insert(namespace.clone())),
+            };
+            self.networks
+                .extend(network.map(|network| (uid.clone(), network)));
+        }
+    }
+
+    /// The proxies of all pods. `helper`: socket of `weft capture`.
+    pub(crate) fn proxies(&self, helper: &Path, token: &str) -> NodePods {
+        let mut pods = NodePods {
+            addresses: self.addresses.clone(),
+            ..NodePods::default()
+        };
+        let Some(settings) = &self.settings else {
+            return pods;
+        };
+        for (uid, (namespace, address)) in &self.networks {
+            let Some((record, mesh)) = self.records.get(uid).and_then(|record| {
+                Some((
+                    record,
+                    record.mesh.as_ref().filter(|mesh| mesh.refusal.is_none())?,
+                ))
+            }) else {
+                continue;
+            };
+            for (at, service) in mesh.services.iter().enumerate() {
+                let pod = PodOrigin {
+                    address: *address,
+                    is_caller: at == 0,
+                };
+                let network = ContainerNetwork {
+                    helper: helper.to_owned(),
+                    namespace: namespace.clone(),
+                    resolver: settings.resolver,
+                    addresses: Vec::new(),
+                    pod: Some(pod),
+                };
+                let container = Some(Arc::new(ContainerOrigin {
+                    id: uid.clone(),
+                    network: Some(network),
+                }));
+                for body in registrations((&record.name, mesh), service, pod) {
+                    match ServiceDefinition::parse(&body, UnknownKeys::Ignore) {
+                        Ok(ServiceDefinition { service, .. }) => {
+                            let local = LocalService {
+                                service,
+                                token: token.to_owned(),
+                                source: RegistrationSource::Api,
+                                is_sidecar: false,
+                                container: container.clone(),
+                            };
+                            pods.services
+                                .insert(local.service.id.clone(), Arc::new(local));
+                        }
+                        Err(error) => {
+                            tracing::warn!(reason = "container.problem", container.name = %record.name, %error, "cannot make the proxy of a pod")
+                        }
+                    }
+                }
+            }
+        }
+        pods
+    }
+}
+
+pub(crate) fn capture_rules(mesh: &MeshPod, settings: &ClusterSettings) -> CaptureRules {
+    let exceptions = mesh.exceptions.clone();
+    CaptureRules {
+        resolver: settings.resolver,
+        public_ports: exceptions.inbound_ports,
+        excluded_ports: exceptions.outbound_ports,
+        excluded_networks: exceptions
+            .outbound_networks
+            .into_iter()
+            .chain(
+                settings
+                    .api_addresses
+                    .iter()
+                    .map(|address| (*address).into()),
+            )
+            .collect(),
+        pod: Some(PodRules {
+            probe_ports: exceptions.probe_ports,
+            excluded_users: exceptions.users,
+        }),
+    }
+}
+
+/// The bodies that would register a name of a pod, and its proxy.
+fn registrations(
+    (name, mesh): (&str, &MeshPod),
+    service: &CalledService,
+    pod: PodOrigin,
+) -> [Value; 2] {
+    let ports: Vec<_> = service
+        .ports
+        .iter()
+        .enumerate()
+        .map(|(at, port)| json!({"Name": port.name, "Port": port.port, "Default": at == 0}))
+        .collect();
+    let mut proxy = json!({
+        "DestinationServiceName": service.name, "DestinationServiceID": service.id, "Mode": "transparent", "Config": {"builtin_proxy": true},
+        "LocalServiceAddress": pod.address, "LocalServicePort": service.ports.first().map_or(NO_PORT, |port| port.port),
+        "MutualTLSMode": if mesh.is_permissive { "permissive" } else { "strict" },
+    });
+    if pod.is_caller {
+        proxy["Upstreams"] = json!(mesh.upstreams);
+    }
+    [
+        json!({"ID": service.id, "Name": service.name, "Address": pod.address, "Ports": ports}),
+        json!({
+            "Kind": "connect-proxy", "ID": format!("{}-sidecar-proxy", service.id), "Name": format!("{}-sidecar-proxy", service.name),
+            "Address": pod.address, "Port": CALLERS_PORT, "Meta": {POD_META: name}, "Proxy": proxy,
+        }),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 7);
+
+    fn known(uids: &[&str]) -> KnownPods {
+        let record = PodRecord {
+            address: Some(ADDRESS.into()),
+            ..PodRecord::default()
+        };
+        KnownPods {
+            records: uids
+                .iter()
+                .map(|uid| ((*uid).to_owned(), record.clone()))
+                .collect(),
+            ..KnownPods::default()
+        }
+    }
+
+    fn owners(known: &KnownPods) -> Vec<&str> {
+        known.networks.keys().map(String::as_str).collect()
+    }
+
+    #[test]
+    fn an_address_from_before_a_reboot_does_not_lead_into_another_pod() {
+        let mut known = known(&["before", "now"]);
+        let sandbox = PodSandbox {
+            namespace: "a".into(),
+            address: Some(ADDRESS.into()),
+            ..PodSandbox::default()
+        };
+        known.assign_networks(
+            &[("now".to_owned(), sandbox)].into(),
+            Some(&vec![("a".into(), vec![ADDRESS])]),
+        );
+        assert_eq!(owners(&known), ["now"]);
+    }
+
+    #[test]
+    fn a_terminating_pod_keeps_its_network_and_gets_no_other() {
+        let mut known = known(&["old"]);
+        let mut assign = |namespace: Option<&str>| {
+            known.assign_networks(
+                &BTreeMap::new(),
+                namespace
+                    .map(|path| vec![(path.into(), vec![ADDRESS])])
+                    .as_ref(),
+            );
+            known
+                .records
+                .values_mut()
+                .for_each(|pod| pod.is_terminating = true);
+            owners(&known).len()
+        };
+        assert_eq!(
+            [
+                assign(Some("a")),
+                assign(Some("a")),
+                assign(None),
+                assign(Some("b"))
+            ],
+            [1, 1, 1, 0]
+        );
+    }
+
+    #[test]
+    fn a_pod_has_a_proxy_for_each_name_and_a_refused_one_has_none() {
+        let mut known = KnownPods {
+            settings: Some(ClusterSettings::default()),
+            ..known(&["pod"])
+        };
+        known
+            .networks
+            .insert("pod".to_owned(), ("a".into(), ADDRESS.into()));
+        let services = ["account", "web"].map(|name| CalledService {
+            id: format!("pod-{name}"),
+            name: name.to_owned(),
+            ports: Vec::new(),
+        });
+        let mut ids = |refusal: Option<&str>| {
+            let mesh = MeshPod {
+                services: services.to_vec(),
+                refusal: refusal.map(str::to_owned),
+                ..MeshPod::default()
+            };
+            known.records.get_mut("pod").unwrap().mesh = Some(mesh);
+            known
+                .proxies(Path::new(""), "")
+                .services
+                .into_keys()
+                .filter(|id| id.ends_with("proxy"))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            ids(None),
+            ["pod-account-sidecar-proxy", "pod-web-sidecar-proxy"]
+        );
+        assert!(ids(Some("the name is taken")).is_empty());
+    }
+}

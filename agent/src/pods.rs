@@ -1,0 +1,108 @@
+//! Connects the watcher of pods with this agent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::StatusCode;
+use prometheus_client::registry::Registry;
+use weft_config::RuntimeConfig;
+use weft_containers::ContainerStatuses;
+use weft_http::InProcessApi;
+use weft_local::LocalState;
+use weft_pod_records::node_files::{RUN_DIR, STATE_DIR};
+use weft_pods::{KeyReader, PodWatcher, PodWatcherConfig};
+use weft_proto::clock::Clock;
+
+use crate::in_process_request::{get_request, send_request};
+
+/// A query waits for a change for half of this time.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// The pods of this node, before the HTTP API runs.
+pub(crate) struct RestoredPods {
+    watcher: PodWatcher,
+    statuses: ContainerStatuses,
+    token: String,
+}
+
+impl RestoredPods {
+    /// `None`: this is no node of a Kubernetes cluster.
+    pub(crate) fn of(
+        config: &RuntimeConfig,
+        local: &LocalState,
+        clock: Arc<dyn Clock>,
+    ) -> Option<Self> {
+        let kubernetes = config.kubernetes.as_ref()?;
+        let (statuses, token) = (
+            ContainerStatuses::default(),
+            kubernetes.token.reveal().clone(),
+        );
+        let watcher = PodWatcher::restore(PodWatcherConfig {
+            cluster: kubernetes.cluster.clone(),
+            node: config.node.name.clone(),
+            token: token.clone(),
+            run_dir: RUN_DIR.into(),
+            state_dir: STATE_DIR.into(),
+            local: local.clone(),
+            statuses: statuses.clone(),
+            clock,
+        });
+        Some(Self {
+            watcher,
+            statuses,
+            token,
+        })
+    }
+
+    pub(crate) fn follow(
+        self,
+        api: InProcessApi,
+        registry: &mut Registry,
+    ) -> impl Future<Output = ()> + use<> {
+        let Self {
+            watcher,
+            statuses,
+            token,
+        } = self;
+        statuses.register_metrics(registry);
+        api.attach_containers(Box::new(move || statuses.to_json()));
+        Box::pin(watcher.run(Box::new(PodRequests { api, token })))
+    }
+}
+
+struct PodRequests {
+    api: InProcessApi,
+    token: String,
+}
+
+#[async_trait]
+impl KeyReader for PodRequests {
+    async fn list(&self, prefix: &str, index: u64) -> Result<(u64, Vec<u8>), String> {
+        let (index, wait) = (
+            index.to_string(),
+            format!("{}s", REQUEST_TIMEOUT.as_secs() / 2),
+        );
+        let request = get_request(
+            &format!("/v1/kv/{prefix}"),
+            [("recurse", "true"), ("index", &index), ("wait", &wait)].into_iter(),
+            &self.token,
+        )?;
+        let response = tokio::time::timeout(
+            REQUEST_TIMEOUT,
+            send_request(&self.api, request, RESPONSE_BYTES_MAX),
+        )
+        .await;
+        let response = response.map_err(|_| format!("no answer within {REQUEST_TIMEOUT:?}"))??;
+        let index = response
+            .headers()
+            .get("x-consul-index")
+            .and_then(|index| index.to_str().ok()?.parse().ok());
+        match (response.status(), index) {
+            (StatusCode::OK, Some(index)) => Ok((index, response.body().to_vec())),
+            (StatusCode::NOT_FOUND, Some(index)) => Ok((index, Vec::new())),
+            _ => Err(String::from_utf8_lossy(response.body()).trim().to_owned()),
+        }
+    }
+}

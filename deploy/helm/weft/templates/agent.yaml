@@ -1,0 +1,56 @@
+{{- /* Pods go on while their agent is replaced, so it does not leave. */}}
+{{- $config := mergeOverwrite (dict
+  "data_dir" "/var/lib/weft-pods/agent"
+  "log_level" .Values.logLevel
+  "retry_join" (.Values.externalServers.join | default (list (printf "weft-server.%s.svc" .Release.Namespace)))
+  "retry_interval" "2s"
+  "leave_on_terminate" false
+  "proxy" (dict "socket" "/run/weft-pods/proxy.sock")
+  ) .Values.agent.config }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "weft.metadata" (list . "weft-agent") | nindent 2 }}
+data:
+  agent.json: {{ toJson $config | quote }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "weft.metadata" (list . "weft-agent") | nindent 2 }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "weft.metadata" (list . "weft-agent") | nindent 2 }}
+spec:
+  selector: {matchLabels: {app.kubernetes.io/name: weft-agent}}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: weft-agent, app.kubernetes.io/part-of: weft}
+      annotations: {weft/config: {{ toJson $config | sha256sum | quote }}}
+    spec:
+      {{- include "weft.nodePod" . | nindent 6 }}
+      serviceAccountName: weft-agent
+      enableServiceLinks: false
+      initContainers:
+        - name: join
+          image: {{ include "weft.image" . }}
+          command: [/weft-kubernetes, join, --controller=weft-controller.{{ .Release.Namespace }}.svc, --credentials=/etc/weft/login, --output=/var/lib/weft-pods/joined.json]
+          securityContext: {{ include "weft.confined" list }}
+          volumeMounts: [{name: state, mountPath: /var/lib/weft-pods}, {name: login, mountPath: /etc/weft/login}]
+      containers:
+        - name: agent
+          image: {{ include "weft.image" . }}
+          command: [/weft, agent, -node=$(NODE_NAME), -bind=$(POD_IP), -config-file=/etc/weft/config/agent.json, -config-file=/var/lib/weft-pods/joined.json]
+          env:
+            {{- include "weft.env" . | nindent 12 }}
+            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          # It has an answer only from a server.
+          readinessProbe: {httpGet: {host: 127.0.0.1, port: 8500, path: /v1/status/leader}, periodSeconds: 2, timeoutSeconds: 2}
+          resources: {{ toJson .Values.agent.resources }}
+          securityContext: {{ include "weft.confined" list }}
+          volumeMounts: [{name: run, mountPath: /run/weft-pods}, {name: state, mountPath: /var/lib/weft-pods}, {name: config, mountPath: /etc/weft/config}]
+      volumes:
+        {{- include "weft.nodeVolumes" . | nindent 8 }}
+        - {name: config, configMap: {name: weft-agent}}
+        - name: login
+          projected:
+            sources: [{configMap: {name: weft-login}}, {serviceAccountToken: {audience: weft, expirationSeconds: 600, path: token}}]

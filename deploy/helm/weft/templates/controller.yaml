@@ -1,0 +1,83 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "weft.metadata" (list . "weft-controller") | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: weft-controller}
+rules:
+  - {apiGroups: [""], resources: [pods, namespaces, nodes, services], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+  - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+  - {apiGroups: [consul.hashicorp.com], resources: ["*"], verbs: [list, watch]}
+  - {apiGroups: [consul.hashicorp.com], resources: ["*/status"], verbs: [patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: weft-controller}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-controller}
+subjects: [{kind: ServiceAccount, name: weft-controller, namespace: {{ .Release.Namespace }}}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- include "weft.metadata" (list . "weft-controller") | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [secrets, configmaps], verbs: [get, create, patch]}
+  - {apiGroups: [""], resources: [pods], verbs: [patch]}
+  - {apiGroups: [""], resources: [services], verbs: [get, create, delete]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, create, patch, delete]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{- include "weft.metadata" (list . "weft-controller") | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-controller}
+subjects: [{kind: ServiceAccount, name: weft-controller, namespace: {{ .Release.Namespace }}}]
+---
+# Agents get their join tokens here.
+apiVersion: v1
+kind: Service
+metadata: {{- include "weft.metadata" (list . "weft-controller") | nindent 2 }}
+spec:
+  selector: {app.kubernetes.io/name: weft-controller}
+  ports: [{name: login, port: 8443}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{- include "weft.metadata" (list . "weft-controller") | nindent 2 }}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app.kubernetes.io/name: weft-controller}}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: weft-controller, app.kubernetes.io/part-of: weft}
+    spec:
+      serviceAccountName: weft-controller
+      enableServiceLinks: false
+      priorityClassName: system-cluster-critical
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      securityContext: {runAsUser: 65532, runAsGroup: 65532, runAsNonRoot: true}
+      topologySpreadConstraints:
+        - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app.kubernetes.io/name: weft-controller}}}
+      containers:
+        - name: controller
+          image: {{ include "weft.image" . }}
+          command:
+            - /weft-kubernetes
+            - controller
+            {{- include "weft.controllerFlags" . | nindent 12 }}
+            {{- range .Values.sharedNames }}
+            - --shared-name={{ . }}
+            {{- end }}
+            {{- if .Values.sync.toWeft }}
+            - --sync-to-weft
+            {{- end }}
+            {{- if .Values.sync.toKubernetes }}
+            - --sync-to-kubernetes
+            {{- end }}
+          env:
+            {{- include "weft.env" . | nindent 12 }}
+            - {name: WEFT_LOG, value: {{ .Values.logLevel }}}
+          readinessProbe: {tcpSocket: {port: 8443}, periodSeconds: 2}
+          resources: {{ toJson .Values.controller.resources }}
+          securityContext: {{ include "weft.confined" list }}

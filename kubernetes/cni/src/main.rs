@@ -1,0 +1,261 @@
+//! The chained CNI plugin: notes the network of each new pod, and holds a pod of the mesh until the node's agent has captured it.
+//!
+//! Never: changes a network, lets a pod outside the mesh wait for more than a second, or fails a `DEL`.
+//! Source: CNI specification 1.1.
+#![forbid(unsafe_code)]
+
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_pod_records::node_files::{
+    AGENT_SOCKET, MAY_START, MESH_NAMESPACES, PodSandbox, RUN_DIR, SANDBOXES, STATE_DIR,
+};
+
+const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
+/// The error code on which the runtime tries again.
+const TRY_AGAIN: u32 = 11;
+const MESH_TIMEOUT: Duration = Duration::from_secs(10);
+/// In another namespace, the agent is asked only in case the label is new.
+const OTHER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A pod of the mesh waits for an agent that restarts: this often, with this pause.
+const CONNECT_PAUSES: (u32, Duration) = (100, Duration::from_millis(100));
+
+/// One call of the plugin.
+struct PluginCall {
+    config: Value,
+    /// `CNI_ARGS`.
+    arguments: String,
+    sandbox: String,
+    namespace: PathBuf,
+    run_dir: PathBuf,
+    state_dir: PathBuf,
+}
+
+fn main() -> ExitCode {
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    let command = variable("CNI_COMMAND");
+    if command.is_empty() {
+        eprintln!("weft-cni is a CNI plugin; the container runtime calls it");
+        return ExitCode::FAILURE;
+    }
+    let call = PluginCall {
+        config: serde_json::from_reader(io::stdin()).unwrap_or_default(),
+        arguments: variable("CNI_ARGS"),
+        sandbox: variable("CNI_CONTAINERID"),
+        namespace: variable("CNI_NETNS").into(),
+        run_dir: RUN_DIR.into(),
+        state_dir: STATE_DIR.into(),
+    };
+    let version = &call.config["cniVersion"];
+    match command.as_str() {
+        "VERSION" => println!(
+            "{}",
+            json!({"cniVersion": version, "supportedVersions": VERSIONS})
+        ),
+        "ADD" => match call.add() {
+            Ok(()) => println!(
+                "{}",
+                call.config
+                    .get("prevResult")
+                    .unwrap_or(&json!({"cniVersion": version}))
+            ),
+            Err(why) => {
+                println!(
+                    "{}",
+                    json!({"cniVersion": version, "code": TRY_AGAIN, "msg": format!("the pod cannot join the mesh: {why}")})
+                );
+                return ExitCode::FAILURE;
+            }
+        },
+        "DEL" => call.delete(),
+        _ => {}
+    }
+    ExitCode::SUCCESS
+}
+
+impl PluginCall {
+    fn argument(&self, name: &str) -> &str {
+        self.arguments
+            .split(';')
+            .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+            .unwrap_or_default()
+    }
+
+    /// `None`: the runtime names no pod.
+    fn sandbox_file(&self) -> Option<PathBuf> {
+        let uid = self.argument("K8S_POD_UID");
+        (!uid.is_empty()
+            && uid
+                .chars()
+                .all(|one| one.is_ascii_alphanumeric() || one == '-'))
+        .then(|| self.run_dir.join(SANDBOXES).join(uid))
+    }
+
+    /// Errors: why the pod must not start.
+    fn add(&self) -> Result<(), String> {
+        let namespace = self.argument("K8S_POD_NAMESPACE");
+        let noted = self.note_sandbox();
+        if self.config["excludedNamespaces"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|excluded| excluded == namespace)
+        {
+            return Ok(());
+        }
+        let listed =
+            std::fs::read_to_string(self.state_dir.join(MESH_NAMESPACES)).unwrap_or_default();
+        let is_listed = listed.lines().any(|line| line == namespace);
+        let (limit, pauses) = if is_listed {
+            (MESH_TIMEOUT, CONNECT_PAUSES.0)
+        } else {
+            (OTHER_TIMEOUT, 0)
+        };
+        match noted.and_then(|()| self.ask_agent(self.argument("K8S_POD_UID"), limit, pauses)) {
+            Ok(answer) if answer == MAY_START => Ok(()),
+            Ok(reason) => Err(reason),
+            Err(error) if is_listed => {
+                Err(format!("weft-agent on this node does not answer: {error}"))
+            }
+            // The agent notes the namespace before it begins to capture the pod.
+            Err(_)
+                if std::fs::read_to_string(self.state_dir.join(MESH_NAMESPACES))
+                    .is_ok_and(|now| now != listed) =>
+            {
+                self.add()
+            }
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn note_sandbox(&self) -> io::Result<()> {
+        let file = self
+            .sandbox_file()
+            .ok_or_else(|| io::Error::other("the container runtime does not pass K8S_POD_UID"))?;
+        let addresses = self.config["prevResult"]["ips"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let mut addresses =
+            addresses.filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok());
+        let sandbox = PodSandbox {
+            id: self.sandbox.clone(),
+            // Runtimes name it by the link /var/run.
+            namespace: self
+                .namespace
+                .strip_prefix("/var")
+                .map_or_else(|_| self.namespace.clone(), |rest| Path::new("/").join(rest)),
+            address: addresses.find(std::net::IpAddr::is_ipv4),
+        };
+        std::fs::create_dir_all(self.run_dir.join(SANDBOXES))?;
+        weft_base::durable_file::write_unsynced(&file, &serde_json::to_vec(&sandbox)?)
+    }
+
+    fn ask_agent(&self, uid: &str, limit: Duration, mut pauses: u32) -> io::Result<String> {
+        let mut agent = loop {
+            match UnixStream::connect(self.run_dir.join(AGENT_SOCKET)) {
+                Err(_) if pauses > 0 => pauses -= 1,
+                connected => break connected?,
+            }
+            std::thread::sleep(CONNECT_PAUSES.1);
+        };
+        agent.set_read_timeout(Some(limit))?;
+        writeln!(agent, "{uid}")?;
+        let mut answer = String::new();
+        match agent.read_to_string(&mut answer)? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(answer),
+        }
+    }
+
+    fn delete(&self) {
+        let Some(file) = self.sandbox_file() else {
+            return;
+        };
+        let noted = std::fs::read(&file)
+            .ok()
+            .and_then(|json| serde_json::from_slice::<PodSandbox>(&json).ok());
+        // The pod may have a newer sandbox.
+        if noted.is_some_and(|noted| noted.id == self.sandbox) && std::fs::remove_file(file).is_ok()
+        {
+            // Otherwise the agent notices it a little later.
+            let _ = self.ask_agent("", Duration::from_millis(1), 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::BufRead as _;
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    fn call(dir: &Path, namespace: &str, sandbox: &str) -> PluginCall {
+        std::fs::write(dir.join(MESH_NAMESPACES), "shop\n").unwrap();
+        PluginCall {
+            config: json!({"excludedNamespaces": ["weft"], "prevResult": {"ips": [{"address": "fd00::7/64"}, {"address": "10.244.1.7/24"}]}}),
+            arguments: format!("IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_UID=u-1"),
+            sandbox: sandbox.to_owned(),
+            namespace: "/var/run/netns/cni-1".into(),
+            run_dir: dir.to_owned(),
+            state_dir: dir.to_owned(),
+        }
+    }
+
+    #[test]
+    fn only_a_pod_of_the_mesh_depends_on_the_agent() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(call(dir.path(), "mail", "a").add(), Ok(()));
+        let agent = UnixListener::bind(dir.path().join(AGENT_SOCKET)).unwrap();
+        std::thread::spawn(move || {
+            for (answer, stream) in [MAY_START, "the name is taken", "", ""]
+                .into_iter()
+                .zip(agent.incoming())
+            {
+                let mut stream = stream.unwrap();
+                io::BufReader::new(&stream)
+                    .read_line(&mut String::new())
+                    .unwrap();
+                stream.write_all(answer.as_bytes()).unwrap();
+            }
+        });
+        assert_eq!(call(dir.path(), "weft", "a").add(), Ok(()));
+        assert_eq!(call(dir.path(), "shop", "a").add(), Ok(()));
+        assert_eq!(
+            call(dir.path(), "mail", "a").add().unwrap_err(),
+            "the name is taken"
+        );
+        assert!(
+            call(dir.path(), "shop", "a")
+                .add()
+                .unwrap_err()
+                .contains("does not answer")
+        );
+        assert_eq!(call(dir.path(), "mail", "a").add(), Ok(()));
+    }
+
+    #[test]
+    fn the_end_of_an_earlier_sandbox_leaves_the_newer_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (first, second) = (call(dir.path(), "weft", "a"), call(dir.path(), "weft", "b"));
+        second.add().unwrap();
+        first.delete();
+        let file = second.sandbox_file().unwrap();
+        let noted: PodSandbox = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        assert_eq!(
+            noted,
+            PodSandbox {
+                id: "b".to_owned(),
+                namespace: "/run/netns/cni-1".into(),
+                address: Some([10, 244, 1, 7].into())
+            }
+        );
+        second.delete();
+        assert!(!file.exists());
+    }
+}

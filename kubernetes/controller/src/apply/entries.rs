@@ -1,0 +1,155 @@
+//! The config entries that come from resources. Each names its resource, and goes when that is gone.
+
+use std::collections::BTreeMap;
+
+use http::Method;
+use serde_json::{Value, json};
+use weft_outbound::escape;
+
+use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, PlannedEntry, content_hash};
+use crate::weft_api::{ServerRefusal, WeftApi, items, text};
+
+type EntryName = (String, String);
+
+pub(super) struct StoredEntries {
+    /// The hash of each of ours.
+    own: BTreeMap<EntryName, String>,
+    /// With the hash of what was refused; empty: its deletion.
+    refused: BTreeMap<EntryName, (String, ServerRefusal)>,
+}
+
+impl StoredEntries {
+    pub(super) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
+        let entries = weft.get("/v1/config/").await?;
+        let own = items(&entries).filter(|entry| entry["Meta"][CLUSTER_META] == cluster);
+        let own = own.map(|entry| {
+            (
+                (
+                    text(&entry["Kind"]).to_owned(),
+                    entry["Name"].as_str().unwrap_or("mesh").to_owned(),
+                ),
+                text(&entry["Meta"][HASH_META]).to_owned(),
+            )
+        });
+        Ok(Self {
+            own: own.collect(),
+            refused: BTreeMap::new(),
+        })
+    }
+
+    pub(super) async fn apply(
+        &mut self,
+        weft: &WeftApi,
+        cluster: &str,
+        plan: &mut ClusterPlan,
+    ) -> anyhow::Result<()> {
+        let hashes: BTreeMap<_, _> = plan
+            .entries
+            .iter()
+            .map(|(name, planned)| {
+                (
+                    name,
+                    content_hash(&format!(
+                        "{:?} {} {}",
+                        planned.origin, planned.takes_over, planned.entry
+                    )),
+                )
+            })
+            .collect();
+        let mut has_changed = true;
+        // Entries depend on each other, so one that was refused gets another chance after each change.
+        while std::mem::take(&mut has_changed) {
+            let gone = self
+                .own
+                .keys()
+                .filter(|name| !hashes.contains_key(name))
+                .map(|name| (name.clone(), String::new()));
+            let changed = hashes
+                .iter()
+                .filter(|(name, hash)| self.own.get(**name) != Some(hash))
+                .map(|(name, hash)| ((*name).clone(), hash.clone()));
+            let due: Vec<_> = changed
+                .chain(gone)
+                .filter(|(name, hash)| self.refused.get(name).is_none_or(|(was, _)| was != hash))
+                .collect();
+            for (name, hash) in due {
+                let planned = plan.entries.get(&name);
+                match write(
+                    weft,
+                    cluster,
+                    &name,
+                    planned.map(|planned| (planned, hash.as_str())),
+                )
+                .await?
+                {
+                    Ok(()) if planned.is_some() => _ = self.own.insert(name, hash),
+                    Ok(()) => _ = self.own.remove(&name),
+                    Err(refusal) => {
+                        self.refused.insert(name, (hash, refusal));
+                        continue;
+                    }
+                }
+                has_changed = true;
+            }
+            if has_changed {
+                self.refused.clear();
+            }
+        }
+        let refused = self
+            .refused
+            .iter()
+            .filter(|(name, (hash, _))| hashes.get(name) == Some(hash));
+        // An entry of the user comes before the protocol of a Service.
+        let refused: Vec<_> = refused
+            .filter_map(|(name, (_, refusal))| {
+                Some((plan.entries.get(name)?.origin.clone(), refusal.0.clone()))
+            })
+            .filter(|(origin, _)| origin.kind != "Service")
+            .collect();
+        for (origin, why) in refused {
+            plan.warn(&origin, ("Refused", why));
+        }
+        Ok(())
+    }
+}
+
+/// Writes an entry with this hash, or deletes it.
+async fn write(
+    weft: &WeftApi,
+    cluster: &str,
+    (kind, name): &EntryName,
+    wanted: Option<(&PlannedEntry, &str)>,
+) -> anyhow::Result<Result<(), ServerRefusal>> {
+    let path = format!("/v1/config/{kind}/{}", escape(name));
+    let stored = match weft.offer(Method::GET, &path, &Value::Null).await? {
+        Ok(stored) => stored,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let (is_ours, index) = (
+        stored["Meta"][CLUSTER_META] == cluster,
+        stored["ModifyIndex"].as_u64().unwrap_or_default(),
+    );
+    let written = match wanted {
+        None if !is_ours => return Ok(Ok(())),
+        None => {
+            weft.offer(Method::DELETE, &format!("{path}?cas={index}"), &Value::Null)
+                .await?
+        }
+        Some((planned, _)) if !(stored.is_null() || is_ours || planned.takes_over) => {
+            return Ok(Err(ServerRefusal(format!(
+                "{kind}/{name} was written by other means; the annotation consul.hashicorp.com/migrate-entry: \"true\" replaces it"
+            ))));
+        }
+        Some((planned, hash)) => {
+            let (mut entry, origin) = (planned.entry.clone(), &planned.origin);
+            entry["Meta"] = json!({CLUSTER_META: cluster, HASH_META: hash, "external-source": "kubernetes", "weft-resource": format!("{} {}/{}", origin.kind, origin.namespace, origin.name)});
+            weft.offer(Method::PUT, &format!("/v1/config?cas={index}"), &entry)
+                .await?
+        }
+    };
+    anyhow::ensure!(
+        written != Ok(Value::Bool(false)),
+        "{kind}/{name} has changed meanwhile"
+    );
+    Ok(written.map(drop))
+}

@@ -1,0 +1,215 @@
+//! The controller's loops.
+//!
+//! Owns: what is watched, and when weft is read again. Never: writes without the lease, or before every watch is complete.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use http::Method;
+use serde_json::json;
+use tokio::sync::watch;
+use weft_proto::clock::{Clock, SystemClock};
+
+use crate::apply::{StatusReporter, StoredCluster};
+use crate::keys::{self, NodeTokenKey};
+use crate::kube_api::{KubeApi, WatchedKind};
+use crate::lease::ControllerLease;
+use crate::login::AgentLogins;
+use crate::objects::{
+    CONSUL_GROUP, ClusterObjects, CustomObject, NamedObject, WatchedPod, WatchedService,
+};
+use crate::options::ControllerOptions;
+use crate::plan::ClusterPlan;
+use crate::plan::resources::KINDS;
+use crate::service_mirror;
+use crate::weft_api::WeftApi;
+
+/// Interval at which weft is read again, to undo what others have changed.
+const READ_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Changes that arrive together lead to one plan.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// The label by which a DaemonSet selects its pods.
+const NAME_LABEL: &str = "app.kubernetes.io/name";
+
+pub(crate) struct ClusterController {
+    pub(crate) options: ControllerOptions,
+    pub(crate) kube: KubeApi,
+    pub(crate) weft: WeftApi,
+    pub(crate) key: NodeTokenKey,
+    /// The cluster's DNS server.
+    pub(crate) resolver: Option<Ipv4Addr>,
+    pub(crate) services: WatchedKind<WatchedService>,
+    namespaces: WatchedKind<NamedObject>,
+    nodes: WatchedKind<NamedObject>,
+    pods: WatchedKind<WatchedPod>,
+    resources: Vec<WatchedKind<CustomObject>>,
+    changed: watch::Sender<()>,
+}
+
+pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
+    let (kube, clock) = (
+        KubeApi::connect(&options.namespace).await?,
+        SystemClock::new(),
+    );
+    let weft = WeftApi::new(
+        &options,
+        &keys::for_servers(&kube, &options, clock.wall()).await?,
+    )?;
+    let login_keys = keys::for_logins(&kube, clock.wall()).await?;
+    let key = NodeTokenKey(login_keys.get("tls.key").cloned().unwrap_or_default());
+    let logins = AgentLogins {
+        kube: kube.clone(),
+        weft: weft.clone(),
+        cluster: options.cluster.clone(),
+        key: key.clone(),
+    };
+    let changed = watch::Sender::new(());
+    let settings = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let controller = ClusterController {
+        resolver: settings
+            .lines()
+            .find_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok()),
+        namespaces: kube.watch("v1", "Namespace", &changed),
+        nodes: kube.watch("v1", "Node", &changed),
+        pods: kube.watch("v1", "Pod", &changed),
+        services: kube.watch("v1", "Service", &changed),
+        resources: KINDS
+            .iter()
+            .map(|(kind, _)| kube.watch(&format!("{CONSUL_GROUP}/v1alpha1"), kind, &changed))
+            .collect(),
+        options,
+        kube,
+        weft,
+        key,
+        changed,
+    };
+    let lease = ControllerLease {
+        kube: &controller.kube,
+        holder: &controller.options.pod,
+        clock: &clock,
+    };
+    let leading = async {
+        loop {
+            lease.acquire().await;
+            tokio::select! {
+                () = lease.hold() => {}
+                () = controller.lead(&clock) => {}
+            }
+        }
+    };
+    let result = crate::until_terminated(async {
+        tokio::select! {
+            result = logins.serve(&login_keys) => result,
+            never = leading => never,
+        }
+    });
+    let result = result.await;
+    lease.release().await;
+    result
+}
+
+impl ClusterController {
+    async fn lead(&self, clock: &dyn Clock) {
+        let (planned, plans) = watch::channel(ClusterPlan::default());
+        tokio::join!(
+            self.follow(clock, planned),
+            StatusReporter::new(&self.kube, clock).follow(plans),
+            self.release_draining_proxies(),
+            service_mirror::follow(self)
+        );
+    }
+
+    fn objects(&self) -> Option<ClusterObjects> {
+        let resources = self
+            .resources
+            .iter()
+            .map(WatchedKind::list)
+            .collect::<Option<Vec<_>>>()?
+            .concat();
+        Some(ClusterObjects {
+            namespaces: self.namespaces.list()?,
+            nodes: self.nodes.list()?,
+            pods: self.pods.list()?,
+            services: self.services.list()?,
+            resources,
+        })
+    }
+
+    async fn follow(&self, clock: &dyn Clock, planned: watch::Sender<ClusterPlan>) {
+        let (mut changes, mut stored, mut logged) = (
+            self.changed.subscribe(),
+            None::<(StoredCluster, Duration)>,
+            String::new(),
+        );
+        loop {
+            changes.mark_unchanged();
+            let Some(objects) = self.objects() else {
+                let _ = changes.changed().await;
+                continue;
+            };
+            let round = async {
+                let (mut known, read_at) = match stored
+                    .take()
+                    .filter(|(_, at)| clock.monotonic() < *at + READ_INTERVAL)
+                {
+                    Some(stored) => stored,
+                    None => (StoredCluster::read(self).await?, clock.monotonic()),
+                };
+                planned.send_replace(known.apply(self, &objects).await?);
+                stored = Some((known, read_at));
+                anyhow::Ok(read_at)
+            };
+            match round.await {
+                Ok(read_at) => {
+                    if !std::mem::take(&mut logged).is_empty() {
+                        tracing::info!("weft agrees with Kubernetes again");
+                    }
+                    let _ = tokio::time::timeout(
+                        (read_at + READ_INTERVAL).saturating_sub(clock.monotonic()),
+                        changes.changed(),
+                    )
+                    .await;
+                    tokio::time::sleep(BATCH_DELAY).await;
+                }
+                Err(error) => {
+                    let error = format!("{error:#}");
+                    if error != logged {
+                        tracing::warn!(error, "cannot write to the servers; retrying");
+                    }
+                    logged = error;
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// A proxy's pod ends with its last connection. Its DaemonSet must neither wait for that, nor hold back its successor.
+    async fn release_draining_proxies(&self) {
+        let mut changes = self.changed.subscribe();
+        loop {
+            for pod in self.pods.list().unwrap_or_default() {
+                let pod = &pod.metadata;
+                if pod.namespace == self.options.namespace
+                    && pod.deletion_timestamp.is_some()
+                    && pod
+                        .labels
+                        .get(NAME_LABEL)
+                        .is_some_and(|name| name == "weft-proxy")
+                {
+                    let (path, patch) = (
+                        format!("{}/{}", self.kube.own("api/v1", "pods"), pod.name),
+                        json!({"metadata": {"labels": {NAME_LABEL: "weft-proxy-draining"}}}),
+                    );
+                    if let Err(error) = self.kube.call(Method::PATCH, &path, &patch).await {
+                        tracing::warn!(
+                            error = format!("{error:#}"),
+                            "cannot release a draining proxy"
+                        );
+                    }
+                }
+            }
+            let _ = tokio::time::timeout(READ_INTERVAL, changes.changed()).await;
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! `weft-kubernetes`: the controller, and the small jobs of the Helm chart (ADR 56). It is a program of its own, so that users on virtual
+//! machines do not pay for it.
+//!
+//! `objects` has what is read from Kubernetes, `plan` decides what weft should have, and `apply` writes the difference.
+#![forbid(unsafe_code)]
+
+mod apply;
+mod cni_config;
+mod controller;
+mod join;
+mod keys;
+mod kube_api;
+mod lease;
+mod login;
+mod objects;
+mod options;
+mod plan;
+mod service_mirror;
+mod uninstall;
+mod weft_api;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+
+/// The parts of weft that know Kubernetes. The Helm chart runs them
+#[derive(Parser)]
+#[command(name = "weft-kubernetes", version)]
+enum KubernetesCommand {
+    /// Write pods, Services and resources to weft, and admit the agents of nodes
+    Controller(options::ControllerOptions),
+    /// Get the settings and a join token for this node's agent
+    Join(join::JoinOptions),
+    /// Keep the plugin in this node's CNI configuration
+    InstallCni(cni_config::CniOptions),
+    /// Fail unless the plugin is in this node's CNI configuration
+    CheckCni(cni_config::CniOptions),
+    /// Remove the plugin from this node, once its agent has ended
+    RemoveCni(cni_config::CniOptions),
+    /// Wait until all nodes are cleaned, and deregister the pods from external servers
+    Uninstall(options::ControllerOptions),
+    /// Do nothing until SIGTERM
+    Sleep,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let command = KubernetesCommand::parse();
+    tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_env_filter(EnvFilter::try_from_env("WEFT_LOG").unwrap_or_else(|_| "info".into()))
+        .init();
+    // Only fails if one is installed already.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let result = match command {
+        KubernetesCommand::Controller(options) => controller::run(options).await,
+        KubernetesCommand::Join(options) => until_terminated(join::run(&options)).await,
+        KubernetesCommand::InstallCni(options) => {
+            until_terminated(cni_config::keep_installed(&options)).await
+        }
+        KubernetesCommand::CheckCni(options) => cni_config::check(&options),
+        KubernetesCommand::RemoveCni(options) => {
+            until_terminated(cni_config::remove(&options)).await
+        }
+        KubernetesCommand::Uninstall(options) => until_terminated(uninstall::run(&options)).await,
+        KubernetesCommand::Sleep => until_terminated(std::future::pending()).await,
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The first process of a container gets no signal that it does not handle.
+async fn until_terminated(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        result = work => result,
+        _ = terminate.recv() => Ok(()),
+    }
+}

@@ -1,0 +1,31 @@
+//! Settings of the controller.
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct ControllerOptions {
+    /// weft's own namespace
+    #[arg(long, env = "POD_NAMESPACE")]
+    pub(crate) namespace: String,
+    /// This pod, as the holder of the lease
+    #[arg(long, env = "POD_NAME")]
+    pub(crate) pod: String,
+    /// Tells this Kubernetes cluster from others with the same servers
+    #[arg(long)]
+    pub(crate) cluster: String,
+    #[arg(long)]
+    pub(crate) datacenter: String,
+    /// HOST:PORT of the servers' HTTPS API; may be repeated
+    #[arg(long = "server", required = true)]
+    pub(crate) servers: Vec<String>,
+    /// The Secret for servers outside the cluster; without it, keys for servers inside are made
+    #[arg(long)]
+    pub(crate) external_secret: Option<String>,
+    /// A name that several namespaces and machines may use; may be repeated
+    #[arg(long = "shared-name")]
+    pub(crate) shared_names: Vec<String>,
+    /// Register the Services that have the annotation service-sync
+    #[arg(long)]
+    pub(crate) sync_to_weft: bool,
+    /// Make a headless Service for each service outside Kubernetes
+    #[arg(long)]
+    pub(crate) sync_to_kubernetes: bool,
+}

@@ -1,0 +1,217 @@
+//! What the labels and annotations of a pod ask for.
+//!
+//! Source: Consul docs, "Annotations and labels".
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use ipnet::IpNet;
+use weft_pod_records::{CaptureExceptions, LoopbackUpstream};
+
+use super::ObjectProblem;
+use crate::objects::{CONSUL_GROUP, ObjectMetadata, TextMap, WatchedPod};
+
+const MESH_LABEL: &str = "weft/mesh";
+const KNOWN: [&str; 9] = [
+    "connect-inject",
+    "connect-service",
+    "connect-service-port",
+    "connect-service-upstreams",
+    "service-tags",
+    "transparent-proxy-exclude-inbound-ports",
+    "transparent-proxy-exclude-outbound-ports",
+    "transparent-proxy-exclude-outbound-cidrs",
+    "transparent-proxy-exclude-uids",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MeshMode {
+    Disabled,
+    Permissive,
+    Enabled,
+}
+
+/// `None`: the pod or namespace does not say.
+pub(super) fn mesh_mode(object: &ObjectMetadata) -> Result<Option<MeshMode>, ObjectProblem> {
+    match (
+        object.labels.get(MESH_LABEL).map(String::as_str),
+        object.annotation("connect-inject"),
+    ) {
+        (Some("enabled"), _) | (None, Some("true")) => Ok(Some(MeshMode::Enabled)),
+        (Some("disabled"), _) | (None, Some("false")) => Ok(Some(MeshMode::Disabled)),
+        (Some("permissive"), _) => Ok(Some(MeshMode::Permissive)),
+        (None, None) => Ok(None),
+        (Some(other), _) => Err((
+            "InvalidLabel",
+            format!(
+                "the label {MESH_LABEL} of {} is {other:?}: use enabled, permissive or disabled",
+                object.name
+            ),
+        )),
+        (None, Some(other)) => Err(invalid("connect-inject", other, "true or false")),
+    }
+}
+
+/// The annotations of consul-k8s that weft ignores.
+pub(super) fn without_effect(pod: &ObjectMetadata) -> Vec<&str> {
+    let names = pod
+        .annotations
+        .keys()
+        .filter_map(|key| key.strip_prefix(CONSUL_GROUP)?.strip_prefix('/'));
+    names
+        .filter(|name| !KNOWN.contains(name) && !name.starts_with("service-meta-"))
+        .collect()
+}
+
+/// The items of an annotation with commas.
+pub(super) fn list<'a>(
+    object: &'a ObjectMetadata,
+    name: &str,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    object
+        .annotation(name)
+        .unwrap_or_default()
+        .split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+}
+
+/// `\,` is a comma within a tag.
+pub(super) fn tags(object: &ObjectMetadata) -> Vec<String> {
+    let text = object
+        .annotation("service-tags")
+        .unwrap_or_default()
+        .replace("\\,", "\0");
+    text.split(',')
+        .map(|tag| {
+            tag.trim()
+                .replace('\0', ",")
+                .replace("$POD_NAME", &object.name)
+        })
+        .filter(|tag| !tag.is_empty())
+        .collect()
+}
+
+pub(super) fn meta(object: &ObjectMetadata) -> TextMap {
+    let prefix = format!("{CONSUL_GROUP}/service-meta-");
+    object
+        .annotations
+        .iter()
+        .filter_map(|(key, value)| {
+            Some((
+                key.strip_prefix(&prefix)?.to_owned(),
+                value.replace("$POD_NAME", &object.name),
+            ))
+        })
+        .collect()
+}
+
+pub(super) fn service_ports(pod: &WatchedPod) -> Result<Vec<u16>, ObjectProblem> {
+    parsed(
+        &pod.metadata,
+        "connect-service-port",
+        "a port, or the name of a container's port",
+        |item| pod.port(&item.into()).filter(|port| *port != 0),
+    )
+}
+
+pub(super) fn probe_ports(pod: &WatchedPod) -> Vec<u16> {
+    let actions = pod.containers().flat_map(|one| {
+        [
+            &one.liveness_probe,
+            &one.readiness_probe,
+            &one.startup_probe,
+            &one.lifecycle.post_start,
+            &one.lifecycle.pre_stop,
+        ]
+    });
+    let targets = actions
+        .flat_map(|action| [&action.http_get, &action.tcp_socket, &action.grpc])
+        .flatten();
+    targets
+        .filter_map(|target| pod.port(&target.port))
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
+}
+
+pub(super) fn exceptions(pod: &WatchedPod) -> Result<CaptureExceptions, ObjectProblem> {
+    fn numbers<T: FromStr>(pod: &WatchedPod, name: &str) -> Result<Vec<T>, ObjectProblem> {
+        parsed(
+            &pod.metadata,
+            &format!("transparent-proxy-exclude-{name}"),
+            "numbers",
+            |item| item.parse().ok(),
+        )
+    }
+    let network = |item: &str| {
+        item.parse::<IpNet>()
+            .ok()
+            .or_else(|| item.parse::<IpAddr>().ok().map(Into::into))
+    };
+    Ok(CaptureExceptions {
+        probe_ports: probe_ports(pod),
+        inbound_ports: numbers(pod, "inbound-ports")?,
+        outbound_ports: numbers(pod, "outbound-ports")?,
+        outbound_networks: parsed(
+            &pod.metadata,
+            "transparent-proxy-exclude-outbound-cidrs",
+            "addresses or networks",
+            network,
+        )?,
+        users: numbers(pod, "uids")?,
+    })
+}
+
+pub(super) fn upstreams(pod: &ObjectMetadata) -> Result<Vec<LoopbackUpstream>, ObjectProblem> {
+    parsed(
+        pod,
+        "connect-service-upstreams",
+        "NAME:PORT, NAME:PORT:DATACENTER, or NAME.svc.PEER.peer:PORT",
+        upstream,
+    )
+}
+
+fn upstream(text: &str) -> Option<LoopbackUpstream> {
+    let (service, port, datacenter) = match text.split(':').collect::<Vec<_>>()[..] {
+        [service, port] => (service, port, ""),
+        [service, port, datacenter] => (service, port, datacenter),
+        _ => return None,
+    };
+    let service = service.replace(".default.ns", "");
+    let (name, peer, datacenter) = match service.split('.').collect::<Vec<_>>()[..] {
+        [name] | [name, "svc" | "default"] => (name, "", datacenter),
+        [name, "svc", peer, "peer"] => (name, peer, ""),
+        [name, "svc", datacenter, "dc"] => (name, "", datacenter),
+        _ => return None,
+    };
+    let local_bind_port = port
+        .parse()
+        .ok()
+        .filter(|port| *port != 0 && !name.is_empty())?;
+    Some(LoopbackUpstream {
+        destination_name: name.to_owned(),
+        destination_peer: peer.to_owned(),
+        datacenter: datacenter.to_owned(),
+        local_bind_port,
+    })
+}
+
+fn parsed<T>(
+    object: &ObjectMetadata,
+    name: &str,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Vec<T>, ObjectProblem> {
+    list(object, name)
+        .map(|item| parse(item).ok_or_else(|| invalid(name, item, expected)))
+        .collect()
+}
+
+pub(super) fn invalid(name: &str, value: &str, expected: &str) -> ObjectProblem {
+    (
+        "InvalidAnnotation",
+        format!("the annotation {CONSUL_GROUP}/{name} has {value:?}: use {expected}"),
+    )
+}

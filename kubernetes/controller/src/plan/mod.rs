@@ -1,0 +1,184 @@
+//! Decides what weft should have for the objects of a cluster. Pure functions.
+//!
+//! Never: lets a bad object affect another one.
+
+mod annotations;
+mod names;
+mod pods;
+pub(crate) mod resources;
+mod services;
+mod synced_services;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings};
+
+pub(crate) use self::names::NameOwners;
+use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
+use crate::options::ControllerOptions;
+
+/// Key in the metadata of what the controller has written; the value is the name of its cluster.
+pub(crate) const CLUSTER_META: &str = "weft-cluster";
+/// Key in that metadata for a hash of the content, by which the controller compares it.
+pub(crate) const HASH_META: &str = "weft-hash";
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClusterPlan {
+    /// The values below [`ClusterKeys::all`].
+    pub(crate) keys: BTreeMap<String, String>,
+    /// The owner of each name, also of those in other clusters.
+    pub(crate) names: BTreeMap<String, String>,
+    /// The names whose certificates each node may have.
+    pub(crate) node_names: BTreeMap<String, BTreeSet<String>>,
+    /// By node and id.
+    pub(crate) instances: BTreeMap<(String, String), PlannedInstance>,
+    /// By kind and name.
+    pub(crate) entries: BTreeMap<(String, String), PlannedEntry>,
+    /// By name.
+    pub(crate) peerings: BTreeMap<String, Arc<CustomObject>>,
+    pub(crate) warnings: BTreeSet<ObjectWarning>,
+    /// Each resource with the reason why it is not in force, by uid.
+    pub(crate) resources: BTreeMap<String, (Arc<CustomObject>, Option<String>)>,
+}
+
+/// What an Event is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct ObjectReference {
+    pub(crate) kind: String,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+}
+
+impl ObjectReference {
+    pub(crate) fn new(kind: &str, object: &ObjectMetadata) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            namespace: object.namespace.clone(),
+            name: object.name.clone(),
+            uid: object.uid.clone(),
+        }
+    }
+}
+
+/// Becomes an Event.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ObjectWarning {
+    pub(crate) object: ObjectReference,
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+/// The reason of an Event, and its message.
+pub(crate) type ObjectProblem = (&'static str, String);
+
+#[derive(Clone, Debug)]
+pub(crate) struct PlannedInstance {
+    pub(crate) origin: ObjectReference,
+    pub(crate) node_address: String,
+    /// As in a registration.
+    pub(crate) service: Value,
+    /// Why it is critical; `None`: it is passing.
+    pub(crate) illness: Option<&'static str>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct PlannedEntry {
+    pub(crate) origin: ObjectReference,
+    pub(crate) entry: Value,
+    /// Whether it may replace one that was written by other means.
+    pub(crate) takes_over: bool,
+}
+
+impl ClusterPlan {
+    pub(crate) fn warn(&mut self, object: &ObjectReference, (reason, message): ObjectProblem) {
+        match self.resources.get_mut(&object.uid) {
+            Some((_, problem)) => *problem = Some(message),
+            None => {
+                _ = self.warnings.insert(ObjectWarning {
+                    object: object.clone(),
+                    reason,
+                    message,
+                })
+            }
+        }
+    }
+}
+
+struct ClusterPlanner<'a> {
+    options: &'a ControllerOptions,
+    namespaces: BTreeMap<&'a str, &'a ObjectMetadata>,
+    owners: NameOwners,
+    settings: ClusterSettings,
+    /// By the part of the keys that they are stored in.
+    addresses: BTreeMap<String, ClusterAddresses>,
+    plan: ClusterPlan,
+}
+
+/// `resolver`: the cluster's DNS server.
+pub(crate) fn plan(
+    objects: &ClusterObjects,
+    options: &ControllerOptions,
+    owners: NameOwners,
+    resolver: Option<Ipv4Addr>,
+) -> ClusterPlan {
+    let api = objects
+        .services
+        .iter()
+        .filter(|service| service.metadata.path() == "default/kubernetes")
+        .flat_map(|service| &service.spec.cluster_ips);
+    let mut planner = ClusterPlanner {
+        options,
+        namespaces: objects
+            .namespaces
+            .iter()
+            .map(|namespace| (namespace.metadata.name.as_str(), &namespace.metadata))
+            .collect(),
+        owners,
+        settings: ClusterSettings {
+            resolver,
+            api_addresses: api.filter_map(|address| address.parse().ok()).collect(),
+            ..ClusterSettings::default()
+        },
+        addresses: BTreeMap::new(),
+        plan: ClusterPlan {
+            node_names: objects
+                .nodes
+                .iter()
+                .map(|node| (node.metadata.name.clone(), BTreeSet::new()))
+                .collect(),
+            ..ClusterPlan::default()
+        },
+    };
+    planner.release_names();
+    planner.add_workloads(objects);
+    planner.add_resources(&objects.resources);
+    let ClusterPlanner {
+        mut plan,
+        settings,
+        addresses,
+        owners,
+        ..
+    } = planner;
+    let keys = ClusterKeys(&options.cluster);
+    plan.keys
+        .insert(keys.settings(), json!(settings).to_string());
+    plan.keys.extend(
+        addresses
+            .iter()
+            .map(|(part, addresses)| (keys.addresses(part), json!(addresses).to_string())),
+    );
+    plan.names = owners.namespaces;
+    plan
+}
+
+pub(crate) fn content_hash(content: &impl ToString) -> String {
+    format!("{:x}", Sha256::digest(content.to_string()))[..16].to_owned()
+}

@@ -1,0 +1,386 @@
+//! The names, instances and records of pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde_json::json;
+use weft_pod_records::{
+    AddressPort, CALLERS_PORT, CalledService, CaptureExceptions, ClusterKeys, MeshPod, POD_META,
+    PodPort, PodRecord,
+};
+
+use super::annotations::{self, MeshMode};
+use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance};
+use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService};
+
+/// A pod that asks for the mesh.
+pub(super) struct PlannedPod<'a> {
+    pub(super) pod: &'a WatchedPod,
+    pub(super) mesh: MeshPod,
+    /// The name in the mesh of each Service that selects it, by the Service's name.
+    pub(super) names: BTreeMap<&'a str, String>,
+}
+
+impl ClusterPlanner<'_> {
+    pub(super) fn add_workloads(&mut self, objects: &ClusterObjects) {
+        let mut services: BTreeMap<&str, Vec<&WatchedService>> = BTreeMap::new();
+        for service in &objects.services {
+            services
+                .entry(&service.metadata.namespace)
+                .or_default()
+                .push(service);
+        }
+        let of_mesh = self
+            .namespaces
+            .values()
+            .filter(|namespace| self.is_in_mesh(namespace))
+            .map(|namespace| namespace.name.clone());
+        self.settings.mesh_namespaces = of_mesh.collect();
+        let (mut planned, mut outside) = (
+            BTreeMap::<&str, Vec<_>>::new(),
+            BTreeMap::<&str, Vec<_>>::new(),
+        );
+        let mut ids = BTreeSet::new();
+        for pod in &objects.pods {
+            let (node, namespace) = (&pod.spec.node_name, pod.metadata.namespace.as_str());
+            // A pod can be reported before its namespace.
+            if node.is_empty()
+                || matches!(pod.status.phase.as_str(), "Succeeded" | "Failed")
+                || !self.namespaces.contains_key(namespace)
+            {
+                continue;
+            }
+            let mut one = self.mesh_pod(pod, services.get(namespace).map_or(&[], Vec::as_slice));
+            for service in one.iter_mut().flat_map(|one| &mut one.mesh.services) {
+                if !ids.insert((node, service.id.clone())) {
+                    service.id = format!("{}-{}", service.id, pod.metadata.uid);
+                }
+            }
+            let address = addresses(pod)
+                .find(IpAddr::is_ipv4)
+                .filter(|_| !pod.spec.host_network);
+            let record = PodRecord {
+                name: pod.metadata.path(),
+                address,
+                is_terminating: pod.metadata.deletion_timestamp.is_some(),
+                mesh: one.as_ref().map(|one| one.mesh.clone()),
+            };
+            self.plan.keys.insert(
+                ClusterKeys(&self.options.cluster).pods(node) + &pod.metadata.uid,
+                json!(record).to_string(),
+            );
+            match one {
+                Some(one) => planned.entry(namespace).or_default().push(one),
+                None => outside.entry(namespace).or_default().push(&**pod),
+            }
+        }
+        let of_services: BTreeSet<&String> = planned
+            .values()
+            .flatten()
+            .flat_map(|pod| pod.names.values())
+            .collect();
+        for pod in planned.values().flatten() {
+            self.add_mesh_pod(
+                pod,
+                &of_services,
+                services
+                    .get(pod.pod.metadata.namespace.as_str())
+                    .map_or(&[], Vec::as_slice),
+            );
+        }
+        for service in &objects.services {
+            let namespace = service.metadata.namespace.as_str();
+            self.add_service(
+                service,
+                planned.get(namespace).map_or(&[], Vec::as_slice),
+                outside.get(namespace).map_or(&[], Vec::as_slice),
+            );
+        }
+    }
+
+    /// Also with a bad label: its pods must not start outside the mesh.
+    pub(super) fn is_in_mesh(&self, namespace: &ObjectMetadata) -> bool {
+        !self.is_excluded(&namespace.name)
+            && !matches!(
+                annotations::mesh_mode(namespace),
+                Ok(None | Some(MeshMode::Disabled))
+            )
+    }
+
+    fn is_excluded(&self, namespace: &str) -> bool {
+        [&self.options.namespace, "kube-system"].contains(&namespace)
+    }
+
+    /// `None`: it is outside the mesh.
+    fn mesh_pod<'a>(
+        &mut self,
+        pod: &'a WatchedPod,
+        services: &[&'a WatchedService],
+    ) -> Option<PlannedPod<'a>> {
+        let (object, namespace) = (
+            ObjectReference::new("Pod", &pod.metadata),
+            *self.namespaces.get(pod.metadata.namespace.as_str())?,
+        );
+        let mode = annotations::mesh_mode(&pod.metadata)
+            .transpose()
+            .or_else(|| annotations::mesh_mode(namespace).transpose())?;
+        if mode == Ok(MeshMode::Disabled) {
+            return None;
+        }
+        if pod.spec.host_network || self.is_excluded(&namespace.name) {
+            self.plan.warn(&object, ("NotCaptured", "pods on the host's network, in weft's namespace or in kube-system stay outside the mesh".to_owned()));
+            return None;
+        }
+        self.settings.mesh_namespaces.insert(namespace.name.clone());
+        let ignored = annotations::without_effect(&pod.metadata);
+        if !ignored.is_empty() {
+            self.plan.warn(
+                &object,
+                (
+                    "NoEffect",
+                    format!(
+                        "these annotations of consul.hashicorp.com have no effect in weft: {}",
+                        ignored.join(", ")
+                    ),
+                ),
+            );
+        }
+        Some(
+            mode.and_then(|mode| self.admit(pod, mode, services))
+                .unwrap_or_else(|problem| {
+                    let exceptions = CaptureExceptions {
+                        probe_ports: annotations::probe_ports(pod),
+                        ..CaptureExceptions::default()
+                    };
+                    let mesh = MeshPod {
+                        refusal: Some(problem.1.clone()),
+                        exceptions,
+                        ..MeshPod::default()
+                    };
+                    self.plan.warn(&object, problem);
+                    PlannedPod {
+                        pod,
+                        mesh,
+                        names: BTreeMap::new(),
+                    }
+                }),
+        )
+    }
+
+    fn admit<'a>(
+        &mut self,
+        pod: &'a WatchedPod,
+        mode: MeshMode,
+        services: &[&'a WatchedService],
+    ) -> Result<PlannedPod<'a>, ObjectProblem> {
+        let namespace = &pod.metadata.namespace;
+        let (exceptions, upstreams, chosen_ports) = (
+            annotations::exceptions(pod)?,
+            annotations::upstreams(&pod.metadata)?,
+            annotations::service_ports(pod)?,
+        );
+        let mut chosen: Vec<String> = annotations::list(&pod.metadata, "connect-service")
+            .map(str::to_owned)
+            .collect();
+        let replaces_names = chosen.len() == 1;
+        if chosen.is_empty() {
+            chosen.push(match pod.spec.service_account_name.as_str() {
+                "" | "default" => format!("default-{namespace}"),
+                account => account.to_owned(),
+            });
+        }
+        let new = |name: String| CalledService {
+            id: format!("{}-{name}", pod.metadata.name),
+            name,
+            ports: Vec::new(),
+        };
+        let mut called = chosen
+            .iter()
+            .map(|name| self.mesh_name(namespace, name).map(new))
+            .collect::<Result<Vec<_>, _>>()?;
+        let mut names = BTreeMap::new();
+        for service in services.iter().filter(|service| service.selects(pod)) {
+            // The Service gets the Event if its name is taken.
+            let Ok(name) = self.mesh_name(
+                namespace,
+                if replaces_names {
+                    &chosen[0]
+                } else {
+                    &service.metadata.name
+                },
+            ) else {
+                continue;
+            };
+            let at = called
+                .iter()
+                .position(|one| one.name == name)
+                .unwrap_or_else(|| {
+                    called.push(new(name.clone()));
+                    called.len() - 1
+                });
+            for port in service.tcp_ports() {
+                let name = if port.name.is_empty() {
+                    format!("port-{}", port.port)
+                } else {
+                    port.name.clone()
+                };
+                add_port(&mut called[at], pod.port(&port.target_port), name);
+            }
+            names.insert(service.metadata.name.as_str(), name);
+        }
+        let main = called
+            .iter()
+            .position(|one| !one.ports.is_empty())
+            .unwrap_or_default();
+        for (nth, port) in chosen_ports.iter().enumerate() {
+            let Some(service) = called.get_mut(if chosen.len() > 1 { nth } else { main }) else {
+                break;
+            };
+            add_port(service, Some(*port), format!("pod-{port}"));
+            service.ports.sort_by_key(|known| known.port != *port);
+        }
+        for port in pod.tcp_ports().map(|port| port.container_port) {
+            if !called
+                .iter()
+                .flat_map(|one| &one.ports)
+                .any(|known| known.port == port)
+            {
+                add_port(&mut called[main], Some(port), format!("pod-{port}"));
+            }
+        }
+        Ok(PlannedPod {
+            pod,
+            mesh: MeshPod {
+                refusal: None,
+                services: called,
+                is_permissive: mode == MeshMode::Permissive,
+                upstreams,
+                exceptions,
+            },
+            names,
+        })
+    }
+
+    /// `of_services`: the names of all Services in the mesh.
+    fn add_mesh_pod(
+        &mut self,
+        planned: &PlannedPod<'_>,
+        of_services: &BTreeSet<&String>,
+        services: &[&WatchedService],
+    ) {
+        let PlannedPod { pod, mesh, names } = planned;
+        let node = &pod.spec.node_name;
+        if let Some(allowed) = self.plan.node_names.get_mut(node) {
+            allowed.extend(mesh.services.iter().map(|service| service.name.clone()));
+        }
+        // A pod that only calls as the name of a Service is no instance of it.
+        let registered: Vec<_> = mesh
+            .services
+            .iter()
+            .filter(|one| {
+                !of_services.contains(&one.name) || names.values().any(|name| *name == one.name)
+            })
+            .collect();
+        let ports = registered.iter().flat_map(|service| {
+            service.ports.iter().map(|port| AddressPort {
+                port: port.port,
+                is_instance: true,
+                ..destination(service, port.port)
+            })
+        });
+        let mut seen = BTreeSet::new();
+        let ports: Vec<_> = ports.filter(|port| seen.insert(port.port)).collect();
+        for address in addresses(pod) {
+            self.addresses
+                .entry(format!("nodes/{node}"))
+                .or_default()
+                .insert(address, ports.clone());
+        }
+        let Some(address) = addresses(pod).find(IpAddr::is_ipv4) else {
+            return;
+        };
+        for called in registered {
+            let service = services
+                .iter()
+                .find(|service| names.get(service.metadata.name.as_str()) == Some(&called.name));
+            let illness = match pod.is_ready()
+                || service.is_some_and(|service| service.spec.publish_not_ready_addresses)
+            {
+                _ if pod.metadata.deletion_timestamp.is_some() => Some("the pod is terminating"),
+                true => None,
+                false => Some("the pod is not ready"),
+            };
+            let mut meta = annotations::meta(&pod.metadata);
+            let own = [
+                (POD_META, &pod.metadata.name),
+                ("pod-uid", &pod.metadata.uid),
+                ("k8s-namespace", &pod.metadata.namespace),
+            ];
+            meta.extend(
+                own.into_iter()
+                    .chain(service.map(|service| ("k8s-service-name", &service.metadata.name)))
+                    .map(|(key, value)| (key.to_owned(), value.clone())),
+            );
+            let port = called.ports.first().map_or(0, |port| port.port);
+            let mut application = json!({"ID": called.id, "Service": called.name, "Address": address, "Port": port, "Tags": annotations::tags(&pod.metadata), "Meta": meta});
+            let mut proxy = application.clone();
+            if called.ports.len() > 1 {
+                application["Port"] = 0.into();
+                application["Ports"] = called.ports.iter().map(|one| json!({"Name": one.name, "Port": one.port, "Default": one.port == port})).collect();
+            }
+            let id = format!("{}-sidecar-proxy", called.id);
+            (proxy["ID"], proxy["Service"], proxy["Kind"]) = (
+                json!(id),
+                json!(format!("{}-sidecar-proxy", called.name)),
+                json!("connect-proxy"),
+            );
+            proxy["Proxy"] = json!({"DestinationServiceName": called.name, "DestinationServiceID": called.id, "LocalServicePort": port, "Mode": "transparent"});
+            if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
+                proxy["Port"] = CALLERS_PORT.into();
+            }
+            for (id, service) in [(called.id.clone(), application), (id, proxy)] {
+                let instance = PlannedInstance {
+                    origin: ObjectReference::new("Pod", &pod.metadata),
+                    node_address: pod.status.host_ip.clone(),
+                    service,
+                    illness,
+                };
+                self.plan
+                    .instances
+                    .insert((format!("{node}-virtual"), id), instance);
+            }
+        }
+    }
+}
+
+/// Where a call to a port of a pod leads.
+pub(super) fn destination(service: &CalledService, port: u16) -> AddressPort {
+    let named = service
+        .ports
+        .iter()
+        .skip(1)
+        .find(|known| known.port == port);
+    AddressPort {
+        service: service.name.clone(),
+        named_port: named.map(|port| port.name.clone()).unwrap_or_default(),
+        ..AddressPort::default()
+    }
+}
+
+fn add_port(service: &mut CalledService, port: Option<u16>, name: String) {
+    if let Some(port) = port.filter(|port| !service.ports.iter().any(|known| known.port == *port)) {
+        let name = if service.ports.iter().any(|known| known.name == name) {
+            format!("pod-{port}")
+        } else {
+            name
+        };
+        service.ports.push(PodPort { name, port });
+    }
+}
+
+pub(super) fn addresses(pod: &WatchedPod) -> impl Iterator<Item = IpAddr> {
+    pod.status
+        .pod_ips
+        .iter()
+        .filter_map(|address| address.ip.parse().ok())
+}

@@ -1,0 +1,152 @@
+//! Connections to the ports of a pod.
+//!
+//! Owns: the choice among the pod's names by server name (SNI), and telling callers of the mesh from others at the same port.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::net::TcpStream;
+
+use super::egress::read_host;
+use super::{ProxyShard, RefusalCause, captured};
+use crate::app_socket::AppSocket;
+use crate::config::{MeshService, PlaintextPolicy, TcpOrUnixAddress};
+use crate::plan::passthrough::split_instance;
+use crate::tls::handshake;
+
+/// In permissive mode, a caller that has sent no ClientHello by then waits for the application to speak first.
+const PERMISSIVE_TIMEOUT: Duration = Duration::from_millis(250);
+/// First byte of a TLS handshake record (RFC 8446 §5.1).
+const HANDSHAKE_RECORD: u8 = 22;
+
+impl ProxyShard {
+    /// Serves one connection to the pod of the proxy `own` until it ends.
+    pub(super) async fn answer_in_pod(
+        self: &Rc<Self>,
+        own: Arc<MeshService>,
+        mut stream: TcpStream,
+    ) {
+        let Some(inbound) = own.inbound.clone() else {
+            return;
+        };
+        let _ = stream.set_nodelay(true);
+        let (address, wanted) = (stream.peer_addr().ok(), captured::destination(&stream));
+        let is_permissive = inbound.plaintext == PlaintextPolicy::Accept;
+        let (limit, mut received) = (
+            if is_permissive {
+                PERMISSIVE_TIMEOUT
+            } else {
+                inbound.handshake_timeout
+            },
+            BytesMut::new(),
+        );
+        let reading = async { Ok(read_host(&mut stream, &mut received, limit).await) };
+        let name = match self.handshakes.in_time(limit * 2, reading).await {
+            Ok(name) => name,
+            Err(cause) => return self.recorder.turn_away(&own, &cause, address),
+        };
+        let is_tls = received.first() == Some(&HANDSHAKE_RECORD);
+        let named = name.filter(|_| is_tls).and_then(|name| {
+            self.service_in_pod(&own, |service| is_server_name_of(&name, &service.name))
+        });
+        let at_port = || {
+            let has_port = |service: &MeshService| {
+                service
+                    .inbound
+                    .as_ref()
+                    .is_some_and(|inbound| captured::wanted_application(&stream, inbound).is_some())
+            };
+            self.service_in_pod(&own, has_port)
+                .unwrap_or_else(|| own.clone())
+        };
+        let service = match (named, wanted) {
+            (Some(service), _) => service,
+            // A caller of the mesh need not send a server name.
+            (None, _) if is_tls && !is_permissive => at_port(),
+            // TCP health checks connect and send nothing.
+            (None, _) if received.is_empty() && !is_permissive => return,
+            (None, None) => return,
+            (None, Some(wanted)) => {
+                let service = at_port();
+                let inbound = service.inbound.as_ref().unwrap_or(&inbound);
+                let caller = (AppSocket::from(stream).replay(received), address);
+                return self
+                    .serve_plaintext(&service, (inbound, &TcpOrUnixAddress::Tcp(wanted)), caller)
+                    .await;
+            }
+        };
+        let proving = async {
+            let knows_tunnel = handshake::inspect_client_hello(
+                &mut stream,
+                &mut received,
+                handshake::offers_tunnel,
+            )
+            .await;
+            let knows_tunnel =
+                knows_tunnel.map_err(|error| RefusalCause::of_client_hello(&error))?;
+            self.handshakes
+                .complete_handshake(&service, stream, (received, knows_tunnel))
+                .await
+        };
+        let proven = self
+            .handshakes
+            .in_time(inbound.handshake_timeout, proving)
+            .await;
+        self.serve_proven(&service, proven, address).await;
+    }
+
+    fn service_in_pod(
+        &self,
+        own: &MeshService,
+        is_meant: impl Fn(&MeshService) -> bool,
+    ) -> Option<Arc<MeshService>> {
+        let namespace = &own.container()?.plan.namespace;
+        let is_here = |service: &MeshService| {
+            service
+                .container()
+                .is_some_and(|pod| pod.plan.namespace == *namespace)
+        };
+        self.context
+            .config()
+            .services
+            .iter()
+            .find(|service| is_here(service) && is_meant(service))
+            .cloned()
+    }
+}
+
+/// `[subset.]service.default.….internal.domain`, or `external` from a peer. The names of pods have no dots.
+fn is_server_name_of(server_name: &str, service: &str) -> bool {
+    split_instance(server_name)
+        .1
+        .split_once(".default.")
+        .is_some_and(|(name, rest)| {
+            name.rsplit('.').next() == Some(service)
+                && (rest.contains(".internal.") || rest.contains(".external."))
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_server_names_of_the_mesh_select_a_service() {
+        for name in [
+            "db.default.dc1.internal.1234.consul",
+            "v2.db.default.dc1.internal.1234.consul",
+            "db.default.default.west.external.1234.consul",
+        ] {
+            assert!(is_server_name_of(name, "db"), "{name}");
+        }
+        for name in [
+            "db.default.svc.cluster.local",
+            "db.web.default.dc1.internal.1234.consul",
+            "db",
+        ] {
+            assert!(!is_server_name_of(name, "db"), "{name}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+"""Pods and a machine in one mesh, on a real Kubernetes cluster. Needs root.
+
+    python3 -B -m tests.python.kubernetes WEFT [long]
+
+One line per check; exit 1 when any fails. PROXY_MODE=nftables is for kube-proxy."""
+
+import pathlib
+import sys
+import tempfile
+
+from ..harness import Report, print_logs
+from .cluster import KubeCluster
+from .faults import Faults
+
+JOURNEY = ["install", "label", "calls", "machine", "proxies"]
+LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot"]
+
+
+def main():
+    report = Report("kubernetes")
+    with tempfile.TemporaryDirectory(prefix="weft-kubernetes-") as name:
+        cluster = KubeCluster(pathlib.Path(name), pathlib.Path(sys.argv[1]).resolve())
+        try:
+            cluster.start()
+            for part in [*JOURNEY, *(LONG if sys.argv[2:] == ["long"] else []), "uninstall"]:
+                getattr(Faults(cluster, report), part)()
+                if report.failed:
+                    sys.exit(1)
+        except BaseException:
+            print_logs(cluster.folder)
+            cluster.print_state()
+            raise
+        finally:
+            cluster.script("down")
+
+
+main()

@@ -1,0 +1,92 @@
+"""The program in the test's pods, and its tools. It runs there, and on the machines of the cluster."""
+
+import http.server
+import os
+import signal
+import socket
+import socketserver
+import sys
+import threading
+import time
+import urllib.request
+
+
+class Named(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        is_ready = self.path != "/ready" or not os.path.exists("/tmp/unready")
+        body = f"{socket.gethostname()}:{self.server.server_port}{self.path}".encode()
+        self.send_response(200 if is_ready else 503)
+        self.send_header("Content-Length", len(body))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+
+class Echo(socketserver.StreamRequestHandler):
+    """Speaks first, as a database does."""
+
+    def handle(self):
+        self.wfile.write(b"hello\n")
+        for line in self.rfile:
+            self.wfile.write(line)
+
+
+def serve(address=""):
+    socketserver.ThreadingTCPServer.daemon_threads = True
+    servers = [http.server.ThreadingHTTPServer((address, port), Named) for port in (8000, 8001)]
+    for server in [*servers, socketserver.ThreadingTCPServer((address, 5432), Echo)]:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+    # Requests that have begun are answered.
+    signal.signal(signal.SIGTERM, lambda *_: (time.sleep(1), os._exit(0)))
+    signal.pause()
+
+
+def fetch(url):
+    return urllib.request.urlopen(f"http://{url}", timeout=20).read().decode()
+
+
+def get(url):
+    try:
+        print(fetch(url))
+    except Exception as error:
+        sys.exit(f"failed: {error!r}")
+
+
+def greeting(host):
+    print(socket.create_connection((host, 5432), 20).recv(64).decode().strip())
+
+
+def keep_calling(name, host, url=""):
+    """Uses one connection to `host`, and new ones to `url`, until /tmp/NAME exists. Prints each failure."""
+    lasting, calls = host and socket.create_connection((host, 5432), 30).makefile("rwb", 0), 0
+    assert not lasting or lasting.readline() == b"hello\n"
+    print("calling", flush=True)
+    while not os.path.exists(f"/tmp/{name}"):
+        calls += 1
+        try:
+            assert not url or fetch(url)
+            assert not lasting or (lasting.write(b"ping\n") and lasting.readline() == b"ping\n")
+        except Exception as error:
+            print(time.strftime("%T"), repr(error), flush=True)
+        time.sleep(0.05)
+    print("enough calls" if calls > 10 else calls)
+
+
+def listen(name, *texts):
+    """Prints the texts that pass the node's bridge until /tmp/NAME exists."""
+    wire, seen = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)), set()
+    wire.settimeout(0.2)
+    print("calling", flush=True)
+    while not os.path.exists(f"/tmp/{name}"):
+        try:
+            packet, (interface, *_) = wire.recvfrom(65536)
+            seen |= {text for text in texts if text.encode() in packet and interface.startswith("veth")}
+        except TimeoutError:
+            pass
+    print(*sorted(seen))
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,106 @@
+"""From `helm install` to `helm uninstall`, as the guide has it. The gate runs this."""
+
+import time
+
+from ..harness import until
+from .cluster import APPLICATION, NODES, PATIENCE, manifest, pod_spec, resource, workload
+
+FAILED = "failed: "
+
+
+class Journey:
+    def __init__(self, cluster, report):
+        self.cluster, self.report = cluster, report
+
+    def now(self, name, got, text):
+        self.report.check(name, text if text in str(got) else got, text)
+
+    def soon(self, name, probe, text, seconds=None):
+        self.now(name, until(probe, lambda got: text in str(got), *filter(None, [seconds])), text)
+
+    def install(self):
+        cluster = self.cluster
+        cluster.namespace("shop")
+        cluster.apply("shop", *workload("web", "node1"), *workload("db", "node2", service_type="NodePort"), *workload("api", replicas=2))
+        cluster.namespace("plain")
+        cluster.apply("plain", *workload("mail", "node1"))
+        began = time.monotonic()
+        cluster.helm("install", "--create-namespace", "--set", "sync.toWeft=true,sync.toKubernetes=true")
+        print(f"      helm install took {time.monotonic() - began:.0f} s", flush=True)
+        cluster.rolled_out("shop", "deployment/web", "deployment/db", "deployment/api")
+        cluster.rolled_out("plain", "deployment/mail")
+
+    def label(self):
+        cluster = self.cluster
+        self.soon("before the label, pods call as always", lambda: cluster.get("web", "db/"), "db-")
+        with cluster.meanwhile("web", "keep_calling", "db") as printed:
+            cluster.kubectl("shop", "label", "namespace", "shop", "weft/mesh=enabled")
+            self.soon("after it, a call is denied", lambda: cluster.get("web", "db/"), FAILED)
+            self.soon("for lack of an intention", lambda: cluster.get("web", "db/") and cluster.weft("explain", "call", "web", "db", check=False), "intention.default")
+            cluster.weft("intention", "create", "-allow", "web", "db")
+            self.soon("and passes once it is allowed", lambda: cluster.get("web", "db/"), "db-")
+        self.report.check("the label ends no open connection", printed, ["enough calls"])
+
+    def calls(self):
+        cluster, db = self.cluster, self.cluster.address("db")
+        cluster.apply("shop", resource("ServiceIntentions", "api", destination={"name": "api"}, sources=[{"name": name, "action": "allow"} for name in ("web", "api", "batch")]))
+        cluster.kubectl("shop", "wait", "--for=condition=Synced", "serviceintentions/api", PATIENCE)
+        with cluster.meanwhile("node1", "listen", "meshed-text", "plain-text") as printed:
+            for target in ("db", "db.virtual.consul", f"{db}:8000", f"{db}:8001", "api"):
+                self.soon(f"a call to {target}", lambda to=target: cluster.get("web", f"{to}/meshed-text"), "/meshed-text")
+            self.now("a call to a pod outside the mesh", cluster.get("web", "mail.plain/plain-text"), "/plain-text")
+        self.report.check("only that call is in clear text", printed, ["plain-text"])
+        self.now("a further port, where the server speaks first", cluster.run("web", "greeting", "db"), "hello")
+        self.report.check("a pod calls its own Service", [":8000/" in cluster.get("api", "api/") for _ in range(4)], [True] * 4)
+        self.now("another account is refused", cluster.get("api", "db/"), FAILED)
+        self.now("so is a pod outside the mesh", cluster.get("mail", "db.shop/", "plain"), FAILED)
+        self.now("also at the pod's address", cluster.get("mail", f"{db}:8000/", "plain"), FAILED)
+        port = cluster.kubectl("shop", "get", "service", "db", "-o", "jsonpath={.spec.ports[0].nodePort}")
+        for node, address in NODES.items():
+            self.now(f"and at the port of {node}", cluster.get_from("vm", f"{address}:{port}/"), FAILED)
+        self.now("the node itself reaches only ports with a probe", cluster.get_from("node2", f"{db}:8001/"), FAILED)
+        job = {"backoffLimit": 0, "template": {"spec": pod_spec("batch", command=("get", "api/first")) | {"restartPolicy": "Never"}}}
+        cluster.apply("shop", manifest("ServiceAccount", "batch"), manifest("Job", "batch", "batch/v1", spec=job))
+        self.soon("a Job's first call passes, and it ends", lambda: cluster.kubectl("shop", "get", "job", "batch"), "Complete")
+        self.report.check("probes pass", [pod["status"]["containerStatuses"][0]["ready"] for pod in cluster.pods("shop", "app")], [True] * 4)
+
+    def machine(self):
+        cluster = self.cluster
+        printed = cluster.weft("join-token", "create", "-node=vm", "-service=ledger")
+        (cluster.folder / "vm.token").write_text(next(word for word in printed.split() if word.startswith("weft-join")))
+        cluster.start_machine()
+        run = f"{cluster.program} run -service ledger -port 8000 -timeout 5m -upstream db:5000 -- /usr/bin/python3 {APPLICATION} serve 127.0.0.1"
+        cluster.on("vm", "bash", "-c", f"setsid {run} >{cluster.folder}/ledger.log 2>&1 </dev/null &")
+        for caller, service in (("ledger", "db"), ("web", "ledger")):
+            cluster.weft("intention", "create", "-allow", caller, service)
+        self.soon("the machine's DNS has the pods", lambda: cluster.dig("db.service.consul"), cluster.address("db"))
+        self.soon("a call from the machine", lambda: cluster.get_from("vm", "127.0.0.1:5000/"), "db-")
+        self.soon("a call to the machine", lambda: cluster.get("web", "ledger.virtual.consul/"), "vm:8000/")
+
+    def replace(self, kind, name):
+        self.cluster.kubectl("weft", "rollout", "restart", f"{kind}/{name}")
+        self.cluster.rolled_out("weft", f"{kind}/{name}")
+
+    def proxies(self):
+        cluster = self.cluster
+
+        def draining():
+            return cluster.kubectl("weft", "get", "pods", "-l", "app.kubernetes.io/name=weft-proxy-draining", "-o", "name").split()
+
+        with cluster.meanwhile("web", "keep_calling", "db", "api/") as printed:
+            self.replace("daemonset", "weft-proxy")
+            self.report.check("the old proxies stay for an open connection", len(draining()), 2)
+        self.report.check("no call fails while the proxies are upgraded", printed, ["enough calls"])
+        self.report.check("they end with it", until(draining, []), [])
+
+    def uninstall(self):
+        cluster = self.cluster
+        cluster.helm("uninstall")
+        self.now("after the uninstallation, pods call as before", cluster.get("api", "db/"), "db-")
+        self.now("and are called", cluster.get("mail", "db.shop/", "plain"), "db-")
+        for node in NODES:
+            left = cluster.on(node, "bash", "-c", "cat /etc/cni/net.d/*; ls /opt/cni/bin; nft list tables")
+            self.report.check(f"nothing is left on {node}", [line for line in left.splitlines() if "weft" in line], [])
+        cluster.kubectl("shop", "rollout", "restart", "deployment/web")
+        cluster.rolled_out("shop", "deployment/web")
+        self.now("new pods start", cluster.get("web", "db/"), "db-")
