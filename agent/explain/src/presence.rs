@@ -91,9 +91,9 @@ impl<'a> ServicePresence<'a> {
 }
 
 impl RegisteredProxy<'_> {
-    /// Node of the proxy.
+    /// Node of the agent that runs the proxy.
     pub(crate) fn node(&self) -> &str {
-        &self.row.node.name
+        weft_mesh::agent_node(self.row.node)
     }
 
     /// Id of the proxy's registration.
@@ -126,7 +126,7 @@ impl RegisteredProxy<'_> {
     }
 
     fn serves(&self, instance: &InstanceHealth<'_>) -> bool {
-        let is_here = self.node().eq_ignore_ascii_case(&instance.node.name);
+        let is_here = self.row.node.name.eq_ignore_ascii_case(&instance.node.name);
         let id = match self.row.service.kind.as_str() {
             CONNECT_PROXY => self.destination_id(),
             // It speaks the mesh's TLS itself.

@@ -48,7 +48,7 @@ pub use self::chain::graph::{
 pub use self::chain::remote_cluster::upstream_label;
 pub use self::chain::summary::{
     CHAIN_NOT_DESCRIBED, ChainInstance, ChainRoute, ChainShare, ChainSummary, ChainTarget,
-    summarize_chain,
+    agent_node, summarize_chain,
 };
 pub use self::compile::settings::{chain_problems, unreachable_parts};
 pub use self::config::{MeshConfig, MeshDeps};

@@ -666,7 +666,9 @@ impl MeshReconciler {
         let mut problems = compiled.problems;
         problems.extend(late);
         made.snapshot.index = made.snapshot.index.max(compiled.index);
-        let plan = (compiled.plan, problems);
+        let mut plan = compiled.plan;
+        self.add_container(&mut plan, &mut problems);
+        let plan = (plan, problems);
         self.add_gateway((registered, before), plan, seen, made);
     }
 

@@ -108,6 +108,7 @@ impl KnownPods {
                 let pod = PodOrigin {
                     address: *address,
                     is_caller: at == 0,
+                    is_permissive: mesh.is_permissive,
                 };
                 let network = ContainerNetwork {
                     helper: helper.to_owned(),
@@ -172,7 +173,13 @@ fn registrations(
     (name, mesh): (&str, &MeshPod),
     service: &CalledService,
     pod: PodOrigin,
-) -> [Value; 2] {
+) -> Vec<Value> {
+    if mesh.is_gateway {
+        let config = json!({"builtin_proxy": true, "bind_address": "0.0.0.0"});
+        return vec![
+            json!({"Kind": "api-gateway", "ID": service.id, "Name": service.name, "Address": pod.address, "Port": CALLERS_PORT, "Proxy": {"Config": config}}),
+        ];
+    }
     let ports: Vec<_> = service
         .ports
         .iter()
@@ -182,12 +189,11 @@ fn registrations(
     let mut proxy = json!({
         "DestinationServiceName": service.name, "DestinationServiceID": service.id, "Mode": "transparent", "Config": {"builtin_proxy": true},
         "LocalServiceAddress": pod.address, "LocalServicePort": service.ports.first().map_or(NO_PORT, |port| port.port),
-        "MutualTLSMode": if mesh.is_permissive { "permissive" } else { "strict" },
     });
     if pod.is_caller {
         proxy["Upstreams"] = json!(mesh.upstreams);
     }
-    [
+    vec![
         json!({"ID": service.id, "Name": service.name, "Address": pod.address, "Ports": ports}),
         json!({
             "Kind": "connect-proxy", "ID": format!("{}-sidecar-proxy", service.id), "Name": format!("{}-sidecar-proxy", service.name),

@@ -64,6 +64,8 @@ pub struct PodWatcher {
     namespaces: Option<(NamespaceAddresses, Duration)>,
     /// Pods of the mesh that were seen before they had a network.
     new_pods: BTreeSet<String>,
+    /// Pods that have had a network. One that has lost it has ended, before the API says so.
+    started: BTreeSet<String>,
     waiting: Vec<(PluginRequest, Duration)>,
 }
 
@@ -86,6 +88,7 @@ impl PodWatcher {
             protection,
             namespaces: None,
             new_pods: BTreeSet::new(),
+            started: BTreeSet::new(),
             waiting: Vec::new(),
         }
     }
@@ -145,6 +148,9 @@ impl PodWatcher {
             .assign_networks(&sandboxes, self.namespaces.as_ref().map(|(found, _)| found));
         self.new_pods
             .retain(|uid| self.known.records.contains_key(uid) && !sandboxes.contains_key(uid));
+        self.started
+            .retain(|uid| self.known.records.contains_key(uid));
+        self.started.extend(self.known.networks.keys().cloned());
         let unborn = self.known.records.iter().filter(|(uid, pod)| {
             pod.mesh.is_some() && pod.address.is_none() && !sandboxes.contains_key(*uid)
         });
@@ -269,7 +275,8 @@ impl PodWatcher {
                 .known
                 .records
                 .get(uid)
-                .and_then(|pod| pod.mesh.as_ref());
+                .and_then(|pod| pod.mesh.as_ref())
+                .filter(|mesh| !mesh.is_gateway);
             if let (Some(mesh), IpAddr::V4(address)) = (mesh, address) {
                 probes.extend(
                     mesh.exceptions
@@ -310,6 +317,7 @@ impl PodWatcher {
         };
         match (&pod.mesh, self.protection_of(uid)) {
             (None, _) | (_, Some(PodProtection::Captured(_))) => Ok(()),
+            (Some(mesh), _) if mesh.is_gateway => Ok(()),
             (Some(mesh), _) if mesh.refusal.is_some() => {
                 Err((mesh.refusal.clone().unwrap_or_default(), true))
             }
@@ -324,7 +332,10 @@ impl PodWatcher {
     fn status(&self, uid: &str, pod: &PodRecord) -> Option<ContainerStatus> {
         let mesh = pod.mesh.as_ref()?;
         let (state, problem) = match self.protection_of(uid) {
-            None if pod.address.is_none() || pod.is_terminating => return None,
+            None if pod.address.is_none() || pod.is_terminating || self.started.contains(uid) => {
+                return None;
+            }
+            Some(_) if mesh.is_gateway => ("registered", None),
             None | Some(PodProtection::Released) => (
                 "unprotected",
                 Some("its network namespace is not in /run/netns"),

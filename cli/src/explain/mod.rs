@@ -6,6 +6,7 @@
 
 mod explanation;
 mod live_request;
+mod pod;
 mod reason;
 
 use super::client::{AgentHttpClient, ClientArgs, QueryParameters};
@@ -72,9 +73,9 @@ enum ExplainSubcommand {
 
 #[derive(clap::Args)]
 struct ExplainCallArgs {
-    /// Calling service
+    /// Calling service, or a pod as NAMESPACE/NAME
     source: String,
-    /// Called service, or a host outside the mesh, such as api.example.com:443
+    /// Called service or pod, or a host outside the mesh, such as api.example.com:443
     destination: String,
     #[command(flatten)]
     request: RequestLineArgs,
@@ -176,9 +177,13 @@ where
 }
 
 async fn call(client: AgentHttpClient, args: &ExplainCallArgs) -> CliResult {
+    let (source, destination) = (
+        pod::service(&client, &args.source, true).await?,
+        pod::service(&client, &args.destination, false).await?,
+    );
     let mut query = vec![
-        ("source", args.source.as_str()),
-        ("destination", args.destination.as_str()),
+        ("source", source.as_str()),
+        ("destination", destination.as_str()),
     ];
     query.extend(args.path.as_deref().map(|path| ("path", path)));
     query.extend(args.request.query());

@@ -42,6 +42,9 @@ cni:
   binDir: /opt/cni/bin
   confDir: /etc/cni/net.d
 
+# Serve the Gateways of the class `weft`. For that the controller may read all Secrets, and create Deployments and Services.
+gatewayApi: true
+
 sync:
   toWeft: false
   toKubernetes: false

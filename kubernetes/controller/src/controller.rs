@@ -6,20 +6,23 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use http::Method;
+use kube::runtime::watcher;
 use serde_json::json;
 use tokio::sync::watch;
 use weft_proto::clock::{Clock, SystemClock};
 
-use crate::apply::{StatusReporter, StoredCluster};
+use crate::apply::{StatusReporter, StoredCluster, gateway_pods};
 use crate::keys::{self, NodeTokenKey};
 use crate::kube_api::{KubeApi, WatchedKind};
 use crate::lease::ControllerLease;
 use crate::login::AgentLogins;
 use crate::objects::{
-    CONSUL_GROUP, ClusterObjects, CustomObject, NamedObject, WatchedPod, WatchedService,
+    CONSUL_GROUP, ClusterObjects, CustomObject, NamedObject, WatchedPod, WatchedSecret,
+    WatchedService, WatchedSlice,
 };
 use crate::options::ControllerOptions;
 use crate::plan::ClusterPlan;
+use crate::plan::gateway_api::{GATEWAY_GROUP, GATEWAY_KINDS};
 use crate::plan::resources::KINDS;
 use crate::service_mirror;
 use crate::weft_api::WeftApi;
@@ -29,6 +32,9 @@ const READ_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Changes that arrive together lead to one plan.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// Selects the EndpointSlices that Kubernetes does not derive from a selector.
+const NOT_OF_SELECTORS: &str =
+    "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
 /// The label by which a DaemonSet selects its pods.
 const NAME_LABEL: &str = "app.kubernetes.io/name";
 
@@ -44,6 +50,9 @@ pub(crate) struct ClusterController {
     nodes: WatchedKind<NamedObject>,
     pods: WatchedKind<WatchedPod>,
     resources: Vec<WatchedKind<CustomObject>>,
+    slices: WatchedKind<WatchedSlice>,
+    gateway_api: Vec<WatchedKind<CustomObject>>,
+    tls_secrets: Option<WatchedKind<WatchedSecret>>,
     changed: watch::Sender<()>,
 }
 
@@ -66,17 +75,43 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
     };
     let changed = watch::Sender::new(());
     let settings = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let (all, has_gateways) = (watcher::Config::default, options.gateway_image.is_some());
     let controller = ClusterController {
+        slices: kube.watch(
+            "discovery.k8s.io/v1",
+            ("EndpointSlice", all().labels(NOT_OF_SELECTORS)),
+            &changed,
+        ),
+        gateway_api: GATEWAY_KINDS
+            .iter()
+            .filter(|_| has_gateways)
+            .map(|(version, kind)| {
+                kube.watch(
+                    &format!("{GATEWAY_GROUP}/{version}"),
+                    (kind, all()),
+                    &changed,
+                )
+            })
+            .collect(),
+        tls_secrets: has_gateways.then(|| {
+            kube.watch(
+                "v1",
+                ("Secret", all().fields("type=kubernetes.io/tls")),
+                &changed,
+            )
+        }),
         resolver: settings
             .lines()
             .find_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok()),
-        namespaces: kube.watch("v1", "Namespace", &changed),
-        nodes: kube.watch("v1", "Node", &changed),
-        pods: kube.watch("v1", "Pod", &changed),
-        services: kube.watch("v1", "Service", &changed),
+        namespaces: kube.watch("v1", ("Namespace", all()), &changed),
+        nodes: kube.watch("v1", ("Node", all()), &changed),
+        pods: kube.watch("v1", ("Pod", all()), &changed),
+        services: kube.watch("v1", ("Service", all()), &changed),
         resources: KINDS
             .iter()
-            .map(|(kind, _)| kube.watch(&format!("{CONSUL_GROUP}/v1alpha1"), kind, &changed))
+            .map(|(kind, _)| {
+                kube.watch(&format!("{CONSUL_GROUP}/v1alpha1"), (kind, all()), &changed)
+            })
             .collect(),
         options,
         kube,
@@ -114,25 +149,42 @@ impl ClusterController {
         let (planned, plans) = watch::channel(ClusterPlan::default());
         tokio::join!(
             self.follow(clock, planned),
-            StatusReporter::new(&self.kube, clock).follow(plans),
+            StatusReporter::new(&self.kube, clock).follow(plans.clone()),
+            gateway_pods::follow(self, plans),
             self.release_draining_proxies(),
             service_mirror::follow(self)
         );
     }
 
     fn objects(&self) -> Option<ClusterObjects> {
-        let resources = self
-            .resources
-            .iter()
-            .map(WatchedKind::list)
-            .collect::<Option<Vec<_>>>()?
-            .concat();
+        let (all, slices) = (
+            |kinds: &[WatchedKind<CustomObject>]| {
+                Some(
+                    kinds
+                        .iter()
+                        .map(WatchedKind::list)
+                        .collect::<Option<Vec<_>>>()?
+                        .concat(),
+                )
+            },
+            self.slices.list()?,
+        );
         Some(ClusterObjects {
             namespaces: self.namespaces.list()?,
             nodes: self.nodes.list()?,
             pods: self.pods.list()?,
-            services: self.services.list()?,
-            resources,
+            services: self
+                .services
+                .list()?
+                .iter()
+                .map(|service| service.with_slices(&slices))
+                .collect(),
+            resources: all(&self.resources)?,
+            gateway_api: all(&self.gateway_api)?,
+            tls_secrets: self
+                .tls_secrets
+                .as_ref()
+                .map_or(Some(Vec::new()), WatchedKind::list)?,
         })
     }
 

@@ -47,17 +47,17 @@ impl KubeApi {
         format!("/{group}/namespaces/{}/{plural}", self.namespace)
     }
 
-    /// `None`: there is no such object, or there is one already, or it has changed meanwhile. A `PATCH` merges.
+    /// `None`: there is no such object, or there is one already, or it has changed meanwhile. A `PATCH` merges, or with a `fieldManager` applies.
     pub(crate) async fn call(
         &self,
         method: Method,
         path: &str,
         body: &Value,
     ) -> anyhow::Result<Option<Value>> {
-        let kind = if method == Method::PATCH {
-            "application/merge-patch+json"
-        } else {
-            "application/json"
+        let kind = match method {
+            Method::PATCH if path.contains("fieldManager=") => "application/apply-patch+yaml",
+            Method::PATCH => "application/merge-patch+json",
+            _ => "application/json",
         };
         let body = if body.is_null() {
             Vec::new()
@@ -106,7 +106,7 @@ impl KubeApi {
     pub(crate) fn watch<T: DeserializeOwned + PartialEq + Send + Sync + 'static>(
         &self,
         api_version: &str,
-        kind: &str,
+        (kind, selection): (&str, watcher::Config),
         changed: &watch::Sender<()>,
     ) -> WatchedKind<T> {
         let (objects, changed) = (WatchedKind::<T>(Arc::default()), changed.clone());
@@ -152,7 +152,11 @@ impl KubeApi {
             kind: kind.to_owned(),
             plural: plural(kind),
         };
-        tokio::spawn(follow(self.client.clone(), resource, Box::new(note)));
+        tokio::spawn(follow(
+            self.client.clone(),
+            (resource, selection),
+            Box::new(note),
+        ));
         objects
     }
 }
@@ -182,7 +186,11 @@ impl<T> WatchedKind<T> {
 
 type EventSink = Box<dyn FnMut(Event<(ObjectKey, Value)>) + Send>;
 
-async fn follow(client: kube::Client, resource: ApiResource, mut note: EventSink) {
+async fn follow(
+    client: kube::Client,
+    (resource, selection): (ApiResource, watcher::Config),
+    mut note: EventSink,
+) {
     let keyed = |mut object: DynamicObject| {
         (object.metadata.managed_fields, object.types) = (
             None,
@@ -206,11 +214,8 @@ async fn follow(client: kube::Client, resource: ApiResource, mut note: EventSink
         };
         ((text("creationTimestamp"), text("uid")), object)
     };
-    let mut events = watcher::watcher(
-        Api::<DynamicObject>::all_with(client, &resource),
-        watcher::Config::default(),
-    )
-    .boxed();
+    let mut events =
+        watcher::watcher(Api::<DynamicObject>::all_with(client, &resource), selection).boxed();
     while let Some(event) = events.next().await {
         match event {
             Ok(Event::Init) => note(Event::Init),

@@ -104,9 +104,10 @@ impl AgentLogins {
         let [accessor, secret] = self.key.token(node);
         self.weft
             .get(&format!("/v1/acl/token/{accessor}"))
-            .await?
-            .as_object()
-            .context("the leading controller has not made this node's token yet")?;
+            .await
+            .context(
+                "the token for this node's pods cannot be read; the leading controller makes it",
+            )?;
         let created = self
             .weft
             .call(

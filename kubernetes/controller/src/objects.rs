@@ -1,10 +1,12 @@
 //! The fields of Kubernetes objects that the controller uses. Others are dropped when an object is read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::weft_api::{items, text};
 
 pub(crate) type TextMap = BTreeMap<String, String>;
 
@@ -117,7 +119,7 @@ fields!(WatchedService {
     spec: WatchedServiceSpec,
     status: WatchedServiceStatus
 });
-fields!(WatchedServiceSpec { r#type: String, selector: TextMap, #[serde(rename = "clusterIPs")] cluster_ips: Vec<String>, ports: Vec<OfferedPort>, publish_not_ready_addresses: bool });
+fields!(WatchedServiceSpec { r#type: String, selector: TextMap, #[serde(rename = "clusterIPs")] cluster_ips: Vec<String>, ports: Vec<OfferedPort>, publish_not_ready_addresses: bool, #[serde(skip)] listed_addresses: BTreeSet<String> });
 fields!(OfferedPort {
     name: String,
     protocol: String,
@@ -133,12 +135,51 @@ fields!(LoadBalancerStatus { ingress: Vec<ListedAddress> });
 
 impl WatchedService {
     pub(crate) fn selects(&self, pod: &WatchedPod) -> bool {
-        self.has_selector()
-            && self
+        match self.has_selector() {
+            true => self
                 .spec
                 .selector
                 .iter()
-                .all(|(key, value)| pod.metadata.labels.get(key) == Some(value))
+                .all(|(key, value)| pod.metadata.labels.get(key) == Some(value)),
+            false => {
+                !pod.spec.host_network
+                    && pod
+                        .status
+                        .pod_ips
+                        .iter()
+                        .any(|address| self.spec.listed_addresses.contains(&address.ip))
+            }
+        }
+    }
+
+    /// A Service without a selector has the addresses and ports of the EndpointSlices that its owner writes.
+    pub(crate) fn with_slices(self: &Arc<Self>, slices: &[Arc<WatchedSlice>]) -> Arc<Self> {
+        let is_own = |slice: &&Arc<WatchedSlice>| {
+            slice.metadata.namespace == self.metadata.namespace
+                && slice.metadata.labels.get("kubernetes.io/service-name")
+                    == Some(&self.metadata.name)
+        };
+        let mut service = self.clone();
+        for slice in slices
+            .iter()
+            .filter(|_| !self.has_selector())
+            .filter(is_own)
+        {
+            let spec = &mut Arc::make_mut(&mut service).spec;
+            spec.listed_addresses.extend(
+                items(&slice.endpoints)
+                    .flat_map(|one| items(&one["addresses"]))
+                    .map(|address| text(address).to_owned()),
+            );
+            for port in &mut spec.ports {
+                if let Some(listed) =
+                    items(&slice.ports).find(|listed| text(&listed["name"]) == port.name)
+                {
+                    port.target_port = listed["port"].clone();
+                }
+            }
+        }
+        service
     }
 
     pub(crate) fn has_selector(&self) -> bool {
@@ -149,6 +190,16 @@ impl WatchedService {
         self.spec.ports.iter().filter(|port| is_tcp(&port.protocol))
     }
 }
+
+fields!(WatchedSlice {
+    metadata: ObjectMetadata,
+    endpoints: Value,
+    ports: Value
+});
+fields!(WatchedSecret {
+    metadata: ObjectMetadata,
+    data: TextMap
+});
 
 fn is_tcp(protocol: &str) -> bool {
     matches!(protocol, "" | "TCP")
@@ -162,4 +213,7 @@ pub(crate) struct ClusterObjects {
     pub(crate) pods: Vec<Arc<WatchedPod>>,
     pub(crate) services: Vec<Arc<WatchedService>>,
     pub(crate) resources: Vec<Arc<CustomObject>>,
+    /// Classes, Gateways, routes and ReferenceGrants.
+    pub(crate) gateway_api: Vec<Arc<CustomObject>>,
+    pub(crate) tls_secrets: Vec<Arc<WatchedSecret>>,
 }

@@ -28,4 +28,7 @@ pub(crate) struct ControllerOptions {
     /// Make a headless Service for each service outside Kubernetes
     #[arg(long)]
     pub(crate) sync_to_kubernetes: bool,
+    /// The image for the pods of Gateways; without it, the Gateway API is ignored
+    #[arg(long)]
+    pub(crate) gateway_image: Option<String>,
 }

@@ -10,12 +10,14 @@ use serde::{Deserialize, Serialize};
 pub struct ClusterKeys<'a>(pub &'a str);
 
 impl ClusterKeys<'_> {
+    /// Prefix of the keys of all clusters.
+    pub const ALL: &'static str = "weft/kubernetes/clusters/";
     /// Prefix of the names of services, for all clusters. A value is `CLUSTER/NAMESPACE`.
     pub const NAMES: &'static str = "weft/kubernetes/names/";
 
     #[must_use]
     pub fn all(self) -> String {
-        format!("weft/kubernetes/clusters/{}/", self.0)
+        format!("{}{}/", Self::ALL, self.0)
     }
 
     /// Prefix of [`Self::settings`] and [`Self::addresses`].

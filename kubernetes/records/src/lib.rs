@@ -16,3 +16,14 @@ pub use pod::{CalledService, CaptureExceptions, LoopbackUpstream, MeshPod, PodPo
 pub const CALLERS_PORT: u16 = 15_006;
 /// Key in the metadata of an instance that has the name of its pod.
 pub const POD_META: &str = "pod-name";
+/// Key in the metadata of what a controller has written; the value is the name of its cluster.
+pub const CLUSTER_META: &str = "weft-cluster";
+/// The pods of a node are registered on one with this suffix, whose health does not depend on an agent.
+pub const POD_NODE_SUFFIX: &str = "-virtual";
+
+/// The node whose agent runs the proxies of a node in the catalog. `has_meta`: whether its metadata has a key.
+pub fn agent_node(node: &str, has_meta: impl FnOnce(&str) -> bool) -> &str {
+    node.strip_suffix(POD_NODE_SUFFIX)
+        .filter(|_| has_meta(CLUSTER_META))
+        .unwrap_or(node)
+}

@@ -27,6 +27,8 @@ pub struct MeshPod {
     pub services: Vec<CalledService>,
     /// Whether it also accepts callers without a certificate.
     pub is_permissive: bool,
+    /// Its one name is that of an API gateway, which listens in it. It is not captured.
+    pub is_gateway: bool,
     pub upstreams: Vec<LoopbackUpstream>,
     pub exceptions: CaptureExceptions,
 }

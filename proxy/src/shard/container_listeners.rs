@@ -69,7 +69,7 @@ impl ContainerListeners {
             let sockets = match before.remove(namespace) {
                 Some((same, sockets)) if same == ports => Ok(sockets),
                 // Without the policy its calls to the outside would be denied. Until it is captured, they wait.
-                None if config.egress.is_none() => continue,
+                None if config.egress.is_none() && service.gateway_ports.is_empty() => continue,
                 _ => self.listen((&service.id, &ports), &container.namespace, given),
             };
             match sockets {
@@ -167,6 +167,13 @@ impl ContainerListeners {
 /// The port for calls comes last: the helper takes it as the sign that all are open.
 fn wanted_ports(service: &MeshService) -> ContainerPorts {
     let (id, mut ports) = (&service.id, Vec::new());
+    if service.pod().is_some() && service.inbound.is_none() {
+        return service
+            .gateway_ports
+            .iter()
+            .map(|port| (port.bind, ListenerRole::Gateway(id.clone(), port.bind)))
+            .collect();
+    }
     if service.pod().is_some() {
         ports.push((ContainerPlan::CALLERS, ListenerRole::Pod(id.clone())));
         ports.extend(

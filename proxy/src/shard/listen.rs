@@ -455,7 +455,11 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
                 .or_default()
                 .push(role);
         }
-        for port in &service.gateway_ports {
+        for port in service
+            .gateway_ports
+            .iter()
+            .filter(|_| service.container().is_none())
+        {
             let role = ListenerRole::Gateway(service.id.clone(), port.bind);
             let address = TcpOrUnixAddress::Tcp(port.bind);
             claims.entry(address).or_default().push(role);

@@ -1,6 +1,6 @@
 """Pods and a machine in one mesh, on a real Kubernetes cluster. Needs root.
 
-    python3 -B -m tests.python.kubernetes WEFT [long]
+    python3 -B -m tests.python.kubernetes WEFT [long | gateway-api CHECKOUT]
 
 One line per check; exit 1 when any fails. PROXY_MODE=nftables is for kube-proxy."""
 
@@ -11,8 +11,9 @@ import tempfile
 from ..harness import Report, print_logs
 from .cluster import KubeCluster
 from .faults import Faults
+from .gateway_api import Replay
 
-JOURNEY = ["install", "label", "calls", "machine", "proxies"]
+JOURNEY = ["install", "label", "calls", "machine", "gateway", "proxies"]
 LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot"]
 
 
@@ -22,8 +23,12 @@ def main():
         cluster = KubeCluster(pathlib.Path(name), pathlib.Path(sys.argv[1]).resolve())
         try:
             cluster.start()
-            for part in [*JOURNEY, *(LONG if sys.argv[2:] == ["long"] else []), "uninstall"]:
-                getattr(Faults(cluster, report), part)()
+            parts = [*JOURNEY, *(LONG if sys.argv[2:] == ["long"] else []), "uninstall"]
+            steps = [getattr(Faults(cluster, report), part) for part in parts]
+            if sys.argv[2:3] == ["gateway-api"]:
+                steps[1:] = [Replay(cluster, report, pathlib.Path(sys.argv[3]).resolve()).run]
+            for step in steps:
+                step()
                 if report.failed:
                     sys.exit(1)
         except BaseException:

@@ -17,6 +17,9 @@ class Named(http.server.BaseHTTPRequestHandler):
         body = f"{socket.gethostname()}:{self.server.server_port}{self.path}".encode()
         self.send_response(200 if is_ready else 503)
         self.send_header("Content-Length", len(body))
+        self.send_header("X-Pod", socket.gethostname())
+        for name in {name.lower() for name in self.headers}:
+            self.send_header(f"X-Seen-{name}", ",".join(self.headers.get_all(name)))
         self.end_headers()
         self.wfile.write(body)
 
@@ -33,9 +36,9 @@ class Echo(socketserver.StreamRequestHandler):
             self.wfile.write(line)
 
 
-def serve(address=""):
+def serve(address="", *ports):
     socketserver.ThreadingTCPServer.daemon_threads = True
-    servers = [http.server.ThreadingHTTPServer((address, port), Named) for port in (8000, 8001)]
+    servers = [http.server.ThreadingHTTPServer((address, int(port)), Named) for port in ports or (8000, 8001)]
     for server in [*servers, socketserver.ThreadingTCPServer((address, 5432), Echo)]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
     # Requests that have begun are answered.

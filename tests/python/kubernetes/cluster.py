@@ -53,10 +53,13 @@ class KubeCluster:
     def start(self):
         self.script("up")
         self.script("weft", self.program.parent)
-        files = self.folder / "application"
-        copy = '. tools/docker.sh; docker_copy_programs "$0" /usr/bin/python3; tar -c --exclude=test --exclude="config-*" /usr/lib/python3.*/ 2>/dev/null | tar -x -C "$0"'
-        subprocess.run(["bash", "-ec", f'{copy}; install -d -m1777 "$0/tmp"; cp "$1" "$0"', files, APPLICATION], cwd=ROOT, check=True)
-        self.script("image", "application:local", files, "/usr/bin/python3", "/application.py")
+        self.application_image("application:local")
+
+    def application_image(self, name, *programs):
+        files = self.folder / name.split(":")[0]
+        copy = '. tools/docker.sh; docker_copy_programs "$0" /usr/bin/python3 "${@:2}"; tar -c --exclude=test --exclude="config-*" /usr/lib/python3.*/ 2>/dev/null | tar -x -C "$0"'
+        subprocess.run(["bash", "-ec", f'{copy}; install -d -m1777 "$0/tmp"; cp "$1" "$0"', files, APPLICATION, *programs], cwd=ROOT, check=True)
+        self.script("image", name, files, "/usr/bin/python3", "/application.py")
 
     def command(self, host, *arguments):
         return [SCRIPT, "exec", self.dir, host, *map(str, arguments)]

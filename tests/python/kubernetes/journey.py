@@ -8,6 +8,14 @@ from .cluster import APPLICATION, NODES, PATIENCE, manifest, pod_spec, resource,
 FAILED = "failed: "
 
 
+def gateway_definition(kind, group):
+    """Stands in for a definition of the Gateway API, which is in no package. It has no defaults and checks nothing."""
+    plural = kind.lower() + ("es" if kind.endswith("s") else "s")
+    version = {"name": "v1", "served": True, "storage": True, "subresources": {"status": {}}, "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}
+    spec = {"group": group, "scope": "Cluster" if kind == "GatewayClass" else "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": [version]}
+    return manifest("CustomResourceDefinition", f"{plural}.{group}", "apiextensions.k8s.io/v1", {"annotations": {"api-approved.kubernetes.io": "unapproved, for tests"}}, spec=spec)
+
+
 class Journey:
     def __init__(self, cluster, report):
         self.cluster, self.report = cluster, report
@@ -50,6 +58,8 @@ class Journey:
                 self.soon(f"a call to {target}", lambda to=target: cluster.get("web", f"{to}/meshed-text"), "/meshed-text")
             self.now("a call to a pod outside the mesh", cluster.get("web", "mail.plain/plain-text"), "/plain-text")
         self.report.check("only that call is in clear text", printed, ["plain-text"])
+        pods = ["shop/" + cluster.pods("shop", f"app={name}")[0]["metadata"]["name"] for name in ("web", "db")]
+        self.soon("weft explain knows pods", lambda: cluster.get("web", "db/") and cluster.weft("explain", "call", *pods, check=False), "a connection has reached the application")
         self.now("a further port, where the server speaks first", cluster.run("web", "greeting", "db"), "hello")
         self.report.check("a pod calls its own Service", [":8000/" in cluster.get("api", "api/") for _ in range(4)], [True] * 4)
         self.now("another account is refused", cluster.get("api", "db/"), FAILED)
@@ -76,6 +86,23 @@ class Journey:
         self.soon("the machine's DNS has the pods", lambda: cluster.dig("db.service.consul"), cluster.address("db"))
         self.soon("a call from the machine", lambda: cluster.get_from("vm", "127.0.0.1:5000/"), "db-")
         self.soon("a call to the machine", lambda: cluster.get("web", "ledger.virtual.consul/"), "vm:8000/")
+
+    def gateway(self):
+        cluster, group = self.cluster, "gateway.networking.k8s.io"
+        cluster.apply("shop", *(gateway_definition(kind, group) for kind in ("GatewayClass", "Gateway", "HTTPRoute")))
+        cluster.kubectl("shop", "wait", "--for=condition=Established", "crds", "--all", PATIENCE)
+        rule = {"matches": [{"path": {"value": "/shop"}}], "filters": [{"type": "URLRewrite", "urlRewrite": {"path": {"replacePrefixMatch": "/inner"}}}], "backendRefs": [{"name": "front", "port": 80}]}
+        cluster.apply(
+            "shop",
+            *workload("front"),
+            manifest("Gateway", "edge", f"{group}/v1", spec={"gatewayClassName": "weft", "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]}),
+            manifest("HTTPRoute", "front", f"{group}/v1", spec={"parentRefs": [{"name": "edge"}], "rules": [rule]}),
+        )
+        cluster.kubectl("shop", "wait", "--for=condition=Programmed", "gateway/edge", PATIENCE)
+        port = cluster.kubectl("shop", "get", "service", "weft-edge", "-o", "jsonpath={.spec.ports[0].nodePort}")
+        self.soon("a Gateway needs an intention", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), "403")
+        cluster.weft("intention", "create", "-allow", "edge", "front")
+        self.soon("and then serves its route", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), ":8000/inner/7")
 
     def replace(self, kind, name):
         self.cluster.kubectl("weft", "rollout", "restart", f"{kind}/{name}")

@@ -39,4 +39,6 @@ pub struct PodOrigin {
     pub address: IpAddr,
     /// Whether the pod makes its calls under this name.
     pub is_caller: bool,
+    /// Whether it also accepts callers without a certificate.
+    pub is_permissive: bool,
 }

@@ -117,6 +117,12 @@ pub struct ChainInstance {
     pub is_used: bool,
 }
 
+/// The node whose agent runs the proxy of an instance.
+#[must_use]
+pub fn agent_node(node: &weft_proto::v1::Node) -> &str {
+    weft_pod_records::agent_node(&node.name, |key| node.meta.contains_key(key))
+}
+
 /// Describes the discovery chain of `service` in a whole state, not in a view. The protocol is the one with which
 /// callers without own settings call the service.
 #[must_use]
@@ -362,7 +368,7 @@ fn chain_instance(target: &DiscoveryTarget, row: &InstanceHealth<'_>) -> ChainIn
     let represented = proxy.map(|proxy| proxy.destination_id);
     let represented = represented.filter(|id| !id.is_empty());
     ChainInstance {
-        node: row.node.name.clone(),
+        node: agent_node(row.node).to_owned(),
         id: represented.unwrap_or_else(|| row.service.id.clone()),
         address: endpoint.as_ref().map_or_else(
             || registered_address(row),

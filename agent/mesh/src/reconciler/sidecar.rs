@@ -82,7 +82,7 @@ impl MeshReconciler {
     }
 
     /// Moves the proxy of a container into its network.
-    fn add_container(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
+    pub(super) fn add_container(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
         let registered = self.local.registration_or_pod(&plan.id);
         let Some(network) = registered
             .as_ref()
@@ -108,6 +108,13 @@ impl MeshReconciler {
                 is_caller: pod.is_caller,
             }),
         });
+        if let Some(inbound) = plan
+            .inbound
+            .as_mut()
+            .filter(|_| network.pod.is_some_and(|pod| pod.is_permissive))
+        {
+            inbound.plaintext = weft_proxy::config::PlaintextPolicy::Accept;
+        }
         // A container without a port only makes calls.
         problems.retain(|problem| problem.reason != "proxy.local_service_port");
     }
@@ -162,9 +169,10 @@ impl MeshReconciler {
     /// The ports of the agent, and of the applications with a sidecar here other than `service`, as its proxy `id` sees them.
     pub(super) fn reserved_ports(&self, id: &str, service: &str) -> BTreeSet<u16> {
         let registered = self.local.services();
-        if registered
-            .get(id)
-            .is_some_and(|local| mesh::runs_in_nomad_job(&local.service))
+        if self.local.pods().services.contains_key(id)
+            || registered
+                .get(id)
+                .is_some_and(|local| mesh::runs_in_nomad_job(&local.service))
         {
             return BTreeSet::new();
         }

@@ -11,6 +11,14 @@ rules:
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
   - {apiGroups: [consul.hashicorp.com], resources: ["*"], verbs: [list, watch]}
   - {apiGroups: [consul.hashicorp.com], resources: ["*/status"], verbs: [patch]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  {{- if .Values.gatewayApi }}
+  - {apiGroups: [gateway.networking.k8s.io], resources: ["*"], verbs: [list, watch]}
+  - {apiGroups: [gateway.networking.k8s.io], resources: ["*/status"], verbs: [patch]}
+  - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], verbs: [create]}
+  - {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
+  - {apiGroups: ["", apps], resources: [services, deployments], verbs: [create, patch, delete]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -68,6 +76,9 @@ spec:
             {{- include "weft.controllerFlags" . | nindent 12 }}
             {{- range .Values.sharedNames }}
             - --shared-name={{ . }}
+            {{- end }}
+            {{- if .Values.gatewayApi }}
+            - --gateway-image={{ .Values.image }}
             {{- end }}
             {{- if .Values.sync.toWeft }}
             - --sync-to-weft

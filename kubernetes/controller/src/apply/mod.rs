@@ -5,6 +5,7 @@
 
 pub(crate) mod catalog;
 mod entries;
+pub(crate) mod gateway_pods;
 mod keys;
 mod node_access;
 mod peerings;

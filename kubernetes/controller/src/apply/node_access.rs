@@ -147,5 +147,5 @@ fn agent_description(node: &str) -> String {
 fn rules(keys: ClusterKeys<'_>, node: &str, names: &BTreeSet<String>) -> String {
     let (read, write) = (json!({"policy": "read"}), json!({"policy": "write"}));
     let services: BTreeMap<_, _> = names.iter().map(|name| (name, &write)).collect();
-    json!({"key_prefix": {keys.shared(): read, keys.pods(node): read}, "node_prefix": {"": read}, "service_prefix": {"": read}, "service": services}).to_string()
+    json!({"key_prefix": {keys.shared(): read, keys.pods(node): read}, "mesh": "read", "node_prefix": {"": read}, "service_prefix": {"": read}, "service": services}).to_string()
 }

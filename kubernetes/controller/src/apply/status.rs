@@ -1,4 +1,4 @@
-//! Tells the users of Kubernetes what has become of their objects: Events, and the condition `Synced` of resources.
+//! Tells the users of Kubernetes what has become of their objects: Events, and the status of resources.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,6 @@ use tokio::sync::watch;
 use weft_proto::clock::Clock;
 
 use crate::kube_api::{KubeApi, plural};
-use crate::objects::CustomObject;
 use crate::plan::{ClusterPlan, ObjectWarning, content_hash};
 
 /// The watch needs a moment to show a status that was written.
@@ -36,7 +35,7 @@ impl<'a> StatusReporter<'a> {
         while plans.changed().await.is_ok() {
             let (warnings, resources) = {
                 let plan = plans.borrow_and_update();
-                (plan.warnings.clone(), plan.resources.clone())
+                (plan.warnings.clone(), plan.statuses.clone())
             };
             let now = Timestamp::from_second((self.clock.wall().get() / 1_000).cast_signed())
                 .unwrap_or_default()
@@ -63,16 +62,20 @@ impl<'a> StatusReporter<'a> {
                     self.reported.insert(warning);
                 }
             }
-            for (resource, problem) in resources.values() {
-                if let Some(status) = changed_status(resource, problem.as_deref(), &now) {
+            for (resource, status) in resources.values() {
+                if let Some(status) = changed_status(&resource.status, status.clone(), &now) {
+                    let scope = Some(&resource.metadata.namespace)
+                        .filter(|namespace| !namespace.is_empty())
+                        .map(|namespace| format!("namespaces/{namespace}/"))
+                        .unwrap_or_default();
                     let path = format!(
-                        "/apis/{}/namespaces/{}/{}/{}/status",
+                        "/apis/{}/{scope}{}/{}/status",
                         resource.api_version,
-                        resource.metadata.namespace,
                         plural(&resource.kind),
                         resource.metadata.name
                     );
-                    self.send(Method::PATCH, &path, &status).await;
+                    self.send(Method::PATCH, &path, &json!({"status": status}))
+                        .await;
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -100,21 +103,59 @@ fn event(warning: &ObjectWarning, now: &str) -> Value {
     })
 }
 
-fn changed_status(resource: &CustomObject, problem: Option<&str>, now: &str) -> Option<Value> {
-    let (status, reason) = if problem.is_some() {
-        ("False", "Refused")
-    } else {
-        ("True", "Synced")
+/// `wanted` with the times of its conditions; `None`: it is stored already.
+fn changed_status(stored: &Value, mut wanted: Value, now: &str) -> Option<Value> {
+    add_times(stored, &mut wanted, now);
+    let is_stored = |(key, value): (&String, &Value)| {
+        stored[key] == *value || (stored[key].is_null() && *value == json!([]))
     };
-    let mut condition = json!({"type": "Synced", "status": status, "reason": reason, "message": problem.unwrap_or_default(), "observedGeneration": resource.metadata.generation});
-    let stored = &resource.status["conditions"][0];
-    if condition
-        .as_object()?
-        .iter()
-        .all(|(key, value)| stored[key] == *value)
-    {
-        return None;
+    (!wanted.as_object()?.iter().all(is_stored)).then_some(wanted)
+}
+
+fn add_times(stored: &Value, wanted: &mut Value, now: &str) {
+    match wanted {
+        Value::Object(condition) if condition.contains_key("reason") => {
+            let is_same = condition.get("type") == stored.get("type")
+                && condition.get("status") == stored.get("status");
+            condition.entry("lastTransitionTime").or_insert_with(|| {
+                stored["lastTransitionTime"]
+                    .as_str()
+                    .filter(|_| is_same)
+                    .unwrap_or(now)
+                    .into()
+            });
+        }
+        Value::Object(fields) => fields
+            .iter_mut()
+            .for_each(|(key, value)| add_times(&stored[key], value, now)),
+        Value::Array(items) => items
+            .iter_mut()
+            .enumerate()
+            .for_each(|(at, item)| add_times(&stored[at], item, now)),
+        _ => {}
     }
-    condition["lastTransitionTime"] = now.into();
-    Some(json!({"status": {"conditions": [condition]}}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_is_written_once_and_keeps_the_time_of_its_last_change() {
+        let status = |status: &str, message: &str| json!({"addresses": [], "listeners": [{"conditions": [{"type": "Accepted", "status": status, "reason": "R", "message": message}]}]});
+        let time = |status: Option<Value>| {
+            status
+                .map(|status| status["listeners"][0]["conditions"][0]["lastTransitionTime"].clone())
+        };
+        let stored = changed_status(&Value::Null, status("True", ""), "first").unwrap();
+        assert_eq!(changed_status(&stored, status("True", ""), "later"), None);
+        assert_eq!(
+            time(changed_status(&stored, status("True", "other"), "later")).unwrap(),
+            "first"
+        );
+        assert_eq!(
+            time(changed_status(&stored, status("False", ""), "later")).unwrap(),
+            "later"
+        );
+    }
 }

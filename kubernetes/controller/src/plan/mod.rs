@@ -3,6 +3,7 @@
 //! Never: lets a bad object affect another one.
 
 mod annotations;
+pub(crate) mod gateway_api;
 mod names;
 mod pods;
 pub(crate) mod resources;
@@ -20,13 +21,14 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings};
 
+pub(crate) use weft_pod_records::CLUSTER_META;
+
+use self::gateway_api::GatewayApi;
 pub(crate) use self::names::NameOwners;
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
 use crate::options::ControllerOptions;
 
-/// Key in the metadata of what the controller has written; the value is the name of its cluster.
-pub(crate) const CLUSTER_META: &str = "weft-cluster";
-/// Key in that metadata for a hash of the content, by which the controller compares it.
+/// Key in the metadata of what the controller has written for a hash of the content, by which the controller compares it.
 pub(crate) const HASH_META: &str = "weft-hash";
 
 #[derive(Clone, Debug, Default)]
@@ -44,8 +46,11 @@ pub(crate) struct ClusterPlan {
     /// By name.
     pub(crate) peerings: BTreeMap<String, Arc<CustomObject>>,
     pub(crate) warnings: BTreeSet<ObjectWarning>,
-    /// Each resource with the reason why it is not in force, by uid.
-    pub(crate) resources: BTreeMap<String, (Arc<CustomObject>, Option<String>)>,
+    /// Each resource with its status, by uid.
+    pub(crate) statuses: BTreeMap<String, (Arc<CustomObject>, Value)>,
+    /// The Deployment and the Service of each Gateway, by their namespace and name.
+    pub(crate) gateway_pods: BTreeMap<(String, String), [Value; 2]>,
+    pub(crate) has_gateway_class: bool,
 }
 
 /// What an Event is about.
@@ -99,17 +104,44 @@ pub(crate) struct PlannedEntry {
 
 impl ClusterPlan {
     pub(crate) fn warn(&mut self, object: &ObjectReference, (reason, message): ObjectProblem) {
-        match self.resources.get_mut(&object.uid) {
-            Some((_, problem)) => *problem = Some(message),
-            None => {
-                _ = self.warnings.insert(ObjectWarning {
-                    object: object.clone(),
-                    reason,
-                    message,
-                })
-            }
+        let Some((resource, status)) = self.statuses.get_mut(&object.uid) else {
+            self.warnings.insert(ObjectWarning {
+                object: object.clone(),
+                reason,
+                message,
+            });
+            return;
+        };
+        let (kind, reason) = match resource.kind.as_str() {
+            "Gateway" => ("Programmed", "Invalid"),
+            "HTTPRoute" | "GRPCRoute" => ("Accepted", "UnsupportedValue"),
+            _ => ("Synced", reason),
+        };
+        let holders = match status.get("parents").is_some() {
+            true => status["parents"]
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .filter(|parent| parent["controllerName"] == gateway_api::CONTROLLER_NAME)
+                .collect(),
+            false => vec![status],
+        };
+        for one in holders
+            .into_iter()
+            .flat_map(|holder| holder["conditions"].as_array_mut().into_iter().flatten())
+            .filter(|one| one["type"] == kind)
+        {
+            *one = condition(resource, kind, Some(&(reason, message.clone())));
         }
     }
+}
+
+/// A condition in the status of a resource. It is true unless there is a `problem`.
+fn condition(resource: &CustomObject, kind: &str, problem: Option<&ObjectProblem>) -> Value {
+    let (status, reason, message) = problem.map_or(("True", kind, ""), |(reason, message)| {
+        ("False", reason, message)
+    });
+    json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": resource.metadata.generation})
 }
 
 struct ClusterPlanner<'a> {
@@ -119,6 +151,9 @@ struct ClusterPlanner<'a> {
     settings: ClusterSettings,
     /// By the part of the keys that they are stored in.
     addresses: BTreeMap<String, ClusterAddresses>,
+    gateways: GatewayApi<'a>,
+    /// The name in the mesh of each port that routes can lead to, by namespace, Service and port.
+    port_names: BTreeMap<(String, String, u16), String>,
     plan: ClusterPlan,
 }
 
@@ -148,6 +183,8 @@ pub(crate) fn plan(
             ..ClusterSettings::default()
         },
         addresses: BTreeMap::new(),
+        gateways: GatewayApi::read(objects),
+        port_names: BTreeMap::new(),
         plan: ClusterPlan {
             node_names: objects
                 .nodes
@@ -160,6 +197,8 @@ pub(crate) fn plan(
     planner.release_names();
     planner.add_workloads(objects);
     planner.add_resources(&objects.resources);
+    planner.add_gateways(objects);
+    planner.add_routes();
     let ClusterPlanner {
         mut plan,
         settings,

@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use serde_json::json;
 use weft_pod_records::{
     AddressPort, CALLERS_PORT, CalledService, CaptureExceptions, ClusterKeys, MeshPod, POD_META,
-    PodPort, PodRecord,
+    POD_NODE_SUFFIX, PodPort, PodRecord,
 };
 
 use super::annotations::{self, MeshMode};
+use super::services::port_name;
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance};
 use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService};
 
@@ -17,8 +18,8 @@ use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService}
 pub(super) struct PlannedPod<'a> {
     pub(super) pod: &'a WatchedPod,
     pub(super) mesh: MeshPod,
-    /// The name in the mesh of each Service that selects it, by the Service's name.
-    pub(super) names: BTreeMap<&'a str, String>,
+    /// Its name in the mesh for each port of the Services that select it.
+    pub(super) names: BTreeMap<(&'a str, u16), String>,
 }
 
 impl ClusterPlanner<'_> {
@@ -50,7 +51,12 @@ impl ClusterPlanner<'_> {
             {
                 continue;
             }
-            let mut one = self.mesh_pod(pod, services.get(namespace).map_or(&[], Vec::as_slice));
+            let gateway = self.gateway_pod(pod);
+            let mut one = if gateway.is_some() {
+                None
+            } else {
+                self.mesh_pod(pod, services.get(namespace).map_or(&[], Vec::as_slice))
+            };
             for service in one.iter_mut().flat_map(|one| &mut one.mesh.services) {
                 if !ids.insert((node, service.id.clone())) {
                     service.id = format!("{}-{}", service.id, pod.metadata.uid);
@@ -63,7 +69,7 @@ impl ClusterPlanner<'_> {
                 name: pod.metadata.path(),
                 address,
                 is_terminating: pod.metadata.deletion_timestamp.is_some(),
-                mesh: one.as_ref().map(|one| one.mesh.clone()),
+                mesh: gateway.or_else(|| Some(one.as_ref()?.mesh.clone())),
             };
             self.plan.keys.insert(
                 ClusterKeys(&self.options.cluster).pods(node) + &pod.metadata.uid,
@@ -211,22 +217,24 @@ impl ClusterPlanner<'_> {
             ) else {
                 continue;
             };
-            let at = called
-                .iter()
-                .position(|one| one.name == name)
-                .unwrap_or_else(|| {
-                    called.push(new(name.clone()));
-                    called.len() - 1
-                });
             for port in service.tcp_ports() {
-                let name = if port.name.is_empty() {
-                    format!("port-{}", port.port)
-                } else {
-                    port.name.clone()
+                let Ok(name) = self.port_service(&name, service, port) else {
+                    continue;
                 };
-                add_port(&mut called[at], pod.port(&port.target_port), name);
+                let at = called
+                    .iter()
+                    .position(|one| one.name == name)
+                    .unwrap_or_else(|| {
+                        called.push(new(name.clone()));
+                        called.len() - 1
+                    });
+                add_port(
+                    &mut called[at],
+                    pod.port(&port.target_port),
+                    port_name(port),
+                );
+                names.insert((service.metadata.name.as_str(), port.port), name);
             }
-            names.insert(service.metadata.name.as_str(), name);
         }
         let main = called
             .iter()
@@ -255,6 +263,7 @@ impl ClusterPlanner<'_> {
                 services: called,
                 is_permissive: mode == MeshMode::Permissive,
                 upstreams,
+                is_gateway: false,
                 exceptions,
             },
             names,
@@ -300,9 +309,11 @@ impl ClusterPlanner<'_> {
             return;
         };
         for called in registered {
-            let service = services
-                .iter()
-                .find(|service| names.get(service.metadata.name.as_str()) == Some(&called.name));
+            let service = services.iter().find(|service| {
+                names
+                    .iter()
+                    .any(|((own, _), name)| *own == service.metadata.name && *name == called.name)
+            });
             let illness = match pod.is_ready()
                 || service.is_some_and(|service| service.spec.publish_not_ready_addresses)
             {
@@ -347,7 +358,7 @@ impl ClusterPlanner<'_> {
                 };
                 self.plan
                     .instances
-                    .insert((format!("{node}-virtual"), id), instance);
+                    .insert((format!("{node}{POD_NODE_SUFFIX}"), id), instance);
             }
         }
     }

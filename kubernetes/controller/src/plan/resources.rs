@@ -32,9 +32,13 @@ impl ClusterPlanner<'_> {
     pub(super) fn add_resources(&mut self, resources: &[Arc<CustomObject>]) {
         for resource in resources {
             let origin = ObjectReference::new(&resource.kind, &resource.metadata);
-            self.plan
-                .resources
-                .insert(origin.uid.clone(), (resource.clone(), None));
+            self.plan.statuses.insert(
+                origin.uid.clone(),
+                (
+                    resource.clone(),
+                    json!({"conditions": [super::condition(resource, "Synced", None)]}),
+                ),
+            );
             if let Err(problem) = self.add_resource(resource, &origin) {
                 self.plan.warn(&origin, problem);
             }

@@ -1,11 +1,13 @@
 //! Where the addresses of Services lead, and their protocols.
 
+use std::collections::BTreeMap;
+
 use serde_json::json;
 use weft_pod_records::AddressPort;
 
 use super::pods::{PlannedPod, destination};
-use super::{ClusterPlanner, ObjectReference, PlannedEntry};
-use crate::objects::{WatchedPod, WatchedService};
+use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedEntry};
+use crate::objects::{OfferedPort, WatchedPod, WatchedService};
 
 impl ClusterPlanner<'_> {
     /// `in_mesh`, `outside`: the pods of its namespace. A Service is in the mesh as soon as one of its pods is; without pods, if its namespace is.
@@ -32,13 +34,36 @@ impl ClusterPlanner<'_> {
             .namespaces
             .get(metadata.namespace.as_str())
             .is_some_and(|namespace| self.is_in_mesh(namespace));
-        if selected.is_empty() && !(others.is_empty() && is_labelled && service.has_selector()) {
+        if metadata
+            .labels
+            .contains_key(super::gateway_api::GATEWAY_LABEL)
+            || (selected.is_empty()
+                && !(others.is_empty() && is_labelled && service.has_selector()))
+        {
             return self.add_synced_service(service, &others);
         }
-        let (name, ports) = self
-            .service_ports(service, &selected)
-            .map_err(|problem| self.plan.warn(&origin, problem))
-            .unwrap_or_default();
+        let (mut ports, mut protocols) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for port in service.tcp_ports() {
+            match self.port_destination(service, port, &selected) {
+                Ok(found) => {
+                    if found.named_port.is_empty() {
+                        self.port_names.insert(
+                            (metadata.namespace.clone(), metadata.name.clone(), port.port),
+                            found.service.clone(),
+                        );
+                    }
+                    protocols
+                        .entry(found.service.clone())
+                        .or_default()
+                        .push(port);
+                    ports.push(AddressPort {
+                        port: port.port,
+                        ..found
+                    });
+                }
+                Err(problem) => self.plan.warn(&origin, problem),
+            }
+        }
         for address in service
             .spec
             .cluster_ips
@@ -50,67 +75,109 @@ impl ClusterPlanner<'_> {
                 .or_default()
                 .insert(address, ports.clone());
         }
-        if let Some(protocol) = protocol(service).filter(|_| !name.is_empty()) {
-            let entry = json!({"Kind": "service-defaults", "Name": name, "Protocol": protocol});
-            self.plan
-                .entries
-                .entry(("service-defaults".to_owned(), name))
-                .or_insert(PlannedEntry {
-                    origin,
-                    entry,
-                    takes_over: false,
-                });
+        for (name, ports) in protocols {
+            // A service of the mesh has one protocol, so its ports must agree.
+            let declared = protocol(ports[0]).filter(|_| {
+                ports
+                    .iter()
+                    .all(|port| protocol(port) == protocol(ports[0]))
+            });
+            let of_routes = || {
+                ports.iter().find_map(|port| {
+                    self.gateways
+                        .routed_ports(metadata)?
+                        .get(&port.port)
+                        .map(|implied| protocol(port).unwrap_or(implied))
+                })
+            };
+            if let Some(protocol) = declared.or_else(of_routes) {
+                self.add_protocol(&origin, &name, protocol);
+            }
         }
     }
 
-    /// Its name in the mesh, and where its ports lead.
-    fn service_ports(
+    pub(super) fn add_protocol(&mut self, origin: &ObjectReference, name: &str, protocol: &str) {
+        let entry = json!({"Kind": "service-defaults", "Name": name, "Protocol": protocol});
+        self.plan
+            .entries
+            .entry(("service-defaults".to_owned(), name.to_owned()))
+            .or_insert(PlannedEntry {
+                origin: origin.clone(),
+                entry,
+                takes_over: false,
+            });
+    }
+
+    /// The name for a port of the Service with the name `own`. Routes and protocols belong to names, so once routes name a Service, each further
+    /// port gets one.
+    pub(super) fn port_service(
+        &mut self,
+        own: &str,
+        service: &WatchedService,
+        port: &OfferedPort,
+    ) -> Result<String, ObjectProblem> {
+        let mut ports = service.tcp_ports().enumerate();
+        match ports.find(|(_, first)| first.target_port == port.target_port) {
+            Some((1.., first)) if self.gateways.routed_ports(&service.metadata).is_some() => {
+                let name = format!("{own}-{}", port_name(first));
+                self.claim(&service.metadata.namespace, &name)
+                    .map(|()| name)
+            }
+            _ => Ok(own.to_owned()),
+        }
+    }
+
+    /// The newest pod decides.
+    fn port_destination(
         &mut self,
         service: &WatchedService,
+        port: &OfferedPort,
         pods: &[&PlannedPod<'_>],
-    ) -> Result<(String, Vec<AddressPort>), super::ObjectProblem> {
-        let mut newest_first = pods.iter().rev();
-        let called = newest_first.find_map(|planned| {
-            let name = planned.names.get(service.metadata.name.as_str())?;
-            Some((
-                planned.pod,
+    ) -> Result<AddressPort, ObjectProblem> {
+        let of_pod = pods.iter().rev().find_map(|planned| {
+            let name = planned
+                .names
+                .get(&(service.metadata.name.as_str(), port.port))?;
+            Some(destination(
                 planned.mesh.services.iter().find(|one| one.name == *name)?,
+                planned.pod.port(&port.target_port)?,
             ))
         });
-        let Some((pod, called)) = called else {
-            let name = self.mesh_name(&service.metadata.namespace, &service.metadata.name)?;
-            let ports = service
+        if let Some(found) = of_pod {
+            return Ok(found);
+        }
+        let own = self.mesh_name(&service.metadata.namespace, &service.metadata.name)?;
+        let name = self.port_service(&own, service, port)?;
+        let is_further = name == own
+            && service
                 .tcp_ports()
-                .map(|port| AddressPort {
-                    port: port.port,
-                    service: name.clone(),
-                    ..AddressPort::default()
-                })
-                .take(1)
-                .collect();
-            return Ok((name, ports));
-        };
-        let ports = service.tcp_ports().filter_map(|port| {
-            Some(AddressPort {
-                port: port.port,
-                ..destination(called, pod.port(&port.target_port)?)
-            })
-        });
-        Ok((called.name.clone(), ports.collect()))
+                .next()
+                .is_some_and(|first| first.target_port != port.target_port);
+        Ok(AddressPort {
+            service: name,
+            named_port: if is_further {
+                port_name(port)
+            } else {
+                String::new()
+            },
+            ..AddressPort::default()
+        })
     }
 }
 
-/// A service of the mesh has one protocol, so all ports must agree.
-fn protocol(service: &WatchedService) -> Option<&'static str> {
-    let mut protocols =
-        service
-            .tcp_ports()
-            .map(|port| match port.app_protocol.to_lowercase().as_str() {
-                "http" | "kubernetes.io/ws" => Some("http"),
-                "http2" | "h2c" | "kubernetes.io/h2c" => Some("http2"),
-                "grpc" => Some("grpc"),
-                _ => None,
-            });
-    let first = protocols.next()?;
-    first.filter(|_| protocols.all(|other| other == first))
+pub(super) fn port_name(port: &OfferedPort) -> String {
+    if port.name.is_empty() {
+        format!("port-{}", port.port)
+    } else {
+        port.name.clone()
+    }
+}
+
+fn protocol(port: &OfferedPort) -> Option<&'static str> {
+    match port.app_protocol.to_lowercase().as_str() {
+        "http" | "kubernetes.io/ws" => Some("http"),
+        "http2" | "h2c" | "kubernetes.io/h2c" => Some("http2"),
+        "grpc" => Some("grpc"),
+        _ => None,
+    }
 }

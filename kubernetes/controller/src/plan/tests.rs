@@ -4,13 +4,13 @@ use weft_pod_records::{MeshPod, PodRecord};
 use super::*;
 
 /// A cluster in which the namespaces `shop` and `mail` are in the mesh, and `plain` is not.
-struct TestCluster {
-    objects: ClusterObjects,
+pub(super) struct TestCluster {
+    pub(super) objects: ClusterObjects,
     options: ControllerOptions,
     owners: NameOwners,
 }
 
-fn object<T: DeserializeOwned>(path: &str, mut more: Value) -> Arc<T> {
+pub(super) fn object<T: DeserializeOwned>(path: &str, mut more: Value) -> Arc<T> {
     let (namespace, name) = path.split_once('/').unwrap_or(("", path));
     for (key, value) in [
         ("name", name),
@@ -30,7 +30,7 @@ fn object<T: DeserializeOwned>(path: &str, mut more: Value) -> Arc<T> {
 }
 
 impl TestCluster {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let labelled = json!({"metadata": {"labels": {"weft/mesh": "enabled"}}});
         let namespaces = vec![
             object("shop", labelled.clone()),
@@ -55,7 +55,7 @@ impl TestCluster {
     }
 
     /// A ready pod on `n1` with the label `app=ACCOUNT`.
-    fn pod(&mut self, path: &str, account: &str, mut metadata: Value) {
+    pub(super) fn pod(&mut self, path: &str, account: &str, mut metadata: Value) {
         metadata["labels"]["app"] = account.into();
         let ports = json!([{"name": "http", "containerPort": 8080}, {"containerPort": 9090}, {"containerPort": 53, "protocol": "UDP"}]);
         let spec = json!({"nodeName": "n1", "serviceAccountName": account, "containers": [{"ports": ports, "readinessProbe": {"httpGet": {"port": "http"}}}]});
@@ -66,7 +66,7 @@ impl TestCluster {
         ));
     }
 
-    fn service(&mut self, path: &str, app: &str, metadata: Value) {
+    pub(super) fn service(&mut self, path: &str, app: &str, metadata: Value) {
         let ports = json!([{"port": 80, "targetPort": "http", "appProtocol": "http"}]);
         let spec = json!({"selector": {"app": app}, "clusterIPs": [format!("10.96.0.{}", self.objects.services.len() + 1)], "ports": ports});
         self.objects
@@ -80,7 +80,7 @@ impl TestCluster {
             .push(object(path, json!({"kind": kind, "spec": spec})));
     }
 
-    fn plan(&self) -> ClusterPlan {
+    pub(super) fn plan(&self) -> ClusterPlan {
         plan(&self.objects, &self.options, self.owners.clone(), None)
     }
 }
@@ -300,9 +300,9 @@ fn a_resource_configures_only_the_names_of_its_namespace() {
     );
     let plan = cluster.plan();
     let in_force: Vec<_> = plan
-        .resources
+        .statuses
         .values()
-        .filter(|(_, problem)| problem.is_none())
+        .filter(|(_, status)| status["conditions"][0]["status"] == "True")
         .map(|(resource, _)| resource.metadata.path())
         .collect();
     assert_eq!(in_force, ["shop/db", "shop/own", "weft/all"]);

@@ -298,7 +298,7 @@ fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
             .chain(gateways)
     });
     proxies
-        .map(|proxy| proxy.node.name.to_ascii_lowercase())
+        .map(|proxy| weft_mesh::agent_node(proxy.node).to_ascii_lowercase())
         .collect()
 }
 

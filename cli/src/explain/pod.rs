@@ -1,0 +1,63 @@
+//! A pod in place of a service.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use weft_pod_records::{ClusterKeys, PodRecord};
+
+use crate::client::AgentHttpClient;
+use crate::failure::{CliExit, CliFailure};
+use crate::output::field_text;
+
+/// The name that `NAMESPACE/POD` calls as, or is called as. Any other text is returned as it is.
+pub(super) async fn service(
+    client: &AgentHttpClient,
+    text: &str,
+    is_caller: bool,
+) -> Result<String, CliFailure> {
+    if !text.contains('/') || text.contains(':') {
+        return Ok(text.to_owned());
+    }
+    let unknown = || {
+        CliFailure::new(CliExit::Negative, format!("no pod {text} is known")).hint(format!(
+            "write NAMESPACE/NAME; the token must read the keys below {}",
+            ClusterKeys::ALL
+        ))
+    };
+    let stored = client
+        .send(
+            http::Method::GET,
+            &format!("/v1/kv/{}", ClusterKeys::ALL),
+            &[("recurse", "")],
+            bytes::Bytes::new(),
+        )
+        .await?;
+    let stored = stored.json().unwrap_or_default();
+    let mut records = stored.as_array().into_iter().flatten().filter_map(|key| {
+        serde_json::from_slice::<PodRecord>(&STANDARD.decode(field_text(key, "Value")).ok()?).ok()
+    });
+    let Some(mesh) = records
+        .find(|pod| pod.name == text)
+        .ok_or_else(unknown)?
+        .mesh
+    else {
+        return Err(CliFailure::new(
+            CliExit::Negative,
+            format!("the pod {text} is outside the mesh"),
+        )
+        .hint("give its namespace the label weft/mesh=enabled"));
+    };
+    let called = mesh
+        .services
+        .iter()
+        .find(|service| !is_caller && !service.ports.is_empty());
+    match called.or(mesh.services.first()) {
+        Some(service) => Ok(service.name.clone()),
+        None => Err(CliFailure::new(
+            CliExit::Negative,
+            format!(
+                "the pod {text} is closed: {}",
+                mesh.refusal.unwrap_or_default()
+            ),
+        )),
+    }
+}

@@ -1,0 +1,229 @@
+use serde_json::json;
+
+use super::*;
+use crate::plan::ClusterPlan;
+use crate::plan::tests::{TestCluster, object};
+
+/// With the Gateway `shop/edge`, and the Services `shop/web`, `shop/next`, `mail/inbox` and, outside the mesh, `plain/old`.
+fn cluster(listener: Value) -> TestCluster {
+    let mut cluster = TestCluster::new();
+    for (path, app) in [
+        ("shop/web", "web"),
+        ("shop/next", "next"),
+        ("mail/inbox", "inbox"),
+        ("plain/old", "old"),
+    ] {
+        cluster.pod(path, app, json!({}));
+        cluster.service(path, app, json!({}));
+    }
+    add(
+        &mut cluster,
+        "GatewayClass",
+        "weft",
+        json!({"controllerName": CONTROLLER_NAME}),
+    );
+    add(
+        &mut cluster,
+        "Gateway",
+        "shop/edge",
+        json!({"gatewayClassName": "weft", "listeners": [listener]}),
+    );
+    cluster
+}
+
+fn add(cluster: &mut TestCluster, kind: &str, path: &str, spec: Value) {
+    cluster
+        .objects
+        .gateway_api
+        .push(object(path, json!({"kind": kind, "spec": spec})));
+}
+
+fn http() -> Value {
+    json!({"name": "http", "port": 80, "protocol": "HTTP", "hostname": "*.shop.example"})
+}
+
+fn reasons(holder: &Value) -> String {
+    items(&holder["conditions"])
+        .map(|condition| text(&condition["reason"]))
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+fn entry<'p>(plan: &'p ClusterPlan, kind: &str) -> &'p Value {
+    plan.entries
+        .iter()
+        .find(|((own, _), _)| own == kind)
+        .map_or(&Value::Null, |(_, planned)| &planned.entry)
+}
+
+#[test]
+fn a_route_says_why_it_is_not_accepted_or_resolved() {
+    let (edge, web) = (
+        json!({"name": "edge", "namespace": "shop"}),
+        json!({"name": "web", "port": 80}),
+    );
+    let cases = [
+        (
+            "shop",
+            edge.clone(),
+            "a.shop.example",
+            web.clone(),
+            "Accepted ResolvedRefs",
+        ),
+        (
+            "shop",
+            json!({"name": "edge", "sectionName": "tls"}),
+            "a.shop.example",
+            web.clone(),
+            "NoMatchingParent ResolvedRefs",
+        ),
+        (
+            "mail",
+            edge.clone(),
+            "a.shop.example",
+            json!({"name": "inbox", "port": 80}),
+            "NotAllowedByListeners ResolvedRefs",
+        ),
+        (
+            "shop",
+            edge.clone(),
+            "shop.example",
+            web,
+            "NoMatchingListenerHostname ResolvedRefs",
+        ),
+        (
+            "shop",
+            edge.clone(),
+            "*.example",
+            json!({"name": "web", "port": 81}),
+            "Accepted BackendNotFound",
+        ),
+        (
+            "shop",
+            edge.clone(),
+            "*.example",
+            json!({"name": "web", "port": 80, "kind": "Bucket"}),
+            "Accepted InvalidKind",
+        ),
+        (
+            "shop",
+            edge.clone(),
+            "*.example",
+            json!({"name": "inbox", "namespace": "mail", "port": 80}),
+            "Accepted RefNotPermitted",
+        ),
+        (
+            "shop",
+            edge,
+            "*.example",
+            json!({"name": "old", "namespace": "plain", "port": 80}),
+            "Accepted BackendNotInMesh",
+        ),
+    ];
+    for (namespace, parent, host, backend, expected) in cases {
+        let mut cluster = cluster(http());
+        add(
+            &mut cluster,
+            "ReferenceGrant",
+            "plain/grant",
+            json!({"from": [{"group": GATEWAY_GROUP, "kind": "HTTPRoute", "namespace": "shop"}], "to": [{"kind": "Service"}]}),
+        );
+        add(
+            &mut cluster,
+            "HTTPRoute",
+            &format!("{namespace}/r"),
+            json!({"parentRefs": [parent], "hostnames": [host], "rules": [{"backendRefs": [backend]}]}),
+        );
+        let plan = cluster.plan();
+        assert_eq!(
+            reasons(&plan.statuses[&format!("{namespace}-rHTTPRoute")].1["parents"][0]),
+            expected
+        );
+        assert_eq!(
+            entry(&plan, "http-route")["Rules"][0]["Services"][0].is_null(),
+            expected != "Accepted ResolvedRefs"
+        );
+    }
+}
+
+#[test]
+fn a_listener_that_is_not_valid_gets_no_port() {
+    let https = |secret: Value| json!({"name": "tls", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [secret]}});
+    let cases = [
+        (
+            json!({"name": "dns", "port": 53, "protocol": "UDP"}),
+            "UnsupportedProtocol ResolvedRefs Invalid",
+        ),
+        (
+            https(json!({"name": "missing"})),
+            "Accepted InvalidCertificateRef Invalid",
+        ),
+        (
+            https(json!({"name": "key", "namespace": "mail"})),
+            "Accepted RefNotPermitted Invalid",
+        ),
+    ];
+    for (listener, expected) in cases {
+        let plan = cluster(listener).plan();
+        assert_eq!(
+            reasons(&plan.statuses["shop-edgeGateway"].1["listeners"][0]),
+            expected
+        );
+        assert!(plan.gateway_pods.is_empty() && entry(&plan, "api-gateway").is_null());
+    }
+}
+
+#[test]
+fn a_filter_that_is_not_supported_is_not_skipped() {
+    let mut cluster = cluster(http());
+    let rule = json!({"filters": [{"type": "ExternalAuth"}], "backendRefs": [{"name": "web", "port": 80}]});
+    add(
+        &mut cluster,
+        "HTTPRoute",
+        "shop/r",
+        json!({"parentRefs": [{"name": "edge"}], "rules": [rule]}),
+    );
+    let plan = cluster.plan();
+    assert_eq!(
+        entry(&plan, "http-route")["Rules"][0]["Services"],
+        json!([])
+    );
+    assert_eq!(
+        reasons(&plan.statuses["shop-rHTTPRoute"].1["parents"][0]),
+        "UnsupportedValue ResolvedRefs"
+    );
+}
+
+#[test]
+fn the_route_of_a_service_becomes_a_router_with_the_most_specific_rule_first() {
+    let mut cluster = cluster(http());
+    let both = json!([{"name": "web", "port": 80, "weight": 2}, {"name": "next", "port": 80}]);
+    let rules = json!([{"backendRefs": both}, {"matches": [{"path": {"value": "/v2"}}], "backendRefs": [{"name": "next", "port": 80}]}]);
+    add(
+        &mut cluster,
+        "HTTPRoute",
+        "shop/r",
+        json!({"parentRefs": [{"group": "", "kind": "Service", "name": "web"}], "rules": rules}),
+    );
+    let plan = cluster.plan();
+    let routes = items(&entry(&plan, "service-router")["Routes"]).map(|route| {
+        (
+            &route["Match"]["HTTP"],
+            text(&route["Destination"]["Service"]),
+        )
+    });
+    let routes: Vec<_> = routes
+        .map(|(test, service)| {
+            format!(
+                "{}{} {service}",
+                text(&test["PathExact"]),
+                text(&test["PathPrefix"])
+            )
+        })
+        .collect();
+    assert_eq!(routes, ["/v2 next", "/v2/ next", "/ web-rule-0"]);
+    assert_eq!(
+        entry(&plan, "service-splitter")["Splits"],
+        json!([{"Service": "next", "Weight": 33.33}, {"Service": "web", "Weight": 66.67}])
+    );
+}
