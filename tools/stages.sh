@@ -4,10 +4,10 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-OTHERS=(packages differential traffic ui demo containers docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
+OTHERS=(ui packages traffic kubernetes differential demo containers docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
-LONG_OTHERS=(long_unit diagnoses jobs vault chaos clusters away gateways streams upgrade oldest)
+LONG_OTHERS=(pods long_unit diagnoses jobs vault chaos clusters away gateways streams upgrade oldest ${WEFT_GATEWAY_API:+gateway_api})
 
 # Whatever `main` held at these commits counts as released.
 LAST_RELEASE=ed9a91be
@@ -106,6 +106,12 @@ install_for() {
     containers)
       need_docker
       need_deb /usr/bin/python3:python3 /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server ;;
+    kubernetes | pods | gateway_api)
+      need_root
+      need_namespaces
+      need_deb /usr/bin/python3:python3 curl:curl dig:bind9-dnsutils pgrep:procps /usr/sbin/nginx:nginx-light
+      [ -d /sys/fs/cgroup/memory ] || die "its cluster needs cgroup v1"
+      as_root tools/kube-cluster.sh install ;;
     observability)
       tools/setup-peers.sh observability
       need_deb docker-compose:docker-compose dig:bind9-dnsutils
@@ -273,6 +279,10 @@ stage_containers() {
   as_root python3 -B -m tests.python.containers "$WEFT"
 }
 
+stage_kubernetes() {
+  as_root python3 -B -m tests.python.kubernetes "$WEFT"
+}
+
 stage_observability() {
   tests/observability.sh "$WEFT" "$TARGET/debug/weft-demo"
 }
@@ -330,6 +340,19 @@ stage_jobs() {
   as_root python3 -B -m tests.python.hashicorp.nomad "$INSTALLED" envoy
   # The image also has the demo, which is not installed.
   as_root python3 -B -m tests.python.hashicorp.nomad "$WEFT" image
+}
+
+# The image also has the controller and the plugin, which are not installed.
+stage_pods() {
+  local mode
+  as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/kubernetes.md
+  for mode in iptables nftables; do
+    as_root env PROXY_MODE=$mode WEFT_LONG_SCALE="$SCALE" python3 -B -m tests.python.kubernetes "$WEFT" long
+  done
+}
+
+stage_gateway_api() {
+  as_root python3 -B -m tests.python.kubernetes "$WEFT" gateway-api "${WEFT_GATEWAY_API:?set it to a checkout of the Gateway API 1.6.1}"
 }
 
 stage_vault() {

@@ -17,7 +17,7 @@ use weft_config::definition::{
 use weft_local::{LocalService, NodePods};
 use weft_pod_records::node_files::PodSandbox;
 use weft_pod_records::{
-    CalledService, ClusterAddresses, ClusterSettings, MeshPod, POD_META, PodRecord,
+    PodService, ClusterAddresses, ClusterSettings, MeshPod, POD_META, PodRecord,
 };
 
 /// A name without ports still needs a listener: it refuses the pod's other callers, or accepts them in permissive mode.
@@ -171,7 +171,7 @@ pub(crate) fn capture_rules(mesh: &MeshPod, settings: &ClusterSettings) -> Captu
 /// The bodies that would register a name of a pod, and its proxy.
 fn registrations(
     (name, mesh): (&str, &MeshPod),
-    service: &CalledService,
+    service: &PodService,
     pod: PodOrigin,
 ) -> Vec<Value> {
     if mesh.is_gateway {
@@ -279,7 +279,7 @@ mod tests {
         known
             .networks
             .insert("pod".to_owned(), ("a".into(), ADDRESS.into()));
-        let services = ["account", "web"].map(|name| CalledService {
+        let services = ["account", "web"].map(|name| PodService {
             id: format!("pod-{name}"),
             name: name.to_owned(),
             ports: Vec::new(),

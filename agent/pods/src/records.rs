@@ -24,7 +24,7 @@ pub trait KeyReader: Send + Sync {
     async fn list(&self, prefix: &str, index: u64) -> Result<(u64, Vec<u8>), String>;
 }
 
-pub(crate) enum RecordChange {
+pub(crate) enum PodRecordChange {
     /// By uid.
     Pods(BTreeMap<String, PodRecord>),
     Shared(ClusterSettings, ClusterAddresses),
@@ -50,7 +50,7 @@ impl StoredKey {
 pub(crate) async fn follow(
     reader: &dyn KeyReader,
     (keys, node): (ClusterKeys<'_>, &str),
-    changes: &mpsc::Sender<RecordChange>,
+    changes: &mpsc::Sender<PodRecordChange>,
 ) {
     let of_node = keys.pods(node);
     let pods = |stored: &[StoredKey]| {
@@ -60,7 +60,7 @@ pub(crate) async fn follow(
                 one.parse()?,
             ))
         });
-        pods.collect::<Result<_, String>>().map(RecordChange::Pods)
+        pods.collect::<Result<_, String>>().map(PodRecordChange::Pods)
     };
     let shared = |stored: &[StoredKey]| {
         let settings = stored
@@ -75,7 +75,7 @@ pub(crate) async fn follow(
         {
             addresses.append(&mut part.parse()?);
         }
-        Ok(RecordChange::Shared(settings, addresses))
+        Ok(PodRecordChange::Shared(settings, addresses))
     };
     let of_all = keys.shared();
     tokio::join!(
@@ -84,13 +84,13 @@ pub(crate) async fn follow(
     );
 }
 
-type KeyParser<'a> = dyn Fn(&[StoredKey]) -> Result<RecordChange, String> + Sync + 'a;
+type KeyParser<'a> = dyn Fn(&[StoredKey]) -> Result<PodRecordChange, String> + Sync + 'a;
 
 async fn follow_prefix(
     reader: &dyn KeyReader,
     (prefix, pause): (&str, Duration),
     parse: &KeyParser<'_>,
-    changes: &mpsc::Sender<RecordChange>,
+    changes: &mpsc::Sender<PodRecordChange>,
 ) {
     let mut index = 0;
     loop {
@@ -108,7 +108,7 @@ async fn follow_prefix(
             }
         };
         if changes
-            .send(change.unwrap_or_else(RecordChange::Failed))
+            .send(change.unwrap_or_else(PodRecordChange::Failed))
             .await
             .is_err()
         {

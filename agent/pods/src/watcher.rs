@@ -21,7 +21,7 @@ use weft_proto::clock::Clock;
 use crate::plugin::{self, PluginRequest};
 use crate::pods::{KnownPods, capture_rules};
 use crate::protection::{NodeProtection, PodProtection, WantedProtection};
-use crate::records::{self, KeyReader, RecordChange};
+use crate::records::{self, KeyReader, PodRecordChange};
 
 /// Name of the file with the [`KnownPods`].
 const KNOWN_PODS: &str = "known.json";
@@ -126,14 +126,14 @@ impl PodWatcher {
         );
     }
 
-    fn note(&mut self, change: RecordChange) {
+    fn note(&mut self, change: PodRecordChange) {
         self.read_error = None;
         match change {
-            RecordChange::Pods(records) => (self.known.records, self.is_current) = (records, true),
-            RecordChange::Shared(settings, addresses) => {
+            PodRecordChange::Pods(records) => (self.known.records, self.is_current) = (records, true),
+            PodRecordChange::Shared(settings, addresses) => {
                 (self.known.settings, self.known.addresses) = (Some(settings), Arc::new(addresses))
             }
-            RecordChange::Failed(why) => {
+            PodRecordChange::Failed(why) => {
                 self.read_error = Some(format!("the pods of this node cannot be read: {why}"))
             }
         }

@@ -124,17 +124,7 @@ impl WeftApi {
             .and_then(|reason| reason.to_str().ok())
             .unwrap_or_default();
         // As Consul does, the servers answer much bad input with status 500.
-        let is_about_input = [
-            "config",
-            "catalog",
-            "intention",
-            "peering",
-            "service",
-            "check",
-        ]
-        .iter()
-        .any(|area| reason.starts_with(area))
-            && !reason.ends_with("not_ready");
+        let is_temporary = reason.is_empty() || reason.ends_with("not_ready") || ["raft.", "rpc.", "acl.", "cluster.", "ca."].iter().any(|area| reason.starts_with(area));
         match response.status() {
             status if status.is_success() => Ok(Ok(
                 serde_json::from_slice(response.body()).unwrap_or_default()
@@ -145,7 +135,7 @@ impl WeftApi {
             StatusCode::BAD_REQUEST | StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE => {
                 Ok(Err(ServerRefusal(text())))
             }
-            _ if is_about_input => Ok(Err(ServerRefusal(text()))),
+            StatusCode::INTERNAL_SERVER_ERROR if !is_temporary => Ok(Err(ServerRefusal(text()))),
             status => Err(anyhow!("{method} {path}: {status}: {}", text())),
         }
     }

@@ -10,7 +10,7 @@ pub mod node_files;
 mod pod;
 
 pub use cluster::{AddressPort, ClusterAddresses, ClusterKeys, ClusterSettings};
-pub use pod::{CalledService, CaptureExceptions, LoopbackUpstream, MeshPod, PodPort, PodRecord};
+pub use pod::{CaptureExceptions, LoopbackUpstream, MeshPod, PodPort, PodRecord, PodService};
 
 /// Port in a pod to which the connections of its callers are redirected.
 pub const CALLERS_PORT: u16 = 15_006;

@@ -24,7 +24,7 @@ pub struct MeshPod {
     /// Why it cannot have the mesh; it is closed then.
     pub refusal: Option<String>,
     /// The first is the one that it calls as.
-    pub services: Vec<CalledService>,
+    pub services: Vec<PodService>,
     /// Whether it also accepts callers without a certificate.
     pub is_permissive: bool,
     /// Its one name is that of an API gateway, which listens in it. It is not captured.
@@ -46,7 +46,7 @@ pub struct LoopbackUpstream {
 /// A name of a pod in the mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub struct CalledService {
+pub struct PodService {
     /// Id of the instance.
     pub id: String,
     pub name: String,

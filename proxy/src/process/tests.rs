@@ -159,7 +159,12 @@ fn snapshot() -> ProxySnapshot {
             ..v1::RequestTap::default()
         }]
         .into(),
-        egress: Some(Arc::new(EgressPlan {
+        egress: Some(Arc::new(egress())),
+    }
+}
+
+fn egress() -> EgressPlan {
+EgressPlan {
             mesh_addresses: vec![[10, 96, 0, 7].into()],
             denies_others: true,
             destinations: [None, Some([240, 0, 0, 1].into())]
@@ -170,8 +175,7 @@ fn snapshot() -> ProxySnapshot {
                     address,
                 })
                 .into(),
-        })),
-    }
+        }
 }
 
 fn target(policy: BalancingPolicy, here: Option<&str>) -> TargetPlan {

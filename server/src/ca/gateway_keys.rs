@@ -62,7 +62,10 @@ impl CertificateAuthority {
         let (state, trace) = (self.server.state(), ReadTrace::off());
         let instances = state.read(&trace).service_instances(gateway).rows;
         instances.iter().any(|instance| {
-            instance.node.name.eq_ignore_ascii_case(node)
+            weft_pod_records::agent_node(&instance.node.name, |key| {
+                instance.node.meta.contains_key(key)
+            })
+            .eq_ignore_ascii_case(node)
                 && instance.service.kind == Kind::ApiGateway.as_str()
         })
     }

@@ -13,6 +13,10 @@ const NOT_RUN: &[(&str, &str)] = &[
         "weft explain request",
         "wants calls through the mesh; the guide",
     ),
+    (
+        "weft proxy run",
+        "does not end by itself; the tests of containers and pods",
+    ),
     ("weft tap", "does not end by itself; the guide"),
     ("weft changes -kind=check -follow", "does not end by itself"),
     (

@@ -25,6 +25,7 @@ from ..harness import unshare
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 SRC = ROOT / "docs" / "src"
 PAGE_SECONDS_MAX = 120
+CLUSTER_PAGE_SECONDS_MAX = 600
 PAGES_AT_ONCE = 3
 NEEDS_ROOT = "<!-- needs root -->"
 
@@ -91,13 +92,15 @@ def run(page, weft, wrap):
             "LC_ALL": "C.UTF-8",
             "PAGE": str(page),
             "REPOSITORY": str(ROOT),
+            "PEERS": os.environ.get("PEERS", str(pathlib.Path.home() / ".cache/weft-peers")),
         }
         command = [*wrap, "sh", "-c", 'ip link set lo up && bash "$0"; exit', top / "page.sh"]
         child = subprocess.Popen(command, cwd=top / "work", env=env, stdin=subprocess.DEVNULL, start_new_session=True)
+        limit = CLUSTER_PAGE_SECONDS_MAX if "kube-cluster.sh" in page.read_text() else PAGE_SECONDS_MAX
         try:
-            code = child.wait(PAGE_SECONDS_MAX)
+            code = child.wait(limit)
         except subprocess.TimeoutExpired:
-            code = f"none after {PAGE_SECONDS_MAX} s"
+            code = f"none after {limit} s"
         finally:
             # The page's session: its own processes, and those of its namespace end with it.
             for sign in (signal.SIGTERM, signal.SIGKILL):

@@ -1,6 +1,6 @@
 """Pods and a machine in one mesh, on a real Kubernetes cluster. Needs root.
 
-    python3 -B -m tests.python.kubernetes WEFT [long | gateway-api CHECKOUT]
+    python3 -B -m tests.python.kubernetes WEFT [long | figures | gateway-api CHECKOUT]
 
 One line per check; exit 1 when any fails. PROXY_MODE=nftables is for kube-proxy."""
 
@@ -11,6 +11,7 @@ import tempfile
 from ..harness import Report, print_logs
 from .cluster import KubeCluster
 from .faults import Faults
+from .figures import Figures
 from .gateway_api import Replay
 
 JOURNEY = ["install", "label", "calls", "machine", "gateway", "proxies"]
@@ -24,9 +25,12 @@ def main():
         try:
             cluster.start()
             parts = [*JOURNEY, *(LONG if sys.argv[2:] == ["long"] else []), "uninstall"]
+            parts += ["external_servers"] if sys.argv[2:] == ["long"] else []
             steps = [getattr(Faults(cluster, report), part) for part in parts]
             if sys.argv[2:3] == ["gateway-api"]:
                 steps[1:] = [Replay(cluster, report, pathlib.Path(sys.argv[3]).resolve()).run]
+            if sys.argv[2:] == ["figures"]:
+                steps = [Figures(cluster).measure]
             for step in steps:
                 step()
                 if report.failed:

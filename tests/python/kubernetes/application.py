@@ -1,5 +1,7 @@
 """The program in the test's pods, and its tools. It runs there, and on the machines of the cluster."""
 
+import contextlib
+import http.client
 import http.server
 import os
 import signal
@@ -53,7 +55,7 @@ def fetch(url):
 def get(url):
     try:
         print(fetch(url))
-    except Exception as error:
+    except (OSError, AssertionError, http.client.HTTPException) as error:
         sys.exit(f"failed: {error!r}")
 
 
@@ -71,10 +73,37 @@ def keep_calling(name, host, url=""):
         try:
             assert not url or fetch(url)
             assert not lasting or (lasting.write(b"ping\n") and lasting.readline() == b"ping\n")
-        except Exception as error:
+        except (OSError, AssertionError, http.client.HTTPException) as error:
             print(time.strftime("%T"), repr(error), flush=True)
         time.sleep(0.05)
     print("enough calls" if calls > 10 else calls)
+
+
+def serve_quickly():
+    """Answers with 1,000 bytes, on connections that stay open."""
+    response = b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n" + b"x" * 1000
+    server = socket.create_server(("", 8000))
+    while True:
+        with server.accept()[0] as client, contextlib.suppress(OSError):
+            while client.recv(4096):
+                client.sendall(response)
+
+
+def load(host, seconds):
+    """Sends 1,000 requests a second. Prints their number, and their median time in microseconds."""
+    server, times, began = socket.create_connection((host, 80)), [], time.monotonic()
+    while time.monotonic() < began + int(seconds):
+        time.sleep(max(0, began + len(times) / 1000 - time.monotonic()))
+        sent, received = time.monotonic(), b""
+        server.sendall(f"GET / HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+        while not received.endswith(b"x" * 1000):
+            received += server.recv(4096) or sys.exit("the connection was closed")
+        times.append(time.monotonic() - sent)
+    print(len(times), round(sorted(times)[len(times) // 2] * 1e6))
+
+
+def now():
+    print(time.time())
 
 
 def listen(name, *texts):

@@ -205,5 +205,20 @@ class Faults(Journey):
         self.soon("the plugin returns when another one has written the file", lambda: cluster.on("node1", "cat", file), "weft-cni")
         self.now("the agent lists its pods", self.on_agent("node1", "/weft", "containers", f"-token={self.admin_token()}"), "captured")
 
+    def external_servers(self):
+        """After the uninstallation: the machine becomes the server of a new cluster."""
+        cluster, keys = self.cluster, self.cluster.folder / "external"
+        cluster.on("vm", "bash", "-c", f"kill $(cat {cluster.folder}/vm.pid); while kill -0 $(cat {cluster.folder}/vm.pid); do sleep 0.1; done")
+        cluster.on("vm", cluster.program, "init", f"-directory={keys}", f"-data-dir={keys}/data", "-server=vm=192.168.77.100", f"-token-sink-file={keys}.token", check=True)
+        cluster.on("vm", "bash", "-c", f"setsid {cluster.program} agent -config-dir={keys} -hcl='addresses {{ https = \"0.0.0.0\" }}' >{keys}.log 2>&1 </dev/null &")
+        files = {"token": f"{keys}.token", "ca.crt": keys / "consul-agent-ca.pem", "tls.crt": keys / "dc1-cli-consul-0.pem", "tls.key": keys / "dc1-cli-consul-0-key.pem"}
+        cluster.kubectl("weft", "create", "secret", "generic", "servers", *(f"--from-file={name}={file}" for name, file in files.items()))
+        cluster.helm("install", "--set", "externalServers.join={192.168.77.100},externalServers.secretName=servers")
+        self.soon("with servers outside, pods are in the mesh again", lambda: cluster.get("mail", "api.shop/", "plain"), FAILED)
+        self.soon("and their resources apply", lambda: cluster.get("web", "api/"), "api-")
+        self.soon("the server's DNS has them", lambda: cluster.dig("db.service.consul"), cluster.address("db"))
+        cluster.helm("uninstall")
+        self.report.check("until weft is removed", cluster.dig("db.service.consul"), [])
+
     def admin_token(self):
         return self.cluster.kubectl("weft", "get", "secret", "weft-keys", "-o", 'go-template={{index .data "admin.token" | base64decode}}')

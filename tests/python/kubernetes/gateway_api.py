@@ -221,8 +221,8 @@ class Replay:
             expected = [Case(expected[0].gateway, f"{name}example.org", status=status, backend=f"infra-backend-{version}") for name, status, version in (("", 200, "v1"), ("unknown-", 404, ""), ("second-", 200, "v2"))]
         if test == "httproute-service-types":
             expected = [Case("same-namespace", path=f"/{one['metadata']['name']}", backend="infra-backend-v1") for one in objects if one["kind"] == "Service"]
-            for one in (one for one in objects if one.get("addressType") == "IPv4"):
-                one["endpoints"] = [{"addresses": [self.cluster.address("infra-backend-v1", INFRA)]}]
+            for one in (one for one in objects if one["kind"] == "EndpointSlice"):
+                one["endpoints"] = [{"addresses": [self.cluster.address("infra-backend-v1", INFRA)]}] if one["addressType"] == "IPv4" else []
         if objects:
             self.send("apply", objects)
         wrong = self.statuses(objects, STATUSES.get(test, {}))

@@ -3,7 +3,15 @@
 import time
 
 from ..harness import until
-from .cluster import APPLICATION, NODES, PATIENCE, manifest, pod_spec, resource, workload
+from .cluster import (
+    APPLICATION,
+    NODES,
+    PATIENCE,
+    manifest,
+    pod_spec,
+    resource,
+    workload,
+)
 
 FAILED = "failed: "
 

@@ -205,7 +205,7 @@ fn registration(
         "passing"
     };
     json!({
-        "Node": node, "Address": instance.node_address, "NodeMeta": {CLUSTER_META: cluster, "synthetic-node": "true"}, "Service": service,
+        "Node": node, "Address": if instance.node_address.is_empty() { "127.0.0.1" } else { &instance.node_address }, "NodeMeta": {CLUSTER_META: cluster, "synthetic-node": "true"}, "Service": service,
         "Check": {"CheckID": check_id(id), "Name": "Kubernetes Readiness Check", "Type": "kubernetes-readiness", "ServiceID": id, "Status": status, "Output": output},
     })
 }

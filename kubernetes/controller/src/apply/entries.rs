@@ -6,19 +6,19 @@ use http::Method;
 use serde_json::{Value, json};
 use weft_outbound::escape;
 
-use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, PlannedEntry, content_hash};
+use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, WantedEntry, content_hash};
 use crate::weft_api::{ServerRefusal, WeftApi, items, text};
 
-type EntryName = (String, String);
+type EntryKindAndName = (String, String);
 
-pub(super) struct StoredEntries {
+pub(super) struct ManagedEntries {
     /// The hash of each of ours.
-    own: BTreeMap<EntryName, String>,
+    own: BTreeMap<EntryKindAndName, String>,
     /// With the hash of what was refused; empty: its deletion.
-    refused: BTreeMap<EntryName, (String, ServerRefusal)>,
+    refused: BTreeMap<EntryKindAndName, (String, ServerRefusal)>,
 }
 
-impl StoredEntries {
+impl ManagedEntries {
     pub(super) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
         let entries = weft.get("/v1/config/").await?;
         let own = items(&entries).filter(|entry| entry["Meta"][CLUSTER_META] == cluster);
@@ -117,8 +117,8 @@ impl StoredEntries {
 async fn write(
     weft: &WeftApi,
     cluster: &str,
-    (kind, name): &EntryName,
-    wanted: Option<(&PlannedEntry, &str)>,
+    (kind, name): &EntryKindAndName,
+    wanted: Option<(&WantedEntry, &str)>,
 ) -> anyhow::Result<Result<(), ServerRefusal>> {
     let path = format!("/v1/config/{kind}/{}", escape(name));
     let stored = match weft.offer(Method::GET, &path, &Value::Null).await? {

@@ -17,7 +17,7 @@ use weft_outbound::escape;
 use weft_pod_records::ClusterKeys;
 
 use self::catalog::StoredCatalog;
-use self::entries::StoredEntries;
+use self::entries::ManagedEntries;
 use self::keys::StoredKeys;
 use self::node_access::NodeAccess;
 use self::peerings::StoredPeerings;
@@ -34,7 +34,7 @@ pub(crate) struct StoredCluster {
     outside: BTreeSet<String>,
     access: NodeAccess,
     catalog: StoredCatalog,
-    entries: StoredEntries,
+    entries: ManagedEntries,
     peerings: StoredPeerings,
 }
 
@@ -47,7 +47,7 @@ impl StoredCluster {
             outside: outside_services(weft).await?,
             access: NodeAccess::read(weft, cluster).await?,
             catalog: StoredCatalog::read(weft, cluster).await?,
-            entries: StoredEntries::read(weft, cluster).await?,
+            entries: ManagedEntries::read(weft, cluster).await?,
             peerings: StoredPeerings::read(weft, cluster).await?,
         })
     }

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use weft_pod_records::{CaptureExceptions, LoopbackUpstream};
 
-use super::ObjectProblem;
+use super::{ObjectProblem, PORTS_MAX};
 use crate::objects::{CONSUL_GROUP, ObjectMetadata, TextMap, WatchedPod};
 
 const MESH_LABEL: &str = "weft/mesh";
@@ -132,7 +132,7 @@ pub(super) fn probe_ports(pod: &WatchedPod) -> Vec<u16> {
     targets
         .filter_map(|target| pod.port(&target.port))
         .collect::<BTreeSet<_>>()
-        .into_iter()
+        .into_iter().take(PORTS_MAX)
         .collect()
 }
 

@@ -31,6 +31,11 @@ use crate::options::ControllerOptions;
 /// Key in the metadata of what the controller has written for a hash of the content, by which the controller compares it.
 pub(crate) const HASH_META: &str = "weft-hash";
 
+/// Further ports of a Service, or of probes, are refused.
+const PORTS_MAX: usize = 256;
+/// Keeps a value of addresses far below the limit of the key/value store.
+const PORTS_IN_A_KEY: usize = 512;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterPlan {
     /// The values below [`ClusterKeys::all`].
@@ -42,7 +47,7 @@ pub(crate) struct ClusterPlan {
     /// By node and id.
     pub(crate) instances: BTreeMap<(String, String), PlannedInstance>,
     /// By kind and name.
-    pub(crate) entries: BTreeMap<(String, String), PlannedEntry>,
+    pub(crate) entries: BTreeMap<(String, String), WantedEntry>,
     /// By name.
     pub(crate) peerings: BTreeMap<String, Arc<CustomObject>>,
     pub(crate) warnings: BTreeSet<ObjectWarning>,
@@ -95,7 +100,7 @@ pub(crate) struct PlannedInstance {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct PlannedEntry {
+pub(crate) struct WantedEntry {
     pub(crate) origin: ObjectReference,
     pub(crate) entry: Value,
     /// Whether it may replace one that was written by other means.
@@ -209,11 +214,15 @@ pub(crate) fn plan(
     let keys = ClusterKeys(&options.cluster);
     plan.keys
         .insert(keys.settings(), json!(settings).to_string());
-    plan.keys.extend(
-        addresses
-            .iter()
-            .map(|(part, addresses)| (keys.addresses(part), json!(addresses).to_string())),
-    );
+    for (part, addresses) in addresses {
+        let (mut values, mut ports) = (BTreeMap::<usize, ClusterAddresses>::new(), 0);
+        for (address, own) in addresses {
+            let value = values.entry(ports / PORTS_IN_A_KEY).or_default();
+            ports += own.len() + 1;
+            value.insert(address, own);
+        }
+        plan.keys.extend(values.iter().map(|(number, value)| (keys.addresses(&format!("{part}/{number}")), json!(value).to_string())));
+    }
     plan.names = owners.namespaces;
     plan
 }

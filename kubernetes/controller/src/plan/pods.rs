@@ -5,14 +5,17 @@ use std::net::IpAddr;
 
 use serde_json::json;
 use weft_pod_records::{
-    AddressPort, CALLERS_PORT, CalledService, CaptureExceptions, ClusterKeys, MeshPod, POD_META,
-    POD_NODE_SUFFIX, PodPort, PodRecord,
+    AddressPort, CALLERS_PORT, CaptureExceptions, ClusterKeys, MeshPod, POD_META, POD_NODE_SUFFIX,
+    PodPort, PodRecord, PodService,
 };
 
 use super::annotations::{self, MeshMode};
 use super::services::port_name;
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance};
 use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService};
+
+/// Far below the limit of a value, which would hold up all other pods.
+const RECORD_BYTES_MAX: usize = 32 << 10;
 
 /// A pod that asks for the mesh.
 pub(super) struct PlannedPod<'a> {
@@ -195,7 +198,7 @@ impl ClusterPlanner<'_> {
                 account => account.to_owned(),
             });
         }
-        let new = |name: String| CalledService {
+        let new = |name: String| PodService {
             id: format!("{}-{name}", pod.metadata.name),
             name,
             ports: Vec::new(),
@@ -256,18 +259,18 @@ impl ClusterPlanner<'_> {
                 add_port(&mut called[main], Some(port), format!("pod-{port}"));
             }
         }
-        Ok(PlannedPod {
-            pod,
-            mesh: MeshPod {
+        let mesh = MeshPod {
                 refusal: None,
                 services: called,
                 is_permissive: mode == MeshMode::Permissive,
                 upstreams,
                 is_gateway: false,
                 exceptions,
-            },
-            names,
-        })
+            };
+        match json!(mesh).to_string().len() <= RECORD_BYTES_MAX {
+            true => Ok(PlannedPod { pod, mesh, names }),
+            false => Err(("TooLarge", "it has too many Services, ports or upstreams for the mesh".to_owned())),
+        }
     }
 
     /// `of_services`: the names of all Services in the mesh.
@@ -365,7 +368,7 @@ impl ClusterPlanner<'_> {
 }
 
 /// Where a call to a port of a pod leads.
-pub(super) fn destination(service: &CalledService, port: u16) -> AddressPort {
+pub(super) fn destination(service: &PodService, port: u16) -> AddressPort {
     let named = service
         .ports
         .iter()
@@ -378,7 +381,7 @@ pub(super) fn destination(service: &CalledService, port: u16) -> AddressPort {
     }
 }
 
-fn add_port(service: &mut CalledService, port: Option<u16>, name: String) {
+fn add_port(service: &mut PodService, port: Option<u16>, name: String) {
     if let Some(port) = port.filter(|port| !service.ports.iter().any(|known| known.port == *port)) {
         let name = if service.ports.iter().any(|known| known.name == name) {
             format!("pod-{port}")

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedEntry, PlannedInstance};
+use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, WantedEntry};
 use crate::objects::CustomObject;
 use crate::weft_api::text;
 
@@ -115,7 +115,7 @@ impl ClusterPlanner<'_> {
         }
         self.plan.entries.insert(
             key,
-            PlannedEntry {
+            WantedEntry {
                 origin: origin.clone(),
                 entry,
                 takes_over: resource.metadata.annotation("migrate-entry") == Some("true"),

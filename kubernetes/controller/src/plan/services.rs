@@ -6,7 +6,7 @@ use serde_json::json;
 use weft_pod_records::AddressPort;
 
 use super::pods::{PlannedPod, destination};
-use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedEntry};
+use super::{ClusterPlanner, ObjectProblem, ObjectReference, WantedEntry};
 use crate::objects::{OfferedPort, WatchedPod, WatchedService};
 
 impl ClusterPlanner<'_> {
@@ -43,7 +43,7 @@ impl ClusterPlanner<'_> {
             return self.add_synced_service(service, &others);
         }
         let (mut ports, mut protocols) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
-        for port in service.tcp_ports() {
+        for port in service.tcp_ports().take(super::PORTS_MAX) {
             match self.port_destination(service, port, &selected) {
                 Ok(found) => {
                     if found.named_port.is_empty() {
@@ -101,7 +101,7 @@ impl ClusterPlanner<'_> {
         self.plan
             .entries
             .entry(("service-defaults".to_owned(), name.to_owned()))
-            .or_insert(PlannedEntry {
+            .or_insert(WantedEntry {
                 origin: origin.clone(),
                 entry,
                 takes_over: false,

@@ -107,7 +107,7 @@ fn names(plan: &ClusterPlan, uid: &str) -> Vec<String> {
 }
 
 fn addresses(plan: &ClusterPlan, part: &str) -> Value {
-    serde_json::from_str(&plan.keys[&ClusterKeys("kubernetes").addresses(part)]).unwrap()
+    serde_json::from_str(&plan.keys[&ClusterKeys("kubernetes").addresses(&format!("{part}/0"))]).unwrap()
 }
 
 fn warnings(plan: &ClusterPlan) -> Vec<String> {
@@ -194,6 +194,7 @@ fn bad_input_closes_only_its_own_pod() {
         annotated("connect-inject", "yes"),
         annotated("connect-service", "Web\" {"),
         annotated("connect-service-port", "https"),
+        annotated("connect-service-upstreams", &"db:1,".repeat(9_000)),
         annotated("connect-service-upstreams", "db"),
         annotated("transparent-proxy-exclude-inbound-ports", "70000"),
         annotated("transparent-proxy-exclude-outbound-cidrs", "10.0.0.0/33"),

@@ -35,7 +35,7 @@ export interface RegisteredService extends ServiceInstance {
 
 /** A row of `/v1/health/service/NAME` and `/v1/health/connect/NAME`. */
 export interface InstanceHealth {
-  Node: { Node: string; Address: string };
+  Node: { Node: string; Address: string; Meta?: Readonly<Record<string, string>> | null };
   Service: RegisteredService;
   Checks: readonly HealthCheck[];
 }
@@ -45,6 +45,10 @@ export interface InstanceRow {
   /** As in routes: `NODE/ID`. */
   key: string;
   node: string;
+  /** The node whose agent runs its proxy. Pods are registered on another one. */
+  agentNode: string;
+  /** `NAMESPACE/NAME`; `undefined`: it is no pod. */
+  pod: string | undefined;
   service: RegisteredService;
   /** Where it is called: its own address, else that of its node. */
   address: string;
@@ -64,16 +68,20 @@ export function instanceRows(instances: readonly InstanceHealth[], sidecars: rea
     // An alias check repeats the state of the instance.
     const ofProxy = sidecar?.Checks.filter((check) => check.ServiceID !== "" && check.Type !== "alias") ?? [];
     const checks = [...Checks, ...ofProxy];
+    const pod = Node.Meta?.["weft-cluster"] && Service.Meta["pod-name"];
+    const agentNode = pod ? Node.Node.replace(/-virtual$/, "") : Node.Node;
     return {
       key,
       node: Node.Node,
+      agentNode,
+      pod: pod ? `${Service.Meta["k8s-namespace"] ?? ""}/${pod}` : undefined,
       service: Service,
       address: withPort(Service.Address || Node.Address, Service.Port),
       checks,
       status: statusOf(checks),
       sidecar: sidecar?.Service,
       // Gateways are proxies themselves.
-      proxy: observed.get(`${Node.Node}/${sidecar?.Service.ID ?? Service.ID}`),
+      proxy: observed.get(`${agentNode}/${sidecar?.Service.ID ?? Service.ID}`),
     };
   });
 }

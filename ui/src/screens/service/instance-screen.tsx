@@ -48,12 +48,12 @@ function factsOf(row: InstanceRow): ComponentChildren[] {
   return [
     <StatusMark status={row.status} />,
     <>
-      on <a href={link`nodes/${row.node}`}>{row.node}</a>
+      {row.pod && `pod ${row.pod} `}on <a href={link`nodes/${row.agentNode}`}>{row.agentNode}</a>
     </>,
     row.address,
     row.sidecar && (
       <>
-        <a href={link`proxies/${row.node}/${row.sidecar.ID}`}>proxy</a>: <ProxyState row={row} />
+        <a href={link`proxies/${row.agentNode}/${row.sidecar.ID}`}>proxy</a>: <ProxyState row={row} />
       </>
     ),
   ];

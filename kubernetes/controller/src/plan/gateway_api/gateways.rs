@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use weft_pod_records::{CalledService, MeshPod, POD_META, POD_NODE_SUFFIX};
+use weft_pod_records::{MeshPod, POD_META, POD_NODE_SUFFIX, PodService};
 
 use super::listeners::{PlannedGateway, PlannedListener};
 use super::{GATEWAY_GROUP, GATEWAY_LABEL, RouteParent};
 use crate::objects::{ClusterObjects, CustomObject, WatchedPod};
 use crate::plan::{
-    ClusterPlanner, ObjectProblem, ObjectReference, PlannedEntry, PlannedInstance, condition,
+    ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, WantedEntry, condition,
     content_hash,
 };
 
@@ -61,28 +61,27 @@ impl ClusterPlanner<'_> {
             .node_names
             .get_mut(&pod.spec.node_name)?
             .insert(name.clone());
-        if let Some(address) = pod.status.pod_ips.first() {
-            let meta =
-                json!({POD_META: pod.metadata.name, "k8s-namespace": pod.metadata.namespace});
-            let service = json!({"Kind": "api-gateway", "ID": id, "Service": name, "Address": address.ip, "Port": gateway.spec["listeners"][0]["port"], "Meta": meta});
-            let illness = (!is_serving(pod)).then_some("the pod is not ready");
-            let instance = PlannedInstance {
-                origin: ObjectReference::new("Pod", &pod.metadata),
-                node_address: pod.status.host_ip.clone(),
-                service,
-                illness,
-            };
-            self.plan.instances.insert(
-                (
-                    format!("{}{POD_NODE_SUFFIX}", pod.spec.node_name),
-                    id.clone(),
-                ),
-                instance,
-            );
-        }
+        // Also before it has an address: the servers send the keys of its certificates only to a node that has an instance.
+        let address = pod.status.pod_ips.first().map(|address| &address.ip);
+        let meta = json!({POD_META: pod.metadata.name, "k8s-namespace": pod.metadata.namespace});
+        let service = json!({"Kind": "api-gateway", "ID": id, "Service": name, "Address": address, "Port": gateway.spec["listeners"][0]["port"], "Meta": meta});
+        let illness = (!is_serving(pod)).then_some("the pod is not ready");
+        let instance = PlannedInstance {
+            origin: ObjectReference::new("Pod", &pod.metadata),
+            node_address: pod.status.host_ip.clone(),
+            service,
+            illness,
+        };
+        self.plan.instances.insert(
+            (
+                format!("{}{POD_NODE_SUFFIX}", pod.spec.node_name),
+                id.clone(),
+            ),
+            instance,
+        );
         Some(MeshPod {
             is_gateway: true,
-            services: vec![CalledService {
+            services: vec![PodService {
                 id,
                 name,
                 ports: Vec::new(),
@@ -143,7 +142,7 @@ impl ClusterPlanner<'_> {
             self.plan
                 .entries
                 .entry((kind.to_owned(), name.to_owned()))
-                .or_insert(PlannedEntry {
+                .or_insert(WantedEntry {
                     origin: origin.clone(),
                     entry,
                     takes_over: false,
@@ -267,7 +266,7 @@ fn short_name(name: &str) -> String {
     }
 }
 
-/// Of its Deployment and its Service.
+/// The name of its Deployment and its Service.
 fn object_name(gateway: &CustomObject) -> String {
     format!(
         "weft-{}",

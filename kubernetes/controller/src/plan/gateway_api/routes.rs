@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::rules::{RouteRule, backend_references};
 use super::{AttachedRoute, CONTROLLER_NAME, RouteParent};
 use crate::objects::{CustomObject, WatchedService};
-use crate::plan::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedEntry, condition};
+use crate::plan::{ClusterPlanner, ObjectProblem, ObjectReference, WantedEntry, condition};
 use crate::weft_api::{items, text};
 
 /// Stands for a service without instances, in a rule of a router that serves nothing.
@@ -119,7 +119,7 @@ impl<'a> ClusterPlanner<'a> {
             let entry = json!({"Kind": "http-route", "Name": name, "Parents": listeners, "Hostnames": route.spec["hostnames"], "Rules": rules});
             self.plan.entries.insert(
                 ("http-route".to_owned(), name),
-                PlannedEntry {
+                WantedEntry {
                     origin,
                     entry,
                     takes_over: false,
@@ -175,7 +175,7 @@ impl<'a> ClusterPlanner<'a> {
                     .concat()
             });
         let (protocol, mut routes) = (defaults.unwrap_or_default(), Vec::new());
-        let entry = |entry: Value| PlannedEntry {
+        let entry = |entry: Value| WantedEntry {
             origin: origin.clone(),
             entry,
             takes_over: false,
