@@ -284,5 +284,8 @@ fn each_command_supports_json() {
             without.push(path.to_owned());
         }
     });
-    assert_eq!(without, ["agent", "capture", "completion", "man"]);
+    assert_eq!(
+        without,
+        ["agent", "capture", "completion", "man", "proxy run"]
+    );
 }

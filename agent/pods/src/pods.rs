@@ -17,7 +17,7 @@ use weft_config::definition::{
 use weft_local::{LocalService, NodePods};
 use weft_pod_records::node_files::PodSandbox;
 use weft_pod_records::{
-    PodService, ClusterAddresses, ClusterSettings, MeshPod, POD_META, PodRecord,
+    ClusterAddresses, ClusterSettings, MeshPod, POD_META, PodRecord, PodService,
 };
 
 /// A name without ports still needs a listener: it refuses the pod's other callers, or accepts them in permissive mode.

@@ -60,7 +60,8 @@ pub(crate) async fn follow(
                 one.parse()?,
             ))
         });
-        pods.collect::<Result<_, String>>().map(PodRecordChange::Pods)
+        pods.collect::<Result<_, String>>()
+            .map(PodRecordChange::Pods)
     };
     let shared = |stored: &[StoredKey]| {
         let settings = stored

@@ -129,7 +129,9 @@ impl PodWatcher {
     fn note(&mut self, change: PodRecordChange) {
         self.read_error = None;
         match change {
-            PodRecordChange::Pods(records) => (self.known.records, self.is_current) = (records, true),
+            PodRecordChange::Pods(records) => {
+                (self.known.records, self.is_current) = (records, true)
+            }
             PodRecordChange::Shared(settings, addresses) => {
                 (self.known.settings, self.known.addresses) = (Some(settings), Arc::new(addresses))
             }

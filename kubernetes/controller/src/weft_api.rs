@@ -124,7 +124,11 @@ impl WeftApi {
             .and_then(|reason| reason.to_str().ok())
             .unwrap_or_default();
         // As Consul does, the servers answer much bad input with status 500.
-        let is_temporary = reason.is_empty() || reason.ends_with("not_ready") || ["raft.", "rpc.", "acl.", "cluster.", "ca."].iter().any(|area| reason.starts_with(area));
+        let is_temporary = reason.is_empty()
+            || reason.ends_with("not_ready")
+            || ["raft.", "rpc.", "acl.", "cluster.", "ca."]
+                .iter()
+                .any(|area| reason.starts_with(area));
         match response.status() {
             status if status.is_success() => Ok(Ok(
                 serde_json::from_slice(response.body()).unwrap_or_default()

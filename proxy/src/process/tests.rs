@@ -164,18 +164,18 @@ fn snapshot() -> ProxySnapshot {
 }
 
 fn egress() -> EgressPlan {
-EgressPlan {
-            mesh_addresses: vec![[10, 96, 0, 7].into()],
-            denies_others: true,
-            destinations: [None, Some([240, 0, 0, 1].into())]
-                .map(|address| EgressDestination {
-                    service: "bank".into(),
-                    hosts: vec!["api.bank.example".to_owned(), "::1".to_owned()],
-                    port: 443,
-                    address,
-                })
-                .into(),
-        }
+    EgressPlan {
+        mesh_addresses: vec![[10, 96, 0, 7].into()],
+        denies_others: true,
+        destinations: [None, Some([240, 0, 0, 1].into())]
+            .map(|address| EgressDestination {
+                service: "bank".into(),
+                hosts: vec!["api.bank.example".to_owned(), "::1".to_owned()],
+                port: 443,
+                address,
+            })
+            .into(),
+    }
 }
 
 fn target(policy: BalancingPolicy, here: Option<&str>) -> TargetPlan {

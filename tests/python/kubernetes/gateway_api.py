@@ -80,9 +80,9 @@ def cases(source):
         whole, method = source[start:end], literal(r"^(Echo\w*)Request", sent)
         backend = literal(r'Backend:\s+(\S+),', whole).strip('"').replace("confsuite.InfraBackendServiceNameV", "infra-backend-v")
         yield Case(
-            gateway=([None, *re.findall(r'gwNN\s*:?= types.NamespacedName\{Name: "(.*?)"', source[:start])])[-1],
+            gateway=([None, *re.findall(r'gwNN\s*:?= types.NamespacedName\{[^}]*Name: "(.*?)"', source[:start])])[-1],
             host=literal(r'(?:Host|Authority):\s+"(.*?)"', sent),
-            path=GRPC_SERVICE + method if method else literal(r'Path:\s+"(.+?)"', sent, "/"),
+            path=GRPC_SERVICE + method if method else literal(r'Path:\s+"([^"]+)"', sent, "/"),
             headers=pairs(sent),
             status=404 if "codes.Unimplemented" in whole else int(literal(r"StatusCode:\s+(\d+)", whole, "200")),
             backend=backend,
@@ -159,7 +159,7 @@ class Replay:
             secure = ["--cacert", str(self.certificate), "--resolve", f"{case.host}:443:{address}", f"https://{case.host}/"]
             place, curl = ["node1"], curl + (secure if "https" in test else ["-H", f"Host: {case.host or address}", f"http://{address}{case.path}"])
         printed = self.cluster.on(*place, "/bin/sh", "-c", f"for _ in {'x ' * count}; do {shlex.join(curl)}; done")
-        heads = [head.splitlines() for head in printed.split("HTTP/")[1:]]
+        heads = [head.splitlines() for head in re.split("(?m)^HTTP/", printed)[1:]]
         return [(int(head[0].split()[1]), {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in head[1:])}) for head in heads]
 
     def differences(self, test, case):

@@ -132,7 +132,8 @@ pub(super) fn probe_ports(pod: &WatchedPod) -> Vec<u16> {
     targets
         .filter_map(|target| pod.port(&target.port))
         .collect::<BTreeSet<_>>()
-        .into_iter().take(PORTS_MAX)
+        .into_iter()
+        .take(PORTS_MAX)
         .collect()
 }
 

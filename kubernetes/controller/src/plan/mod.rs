@@ -221,7 +221,12 @@ pub(crate) fn plan(
             ports += own.len() + 1;
             value.insert(address, own);
         }
-        plan.keys.extend(values.iter().map(|(number, value)| (keys.addresses(&format!("{part}/{number}")), json!(value).to_string())));
+        plan.keys.extend(values.iter().map(|(number, value)| {
+            (
+                keys.addresses(&format!("{part}/{number}")),
+                json!(value).to_string(),
+            )
+        }));
     }
     plan.names = owners.namespaces;
     plan

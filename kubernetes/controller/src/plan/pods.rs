@@ -260,16 +260,19 @@ impl ClusterPlanner<'_> {
             }
         }
         let mesh = MeshPod {
-                refusal: None,
-                services: called,
-                is_permissive: mode == MeshMode::Permissive,
-                upstreams,
-                is_gateway: false,
-                exceptions,
-            };
+            refusal: None,
+            services: called,
+            is_permissive: mode == MeshMode::Permissive,
+            upstreams,
+            is_gateway: false,
+            exceptions,
+        };
         match json!(mesh).to_string().len() <= RECORD_BYTES_MAX {
             true => Ok(PlannedPod { pod, mesh, names }),
-            false => Err(("TooLarge", "it has too many Services, ports or upstreams for the mesh".to_owned())),
+            false => Err((
+                "TooLarge",
+                "it has too many Services, ports or upstreams for the mesh".to_owned(),
+            )),
         }
     }
 

@@ -107,7 +107,8 @@ fn names(plan: &ClusterPlan, uid: &str) -> Vec<String> {
 }
 
 fn addresses(plan: &ClusterPlan, part: &str) -> Value {
-    serde_json::from_str(&plan.keys[&ClusterKeys("kubernetes").addresses(&format!("{part}/0"))]).unwrap()
+    serde_json::from_str(&plan.keys[&ClusterKeys("kubernetes").addresses(&format!("{part}/0"))])
+        .unwrap()
 }
 
 fn warnings(plan: &ClusterPlan) -> Vec<String> {
