@@ -1,8 +1,9 @@
 # Built from deploy/image/Dockerfile. Required.
 image: ""
 imagePullSecrets: []
+# These two cannot be changed later.
 datacenter: dc1
-# Tells this Kubernetes cluster from others with the same servers. It cannot be changed later.
+# Tells this Kubernetes cluster from others with the same servers.
 clusterName: kubernetes
 logLevel: info
 # Names that several namespaces, or pods and machines, may use together.

@@ -53,10 +53,14 @@ pub fn probe_upstream(
             .find(|target| !target.endpoints.is_empty())
     });
     let endpoints = endpoints(snapshot, service, targets).unwrap_or_default();
-    // Without HTTP, a connection to the local port would be a call.
+    // Without HTTP, a connection to the local port would be a call. The ports of a pod are on its own loopback address.
     let local_port = called.iter().find_map(|(upstream, _)| match upstream.bind {
         TcpOrUnixAddress::Tcp(address)
             if upstream.http.is_some()
+                && service
+                    .container
+                    .as_ref()
+                    .is_none_or(|container| container.pod.is_none())
                 && address.port() != 0
                 && !crate::egress::is_virtual(address.ip())
                 && !endpoints.is_empty() =>
@@ -114,7 +118,7 @@ fn gateway_port(
             .flat_map(|listener| &listener.hosts)
             .any(|host| is_called(&host.upstream))
     })?;
-    Some(port.bind)
+    Some(service.gateway_address(port))
 }
 
 fn endpoints<'p>(

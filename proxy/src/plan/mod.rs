@@ -135,6 +135,15 @@ pub struct ServicePlan {
 }
 
 impl ServicePlan {
+    /// Where the node reaches a port of this gateway: that of a pod is not in the node's network.
+    #[must_use]
+    pub fn gateway_address(&self, port: &GatewayPortPlan) -> SocketAddr {
+        let pod = self.container.as_ref().and_then(|container| container.pod);
+        pod.map_or(port.bind, |pod| {
+            SocketAddr::new(pod.address, port.bind.port())
+        })
+    }
+
     /// Id of the registration that the plan belongs to: that of the gateway for a service outside the mesh.
     #[must_use]
     pub fn registration(&self) -> &str {

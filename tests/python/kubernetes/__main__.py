@@ -15,7 +15,7 @@ from .figures import Figures
 from .gateway_api import Replay
 
 JOURNEY = ["install", "label", "calls", "machine", "gateway", "proxies"]
-LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot"]
+LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot", "install_again"]
 
 
 def main():

@@ -85,9 +85,9 @@ class KubeCluster:
         for name in objects:
             self.kubectl(namespace, "rollout", "status", name, PATIENCE)
 
-    def helm(self, verb, *arguments):
+    def helm(self, verb, *arguments, check=True):
         chart = [ROOT / "deploy/helm/weft", "--set", "image=weft:local"] if verb != "uninstall" else []
-        self.on("control", "helm", verb, "weft", *chart, "-n", "weft", "--wait", PATIENCE, *arguments, check=True)
+        return self.on("control", "helm", verb, "weft", *chart, "-n", "weft", "--wait", PATIENCE, *arguments, check=check)
 
     def weft(self, *arguments, **options):
         return self.kubectl("weft", "exec", "-i", "weft-server-0", "--", "/weft", *arguments, **options)

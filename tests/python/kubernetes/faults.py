@@ -168,7 +168,8 @@ class Faults(Journey):
         self.soon("unless it says so", lambda: self.condition("shop", "serviceintentions/db"), "True")
         cluster.kubectl("weft", "delete", "weft", "--all")
         cluster.kubectl("shop", "delete", "serviceintentions,servicerouter,servicesplitter,serviceresolver,servicedefaults,service,deployment", "cart")
-        self.report.check("entries go with their resources", until(lambda: cluster.weft("config", "list", "-kind", "service-defaults"), ""), "")
+        # The Gateway's route keeps one.
+        self.report.check("entries go with their resources", until(lambda: cluster.weft("config", "list", "-kind", "service-defaults"), "front"), "front")
         self.report.check("so do registrations", until(lambda: cluster.dig("billing.service.consul"), []), [])
 
     def annotations(self):
@@ -204,6 +205,15 @@ class Faults(Journey):
         cluster.on("node1", "tee", file, text=json.dumps(good | {"plugins": good["plugins"][:-1]}))
         self.soon("the plugin returns when another one has written the file", lambda: cluster.on("node1", "cat", file), "weft-cni")
         self.now("the agent lists its pods", self.on_agent("node1", "/weft", "containers", f"-token={self.admin_token()}"), "captured")
+
+    def install_again(self):
+        """Before the proxies of the first installation have ended."""
+        cluster = self.cluster
+        self.now("the cluster's name cannot be changed", cluster.helm("upgrade", "--set", "clusterName=other", "--dry-run=server", check=False), "--cluster=kubernetes")
+        cluster.helm("uninstall")
+        cluster.helm("install")
+        self.soon("after a new installation, pods are in the mesh again", lambda: cluster.get("mail", "api.shop/", "plain"), FAILED)
+        self.soon("and call each other", lambda: cluster.get("web", "api/"), "api-")
 
     def external_servers(self):
         """After the uninstallation: the machine becomes the server of a new cluster."""

@@ -111,6 +111,8 @@ class Journey:
         self.soon("a Gateway needs an intention", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), "403")
         cluster.weft("intention", "create", "-allow", "edge", "front")
         self.soon("and then serves its route", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), ":8000/inner/7")
+        self.soon("weft explain agrees", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7") and cluster.weft("explain", "call", "edge", "front", check=False), "is a gateway and needs no upstream")
+        self.report.check("and weft check", until(lambda: [line for line in cluster.weft("check", check=False).splitlines() if "FAIL" in line], []), [])
 
     def replace(self, kind, name):
         self.cluster.kubectl("weft", "rollout", "restart", f"{kind}/{name}")

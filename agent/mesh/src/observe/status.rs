@@ -73,9 +73,13 @@ pub(crate) fn proxy_statuses(
         let is_gateway = made.gateway_ids.contains(&plan.id);
         let ports = plan.gateway_ports.iter();
         let passthrough = plan.passthrough.as_ref();
-        let ports = ports.map(|port| &port.bind);
-        let ports = ports.chain(passthrough.into_iter().flat_map(|listener| &listener.ports));
-        let gateway_addresses: Vec<String> = ports.map(ToString::to_string).collect();
+        let ports = ports.map(|port| plan.gateway_address(port));
+        let ports = ports.chain(
+            passthrough
+                .into_iter()
+                .flat_map(|listener| listener.ports.iter().copied()),
+        );
+        let gateway_addresses: Vec<String> = ports.map(|address| address.to_string()).collect();
         let inbound = plan.inbound.as_ref();
         let listen = inbound.map(|inbound| inbound.bind.to_string());
         rows.insert(

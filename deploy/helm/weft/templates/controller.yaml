@@ -1,3 +1,9 @@
+{{- with lookup "apps/v1" "Deployment" .Release.Namespace "weft-controller" }}
+  {{- $command := (first .spec.template.spec.containers).command }}
+  {{- if not (and (has (print "--cluster=" $.Values.clusterName) $command) (has (print "--datacenter=" $.Values.datacenter) $command)) }}
+    {{- fail (print "clusterName and datacenter cannot be changed; this installation has " (slice $command 2 4 | join " ")) }}
+  {{- end }}
+{{- end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "weft.metadata" (list . "weft-controller") | nindent 2 }}

@@ -146,6 +146,8 @@ fn condition(resource: &CustomObject, kind: &str, problem: Option<&ObjectProblem
     let (status, reason, message) = problem.map_or(("True", kind, ""), |(reason, message)| {
         ("False", reason, message)
     });
+    // `kubectl get` shows only the first line.
+    let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
     json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": resource.metadata.generation})
 }
 
