@@ -71,15 +71,8 @@ pub(crate) fn proxy_statuses(
             endpoints: endpoints(&upstream.branches),
         });
         let is_gateway = made.gateway_ids.contains(&plan.id);
-        let ports = plan.gateway_ports.iter();
         let passthrough = plan.passthrough.as_ref();
-        let ports = ports.map(|port| plan.gateway_address(port));
-        let ports = ports.chain(
-            passthrough
-                .into_iter()
-                .flat_map(|listener| listener.ports.iter().copied()),
-        );
-        let gateway_addresses: Vec<String> = ports.map(|address| address.to_string()).collect();
+        let gateway_addresses = gateway_addresses(plan);
         let inbound = plan.inbound.as_ref();
         let listen = inbound.map(|inbound| inbound.bind.to_string());
         rows.insert(
@@ -288,6 +281,15 @@ fn endpoints(branches: &[BranchPlan]) -> Vec<String> {
         seen.insert((address, endpoint.instance.clone()))
     });
     once.map(|endpoint| endpoint.address.to_string()).collect()
+}
+
+fn gateway_addresses(plan: &weft_proxy::plan::ServicePlan) -> Vec<String> {
+    let ports = plan.gateway_ports.iter();
+    let passed = plan.passthrough.iter().flat_map(|listener| &listener.ports);
+    let addresses = ports
+        .map(|port| plan.gateway_address(port))
+        .chain(passed.copied());
+    addresses.map(|address| address.to_string()).collect()
 }
 
 #[cfg(test)]
