@@ -165,7 +165,7 @@ fn snapshot() -> ProxySnapshot {
 
 fn egress() -> EgressPlan {
     EgressPlan {
-        mesh_addresses: vec![[10, 96, 0, 7].into()],
+        mesh_addresses: Vec::new(),
         denies_others: true,
         destinations: [None, Some([240, 0, 0, 1].into())]
             .map(|address| EgressDestination {
@@ -280,8 +280,10 @@ fn filters_and_exposed_paths_arrive_as_they_were() {
     route.mirrors.extend(route.mirrors.clone());
     route.response = Some(crate::plan::RouteResponse::NoService);
     Arc::make_mut(&mut sent.services[1]).gateway_ports[0].listeners[0].passes_tls = true;
+    Arc::make_mut(sent.egress.as_mut().unwrap()).mesh_addresses = vec![[10, 96, 0, 7].into()];
     let arrived = ProxySnapshot::decode(&sent.encode()).unwrap();
     assert_eq!(arrived.services[0], sent.services[0]);
+    assert_eq!(arrived.egress, sent.egress);
     assert!(arrived.services[1].gateway_ports[0].listeners[0].passes_tls);
 }
 
