@@ -55,8 +55,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after which a gateway requests private keys again that have not come with its mesh certificate.
 const KEYS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two reconciliations while another program occupies the port of a proxy.
-const PORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two reconciliations while they wait for what wakes nobody: that another program frees the port of a
+/// proxy, or that a server confirms unchanged data.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the proxies configured until `stop`. Returns immediately if the loop has been started before.
 pub(super) async fn run(
@@ -103,13 +104,15 @@ pub(super) async fn run(
         registrations.borrow_and_update();
         let complete = catalog.complete_index();
         let lapses = reconciler.reconcile().await;
-        reconciler.record_progress(complete);
+        let was_incomplete = reconciler.inputs.catalog.take_incomplete();
+        reconciler.record_progress(complete, was_incomplete);
         if reconciler.take_topics_changed() {
             continue;
         }
         let now = reconciler.clock.monotonic();
-        let rest = if reconciler.has_port_conflict() {
-            PORT_RETRY_INTERVAL
+        let awaits_confirmation = was_incomplete && !reconciler.inherited.is_empty();
+        let rest = if awaits_confirmation || reconciler.has_port_conflict() {
+            RETRY_INTERVAL
         } else {
             RECONCILE_INTERVAL
         };
@@ -304,6 +307,7 @@ impl MeshReconciler {
         let lapses = requests.claims.begin_round(now, is_registered);
         requests.virtual_addresses.keep(is_registered);
         requests.server_names.keep(is_registered);
+        self.inherited.retain(|id, _| is_registered(id));
         let changed = self.compile_if_changed(&registered, requests);
         let is_lost = self.runtime.is_lost();
         let again = || {
@@ -328,8 +332,7 @@ impl MeshReconciler {
 
     /// Records how far the proxies follow the catalog. `complete`: the index up to which it was known when the last
     /// reconciliation began.
-    fn record_progress(&self, complete: u64) {
-        let was_incomplete = self.inputs.catalog.take_incomplete();
+    fn record_progress(&self, complete: u64, was_incomplete: bool) {
         if self.topics_moved {
             return;
         }
