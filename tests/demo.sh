@@ -37,7 +37,7 @@ image() {
   sh -ec "$(grep -m1 '^docker build ' README.md)" >"$place/build.log" 2>&1 || die "the README's command fails: $(tail "$place/build.log")"
   local mib=$(($(docker image inspect -f '{{.Size}}' weft) >> 20))
   local programs
-  programs=$(docker export "$(docker create weft)" | tar -tv weft weft-demo | awk '{ sum += $3 } END { print int(sum / 1048576) }')
+  programs=$(docker export "$(docker create weft)" | tar -tv weft weft-demo weft-kubernetes weft-cni | awk '{ sum += $3 } END { print int(sum / 1048576) }')
   echo "the image has $mib MiB, its programs $programs"
   [ "$mib" -le $((programs + IMAGE_REST_MAX_MIB)) ] || die "besides its programs, the image may have $IMAGE_REST_MAX_MIB MiB"
 }
