@@ -1,5 +1,7 @@
 """Results of checks."""
 
+import atexit
+
 
 class Report:
     """One line per check; `failed` counts those that were not as wanted."""
@@ -13,4 +15,7 @@ class Report:
             print(f"ok    {self.program}: {name}", flush=True)
         else:
             self.failed += 1
-            print(f"FAIL  {self.program}: {name}: got {got!r}, wanted {wanted!r}", flush=True)
+            line = f"FAIL  {self.program}: {name}: got {got!r}, wanted {wanted!r}"
+            print(line, flush=True)
+            # Logs follow, and CI services keep only the end of the output.
+            atexit.register(print, line)
