@@ -75,6 +75,8 @@ pub mod validate;
 pub mod views;
 pub mod watch;
 
+use std::pin::{Pin, pin};
+
 use client::{AgentHttpClient, ClientArgs};
 use failure::{CliExit, CliFailure, CliResult};
 
@@ -86,12 +88,17 @@ pub fn with_client<F>(args: &ClientArgs, work: impl FnOnce(AgentHttpClient) -> F
 where
     F: Future<Output = CliResult>,
 {
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    let client = AgentHttpClient::new(args)?;
+    block_on(pin!(work(client)))
+}
+
+/// Not generic, so that the runtime is compiled once and not for each command.
+fn block_on(work: Pin<&mut dyn Future<Output = CliResult>>) -> CliResult {
+    tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CliFailure::new(CliExit::Internal, format!("cannot start: {error}")))?;
-    let client = AgentHttpClient::new(args)?;
-    runtime.block_on(work(client))
+        .map_err(|error| CliFailure::new(CliExit::Internal, format!("cannot start: {error}")))?
+        .block_on(work)
 }
 
 /// Checks that a name in an API path is not empty. The client escapes it.
