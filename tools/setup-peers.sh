@@ -3,7 +3,7 @@
 #
 #   tools/setup-peers.sh                 everything
 #   tools/setup-peers.sh differential    Consul 1.8.7 only (the oracle of tests/differential and tests/python/clients)
-#   tools/setup-peers.sh bench           Consul, Envoy, HAProxy, etcd and the load tools of bench/
+#   tools/setup-peers.sh bench           Consul, Envoy, HAProxy, etcd, NSD, nginx and the load tools of bench/
 #   tools/setup-peers.sh clients         Consul, Prometheus, HAProxy, PostgreSQL and Node.js, for tests/python/clients/run.sh
 #   tools/setup-peers.sh observability   Prometheus only, for tests/observability.sh
 #   tools/setup-peers.sh mesh            Consul, Envoy, PostgreSQL, Redis and web servers, for tests/python/clients/mesh.py
@@ -81,7 +81,7 @@ unpack_envoy() {
   trap - EXIT
 }
 
-bench_tools=(etcd:etcd-server etcdctl:etcd-client dnsperf:dnsperf wrk:wrk haproxy:haproxy)
+bench_tools=(etcd:etcd-server etcdctl:etcd-client dnsperf:dnsperf wrk:wrk haproxy:haproxy nsd:nsd nginx:nginx-light)
 # PostgreSQL's server is below /usr/lib, so the cluster tool stands for it.
 client_tools=(haproxy:haproxy dig:bind9-dnsutils curl:curl jq:jq pg_lsclusters:postgresql ip:iproute2)
 mesh_tools=(pg_lsclusters:postgresql redis-server:redis-server redis-cli:redis-tools curl:curl jq:jq pip3:python3-pip

@@ -17,8 +17,8 @@ use crate::stopwatch::BenchStopwatch;
 /// Until the measured token exists, requests without a token must be allowed. Its rules deny everything else.
 pub(crate) const SETTINGS: &str = r#"acl { enabled = true default_policy = "allow" tokens {
     master = "be9c4000-0000-4000-8000-000000000001" agent = "be9c4000-0000-4000-8000-000000000001" } }"#;
-const MANAGEMENT: &str = "be9c4000-0000-4000-8000-000000000001";
-const MEASURED: &str = "be9c4000-0000-4000-8000-000000000002";
+pub(crate) const MANAGEMENT: &str = "be9c4000-0000-4000-8000-000000000001";
+pub(crate) const MEASURED: &str = "be9c4000-0000-4000-8000-000000000002";
 const POLICIES: usize = 1_000;
 const RULES: usize = 20;
 /// Time from the first leader to the first policy.
@@ -79,7 +79,7 @@ fn policy(number: usize, rules: &str) -> serde_json::Value {
 }
 
 /// Sends a request with the management token. Access control begins some time after the first election.
-async fn put(agent: SocketAddr, path: &str, body: &serde_json::Value) -> Result<()> {
+pub(crate) async fn put(agent: SocketAddr, path: &str, body: &serde_json::Value) -> Result<()> {
     let target = format!("{path}?token={MANAGEMENT}");
     let waited = BenchStopwatch::start();
     loop {

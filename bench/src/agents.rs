@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use tokio::task::LocalSet;
 use weft_harness::process::{Process, agent_command};
 
+use crate::catalog;
 use crate::change_board::ChangeBoard;
 use crate::cluster::BenchCluster;
 use crate::dnsload;
@@ -79,6 +80,7 @@ impl ClientAgents {
         let mut command = agent_command(cluster.binary(), &name, address, address);
         command
             .arg("-log-level=warn")
+            .args(cluster.client_settings())
             .arg(format!("-config-file={}", config.display()))
             .arg(format!(
                 "-data-dir={}",
@@ -145,6 +147,11 @@ pub(crate) async fn one(
     }
     if rows::is_wanted("kv", wanted) {
         keys(cluster, &agents, time, found).await?;
+    }
+    if rows::is_wanted("register", wanted) {
+        let pids = [agents.pids(), cluster.pids()].concat();
+        let figures = catalog::register_with_agent(agents.http(0), time, pids).await?;
+        found("agent.register.8".to_owned(), figures);
     }
     Ok(())
 }

@@ -49,7 +49,17 @@ pub(crate) async fn register(
     })
     .await?;
     found("register.catalog.64".to_owned(), figures);
+    let figures = register_with_agent(target, time, cluster.pids()).await?;
+    found("register.agent.8".to_owned(), figures);
+    Ok(())
+}
 
+/// Registrations through the agent API over 8 connections, until the catalog shows them.
+pub(crate) async fn register_with_agent(
+    target: SocketAddr,
+    time: Duration,
+    pids: Vec<u32>,
+) -> Result<RowFigures> {
     let (tally, connections) = (Rc::new(LoadTally::default()), 8);
     let local = tokio::task::LocalSet::new();
     let failed = Rc::new(Cell::new(None));
@@ -62,15 +72,13 @@ pub(crate) async fn register(
         });
     }
     let load = LoadSettings {
+        target,
         connections,
-        ..load
+        time,
+        pids,
     };
     let figures = load::measure(local, &tally, &load).await?;
-    if let Some(error) = failed.take() {
-        return Err(error);
-    }
-    found(format!("register.agent.{connections}"), figures);
-    Ok(())
+    failed.take().map_or(Ok(figures), Err)
 }
 
 /// One operation: registers a service with the agent, then polls the catalog until it shows the new port.

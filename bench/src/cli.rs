@@ -15,8 +15,8 @@ use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
 use crate::turns::{in_turns, uninterrupted};
 use crate::{
-    acl, agents, catalog, control_plane, failover, members, mesh, overload, rows, scale, soak,
-    view_streams, watch,
+    acl, agents, catalog, control_plane, failover, members, mesh, overload, production, rows,
+    scale, soak, specialists, view_streams, watch,
 };
 
 const EARLIER_HOSTS: [IpAddr; 3] = [
@@ -126,6 +126,10 @@ enum BenchmarkGroup {
     Proxies,
     /// A client agent: idle, reads from cached views, forwarded requests.
     Agent,
+    /// `agent` with TLS and ACLs.
+    Production,
+    /// DNS beside NSD, and reads beside nginx; weft only.
+    Specialists,
     /// Time until a change has reached the views of 50 agents; weft only.
     Views,
     Start,
@@ -343,12 +347,17 @@ impl BenchmarkRunner<'_> {
             BenchmarkGroup::Watch,
             BenchmarkGroup::Many,
             BenchmarkGroup::Agent,
+            BenchmarkGroup::Production,
+            BenchmarkGroup::Specialists,
             BenchmarkGroup::Views,
         ];
         for what in rows {
             let request = match what {
                 BenchmarkGroup::Views => agents::has_views(system.kind) && self.wants(what),
                 BenchmarkGroup::Audit => system.kind == SystemKind::Weft && self.wants(what),
+                BenchmarkGroup::Specialists => {
+                    system.name == SystemKind::Weft.name() && self.wants(what)
+                }
                 _ => system.kind.has_catalog() && self.wants(what),
             };
             if !request {
@@ -359,6 +368,7 @@ impl BenchmarkRunner<'_> {
                     BenchmarkGroup::Acl => Some(BenchFeature::Acl),
                     BenchmarkGroup::Audit => Some(BenchFeature::AuditLog),
                     BenchmarkGroup::Lease => Some(BenchFeature::LeaseReads),
+                    BenchmarkGroup::Production => Some(BenchFeature::Production),
                     _ => None,
                 },
                 ..system.clone()
@@ -378,6 +388,13 @@ impl BenchmarkRunner<'_> {
                 BenchmarkGroup::Lease => rows::lease_reads(&cluster, time, &mut found).await,
                 BenchmarkGroup::Agent => {
                     agents::one(&cluster, time, &data, wanted, &mut found).await
+                }
+                BenchmarkGroup::Production => {
+                    production::rows(&cluster, time, &data, wanted, &mut found).await
+                }
+                BenchmarkGroup::Specialists => {
+                    let mut found = |system, row, figures| self.note(round, system, row, figures);
+                    specialists::compare(&cluster, time, &data, &mut found).await
                 }
                 BenchmarkGroup::Views => agents::changes(&cluster, &data, &mut found).await,
                 BenchmarkGroup::Register => catalog::register(&cluster, time, &mut found).await,

@@ -15,6 +15,7 @@ use weft_harness::process::{Process, agent_command, log_tail};
 use crate::acl;
 use crate::http;
 use crate::peer::SystemKind;
+use crate::production;
 use crate::stopwatch::BenchStopwatch;
 
 const READY_LIMIT: Duration = Duration::from_secs(60);
@@ -38,6 +39,8 @@ pub(crate) struct BenchSystem {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum BenchFeature {
     Acl,
+    /// TLS, a gossip key, and ACLs that deny by default.
+    Production,
     /// weft only.
     AuditLog,
     /// weft only: Consul's leader always reads during its lease.
@@ -77,6 +80,9 @@ impl BenchCluster {
         let dir = tempfile::Builder::new()
             .prefix(system.kind.name())
             .tempdir_in(data)?;
+        if matches!(system.feature, Some(BenchFeature::Production)) {
+            production::make_certificates(&system.binary, dir.path())?;
+        }
         let servers = hosts
             .iter()
             .map(|address| BenchServer {
@@ -140,6 +146,9 @@ impl BenchCluster {
             None => (),
             Some(BenchFeature::Acl) => {
                 command.arg(format!("-hcl={}", acl::SETTINGS));
+            }
+            Some(BenchFeature::Production) => {
+                command.arg(production::settings(self.dir.path(), true));
             }
             Some(BenchFeature::EnvoyPort) => {
                 command.arg(format!("-grpc-port={ENVOY_PORT}"));
@@ -338,6 +347,12 @@ impl BenchCluster {
     /// Path of the servers' executable.
     pub(crate) fn binary(&self) -> &Path {
         &self.system.binary
+    }
+
+    /// The flag that a client agent needs to join, if any.
+    pub(crate) fn client_settings(&self) -> Option<String> {
+        let is_closed = matches!(self.system.feature, Some(BenchFeature::Production));
+        is_closed.then(|| production::settings(self.dir.path(), false))
     }
 
     /// IP addresses of the servers.

@@ -68,6 +68,16 @@ pub(crate) fn cpu_sum(pids: &[u32]) -> Result<Duration> {
     pids.iter().map(|pid| cpu(*pid)).sum()
 }
 
+/// A process, its children, and theirs.
+pub(crate) fn with_descendants(pid: u32) -> Result<Vec<u32>> {
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    let mut all = vec![pid];
+    for child in children.split_whitespace() {
+        all.extend(with_descendants(child.parse()?)?);
+    }
+    Ok(all)
+}
+
 fn cpu_of(stat: &str, ticks_per_second: u64) -> Option<Duration> {
     // The second field is the program's name in parentheses, which may contain spaces.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);

@@ -167,6 +167,8 @@ impl BenchmarkRun {
                 "haproxy",
                 "consul",
                 "etcd",
+                "nsd",
+                "nginx",
                 "disk",
             ];
             order.iter().position(|known| known == s)
@@ -215,6 +217,10 @@ impl BenchmarkRun {
     fn ratios(&self, row: &str, system: &str) -> String {
         let peer = if ["mesh.", "gateway."].iter().any(|one| row.starts_with(one)) {
             "envoy"
+        } else if row.starts_with("specialist.dns") {
+            "nsd"
+        } else if row.starts_with("specialist.http") {
+            "nginx"
         } else {
             "consul"
         };
