@@ -96,6 +96,25 @@ pub(crate) async fn remove(options: &CniOptions) -> anyhow::Result<()> {
     }
     // There is none if no pod has started.
     let _ = std::fs::remove_dir_all(run_dir.join(SANDBOXES));
+    forget_cluster(Path::new(STATE_DIR)).context("cannot remove the agent's keys")
+}
+
+/// Removes the agent's keys and data, with which it could not join other servers. Its id stays: the same servers would
+/// refuse its name with another one.
+fn forget_cluster(state_dir: &Path) -> std::io::Result<()> {
+    durable_file::remove(&state_dir.join("joined.json"))?;
+    let data_dir = state_dir.join("agent");
+    if !data_dir.exists() {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(data_dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            std::fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != "node-id" {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
     Ok(())
 }
 
@@ -190,6 +209,25 @@ fn with_plugin(config: &Value, namespace: &str) -> anyhow::Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_id_of_an_agent_outlasts_the_uninstallation() {
+        let state = tempfile::tempdir().unwrap();
+        forget_cluster(state.path()).unwrap();
+        std::fs::create_dir_all(state.path().join("agent/identity")).unwrap();
+        let files = [
+            "joined.json",
+            "agent/identity/agent.pem",
+            "agent/lock",
+            "agent/node-id",
+        ];
+        let files = files.map(|name| state.path().join(name));
+        for file in &files {
+            std::fs::write(file, "").unwrap();
+        }
+        forget_cluster(state.path()).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [false, false, false, true]);
+    }
 
     fn options(dir: &Path) -> CniOptions {
         CniOptions {
