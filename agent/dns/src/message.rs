@@ -17,6 +17,7 @@
 mod writer;
 
 use std::collections::HashMap;
+use std::mem::take;
 use std::net::IpAddr;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
@@ -301,13 +302,17 @@ pub(crate) fn encode(
         .limit(via, max_bytes)
         .map_or(whole, |limit| limit.min(whole));
     reply.authorities = sections.authorities;
-    let mut all = ResponseTruncator::new(
-        sections.answers,
-        sections.additionals,
-        limit,
-        style.compress,
-    );
-    let (bytes, kept) = all.encode_most(&mut reply, max_bytes)?;
+    (reply.answers, reply.additionals) = (sections.answers, sections.additionals);
+    // Most responses fit, and nobody has to find the answer of each additional record.
+    let all = (limit == whole).then(|| writer::write(&reply, style.compress, max_bytes));
+    let (bytes, kept) = match all.flatten() {
+        Some(bytes) => (bytes, whole),
+        None => {
+            let (answers, additionals) = (take(&mut reply.answers), take(&mut reply.additionals));
+            ResponseTruncator::new(answers, additionals, limit, style.compress)
+                .encode_most(&mut reply, max_bytes)?
+        }
+    };
     if kept == whole && !more {
         return Some((bytes, false));
     }
@@ -388,15 +393,15 @@ impl ResponseTruncator {
         self.largest(reply, max_bytes)
     }
 
-    /// Encodes everything if it fits. Most responses do, so this path avoids copies.
+    /// Encodes everything if it fits, without copies.
     fn encode_all(&mut self, reply: &mut Message, max_bytes: usize) -> Option<Vec<u8>> {
-        reply.answers = std::mem::take(&mut self.answers);
+        reply.answers = take(&mut self.answers);
         let (places, extras): (Vec<usize>, Vec<Record>) = self.additionals.drain(..).unzip();
         reply.additionals = extras;
         let bytes = writer::write(reply, self.compress, max_bytes);
         if bytes.is_none() {
-            self.answers = std::mem::take(&mut reply.answers);
-            let extras = std::mem::take(&mut reply.additionals);
+            self.answers = take(&mut reply.answers);
+            let extras = take(&mut reply.additionals);
             self.additionals = places.into_iter().zip(extras).collect();
         }
         bytes

@@ -8,6 +8,7 @@
 
 use std::collections::HashMap;
 
+use foldhash::fast::RandomState;
 use hickory_proto::op::{Header, HeaderCounts, Message};
 use hickory_proto::rr::{Name, RData, Record};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder, NameEncoding};
@@ -15,13 +16,15 @@ use hickory_proto::serialize::binary::{BinEncodable, BinEncoder, NameEncoding};
 /// Offsets that a compression pointer can hold: 14 bits.
 const POINTER_OFFSETS: usize = 0x4000;
 const POINTER: u16 = 0xc000;
+/// Names and suffixes in a small response. A growing table would hash them again.
+const NAMES_EXPECTED: usize = 14;
 
 /// Encodes a message; `None` if it is longer than `max_bytes` or cannot be encoded. `compress`: whether to compress
 /// names.
 pub(super) fn write(message: &Message, compress: bool, max_bytes: usize) -> Option<Vec<u8>> {
     let mut writer = MessageWriter {
         bytes: Vec::with_capacity(512),
-        names: HashMap::new(),
+        names: HashMap::with_capacity_and_hasher(NAMES_EXPECTED, RandomState::default()),
         compress,
     };
     writer.head(message)?;
@@ -42,7 +45,7 @@ pub(super) fn write(message: &Message, compress: bool, max_bytes: usize) -> Opti
 struct MessageWriter {
     bytes: Vec<u8>,
     /// Offset of every name written so far, and of its suffixes, by uncompressed name.
-    names: HashMap<Vec<u8>, u16>,
+    names: HashMap<Vec<u8>, u16, RandomState>,
     compress: bool,
 }
 
