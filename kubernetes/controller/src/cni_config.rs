@@ -92,17 +92,25 @@ pub(crate) async fn remove(options: &CniOptions) -> anyhow::Result<()> {
         Path::new(STATE_DIR).join(MESH_NAMESPACES),
         run_dir.join("known.json"),
     ] {
-        durable_file::remove(&file)?;
+        remove_if_present(&file)?;
     }
     // There is none if no pod has started.
     let _ = std::fs::remove_dir_all(run_dir.join(SANDBOXES));
     forget_cluster(Path::new(STATE_DIR)).context("cannot remove the agent's keys")
 }
 
+/// The agent may never have run on this node, and the uninstallation may be repeated.
+fn remove_if_present(file: &Path) -> std::io::Result<()> {
+    match durable_file::remove(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 /// Removes the agent's keys and data, with which it could not join other servers. Its id stays: the same servers would
 /// refuse its name with another one.
 fn forget_cluster(state_dir: &Path) -> std::io::Result<()> {
-    durable_file::remove(&state_dir.join("joined.json"))?;
+    remove_if_present(&state_dir.join("joined.json"))?;
     let data_dir = state_dir.join("agent");
     if !data_dir.exists() {
         return Ok(());
