@@ -4,6 +4,8 @@
 //! Owns: the agents, which join a running cluster and are killed when dropped.
 //! Never: starts a server.
 
+pub(crate) mod production;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::rc::Rc;

@@ -15,8 +15,8 @@ use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
 use crate::turns::{in_turns, uninterrupted};
 use crate::{
-    acl, agents, catalog, control_plane, failover, members, mesh, overload, production, rows,
-    scale, soak, specialists, view_streams, watch,
+    acl, agents, catalog, control_plane, failover, members, mesh, overload, rows, scale, soak,
+    specialists, view_streams, watch,
 };
 
 const EARLIER_HOSTS: [IpAddr; 3] = [
@@ -390,7 +390,7 @@ impl BenchmarkRunner<'_> {
                     agents::one(&cluster, time, &data, wanted, &mut found).await
                 }
                 BenchmarkGroup::Production => {
-                    production::rows(&cluster, time, &data, wanted, &mut found).await
+                    agents::production::rows(&cluster, time, &data, wanted, &mut found).await
                 }
                 BenchmarkGroup::Specialists => {
                     let mut found = |system, row, figures| self.note(round, system, row, figures);

@@ -13,9 +13,9 @@ use tempfile::TempDir;
 use weft_harness::process::{Process, agent_command, log_tail};
 
 use crate::acl;
+use crate::agents::production;
 use crate::http;
 use crate::peer::SystemKind;
-use crate::production;
 use crate::stopwatch::BenchStopwatch;
 
 const READY_LIMIT: Duration = Duration::from_secs(60);

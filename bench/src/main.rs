@@ -26,7 +26,6 @@ mod overload;
 mod pacer;
 mod peer;
 mod procfs;
-mod production;
 mod report;
 mod rows;
 mod scale;
