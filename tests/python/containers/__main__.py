@@ -264,7 +264,8 @@ class Checks:
         host.upgrade_agent()
         self.report.check(
             "the proxy process is replaced",
-            until(lambda: bool(set(host.pids("proxy", "run")) - set(before))),
+            until(lambda: "took over the listeners" in host.agent.log.read_text())
+            and bool(set(host.pids("proxy", "run")) - set(before)),
             True,
         )
         helpers = host.pids("capture")
