@@ -107,6 +107,10 @@ impl ContainerListeners {
         namespace: &NetworkNamespace,
         given: &mut Vec<PassedListener>,
     ) -> io::Result<Vec<ContainerSocket>> {
+        // A takeover must not need the helper: if the previous process had no IPv6 socket here, there is none to have.
+        let is_taken_over = given
+            .iter()
+            .any(|old| old.namespace.as_deref() == Some(namespace.path()));
         let mut open = |address: SocketAddr, kind| {
             let is_same = |old: &PassedListener| {
                 old.namespace.as_deref() == Some(namespace.path())
@@ -124,7 +128,9 @@ impl ContainerListeners {
                 // Most containers have no IPv6, and the helper's error for a kernel without it has no number.
                 Err(error)
                     if address.is_ipv6()
-                        && (lacks_address(&error) || error.kind() == io::ErrorKind::Other) =>
+                        && (is_taken_over
+                            || lacks_address(&error)
+                            || error.kind() == io::ErrorKind::Other) =>
                 {
                     continue;
                 }
