@@ -2,6 +2,8 @@
 //!
 //! Owns: how weft, Consul and etcd are started, and when they count as ready. Never: measures.
 
+mod production;
+
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +15,6 @@ use tempfile::TempDir;
 use weft_harness::process::{Process, agent_command, log_tail};
 
 use crate::acl;
-use crate::agents::production;
 use crate::http;
 use crate::peer::SystemKind;
 use crate::stopwatch::BenchStopwatch;

@@ -1,0 +1,39 @@
+//! The certificates and settings of a cluster with mutual TLS, encrypted gossip, and ACLs that deny.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+use weft_harness::process::output_of;
+
+use crate::acl::{MANAGEMENT, MEASURED};
+
+const GOSSIP_KEY: &str = "YmVuY2htYXJrcy1vbi1sb29wYmFjay1vbmx5LTAwMDA=";
+
+/// Lets a system make its own CA and certificates in `dir`.
+pub(crate) fn make_certificates(program: &Path, dir: &Path) -> Result<()> {
+    for arguments in ["ca create", "cert create -server", "cert create -client"] {
+        let mut command = Command::new(program);
+        output_of(
+            command
+                .current_dir(dir)
+                .arg("tls")
+                .args(arguments.split(' ')),
+        )?;
+    }
+    Ok(())
+}
+
+/// The flag with an agent's settings. The rows fill the catalog through servers, so only client agents have a narrow token.
+pub(crate) fn settings(dir: &Path, is_server: bool) -> String {
+    let (role, token) = match is_server {
+        true => ("server", MANAGEMENT),
+        false => ("client", MEASURED),
+    };
+    let dir = dir.display();
+    format!(
+        r#"-hcl=encrypt = "{GOSSIP_KEY}" verify_incoming = true verify_outgoing = true verify_server_hostname = true
+        ca_file = "{dir}/consul-agent-ca.pem" cert_file = "{dir}/dc1-{role}-consul-0.pem" key_file = "{dir}/dc1-{role}-consul-0-key.pem"
+        acl {{ enabled = true default_policy = "deny" tokens {{ master = "{MANAGEMENT}" agent = "{MANAGEMENT}" default = "{token}" }} }}"#
+    )
+}
