@@ -303,7 +303,7 @@ pub(crate) fn encode(
         .map_or(whole, |limit| limit.min(whole));
     reply.authorities = sections.authorities;
     (reply.answers, reply.additionals) = (sections.answers, sections.additionals);
-    // Most responses fit, and nobody has to find the answer of each additional record.
+    // Most responses fit, so additional records need not be matched to their answers.
     let all = (limit == whole).then(|| writer::write(&reply, style.compress, max_bytes));
     let (bytes, kept) = match all.flatten() {
         Some(bytes) => (bytes, whole),

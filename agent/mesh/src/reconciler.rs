@@ -55,8 +55,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after which a gateway requests private keys again that have not come with its mesh certificate.
 const KEYS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two reconciliations while they wait for what wakes nobody: that another program frees the port of a
-/// proxy, or that a server confirms unchanged data.
+/// Time between two reconciliations while the port of a proxy is occupied, or an inherited plan awaits confirmation.
+/// No event reports a free port, or the confirmation of unchanged data.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the proxies configured until `stop`. Returns immediately if the loop has been started before.
