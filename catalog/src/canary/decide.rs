@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
-use super::figures::broken_limit;
+use super::figures::{broken_limit, unreached};
 use super::split::{is_healthy, is_own, is_start, resolver_of, splitter_for, splitter_of};
 use super::traffic::CanaryTraffic;
 use super::{CanaryCheck, CanaryCounts, CanaryEntry, CanaryState, target_instances};
@@ -22,6 +22,8 @@ use crate::read::StateReader;
 const COUNTED_AFTER_STEPS: i64 = 40;
 /// Number of the latest traffic steps that are never moved, because reports of them may still arrive.
 const OPEN_STEPS: i64 = 8;
+/// Time after the end of a traffic step by which all agents have reported it: two of their intervals.
+const REPORTED_AFTER_MILLIS: u64 = 10_000;
 
 /// What is known when a decision is made.
 #[derive(Clone, Debug)]
@@ -107,9 +109,20 @@ impl<'a> CanaryFacts<'a> {
     /// The requests of the current step that are known.
     #[must_use]
     pub fn counts(&self, canary: &CanaryEntry) -> CanaryCounts {
+        self.counts_until(canary, i64::MAX)
+    }
+
+    /// The part of [`Self::counts`] that all agents have reported.
+    fn complete_counts(&self, canary: &CanaryEntry) -> CanaryCounts {
+        let reported = UnixMillis(self.now.get().saturating_sub(REPORTED_AFTER_MILLIS));
+        let open = CanaryTraffic::step_at(reported).min(self.traffic_step);
+        self.counts_until(canary, open - 1)
+    }
+
+    fn counts_until(&self, canary: &CanaryEntry, step: i64) -> CanaryCounts {
         let mut counts = canary.counted.clone();
         if let Some(traffic) = self.traffic {
-            counts.add(&traffic.sum_until(i64::MAX));
+            counts.add(&traffic.sum_until(step));
         }
         counts
     }
@@ -155,7 +168,9 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
         return CanaryAction::Wait(CanaryWait::Reports);
     };
     let counts = facts.counts(canary);
-    if let Some((reason, message)) = broken_limit(service, canary, &counts) {
+    let failure = broken_limit(service, canary, &counts)
+        .or_else(|| unreached(service, canary, &facts.complete_counts(canary)));
+    if let Some((reason, message)) = failure {
         return end(reason, message);
     }
     let is_enough = counts.target.requests >= i64::from(canary.min_requests);

@@ -87,12 +87,13 @@ pub(super) fn broken_limit(
         );
         return Some(("canary.latency", text));
     }
-    unreached(name, canary, counts)
+    None
 }
 
-/// The new version gets far fewer requests than its share, and callers got errors instead.
-fn unreached(
-    name: &str,
+/// The new version gets far fewer requests than its share, and callers got errors instead. This compares the counts of
+/// different agents, so all of them must have reported the time of `counts`.
+pub(super) fn unreached(
+    service: &str,
     canary: &CanaryEntry,
     counts: &CanaryCounts,
 ) -> Option<(&'static str, String)> {
@@ -106,7 +107,8 @@ fn unreached(
         && lost * 2 >= missing;
     is_unreached.then(|| {
         let text = format!(
-            "{name} received {} of about {} requests, and {} got no response",
+            "{} received {} of about {} requests, and {} got no response",
+            canary.target.label(service),
             grouped(requests),
             grouped(expected),
             grouped(lost)

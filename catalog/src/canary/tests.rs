@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, ConfigEntryVerb, outcome, stamped::Command};
 
-use super::figures::{broken_limit, grouped};
+use super::figures::{broken_limit, grouped, unreached};
 use super::*;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::{Catalog, ReadTrace};
@@ -125,15 +125,21 @@ impl CanaryWorld {
 
     /// Does what has to be done until something has to be waited for. `errors`: of 200 requests to v2.
     fn run(&mut self, errors: u64) -> CanaryWait {
+        self.run_with(|step| {
+            [
+                series("v2", step, [200, errors], FAST),
+                series("not-v2", step, [1_000, 1], FAST),
+            ]
+        })
+    }
+
+    /// Like [`Self::run`]. `reported`: the series of the first traffic step that counts.
+    fn run_with(&mut self, reported: impl Fn(i64) -> [v1::CallSeries; 2]) -> CanaryWait {
         for _ in 0..20 {
             let canary = self.canary();
             let step = CanaryTraffic::step_at(self.now);
-            let counted = canary.counted_until + 1;
             let mut traffic = CanaryTraffic::default();
-            let series = [
-                series("v2", counted, [200, errors], FAST),
-                series("not-v2", counted, [1_000, 1], FAST),
-            ];
+            let series = reported(canary.counted_until + 1);
             traffic.add("db", &canary, "db", &series);
             let action = {
                 let trace = ReadTrace::off();
@@ -392,6 +398,27 @@ fn an_invalid_canary_is_refused_at_the_start() {
 }
 
 #[test]
+fn a_version_is_unreachable_only_once_its_agent_has_had_time_to_report() {
+    let mut world = CanaryWorld::new();
+    world.start(&json!({"To": "v2", "Steps": [50], "Every": "5m"}));
+    let without_v2 = |step| {
+        let callers = v1::CallSeries {
+            outbound: true,
+            ..series("", step, [1_000, 490], FAST)
+        };
+        [callers, series("not-v2", step, [500, 0], FAST)]
+    };
+    // The first traffic step that counts ends after 30 s.
+    for millis in [0, 20_000, 19_999] {
+        world.pass(millis);
+        assert_eq!(world.run_with(without_v2), CanaryWait::Time);
+    }
+    world.pass(1);
+    assert_eq!(world.run_with(without_v2), CanaryWait::Ended);
+    assert_eq!(world.canary().reason, "canary.unreachable");
+}
+
+#[test]
 fn each_limit_has_its_reason() {
     let mut world = CanaryWorld::new();
     world.start(&json!({"To": "v2", "Steps": [50]}));
@@ -413,7 +440,7 @@ fn each_limit_has_its_reason() {
             baseline,
             callers,
         };
-        let broken = broken_limit("db", &canary, &counts);
+        let broken = broken_limit("db", &canary, &counts).or(unreached("db", &canary, &counts));
         assert_eq!(broken.map_or(String::new(), |(_, text)| text), expected);
     };
     let good = || figures(1_000, 0, FAST);
