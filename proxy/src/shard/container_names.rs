@@ -62,12 +62,14 @@ pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSoc
             continue;
         };
         let (names, socket, query) = (names.clone(), socket.clone(), received[..length].to_vec());
+        // A process that has been replaced ends when it has no work left.
+        let work = names.shard.connections.count_connection();
         spawn_boxed(async move {
             if let Some(response) = names.answer(&container, &query).await {
                 // The client asks again.
                 let _ = socket.send_to(&response, client).await;
             }
-            drop(permit);
+            drop((permit, work));
         });
     }
 }
