@@ -141,15 +141,14 @@ report() {
 }
 
 gate() {
-  prepare build "${FIRST[@]}" unit "${IDLE[@]}" "${OTHERS[@]}"
+  prepare build "${FIRST[@]}" "${ALONE[@]}" "${IDLE[@]}" "${OTHERS[@]}"
   in_order "${FIRST[@]}"
   in_background when_idle "${IDLE[@]}"
   local idle=$!
-  # Without the other stages: it needs the processors, and they have time limits.
-  in_order unit
+  in_order "${ALONE[@]}"
   side_by_side "${OTHERS[@]}"
   wait "$idle"
-  report build "${FIRST[@]}" unit "${IDLE[@]}" "${OTHERS[@]}"
+  report build "${FIRST[@]}" "${ALONE[@]}" "${IDLE[@]}" "${OTHERS[@]}"
 }
 
 long() {
