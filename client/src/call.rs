@@ -221,18 +221,18 @@ impl ServerClient {
         mut call: ServerCall,
     ) -> Result<Response<ServerBody>, ServerCallError> {
         let began = self.inner.clock.monotonic();
-        let first = match self.share_read(&mut call).await {
+        let first = match self.share_request(&mut call).await {
             Some(ServerAttempt {
                 outcome: CallAttempt::Answered(response),
                 ..
             }) => return Ok(response),
             first => first,
         };
-        // Boxed, because it is large, and shared reads do not need it.
+        // Boxed, because it is large, and shared requests do not need it.
         Box::pin(self.call_with_retries(call, began, first)).await
     }
 
-    /// `first`: a shared read that was not answered.
+    /// `first`: a shared request that was not answered.
     async fn call_with_retries(
         &self,
         mut call: ServerCall,
@@ -364,14 +364,21 @@ impl ServerClient {
         let mut sender = connection.clone();
         let answering = sender.send(request);
         let answered = self.wait_for_response(connection, answering, safe, limit);
-        let failed = match answered.await {
-            Ok(response) => {
-                let response = response.map(Either::Left);
-                return self.classify_response(address, response, safe, once);
-            }
-            Err(failed) => failed,
-        };
-        match failed {
+        match answered.await {
+            Ok(response) => self.classify_response(address, response.map(Either::Left), safe, once),
+            Err(failure) => self.classify_failure(address, failure, safe, once),
+        }
+    }
+
+    /// Decides whether a request without a response may be sent again.
+    pub(crate) fn classify_failure(
+        &self,
+        address: &str,
+        failure: SendFailure,
+        safe: bool,
+        once: bool,
+    ) -> CallAttempt {
+        match failure {
             // A streamed body may have been sent in part.
             SendFailure::NotSent(why) if !once => CallAttempt::Retry {
                 why: format!("{address}: {why}"),

@@ -15,7 +15,7 @@ use tonic::body::Body;
 
 use crate::config::ServerStream;
 use crate::liveness::ServerLiveness;
-use crate::shared_read_state::SharedReadStream;
+use crate::shared_request_state::SharedRequestStream;
 
 /// Flow-control window of a single response: unread data that may be in transit.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -32,8 +32,8 @@ pub(crate) struct ServerConnection {
     sender: SendRequest<Body>,
     /// Cancelled when the server is considered gone or the connection has ended.
     pub(crate) lost: CancellationToken,
-    /// Carries small reads, several in a message.
-    pub(crate) reads: SharedReadStream,
+    /// Carries small requests, several in a message.
+    pub(crate) requests: SharedRequestStream,
     pulse: ServerLiveness,
 }
 
@@ -71,7 +71,7 @@ impl ServerConnection {
             pulse: ServerLiveness::new(sender.clone()),
             sender,
             lost,
-            reads: SharedReadStream::default(),
+            requests: SharedRequestStream::default(),
         })
     }
 

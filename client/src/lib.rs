@@ -23,8 +23,8 @@ mod relay;
 mod requests;
 mod server_client;
 mod servers;
-mod shared_read_state;
-mod shared_reads;
+mod shared_request_state;
+mod shared_requests;
 #[cfg(test)]
 mod tests;
 pub mod views;

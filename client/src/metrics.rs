@@ -16,6 +16,7 @@ pub(crate) struct ClientMetrics {
     dial_failures: Family<FailureReasonLabel, Counter>,
     pub(crate) retries: Counter,
     pub(crate) shared_reads: Counter,
+    pub(crate) shared_writes: Counter,
     pub(crate) rebalances: Counter,
     pub(crate) in_flight: Gauge,
     pub(crate) connections: Gauge,
@@ -62,6 +63,11 @@ impl ClientMetrics {
             "weft_rpc_client_shared_reads",
             "Forwarded reads that were sent to a server together with others",
             self.shared_reads.clone(),
+        );
+        registry.register(
+            "weft_rpc_client_shared_writes",
+            "Forwarded writes that were sent to a server together with others",
+            self.shared_writes.clone(),
         );
         registry.register(
             "weft_rpc_client_rebalances",

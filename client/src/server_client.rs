@@ -16,7 +16,7 @@ use crate::config::{ClientConfig, ServerAddress, ServerDialer};
 use crate::metrics::ClientMetrics;
 use crate::node_cache::NodeCache;
 use crate::pool::ServerPool;
-use crate::shared_read_state::LargeReads;
+use crate::shared_request_state::LargeReads;
 
 /// Interval at which a new random order of the servers is chosen; up to half of it is added at random. Servers that
 /// were restarted thus get their share of agents (Consul docs: two minutes at least).

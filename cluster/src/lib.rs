@@ -41,6 +41,6 @@ pub use peering::{
 pub use registration_rights::{CatalogRight, deregistration_rights, registration_rights};
 pub use relay::{
     CLIENT_HEADER, NODE_HEADER, RelayBody, RelayCall, RelayError, RelayTimeout, RelayedBody,
-    RequestRelay, decode_headers, encode_headers,
+    RequestRelay, SHARED_WRITES_METADATA, decode_headers, encode_headers,
 };
 pub use token_directory::{AGENT_TOKEN_UNKNOWN, TokenDirectory, permission_denied_text};

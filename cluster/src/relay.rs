@@ -34,6 +34,9 @@ pub struct RelayCall {
     pub limit: RelayTimeout,
 }
 
+/// Metadata by which a server says that it accepts writes among the requests that an agent sends together.
+pub const SHARED_WRITES_METADATA: &str = "x-weft-writes";
+
 /// The body of a [`RelayCall`].
 #[derive(Debug)]
 pub enum RelayBody {

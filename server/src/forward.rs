@@ -39,7 +39,7 @@ struct PooledChannel {
 pub(crate) type ServerRpcClient = ServerClient<Channel>;
 
 /// Why a call got no reply.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum PeerCallError {
     /// The request was not sent; a retry is safe.
     NotSent(String),
@@ -105,6 +105,19 @@ impl Forwarder {
             .write(request)
             .await
             .map(tonic::Response::into_inner)
+            .map_err(|status| self.classify_error(address, &status))
+    }
+
+    /// Forwards several commands in one call, and returns their replies in the same order.
+    pub(crate) async fn write_all(
+        &self,
+        address: &str,
+        commands: Vec<bytes::Bytes>,
+    ) -> Result<Vec<v1::WriteReply>, PeerCallError> {
+        self.client(address)
+            .write_all(v1::WriteAllRequest { commands })
+            .await
+            .map(|response| response.into_inner().replies)
             .map_err(|status| self.classify_error(address, &status))
     }
 

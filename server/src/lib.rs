@@ -61,6 +61,7 @@ mod test_servers;
 mod token_permissions;
 mod token_secrets;
 mod transport;
+mod write_batches;
 mod writes;
 
 pub use agents::AgentApi;

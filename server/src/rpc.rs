@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::join_all;
 use prost::Message;
 use tonic::{Request, Response, Status};
 use weft_proto::ids::UnixMillis;
@@ -39,6 +41,34 @@ impl ServerRpcService {
     fn is_leader(&self) -> bool {
         self.core.status().role == RaftRole::Leader
     }
+
+    async fn propose(&self, mut stamped: v1::Stamped) -> v1::WriteReply {
+        // The forwarding server replies to its client only after it has applied the write: send it the commit index
+        // without delay.
+        self.core.raft.expedite_commits();
+        let result = match self.core.propose_stamped(&mut stamped).await {
+            Ok(outcome) => v1::write_reply::Result::Outcome(outcome.encode_to_vec().into()),
+            Err(failure) => v1::write_reply::Result::Failure(write_failure_reply(&failure)),
+        };
+        v1::WriteReply {
+            result: Some(result),
+        }
+    }
+}
+
+fn forwarded_command(encoded: Bytes) -> Result<v1::Stamped, Status> {
+    let stamped = v1::Stamped::decode(encoded)
+        .map_err(|cause| Status::invalid_argument(cause.to_string()))?;
+    let command = stamped.command.as_ref().ok_or_else(|| {
+        Status::invalid_argument("the command is of a kind this server does not know; upgrade it")
+    })?;
+    // Only the leader itself proposes these commands. A server that sends one is faulty or malicious.
+    if is_leader_only(command) {
+        return Err(Status::permission_denied(
+            "this command is proposed by the leader itself only",
+        ));
+    }
+    Ok(stamped)
 }
 
 #[tonic::async_trait]
@@ -47,30 +77,18 @@ impl v1::server_server::Server for ServerRpcService {
         &self,
         request: Request<v1::WriteRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let request = request.into_inner();
-        let mut stamped = v1::Stamped::decode(request.command)
-            .map_err(|cause| Status::invalid_argument(cause.to_string()))?;
-        let command = stamped.command.as_ref().ok_or_else(|| {
-            Status::invalid_argument(
-                "the command is of a kind this server does not know; upgrade it",
-            )
-        })?;
-        // Only the leader itself proposes these commands. A server that sends one is faulty or malicious.
-        if is_leader_only(command) {
-            return Err(Status::permission_denied(
-                "this command is proposed by the leader itself only",
-            ));
-        }
-        // The forwarding server replies to its client only after it has applied the write: send it the commit index
-        // without delay.
-        self.core.raft.expedite_commits();
-        let result = match self.core.propose_stamped(&mut stamped).await {
-            Ok(outcome) => v1::write_reply::Result::Outcome(outcome.encode_to_vec().into()),
-            Err(failure) => v1::write_reply::Result::Failure(write_failure_reply(&failure)),
-        };
-        Ok(Response::new(v1::WriteReply {
-            result: Some(result),
-        }))
+        let stamped = forwarded_command(request.into_inner().command)?;
+        Ok(Response::new(self.propose(stamped).await))
+    }
+
+    async fn write_all(
+        &self,
+        request: Request<v1::WriteAllRequest>,
+    ) -> Result<Response<v1::WriteAllReply>, Status> {
+        let commands = request.into_inner().commands.into_iter();
+        let all: Vec<_> = commands.map(forwarded_command).collect::<Result<_, _>>()?;
+        let replies = join_all(all.into_iter().map(|stamped| self.propose(stamped))).await;
+        Ok(Response::new(v1::WriteAllReply { replies }))
     }
 
     async fn read_index(

@@ -28,6 +28,7 @@ use crate::state_machine::published::PublishedState;
 use crate::state_machine::state_hashes::StateHashes;
 use crate::token_permissions::TokenPermissionReader;
 use crate::transport::ServerTransport;
+use crate::write_batches::WriteBatches;
 
 tokio::task_local! {
     /// Maximum time to look for a leader in this call. Client agents set it, because they can try another server.
@@ -45,6 +46,7 @@ pub(crate) struct ServerCore {
     pub(crate) started: Duration,
     pub(crate) transport: ServerTransport,
     pub(crate) forwarder: Forwarder,
+    pub(crate) write_batches: WriteBatches,
     pub(crate) read_index_rounds: ReadIndexRounds,
     /// For writes that are about to be forwarded.
     pub(crate) leader_confirmations: ReadIndexRounds,

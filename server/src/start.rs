@@ -126,6 +126,7 @@ impl Server {
             clock,
             transport,
             forwarder,
+            write_batches: Default::default(),
             metrics,
             hashes,
             tokens: Arc::new(tokens),

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use prost::Message;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
@@ -22,6 +23,7 @@ use crate::forward::PeerCallError;
 use crate::metrics;
 use crate::reads::READ_STEP_TIMEOUT_MIN;
 use crate::server_core::ServerCore;
+use crate::write_batches::may_share_call;
 
 /// Grace period for a deposed leader's reply to a forwarded write.
 const DEPOSED_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,7 +55,18 @@ impl ServerCore {
 
     /// As [`Self::write_as`]. `acl_index`: that of the tables by which the token's rights were checked, if they may be behind
     /// the leader's; see [`RIGHTS_OUTDATED`].
-    pub(crate) async fn write_checked(
+    ///
+    /// Boxed, so that it is compiled once, with this crate's optimization and not the caller's.
+    pub(crate) fn write_checked<'a>(
+        &'a self,
+        command: Command,
+        accessor: &'a str,
+        acl_index: Option<u64>,
+    ) -> BoxFuture<'a, Result<v1::Outcome, WriteFailure>> {
+        Box::pin(self.write_at_leader(command, accessor, acl_index))
+    }
+
+    async fn write_at_leader(
         &self,
         command: Command,
         accessor: &str,
@@ -200,7 +213,15 @@ impl ServerCore {
         (stamped.at_millis, stamped.term) = (0, 0);
         let encoded = Bytes::from(stamped.encode_to_vec());
         self.replace_suspect_channel(&address);
-        let sent = self.forwarder.write(&address, encoded);
+        let is_shared = may_share_call(self.state().cluster_version(), stamped, encoded.len());
+        let sent = async {
+            let forwarder = &self.forwarder;
+            match is_shared {
+                true => self.write_batches.write(forwarder, &address, encoded).await,
+                // Boxed, because it is large, and frequent writes do not need it.
+                false => Box::pin(forwarder.write(&address, encoded)).await,
+            }
+        };
         // A deposed leader may be frozen and never reply. One that handed over properly still replies to the writes it
         // accepted.
         let deposed = async {
@@ -296,6 +317,45 @@ mod tests {
             }),
             ..v1::Register::default()
         })
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn writes_that_are_forwarded_together_get_their_own_outcomes() {
+        let leader = start_member("s1", BootstrapMode::Alone).await;
+        leader.write(register()).await.unwrap();
+        let follower = start_member("s2", BootstrapMode::Join).await;
+        let core = &follower.parts.core;
+        let added = leader.parts.core.raft.add_learner(core.own_peer());
+        added.await.unwrap();
+        follower.write(put()).await.unwrap();
+        let address = core.leader_address().unwrap();
+        // Every third one expects an index that its key does not have.
+        let write = |n: u64| {
+            let command = Command::Kv(v1::KvCommand {
+                verb: v1::KvVerb::Cas.into(),
+                entry: Some(v1::KvEntry {
+                    key: format!("together/{n}").into(),
+                    modify_index: u64::from(n.is_multiple_of(3)),
+                    ..v1::KvEntry::default()
+                }),
+            });
+            let stamped = v1::Stamped {
+                command: Some(command),
+                ..v1::Stamped::default()
+            };
+            let encoded = stamped.encode_to_vec().into();
+            core.write_batches.write(&core.forwarder, &address, encoded)
+        };
+        let replies = futures::future::join_all((0..600).map(write)).await;
+        for (n, reply) in replies.into_iter().enumerate() {
+            let Some(v1::write_reply::Result::Outcome(bytes)) = reply.unwrap().result else {
+                panic!("write {n} has failed");
+            };
+            let applied = v1::outcome::Result::Applied(!n.is_multiple_of(3));
+            assert_eq!(v1::Outcome::decode(bytes).unwrap().result, Some(applied));
+        }
+        follower.shutdown().await;
+        leader.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

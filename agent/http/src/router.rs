@@ -12,14 +12,13 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, ALLOW, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tower::{Service, service_fn};
-use weft_cluster::ReadConsistency;
+use weft_cluster::{ReadConsistency, RelayBody};
 
 use super::api::HttpApi;
 use super::route::ApiRoute;
@@ -28,7 +27,7 @@ use super::routed_handler::RoutedHandler;
 use super::table::TABLE;
 use crate::auth::audit::AuditTrail;
 use crate::request::cached_reads::AnswerSource;
-use crate::request::call::{ApiCall, CallBody};
+use crate::request::call::ApiCall;
 use crate::request::clean_path;
 use crate::request::error::ApiError;
 use crate::request::primary_datacenter::PrimaryChange;
@@ -84,7 +83,7 @@ impl ApiRouter {
 
     /// Handles a request that another agent forwards for one of its clients. That agent has already applied its own
     /// `http_config` (blocked endpoints, networks that may write, response headers).
-    pub(super) fn answer_forwarded(&self, request: Request<Option<Incoming>>) -> ResponseFuture {
+    pub(super) fn answer_forwarded(&self, request: Request<RelayBody>) -> ResponseFuture {
         let (mut head, body) = request.into_parts();
         let (client, node) = take_origin(&mut head);
         let connection = ConnectionSource {
@@ -136,7 +135,7 @@ impl ConnectionRouter {
         let source = RequestSource {
             connection: self.source,
             forwarded_by: None,
-            body: Some(body),
+            body: RelayBody::Streamed(body),
             last_routes: Arc::clone(&self.last_routes),
         };
         self.router.answer(head, source)
@@ -161,8 +160,8 @@ struct RequestSource {
     connection: ConnectionSource,
     /// Node of the agent that forwarded the request, if any.
     forwarded_by: Option<String>,
-    /// `None` for reads that another agent forwards together with others.
-    body: Option<Incoming>,
+    /// It is whole in requests that another agent forwards together with others.
+    body: RelayBody,
     last_routes: LastRoutes,
 }
 
@@ -397,7 +396,7 @@ async fn dispatch(
         }
     }
     let body = match (api.deps.primary.as_deref(), source.body) {
-        (Some(primary), Some(body)) if head.method != Method::GET => {
+        (Some(primary), RelayBody::Streamed(body)) if head.method != Method::GET => {
             let (request, origin) = ((&head, body), (client, is_forwarded));
             let change = api.forward_to_primary(primary, route, request, &query, origin);
             // Boxed, because it is large, and other requests do not need it.
@@ -409,8 +408,7 @@ async fn dispatch(
                 PrimaryChange::BelongsHere(body) => body,
             }
         }
-        (_, Some(body)) => CallBody::Incoming(body),
-        (_, None) => CallBody::Whole(Bytes::new()),
+        (_, body) => body,
     };
     api.check_audit_log(route)?;
     if api.deps.access.acl_index().is_some() && needs_current_tokens(route, &query) {

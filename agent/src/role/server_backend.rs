@@ -18,7 +18,7 @@ use weft_cluster::{
     SerfMemberStatus, SnapshotSource, SnapshotStream, StateFreshness, TokenDirectory,
     UserEventError, WriteError,
 };
-use weft_cluster::{CatalogView, CatalogViewState};
+use weft_cluster::{CatalogView, CatalogViewState, RelayBody};
 use weft_gossip::{Gossip, GossipError, KeyAction};
 use weft_http::InProcessApi;
 use weft_local::events::UserEvents;
@@ -34,7 +34,6 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use hyper::body::Incoming;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -185,7 +184,7 @@ pub(crate) struct ForwardedApi(pub(crate) InProcessApi);
 impl AgentApi for ForwardedApi {
     fn answer(
         &self,
-        request: Request<Option<Incoming>>,
+        request: Request<RelayBody>,
         agent: SocketAddr,
     ) -> BoxFuture<'static, Response<Body>> {
         let inside = self.0.clone();

@@ -6,7 +6,7 @@
 
 mod isolation;
 mod rows;
-mod shared_reads;
+mod shared_requests;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +28,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_cluster::{RelayBody, SHARED_WRITES_METADATA};
 use weft_proto::v1;
 use weft_proto::v1::agents_server::AgentsServer;
 use weft_proto::v1::stamped::Command;
@@ -67,10 +68,10 @@ const REASON_HEADER: &str = "x-weft-reason";
 
 /// The HTTP API, as far as forwarded calls need it.
 pub trait AgentApi: Send + Sync + 'static {
-    /// Answers a call that `agent` forwards, as if its client had sent it to this server. Reads may have no body.
+    /// Answers a call that `agent` forwards, as if its client had sent it to this server.
     fn answer(
         &self,
-        request: Request<Option<Incoming>>,
+        request: Request<RelayBody>,
         agent: SocketAddr,
     ) -> BoxFuture<'static, Response<Body>>;
 }
@@ -152,7 +153,7 @@ pub(crate) async fn serve(
                 return Ok::<_, Infallible>(starting());
             };
             let sleeps = hold.is_some() && waits_for_changes(&request);
-            let answer = attached.api.answer(request.map(Some), from);
+            let answer = attached.api.answer(request.map(RelayBody::Streamed), from);
             Ok(tokio::select! {
                 biased;
                 answer = answer => answer,
@@ -374,14 +375,17 @@ impl v1::agents_server::Agents for AgentRpcService {
         })
     }
 
-    type RelayReadsStream = shared_reads::SharedReplies;
+    type RelayReadsStream = shared_requests::SharedReplies;
 
     async fn relay_reads(
         &self,
-        request: tonic::Request<tonic::Streaming<v1::RelayedReads>>,
+        request: tonic::Request<tonic::Streaming<v1::RelayedRequests>>,
     ) -> Result<tonic::Response<Self::RelayReadsStream>, Status> {
         let (endpoint, messages) = (Arc::clone(&self.endpoint), request.into_inner());
-        let replies = shared_reads::serve(endpoint, self.address, messages);
-        Ok(tonic::Response::new(replies))
+        let replies = shared_requests::serve(endpoint, self.address, messages);
+        let mut response = tonic::Response::new(replies);
+        let yes = tonic::metadata::MetadataValue::from_static("true");
+        response.metadata_mut().insert(SHARED_WRITES_METADATA, yes);
+        Ok(response)
     }
 }

@@ -303,7 +303,7 @@ fn reads_never_fail_when_the_agents_server_is_gone() {
 }
 
 #[test]
-fn reads_of_many_clients_travel_together_and_each_gets_its_own_answer() {
+fn requests_of_many_clients_travel_together_and_each_gets_its_own_answer() {
     let w = three_and_one();
     let mut values: Vec<_> = (0..8).map(|n| format!("value {n}")).collect();
     // Too large to share a message.
@@ -316,7 +316,15 @@ fn reads_of_many_clients_travel_together_and_each_gets_its_own_answer() {
         for (n, value) in values.iter().enumerate() {
             let at = w.at(11);
             scope.spawn(move || {
-                for _ in 0..50 {
+                for round in 0..50 {
+                    // It succeeds only if it is executed once.
+                    let created = at.put(&format!("/v1/kv/new/{n}/{round}?cas=0"), value.clone());
+                    assert_eq!(created.unwrap().ok().text(), "true");
+                    let read = at.get(&format!("/v1/kv/new/{n}/{round}?raw")).unwrap();
+                    assert!(
+                        read.text() == *value,
+                        "another value was written by client {n}"
+                    );
                     let read = at.get(&format!("/v1/kv/k{n}?raw")).unwrap().ok();
                     assert!(read.text() == *value, "another value than that of k{n}");
                     assert!(read.index() > 0);
@@ -327,6 +335,7 @@ fn reads_of_many_clients_travel_together_and_each_gets_its_own_answer() {
     let missing = w.at(11).get("/v1/kv/missing").unwrap();
     assert_eq!(missing.status, 404);
     assert!(metric(&w.at(11), "weft_rpc_client_shared_reads_total") > 0.0);
+    assert!(metric(&w.at(11), "weft_rpc_client_shared_writes_total") > 0.0);
 }
 
 #[test]

@@ -12,12 +12,10 @@ use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap};
 use http::request::Parts;
-use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use weft_catalog::CatalogState;
-use weft_cluster::ReadConsistency;
-use weft_cluster::StateFreshness;
+use weft_cluster::{ReadConsistency, RelayBody, StateFreshness};
 use weft_proto::json::decode;
 use weft_proto::v1;
 
@@ -55,14 +53,7 @@ pub(crate) struct ApiCall {
     written: AtomicU64,
     /// On servers with ACLs: index of the tables by which the permissions were last resolved.
     acl_index: Option<AtomicU64>,
-    body: Option<CallBody>,
-}
-
-/// The body of a request.
-pub(crate) enum CallBody {
-    Incoming(Incoming),
-    /// Was read to find out where the request belongs.
-    Whole(Bytes),
+    body: Option<RelayBody>,
 }
 
 impl ApiCall {
@@ -70,7 +61,7 @@ impl ApiCall {
     pub(crate) fn new(
         api: Arc<HttpApi>,
         route: &'static ApiRoute,
-        request: (Parts, CallBody),
+        request: (Parts, RelayBody),
         query: QueryString,
         (client, node): (Option<IpAddr>, Option<String>),
         (caller, trail): (RequestCaller, Option<Arc<AuditTrail>>),
@@ -268,7 +259,7 @@ impl ApiCall {
     pub(crate) fn take_body(&mut self) -> Option<PacedBody> {
         let stall = self.api.limits().stall_timeout;
         let clock = &self.api.deps.clock;
-        let CallBody::Incoming(body) = self.body.take()? else {
+        let RelayBody::Streamed(body) = self.body.take()? else {
             return None;
         };
         Some(PacedBody::new(body, Arc::clone(clock), stall))
@@ -277,7 +268,7 @@ impl ApiCall {
     /// Reads the whole body. Refuses more than `max` bytes, both in `Content-Length` and in the bytes received. `knob`
     /// is the setting that the error names.
     pub(crate) async fn body(&mut self, max: u64, knob: &str) -> Result<Bytes, ApiError> {
-        if let Some(CallBody::Whole(whole)) = &self.body {
+        if let Some(RelayBody::Whole(whole)) = &self.body {
             return match whole.len() as u64 {
                 size if size > max => Err(ApiError::too_large(size, max, knob)),
                 _ => Ok(whole.clone()),

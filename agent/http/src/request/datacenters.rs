@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::request::Parts;
-use hyper::body::Incoming;
 use serde_json::Value;
 use weft_client::ServerClient;
 use weft_cluster::{RelayBody, RelayCall, RelayTimeout, RequestRelay as _};
@@ -42,7 +41,7 @@ impl HttpApi {
     pub(crate) async fn forward_to_datacenter(
         self: &Arc<Self>,
         datacenter: &str,
-        request: (Parts, Option<Incoming>),
+        request: (Parts, RelayBody),
         query: &QueryString,
         origin: (Option<IpAddr>, Option<&str>),
     ) -> Result<ApiReply, ApiError> {

@@ -18,7 +18,7 @@ use weft_catalog::{CatalogState, ReadTrace};
 use weft_cluster::{RelayBody, RelayCall, RelayTimeout, RequestRelay};
 use weft_proto::json::{JsonObject, decode};
 
-use super::call::{ApiCall, CallBody};
+use super::call::ApiCall;
 use super::error::ApiError;
 use super::query::{QueryString, percent_decode};
 use super::relay::{add_default_token, forwarded_head};
@@ -74,7 +74,7 @@ pub(crate) enum PrimaryChange {
     /// The primary datacenter has answered.
     Made(ApiReply),
     /// This datacenter answers.
-    BelongsHere(CallBody),
+    BelongsHere(RelayBody),
 }
 
 impl HttpApi {
@@ -89,7 +89,7 @@ impl HttpApi {
     ) -> Result<PrimaryChange, ApiError> {
         let is_partly_shared = PARTLY_SHARED.contains(&route.path);
         if !is_partly_shared && !SHARED.contains(&route.path) {
-            return Ok(PrimaryChange::BelongsHere(CallBody::Incoming(body)));
+            return Ok(PrimaryChange::BelongsHere(RelayBody::Streamed(body)));
         }
         let body = self.read_whole(body).await?;
         if is_partly_shared {
@@ -105,7 +105,7 @@ impl HttpApi {
                 token: sent_token(query, &head.headers),
             };
             if !change.is_shared(&self.deps.backend.state()) {
-                return Ok(PrimaryChange::BelongsHere(CallBody::Whole(body)));
+                return Ok(PrimaryChange::BelongsHere(RelayBody::Whole(body)));
             }
         }
         let info = &self.deps.info;

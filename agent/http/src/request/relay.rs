@@ -59,7 +59,7 @@ impl HttpApi {
     pub(crate) async fn forward_to_server(
         self: &Arc<Self>,
         relay: &dyn RequestRelay,
-        (head, body): (Parts, Option<Incoming>),
+        (head, body): (Parts, RelayBody),
         query: &QueryString,
         (client, node): (Option<IpAddr>, Option<&str>),
     ) -> Result<ApiReply, ApiError> {
@@ -80,10 +80,13 @@ impl HttpApi {
             _ if head.uri.path() == "/v1/snapshot" => RelayTimeout::Unlimited,
             _ => RelayTimeout::Ordinary,
         };
-        let body = match body.filter(|body| !body.is_end_stream()) {
-            None => RelayBody::Whole(Bytes::new()),
+        let body = match body {
+            RelayBody::Whole(bytes) => RelayBody::Whole(bytes),
+            RelayBody::Streamed(body) if body.is_end_stream() => RelayBody::Whole(Bytes::new()),
             // Boxed, because it is large, and reads have no body.
-            Some(body) => Box::pin(self.buffer_small_body(&head.headers, body)).await?,
+            RelayBody::Streamed(body) => {
+                Box::pin(self.buffer_small_body(&head.headers, body)).await?
+            }
         };
         let head = self.forwarded_head(head, query, (client, node));
         let answering = relay.relay(RelayCall { head, body, limit });

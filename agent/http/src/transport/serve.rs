@@ -105,10 +105,10 @@ impl InProcessApi {
         self.0.api.set_naming(naming);
     }
 
-    /// Handles a request that another agent forwards for one of its clients. The body may be missing.
+    /// Handles a request that another agent forwards for one of its clients.
     pub async fn answer(
         &self,
-        request: hyper::Request<Option<hyper::body::Incoming>>,
+        request: hyper::Request<weft_cluster::RelayBody>,
     ) -> hyper::Response<axum::body::Body> {
         let Ok(response) = self.0.router.answer_forwarded(request).await;
         response
@@ -149,7 +149,7 @@ impl HttpServer {
             clients: Mutex::default(),
         });
         for listener in listeners {
-            tasks.spawn(Arc::clone(&acceptor).accept_all(listener));
+            acceptor.start(listener);
         }
         tasks.spawn(crate::metrics::push::run(Arc::clone(&acceptor.api)));
         tasks.close();
@@ -233,6 +233,11 @@ impl Drop for ConnectionPermit {
 }
 
 impl ConnectionAcceptor {
+    /// Not async, so that the server is compiled with this crate's optimization and not the caller's.
+    fn start(self: &Arc<Self>, listener: HttpListener) {
+        self.tasks.spawn(Arc::clone(self).accept_all(listener));
+    }
+
     async fn accept_all(self: Arc<Self>, listener: HttpListener) {
         let stopping = self.api.stopping.clone();
         let address = listener.address();

@@ -246,14 +246,15 @@ async fn make_call(client: &ServerClient, method: &str, token: &str) -> Result<(
 
 /// Reads a key as one of several in a message. Errors: the status of the response.
 async fn read_key(client: &ServerClient, token: &str) -> Result<(), String> {
-    let read = v1::RelayedRead {
+    let read = v1::RelayedRequest {
         id: 1,
         target: "/v1/kv/app/a".into(),
         headers: format!("x-consul-token:{token}\n").into(),
+        put_body: None,
     };
-    let message = v1::RelayedReads {
-        reads: vec![read],
-        ..v1::RelayedReads::default()
+    let message = v1::RelayedRequests {
+        requests: vec![read],
+        ..v1::RelayedRequests::default()
     };
     let mut agents = AgentsClient::new(client.stream());
     let replies = agents.relay_reads(futures::stream::iter([message])).await;

@@ -16,42 +16,53 @@ use super::*;
 use crate::config::{ClientConfig, DialResult, ServerAddress, ServerDialer, ServerStream};
 use crate::tests::TokioClock;
 
-type Replies = Result<v1::RelayedReadReplies, Status>;
+type Replies = Result<v1::RelayedReplies, Status>;
 
 /// The path of a read that is answered late.
 const LATE: &str = "/v1/kv/late";
+/// The path of a request that arrives when the server has begun to stop.
+const STOPS: &str = "/v1/kv/stops";
 
 /// Answers each read with its path. The messages that it has received are kept.
 #[derive(Clone, Default)]
-struct ReadServer(Arc<Mutex<Vec<v1::RelayedReads>>>);
+struct ReadServer(Arc<Mutex<Vec<v1::RelayedRequests>>>, ServerVersion);
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum ServerVersion {
+    #[default]
+    Current,
+    ReadsOnly,
+}
 
 impl ReadServer {
     /// Number of shared reads of this path.
     fn reads_of(&self, path: &str) -> usize {
         let messages = self.0.lock();
-        let reads = messages.iter().flat_map(|message| &message.reads);
+        let reads = messages.iter().flat_map(|message| &message.requests);
         reads.filter(|read| read.target == path).count()
     }
 }
 
 /// `None`: the stream breaks.
-fn replies_to(message: &v1::RelayedReads) -> Option<v1::RelayedReadReplies> {
+fn replies_to(message: &v1::RelayedRequests) -> Option<v1::RelayedReplies> {
     let mut replies = Vec::new();
-    for read in message.reads.iter().rev() {
+    for read in message.requests.iter().rev() {
         let status = match &read.target[..] {
             b"/v1/kv/break" => return None,
             b"/v1/kv/never" => continue,
             b"/v1/kv/large" => 0,
             _ => 200,
         };
-        replies.push(v1::RelayedReadReply {
+        replies.push(v1::RelayedReply {
             id: read.id,
             status,
             headers: read.headers.clone(),
             body: read.target.clone(),
         });
     }
-    Some(v1::RelayedReadReplies { replies })
+    let is_last = message.requests.iter().any(|one| one.target == STOPS);
+    replies.retain(|_| !is_last);
+    Some(v1::RelayedReplies { replies, is_last })
 }
 
 #[tonic::async_trait]
@@ -60,14 +71,14 @@ impl Agents for ReadServer {
 
     async fn relay_reads(
         &self,
-        request: tonic::Request<Streaming<v1::RelayedReads>>,
+        request: tonic::Request<Streaming<v1::RelayedRequests>>,
     ) -> Result<tonic::Response<Self::RelayReadsStream>, Status> {
         let messages = Arc::clone(&self.0);
         let replies = futures::stream::unfold(request.into_inner(), move |mut reads| {
             let messages = Arc::clone(&messages);
             async move {
                 let message = reads.message().await.ok()??;
-                if message.reads.iter().any(|read| read.target == LATE) {
+                if message.requests.iter().any(|read| read.target == LATE) {
                     tokio::time::sleep(PROMPT_RESPONSE * 3).await;
                 }
                 let replies = replies_to(&message);
@@ -75,7 +86,12 @@ impl Agents for ReadServer {
                 Some((Ok(replies?), reads))
             }
         });
-        Ok(tonic::Response::new(replies.boxed()))
+        let mut response = tonic::Response::new(replies.boxed());
+        if self.1 == ServerVersion::Current {
+            let metadata = response.metadata_mut();
+            metadata.insert(SHARED_WRITES_METADATA, "true".parse().unwrap());
+        }
+        Ok(response)
     }
 
     async fn node_rows(
@@ -150,7 +166,10 @@ async fn read(client: &ServerClient, path: &str) -> String {
 
 /// A client with an open stream for reads.
 async fn connected() -> (ServerClient, ReadServer) {
-    let server = ReadServer::default();
+    connected_to(ReadServer::default()).await
+}
+
+async fn connected_to(server: ReadServer) -> (ServerClient, ReadServer) {
     let config = ClientConfig {
         hold_timeout: Duration::from_secs(7),
         answer_limit: Duration::from_secs(15),
@@ -198,7 +217,7 @@ async fn large_reads_are_calls_of_their_own() {
     }
     assert_eq!(server.reads_of("/v1/kv/large"), 1, "it is remembered");
     // It is in a header, too.
-    let long = format!("/v1/kv/{}", "k".repeat(READ_MAX_BYTES / 2));
+    let long = format!("/v1/kv/{}", "k".repeat(REQUEST_MAX_BYTES / 2));
     assert_eq!(read(&client, &long).await, format!("alone: {long}"));
     assert_eq!(read(&client, "/v1/kv/a").await, "/v1/kv/a");
 }
@@ -217,8 +236,8 @@ async fn an_abandoned_read_is_cancelled_at_the_server() {
     assert!(waiting.await.unwrap_err().is_cancelled());
     assert_eq!(read(&client, "/v1/kv/a").await, "/v1/kv/a");
     let messages = server.0.lock();
-    let of_path = |read: &&v1::RelayedRead| read.target == "/v1/kv/never";
-    let mut reads = messages.iter().flat_map(|message| &message.reads);
+    let of_path = |read: &&v1::RelayedRequest| read.target == "/v1/kv/never";
+    let mut reads = messages.iter().flat_map(|message| &message.requests);
     let id = reads.find(of_path).unwrap().id;
     assert!(messages.iter().any(|message| message.cancelled == [id]));
 }
@@ -228,12 +247,12 @@ async fn reads_do_not_wait_long_for_earlier_ones() {
     let (client, server) = connected().await;
     assert_eq!(read(&client, LATE).await, LATE);
     assert_eq!(server.reads_of(LATE), 1);
-    let unanswered = (0..UNANSWERED_READS_MIN).map(|_| {
+    let unanswered = (0..UNANSWERED_REQUESTS_MIN).map(|_| {
         let client = client.clone();
         tokio::spawn(async move { read(&client, "/v1/kv/never").await })
     });
     let unanswered: Vec<_> = unanswered.collect();
-    while server.reads_of("/v1/kv/never") < UNANSWERED_READS_MIN {
+    while server.reads_of("/v1/kv/never") < UNANSWERED_REQUESTS_MIN {
         tokio::time::sleep(GATHER_MAX).await;
     }
     let began = tokio::time::Instant::now();
@@ -253,14 +272,49 @@ async fn reads_of_a_broken_stream_are_repeated() {
     assert_eq!(server.reads_of("/v1/kv/break"), 1);
 }
 
+/// The body of the response, or the reason id of the error.
+async fn write(client: &ServerClient, path: &str) -> String {
+    let head = Request::put(path).body(()).unwrap().into_parts().0;
+    let value = CallPayload::Whole("value".into());
+    match client
+        .call(head, value, false, ResponseTimeout::Ordinary)
+        .await
+    {
+        Ok(answer) => {
+            let body = answer.response.into_body().collect().await.unwrap();
+            String::from_utf8(body.to_bytes().to_vec()).unwrap()
+        }
+        Err(error) => error.reason().to_owned(),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_is_repeated_only_if_the_server_has_not_executed_it() {
+    let (client, server) = connected().await;
+    assert_eq!(write(&client, "/v1/kv/b").await, "/v1/kv/b");
+    let sent = server.0.lock().pop().unwrap().requests.remove(0);
+    assert_eq!(sent.put_body.unwrap(), "value");
+    assert_eq!(write(&client, STOPS).await, format!("alone: {STOPS}"));
+    let (client, _) = connected().await;
+    let unknown = crate::error::ServerCallError::Unknown(String::new());
+    assert_eq!(write(&client, "/v1/kv/break").await, unknown.reason());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_of_an_earlier_version_gets_writes_as_calls_of_their_own() {
+    let (client, _) = connected_to(ReadServer(Arc::default(), ServerVersion::ReadsOnly)).await;
+    assert_eq!(write(&client, "/v1/kv/b").await, "alone: /v1/kv/b");
+}
+
 #[test]
-fn only_reads_of_single_keys_are_small() {
+fn only_requests_for_single_keys_are_small() {
     for (method, uri, expected) in [
         ("GET", "/v1/kv/a/b", true),
         ("GET", "/v1/kv/a?raw&stale", true),
         ("GET", "/v1/kv/a?recurse", false),
         ("GET", "/v1/kv/a?raw&keys=true", false),
-        ("PUT", "/v1/kv/a", false),
+        ("PUT", "/v1/kv/a", true),
+        ("DELETE", "/v1/kv/a", false),
         ("GET", "/v1/catalog/nodes", false),
     ] {
         let request = Request::builder().method(method).uri(uri);
@@ -270,8 +324,8 @@ fn only_reads_of_single_keys_are_small() {
             is_idempotent: method == "GET",
             limit: ResponseTimeout::Ordinary,
         };
-        assert_eq!(is_small_read(&call), expected, "{method} {uri}");
+        assert_eq!(is_small_request(&call), expected, "{method} {uri}");
         call.limit = ResponseTimeout::Blocking(Duration::ZERO);
-        assert!(!is_small_read(&call), "{method} {uri}");
+        assert!(!is_small_request(&call), "{method} {uri}");
     }
 }

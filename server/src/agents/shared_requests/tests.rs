@@ -21,7 +21,7 @@ struct SizedResponses(Arc<()>);
 impl AgentApi for SizedResponses {
     fn answer(
         &self,
-        request: Request<Option<Incoming>>,
+        request: Request<RelayBody>,
         _agent: SocketAddr,
     ) -> BoxFuture<'static, Response<Body>> {
         let size = request
@@ -29,7 +29,7 @@ impl AgentApi for SizedResponses {
             .path()
             .trim_start_matches('/')
             .parse::<usize>();
-        let panics = request.uri().path() == "/panic";
+        let panics = request.uri().path().ends_with("/panic");
         let running = Arc::clone(&self.0);
         Box::pin(async move {
             assert!(!panics, "a defect that ends only this read");
@@ -51,10 +51,10 @@ async fn each_read_has_its_own_end() {
     let endpoint = server.parts.agents.clone();
     let agent = SocketAddr::from(([10, 0, 0, 1], 4000));
     let mut stream = serve(endpoint, agent, UnboundedReceiverStream::new(received));
-    let read = |(id, target): (u64, &'static str)| v1::RelayedRead {
+    let read = |(id, target): (u64, &'static str)| v1::RelayedRequest {
         id,
         target: target.into(),
-        ..v1::RelayedRead::default()
+        ..v1::RelayedRequest::default()
     };
     let reads = [
         (5, "/panic"),
@@ -63,30 +63,39 @@ async fn each_read_has_its_own_end() {
         (3, "/1000000"),
         (4, "/20"),
     ];
-    let message = v1::RelayedReads {
-        reads: reads.map(read).into(),
+    let write = |request| v1::RelayedRequest {
+        put_body: Some(Bytes::new()),
+        ..read(request)
+    };
+    let writes = [(6, "/v1/kv/panic"), (7, "/10")].map(write);
+    let message = v1::RelayedRequests {
+        requests: [&reads.map(read)[..], &writes].concat(),
         cancelled: Vec::new(),
     };
     messages.send(Ok(message)).unwrap();
     let mut answered = BTreeMap::new();
-    while answered.len() < 3 {
+    while answered.len() < 6 {
         let message = tokio::time::timeout(TIME_LIMIT, stream.next()).await;
         for reply in message.unwrap().unwrap().unwrap().replies {
             answered.insert(reply.id, (reply.status, reply.body.len()));
         }
     }
     // The third one is too large to share a message.
-    let expected = [(2, (200, 10)), (3, (0, 0)), (4, (200, 20))];
-    assert_eq!(answered, BTreeMap::from(expected));
-    let message = v1::RelayedReads {
-        reads: Vec::new(),
+    let reads = [(2, (200, 10)), (3, (0, 0)), (4, (200, 20)), (5, (0, 0))];
+    let failed_write = answered.remove(&6).unwrap().0;
+    assert!(failed_write >= 500, "it must not be sent again");
+    assert_eq!(answered.remove(&7), Some((0, 0)), "only keys are written");
+    assert_eq!(answered, BTreeMap::from(reads));
+    let message = v1::RelayedRequests {
+        requests: Vec::new(),
         cancelled: vec![1],
     };
     messages.send(Ok(message)).unwrap();
     drop(messages);
     // The stream ends after its last read, which is the cancelled one.
     let end = tokio::time::timeout(TIME_LIMIT, stream.next()).await;
-    assert!(end.unwrap().is_none());
+    assert!(end.unwrap().unwrap().unwrap().is_last);
+    assert!(stream.next().await.is_none());
     assert_eq!(Arc::strong_count(&running), 2, "here and in the API");
     server.shutdown().await;
 }
@@ -97,7 +106,7 @@ struct BarrierResponses(Arc<ServerCore>);
 impl AgentApi for BarrierResponses {
     fn answer(
         &self,
-        _request: Request<Option<Incoming>>,
+        _request: Request<RelayBody>,
         _agent: SocketAddr,
     ) -> BoxFuture<'static, Response<Body>> {
         let server = Arc::clone(&self.0);
@@ -109,11 +118,11 @@ impl AgentApi for BarrierResponses {
     }
 }
 
-fn empty_reads(ids: impl Iterator<Item = u64>) -> Vec<v1::RelayedRead> {
-    let read = |id| v1::RelayedRead {
+fn empty_reads(ids: impl Iterator<Item = u64>) -> Vec<v1::RelayedRequest> {
+    let read = |id| v1::RelayedRequest {
         id,
         target: "/never".into(),
-        ..v1::RelayedRead::default()
+        ..v1::RelayedRequest::default()
     };
     ids.map(read).collect()
 }
@@ -125,9 +134,9 @@ async fn reads_of_a_message_share_their_first_barrier() {
     server.attach_api(Arc::new(BarrierResponses(core)));
     let agent = SocketAddr::from(([10, 0, 0, 1], 4000));
     let messages = futures::stream::pending();
-    let mut reads = AgentReads::new(server.parts.agents.clone(), agent, messages);
+    let mut reads = AgentRequests::new(server.parts.agents.clone(), agent, messages);
     let (confirm, confirmed) = oneshot::channel();
-    let message = MessageReads {
+    let message = MessageRequests {
         barrier: SharedBarrier::new(async { confirmed.await.unwrap() }),
         begun: None,
         others: empty_reads(1..=4).into_iter(),
@@ -163,14 +172,14 @@ async fn reads_at_once_are_bounded() {
     let server = open_server().await;
     server.attach_api(Arc::new(SizedResponses(Arc::default())));
     let agent = SocketAddr::from(([10, 0, 0, 1], 4000));
-    let messages = [RUNNING_READS_MAX as u64 - 1, 1, 1].map(|count| {
-        Ok(v1::RelayedReads {
-            reads: empty_reads(0..count),
+    let messages = [RUNNING_REQUESTS_MAX as u64 - 1, 1, 1].map(|count| {
+        Ok(v1::RelayedRequests {
+            requests: empty_reads(0..count),
             cancelled: Vec::new(),
         })
     });
     let messages = futures::stream::iter(messages);
-    let mut reads = AgentReads::new(server.parts.agents.clone(), agent, messages);
+    let mut reads = AgentRequests::new(server.parts.agents.clone(), agent, messages);
     for _ in 0..2 {
         assert!(reads.has_room());
         let message = next_message(&mut reads.messages).await.unwrap();

@@ -1,0 +1,411 @@
+//! Sends small reads and writes of keys to a server together: those that arrive at the same moment share a message.
+//!
+//! Owns: the stream that carries them on a connection, which requests wait for their response, and which requests are small.
+//! Never: retries a request or chooses a server; [`crate::call`] does.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{Either, Full};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{MissedTickBehavior, timeout};
+use tonic::body::Body;
+use weft_cluster::{SHARED_WRITES_METADATA, decode_headers, encode_headers};
+use weft_proto::v1;
+use weft_proto::v1::agents_client::AgentsClient;
+
+use crate::call::{CallPayload, ResponseTimeout, ServerAttempt, ServerBody, ServerCall};
+use crate::connection::{SendFailure, ServerConnection};
+use crate::server_client::ServerClient;
+use crate::shared_request_state::{NextSharedRequest, QueuedRequest, ReplyProgress};
+
+/// Maximum size of a request's path, query, headers and body. Larger ones are sent as calls of their own.
+const REQUEST_MAX_BYTES: usize = 8 * 1024;
+const REQUESTS_PER_MESSAGE_MAX: usize = 256;
+/// Maximum number of requests that wait for the next message.
+const QUEUED_REQUESTS_MAX: usize = 4_096;
+const MESSAGE_MAX_BYTES: usize = 16 << 20;
+/// A stream without requests is closed after this time: both sides ping each other as long as it is open.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// Most requests are answered within this time. Only for the others is it worth watching whether the server is alive.
+const PROMPT_RESPONSE: Duration = Duration::from_millis(100);
+/// While so many requests are unanswered, further ones gather for the next message: the more share one, the less each of
+/// them costs the agent and the servers.
+const UNANSWERED_REQUESTS_MIN: usize = 8;
+/// They wait for this time at most, because the earlier ones may be waiting for a new leader.
+const GATHER_MAX: Duration = Duration::from_millis(1);
+
+impl ServerClient {
+    /// Sends a small request to the current server together with others. `None`: it must be sent as a call of its own.
+    pub(crate) async fn share_request(&self, call: &mut ServerCall) -> Option<ServerAttempt> {
+        let inner = &self.inner;
+        let is_read = call.is_idempotent;
+        if !is_small_request(call) || (is_read && inner.large_reads.contains(call.head.uri.path()))
+        {
+            return None;
+        }
+        let (address, servers) = self.choose_server(&mut call.head).ok()?;
+        let connection = inner.pool.open_connection(&address)?;
+        let mut request = begin_request(&connection, call)?;
+        match is_read {
+            true => inner.metrics.shared_reads.inc(),
+            false => inner.metrics.shared_writes.inc(),
+        };
+        let reply = match request.progress().await {
+            Ok(ReplyProgress::Arrived(reply)) => Ok(reply),
+            Ok(ReplyProgress::Late(reply)) => {
+                let limit = ResponseTimeout::Ordinary;
+                let answering = request.late_reply(reply);
+                let answering = self.wait_for_response(&connection, answering, is_read, limit);
+                // Boxed, because it is large, and few requests need it.
+                Box::pin(answering).await
+            }
+            Err(failure) => Err(failure),
+        };
+        let unexecuted = || SendFailure::NotSent("the server accepts no more requests".into());
+        let reply = reply.and_then(|reply| reply.ok_or_else(unexecuted));
+        let outcome = match reply.map(decode_reply) {
+            Ok(Some(response)) => self.classify_response(&address, response, is_read, false),
+            Ok(None) => {
+                if is_read {
+                    inner.large_reads.insert(call.head.uri.path());
+                }
+                return None;
+            }
+            Err(failure) => self.classify_failure(&address, failure, is_read, false),
+        };
+        Some(ServerAttempt {
+            address,
+            servers,
+            outcome,
+        })
+    }
+}
+
+/// Whether the response is probably small: the call reads or writes a single key and does not wait for a change.
+pub(crate) fn is_small_request(call: &ServerCall) -> bool {
+    let is_read_or_write = match (&call.head.method, &call.payload) {
+        (&Method::GET, CallPayload::Whole(body)) => call.is_idempotent && body.is_empty(),
+        (&Method::PUT, CallPayload::Whole(_)) => !call.is_idempotent,
+        _ => false,
+    };
+    let query = call.head.uri.query().unwrap_or_default();
+    let mut names = query.split('&').filter_map(|pair| pair.split('=').next());
+    is_read_or_write
+        && call.limit == ResponseTimeout::Ordinary
+        && call.head.uri.path().starts_with("/v1/kv/")
+        && !names.any(|name| matches!(name, "recurse" | "keys"))
+}
+
+/// Queues a request for the next message. `None`: there is no stream, or the request is too large for it.
+fn begin_request(connection: &ServerConnection, call: &ServerCall) -> Option<PendingRequest> {
+    let (head, put_body) = match &call.payload {
+        CallPayload::Whole(body) if !call.is_idempotent => (&call.head, Some(body.clone())),
+        _ => (&call.head, None),
+    };
+    let (id, queue) = match connection.requests.next_request(put_body.is_some()) {
+        NextSharedRequest::Queue(id, queue) => (id, queue),
+        NextSharedRequest::Alone => return None,
+        NextSharedRequest::OpenStream => {
+            tokio::spawn(open_stream(connection.clone()));
+            return None;
+        }
+    };
+    let target = head.uri.path_and_query()?.as_str();
+    let headers = encode_headers(&head.headers);
+    if target.len() + headers.len() + put_body.as_ref().map_or(0, Bytes::len) > REQUEST_MAX_BYTES {
+        return None;
+    }
+    let request = v1::RelayedRequest {
+        id,
+        target: Bytes::copy_from_slice(target.as_bytes()),
+        headers,
+        put_body,
+    };
+    let (sender, progress) = oneshot::channel();
+    queue.try_send(QueuedRequest::Send(request, sender)).ok()?;
+    Some(PendingRequest {
+        id,
+        progress,
+        queue,
+        has_ended: false,
+    })
+}
+
+/// Opens the stream of a connection and receives the replies on it until it ends.
+async fn open_stream(connection: ServerConnection) {
+    let (queue, queued) = mpsc::channel(QUEUED_REQUESTS_MAX);
+    let unanswered = Arc::new(UnansweredRequests::default());
+    let outgoing = OutgoingRequests {
+        queue: queued,
+        unanswered: Arc::clone(&unanswered),
+        first: None,
+    };
+    // Dropped at the end of this function, which ends the requests, too.
+    let (_replies_end, replies_ended) = oneshot::channel::<()>();
+    let messages =
+        futures::stream::unfold(outgoing, OutgoingRequests::next_message).take_until(replies_ended);
+    let sender = connection.clone();
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let mut sender = sender.clone();
+        async move {
+            let response = sender.send(request).await;
+            response.map_err(|(SendFailure::NotSent(why) | SendFailure::Sent(why))| why)
+        }
+    });
+    let opened = AgentsClient::new(service)
+        .max_decoding_message_size(MESSAGE_MAX_BYTES)
+        .max_encoding_message_size(MESSAGE_MAX_BYTES)
+        .relay_reads(messages)
+        .await;
+    let opened = match opened {
+        Ok(opened) => opened,
+        Err(status) => {
+            // The state remains `Unavailable`. A server that was upgraded has a new connection.
+            tracing::debug!(error = %status.message(), "a server does not accept requests together; sending each by itself");
+            return;
+        }
+    };
+    let pulse = connection.pulse();
+    let accepts_writes = opened.metadata().contains_key(SHARED_WRITES_METADATA);
+    let mut replies = opened.into_inner();
+    connection.requests.opened(queue, accepts_writes);
+    // From now on, the stream must not keep the connection open.
+    drop(connection);
+    let mut late = tokio::time::interval(PROMPT_RESPONSE);
+    late.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let message = tokio::select! {
+            biased;
+            message = replies.next() => message,
+            _ = late.tick() => {
+                unanswered.find_late();
+                continue;
+            }
+        };
+        let Some(Ok(message)) = message else { break };
+        pulse.record_response();
+        unanswered.finish(message.replies);
+        if message.is_last {
+            return unanswered.end(true);
+        }
+    }
+    unanswered.end(false);
+}
+
+/// The requests of a stream that were sent and not answered yet.
+#[derive(Default)]
+struct UnansweredRequests {
+    /// By id.
+    requests: Mutex<HashMap<u64, UnansweredRequest>>,
+    /// Notified when replies have arrived.
+    answered: Notify,
+    /// Whether the stream has ended. It changes only under the lock of `requests`.
+    has_ended: AtomicBool,
+}
+
+enum UnansweredRequest {
+    /// Was sent since [`UnansweredRequests::find_late`] ran last.
+    New(oneshot::Sender<ReplyProgress>),
+    Older(oneshot::Sender<ReplyProgress>),
+    Late(oneshot::Sender<Option<v1::RelayedReply>>),
+}
+
+impl UnansweredRequest {
+    /// `None`: the request was not executed.
+    fn finish(self, reply: Option<v1::RelayedReply>) {
+        // Sending fails if the client has disconnected.
+        match self {
+            Self::New(caller) | Self::Older(caller) => {
+                drop(caller.send(ReplyProgress::Arrived(reply)));
+            }
+            Self::Late(caller) => drop(caller.send(reply)),
+        }
+    }
+}
+
+impl UnansweredRequests {
+    fn len(&self) -> usize {
+        self.requests.lock().len()
+    }
+
+    fn finish(&self, replies: Vec<v1::RelayedReply>) {
+        let mut requests = self.requests.lock();
+        for reply in replies {
+            if let Some(request) = requests.remove(&reply.id) {
+                request.finish(Some(reply));
+            }
+        }
+        drop(requests);
+        self.answered.notify_one();
+    }
+
+    /// Ends the wait of all requests. `are_unexecuted`: the server has said that it did not execute them.
+    fn end(&self, are_unexecuted: bool) {
+        let mut requests = self.requests.lock();
+        self.has_ended.store(true, Ordering::Relaxed);
+        for (_, request) in requests.drain().filter(|_| are_unexecuted) {
+            request.finish(None);
+        }
+    }
+
+    /// Called regularly: notifies the requests that were sent before the last call. One timer for all costs less than one
+    /// for each.
+    fn find_late(&self) {
+        for request in self.requests.lock().values_mut() {
+            // Replaced below.
+            let (late, reply) = oneshot::channel();
+            *request = match std::mem::replace(request, UnansweredRequest::Late(late)) {
+                UnansweredRequest::New(request) => UnansweredRequest::Older(request),
+                UnansweredRequest::Older(waiting) => {
+                    drop(waiting.send(ReplyProgress::Late(reply)));
+                    continue;
+                }
+                late => late,
+            };
+        }
+    }
+}
+
+/// Source of the messages of a stream.
+struct OutgoingRequests {
+    queue: mpsc::Receiver<QueuedRequest>,
+    unanswered: Arc<UnansweredRequests>,
+    /// The request for which the next message is being gathered.
+    first: Option<QueuedRequest>,
+}
+
+impl Drop for OutgoingRequests {
+    /// Requests that were never sent may go to another server, even if they are writes.
+    fn drop(&mut self) {
+        self.queue.close();
+        while let Some(request) = self.first.take().or_else(|| self.queue.try_recv().ok()) {
+            if let QueuedRequest::Send(_, caller) = request {
+                drop(caller.send(ReplyProgress::Arrived(None)));
+            }
+        }
+    }
+}
+
+impl OutgoingRequests {
+    /// The next message, with all requests that have gathered since the last one. `None` ends the stream.
+    async fn next_message(mut self) -> Option<(v1::RelayedRequests, Self)> {
+        let first = match timeout(IDLE_MAX, self.queue.recv()).await {
+            Ok(first) => first?,
+            Err(_) => {
+                self.queue.close();
+                // A request may have been queued just before.
+                self.queue.recv().await?
+            }
+        };
+        self.first = Some(first);
+        self.wait_for_others().await;
+        let message = self.gather();
+        Some((message, self))
+    }
+
+    /// Gives other requests time to join the message.
+    async fn wait_for_others(&self) {
+        let unanswered = &self.unanswered;
+        match unanswered.len() {
+            0 => {}
+            // Requests that have just arrived join it.
+            1..UNANSWERED_REQUESTS_MIN => tokio::task::yield_now().await,
+            _ => {
+                let answered = async {
+                    while unanswered.len() >= UNANSWERED_REQUESTS_MIN {
+                        unanswered.answered.notified().await;
+                    }
+                };
+                // Sent in either case.
+                let _ = timeout(GATHER_MAX, answered).await;
+            }
+        }
+    }
+
+    fn gather(&mut self) -> v1::RelayedRequests {
+        let mut message = v1::RelayedRequests::default();
+        let mut unanswered = self.unanswered.requests.lock();
+        let has_ended = self.unanswered.has_ended.load(Ordering::Relaxed);
+        let mut next = self.first.take();
+        while let Some(request) = next {
+            match request {
+                QueuedRequest::Send(_, caller) if has_ended => {
+                    drop(caller.send(ReplyProgress::Arrived(None)));
+                }
+                QueuedRequest::Send(request, reply) => {
+                    unanswered.insert(request.id, UnansweredRequest::New(reply));
+                    message.requests.push(request);
+                }
+                QueuedRequest::Cancel(id) => {
+                    if unanswered.remove(&id).is_some() {
+                        message.cancelled.push(id);
+                    }
+                }
+            }
+            next = match message.requests.len() {
+                REQUESTS_PER_MESSAGE_MAX.. => None,
+                _ => self.queue.try_recv().ok(),
+            };
+        }
+        message
+    }
+}
+
+/// A request that was queued. Dropping it before the reply has arrived cancels it at the server.
+struct PendingRequest {
+    id: u64,
+    progress: oneshot::Receiver<ReplyProgress>,
+    queue: mpsc::Sender<QueuedRequest>,
+    has_ended: bool,
+}
+
+impl PendingRequest {
+    async fn progress(&mut self) -> Result<ReplyProgress, SendFailure> {
+        let progress = (&mut self.progress).await;
+        self.has_ended = !matches!(progress, Ok(ReplyProgress::Late(_)));
+        progress.map_err(|_| connection_ended())
+    }
+
+    async fn late_reply(
+        &mut self,
+        reply: oneshot::Receiver<Option<v1::RelayedReply>>,
+    ) -> Result<Option<v1::RelayedReply>, SendFailure> {
+        let reply = reply.await;
+        self.has_ended = true;
+        reply.map_err(|_| connection_ended())
+    }
+}
+
+fn connection_ended() -> SendFailure {
+    SendFailure::Sent("the connection ended before the response".into())
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            // If the queue is full, the server completes the request in vain.
+            let _ = self.queue.try_send(QueuedRequest::Cancel(self.id));
+        }
+    }
+}
+
+/// `None`: the response was too large for a message.
+fn decode_reply(reply: v1::RelayedReply) -> Option<Response<ServerBody>> {
+    let status = StatusCode::from_u16(u16::try_from(reply.status).ok()?).ok()?;
+    // Copied, because parts of the message would keep all of it in memory while a slow client requests its response.
+    let [headers, body] = [&reply.headers, &reply.body].map(|part| Bytes::copy_from_slice(part));
+    let mut response = Response::new(Either::Right(Full::new(body)));
+    *response.status_mut() = status;
+    *response.headers_mut() = decode_headers(&headers)?;
+    Some(response)
+}
+
+#[cfg(test)]
+mod tests;
