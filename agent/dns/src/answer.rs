@@ -14,7 +14,7 @@ use weft_proto::v1::Node;
 use super::lookup::{LookupResult, SelectedInstances, WeightedInstance};
 use super::metrics::EmptyResponseCause;
 use super::options::DnsOptions;
-use super::shuffle::{InstanceOrder, RegisteredAddress, SeenValues};
+use super::shuffle::{InstanceOrder, RegisteredAddress, SeenValues, arrange};
 
 /// Maximum number of records to create. A message of 65,535 bytes has no room for more: an address record takes 16.
 pub(crate) const ANSWERS_MAX: usize = 4_096;
@@ -36,6 +36,8 @@ pub(crate) struct ResponseSections {
     pub(crate) alias_ttl: Option<Duration>,
     /// Why the response has no records of the requested type; `None` if it has some.
     pub(crate) empty_cause: Option<EmptyResponseCause>,
+    /// Number of the different responses that [`ResponseBuilder::order`] selects from; `None`: it is not known.
+    pub(crate) orders: Option<usize>,
 }
 
 /// The query to build a response for.
@@ -51,6 +53,8 @@ pub(crate) struct ResponseBuilder<'a> {
     /// Number of service records to create: one more than can be sent, to detect truncation.
     pub(crate) max_records: usize,
     pub(crate) wall: UnixMillis,
+    /// A random number for [`arrange`].
+    pub(crate) order: usize,
 }
 
 impl ResponseBuilder<'_> {
@@ -69,12 +73,15 @@ impl ResponseBuilder<'_> {
             LookupResult::NoName(cause) => {
                 out.exists = false;
                 out.empty_cause = Some(cause);
+                out.orders = Some(1);
             }
             LookupResult::Foreign => out.empty_cause = Some(EmptyResponseCause::Foreign),
             LookupResult::Apex(servers) => self.apex(&servers, &mut out),
             LookupResult::Node(node) => self.node(node, &mut out),
-            LookupResult::Instances(serving) => {
-                self.service(InstanceOrder::shuffled(serving, rng), None, &mut out);
+            LookupResult::Instances(mut serving) => {
+                out.orders = arrange(&mut serving, self.order);
+                let shuffle_rng = out.orders.is_none().then_some(rng);
+                self.service(InstanceOrder::new(serving, shuffle_rng), None, &mut out);
             }
             LookupResult::Mesh(serving, service) => {
                 let ttl = self.options.service_ttl.of(&service);
@@ -519,6 +526,7 @@ mod tests {
             peer: None,
             max_records: most,
             wall: UnixMillis(0),
+            order: 0,
         };
         let node = std::sync::Arc::new(Node::default());
         let service = |n: usize| {

@@ -45,6 +45,11 @@ impl<'a> DnsPermissions<'a> {
         }))
     }
 
+    /// `None`: everything is allowed.
+    pub(crate) fn authorizer(&self) -> Option<&Arc<dyn Authorizer>> {
+        self.0.as_ref().map(|token| &token.authorizer)
+    }
+
     pub(crate) fn shows_node(&self, name: &str) -> bool {
         self.may_read(AclResource::Node, name)
     }

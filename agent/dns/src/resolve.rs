@@ -3,8 +3,10 @@
 //! Owns: which of these applies to a query, and the metrics.
 //! Never: opens a listening socket.
 
+mod cache;
 mod datacenters;
 mod destination;
+mod zone;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,8 +16,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use rand::SeedableRng as _;
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use weft_acl::{AccessControl, TokenError, TokenSlot};
 use weft_catalog::acl::Authorizer;
@@ -24,19 +27,21 @@ use weft_catalog::view::ViewTopic;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_cluster::{CatalogView, CatalogViewState, DatacenterDirectory};
 use weft_proto::clock::Clock;
-use weft_proto::v1::PreparedQuery;
 
 use super::alias;
-use super::answer::{ANSWERS_MAX, ResponseBuilder, ResponseSections};
+use super::answer::{ANSWERS_MAX, ResponseSections};
 use super::deps::DnsDeps;
-use super::lookup::{LookupResult, LookupRules, find};
+use super::lookup::LookupResult;
 use super::message::{self, DecodedPacket, DnsTransport, ResponseStyle};
 use super::metrics::{DnsMetrics, EmptyResponseCause};
 use super::name::{self, MeshLookup, QueriedName};
 use super::options::DnsOptions;
 use super::permissions::DnsPermissions;
 use super::recurse::{RecursionPermit, RecursorClient};
+use super::shuffle::ORDERS;
+use cache::{ResponseCache, ResponseInputs};
 use datacenters::RemoteView;
+use zone::ZoneSnapshot;
 
 /// Timeout for the addresses of all aliases in a response, regardless of the timeouts of single recursors.
 const ALIASES_WAIT: Duration = Duration::from_secs(10);
@@ -65,6 +70,34 @@ pub(crate) struct DnsResolver {
     lacks_destinations: AtomicBool,
     /// Empty state, for names that do not need the catalog.
     empty_state: Arc<CatalogState>,
+    cache: Mutex<ResponseCache>,
+}
+
+/// A response from the catalog, with what the metrics say about it.
+#[derive(Clone)]
+struct EncodedResponse {
+    bytes: Vec<u8>,
+    exists: bool,
+    is_truncated: bool,
+    empty_cause: Option<EmptyResponseCause>,
+}
+
+impl EncodedResponse {
+    fn new(
+        question: &Message,
+        compiled: &CompiledOptions,
+        sections: ResponseSections,
+        via: DnsTransport,
+    ) -> Option<Self> {
+        let (empty_cause, exists) = (sections.empty_cause, sections.exists);
+        let (bytes, is_truncated) = message::encode(question, sections, via, compiled.style())?;
+        Some(Self {
+            bytes,
+            exists,
+            is_truncated,
+            empty_cause,
+        })
+    }
 }
 
 /// Result of handling a packet.
@@ -148,6 +181,19 @@ struct QuerySource {
     via: DnsTransport,
     client: IpAddr,
     begun: Duration,
+    /// A random number for the order of the instances.
+    order: usize,
+}
+
+impl QuerySource {
+    fn new(via: DnsTransport, client: IpAddr, begun: Duration, rng: &mut SmallRng) -> Self {
+        Self {
+            via,
+            client,
+            begun,
+            order: rng.random_range(0..ORDERS),
+        }
+    }
 }
 
 /// The settings, with values derived from them.
@@ -209,6 +255,7 @@ impl DnsResolver {
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             lacks_destinations: AtomicBool::new(false),
             empty_state: Arc::default(),
+            cache: Mutex::default(),
         }
     }
 
@@ -234,12 +281,17 @@ impl DnsResolver {
         client: IpAddr,
         rng: &mut SmallRng,
     ) -> QueryOutcome {
+        let begun = self.clock.monotonic();
+        let source = QuerySource::new(via, client, begun, rng);
+        if let Some((response, kind)) = self.cached_response(packet, source) {
+            self.observe_duration(kind, begun);
+            return self.count(response);
+        }
         match message::receive(packet) {
             DecodedPacket::Question(question) => {
-                let begun = self.clock.monotonic();
                 let kind = question.queries.first().map(|query| query.query_type());
-                let source = QuerySource { via, client, begun };
-                let step = self.reply(question, source, QueryProgress::default(), rng);
+                let progress = QueryProgress::default();
+                let step = self.reply((question, Some(packet)), source, progress, rng);
                 if let (Some(kind), QueryOutcome::Reply(_)) = (kind, &step) {
                     self.observe_duration(kind, begun);
                 }
@@ -266,14 +318,20 @@ impl DnsResolver {
             .observe_duration(kind, self.clock.monotonic().saturating_sub(begun));
     }
 
+    /// With the `packet` of the question, the response may be kept.
     fn reply(
         &self,
-        question: Box<Message>,
+        (question, packet): (Box<Message>, Option<&[u8]>),
         source: QuerySource,
         progress: QueryProgress,
         rng: &mut SmallRng,
     ) -> QueryOutcome {
-        let QuerySource { via, client, begun } = source;
+        let QuerySource {
+            via,
+            client,
+            begun,
+            order,
+        } = source;
         let compiled = self.options.load_full();
         let Some(query) = question.queries.first() else {
             return QueryOutcome::NoReply;
@@ -324,6 +382,7 @@ impl DnsResolver {
             reader: &reader,
             query_reader: &query_reader,
             remote_query: remote_query.as_ref(),
+            order,
         };
         let most = message::most_answers(&question, via, compiled.style());
         let builder = zone.response_builder(&owner, qtype, &text, most);
@@ -338,12 +397,57 @@ impl DnsResolver {
                 return self.respond(&question, &compiled, sections, via);
             }
         };
+        if let (Some(packet), Some(orders)) = (packet, sections.orders)
+            && sections.aliases.is_empty()
+            && Arc::ptr_eq(&compiled, &own)
+            && self.may_cache(&target, &compiled)
+        {
+            let inputs = ResponseInputs {
+                target,
+                kind: qtype,
+                via,
+                compiled: own,
+                state: Arc::downgrade(&state),
+                authorizer: reader.authorizer().cloned(),
+            };
+            let Some(response) = EncodedResponse::new(&question, &compiled, sections, via) else {
+                return self.servfail(&question, &compiled, EmptyResponseCause::NotSendable);
+            };
+            self.cache_response(packet, inputs, (order, orders), &response);
+            return self.count(response);
+        }
+        let unknown = self.follow_aliases(&mut sections, (&owner, qtype), zone, &own, rng);
+        if let Some(missing) = unknown.filter(|_| progress.views < WAITS_MAX) {
+            return self.wait_for_data(question, compiled, source, missing, progress);
+        }
+        if compiled.recursive() && !sections.aliases.is_empty() {
+            return QueryOutcome::Pending(Box::new(PendingQuery {
+                question,
+                compiled,
+                via,
+                client,
+                begun,
+                wants: WaitingFor::Aliases(sections),
+            }));
+        }
+        self.respond(&question, &compiled, sections, via)
+    }
+
+    /// Adds the addresses of aliases that are in the catalog. Returns a view that is missing for that.
+    fn follow_aliases(
+        &self,
+        sections: &mut ResponseSections,
+        (owner, qtype): (&Name, RecordType),
+        zone: ZoneSnapshot<'_>,
+        own: &Arc<CompiledOptions>,
+        rng: &mut SmallRng,
+    ) -> Option<MissingData> {
         let mut unknown = None;
-        alias::follow_in_catalog(&mut sections, &owner, qtype, |name| {
+        alias::follow_in_catalog(sections, owner, qtype, |name| {
             let text = name::text(&name.to_lowercase());
-            let target = name::parse(&text, &compiled.domains);
+            let target = name::parse(&text, &zone.compiled.domains);
             let kind = alias::target_type(qtype);
-            let compiled = self.options_for(&target, kind, &own)?;
+            let compiled = self.options_for(&target, kind, own)?;
             let state = match self.read_view(&target, kind, &compiled) {
                 Ok(state) => state,
                 Err(missing) => {
@@ -361,20 +465,7 @@ impl DnsResolver {
             let builder = zone.response_builder(name, kind, &text, ANSWERS_MAX);
             zone.sections(&target, &builder, rng).ok()
         });
-        if let Some(missing) = unknown.filter(|_| progress.views < WAITS_MAX) {
-            return self.wait_for_data(question, compiled, source, missing, progress);
-        }
-        if compiled.recursive() && !sections.aliases.is_empty() {
-            return QueryOutcome::Pending(Box::new(PendingQuery {
-                question,
-                compiled,
-                via,
-                client,
-                begun,
-                wants: WaitingFor::Aliases(sections),
-            }));
-        }
-        self.respond(&question, &compiled, sections, via)
+        unknown
     }
 
     /// The catalog state that can answer for `target`. The error is the view to wait for, or `None` if the state is too
@@ -517,8 +608,8 @@ impl DnsResolver {
                 Ok(progress) => {
                     let id = u64::from(question.metadata.id);
                     let mut rng = SmallRng::seed_from_u64(begun.as_nanos() as u64 ^ id << 48);
-                    let source = QuerySource { via, client, begun };
-                    match self.reply(question, source, progress, &mut rng) {
+                    let source = QuerySource::new(via, client, begun, &mut rng);
+                    match self.reply((question, None), source, progress, &mut rng) {
                         QueryOutcome::Pending(later) => return Box::pin(self.finish(*later)).await,
                         step => step,
                     }
@@ -619,19 +710,23 @@ impl DnsResolver {
         sections: ResponseSections,
         via: DnsTransport,
     ) -> QueryOutcome {
-        let (cause, exists) = (sections.empty_cause, sections.exists);
-        match message::encode(question, sections, via, compiled.style()) {
-            Some((bytes, trimmed)) => {
-                if let Some(cause) = cause {
-                    self.metrics.empty(cause);
-                }
-                self.metrics
-                    .count_response(if exists { "noerror" } else { "nxdomain" });
-                self.metrics.truncated.inc_by(trimmed.into());
-                QueryOutcome::Reply(bytes)
-            }
+        match EncodedResponse::new(question, compiled, sections, via) {
+            Some(response) => self.count(response),
             None => self.servfail(question, compiled, EmptyResponseCause::NotSendable),
         }
+    }
+
+    fn count(&self, response: EncodedResponse) -> QueryOutcome {
+        if let Some(cause) = response.empty_cause {
+            self.metrics.empty(cause);
+        }
+        self.metrics.count_response(if response.exists {
+            "noerror"
+        } else {
+            "nxdomain"
+        });
+        self.metrics.truncated.inc_by(response.is_truncated.into());
+        QueryOutcome::Reply(response.bytes)
     }
 
     fn servfail(
@@ -702,78 +797,4 @@ fn query_token(target: &QueriedName, state: &CatalogState) -> Option<QueriedToke
     let query = reader.find_prepared_query(name)?;
     let hash = reader.query_token_hash(query)?;
     Some(QueriedToken::PreparedQuery(hash))
-}
-
-/// The catalog and the settings, as they are while one query is answered.
-#[derive(Clone, Copy)]
-struct ZoneSnapshot<'z> {
-    compiled: &'z CompiledOptions,
-    state: &'z CatalogState,
-    expressions: &'z TemplateRegexCache,
-    client: IpAddr,
-    clock: &'z dyn Clock,
-    reader: &'z DnsPermissions<'z>,
-    query_reader: &'z DnsPermissions<'z>,
-    /// See [`LookupRules::remote_query`].
-    remote_query: Option<&'z PreparedQuery>,
-}
-
-impl ZoneSnapshot<'_> {
-    /// The response for a name. The error says why only recursors can answer.
-    fn sections(
-        &self,
-        target: &QueriedName,
-        builder: &ResponseBuilder<'_>,
-        rng: &mut SmallRng,
-    ) -> Result<ResponseSections, EmptyResponseCause> {
-        let options = &self.compiled.options;
-        // SOA and NS queries for any name in a domain are answered with the records of the domain itself.
-        let apex = matches!(builder.qtype, RecordType::SOA | RecordType::NS)
-            && !matches!(target, QueriedName::Reverse(_) | QueriedName::Foreign);
-        let target = if apex { &QueriedName::Apex } else { target };
-        let rules = LookupRules {
-            datacenter: &options.datacenter,
-            domain: builder.domain,
-            only_passing: options.only_passing,
-            node: &options.node,
-            client: self.client,
-            expressions: self.expressions,
-            reader: self.reader,
-            query_reader: self.query_reader,
-            remote_query: self.remote_query,
-        };
-        let trace = ReadTrace::off();
-        let found = find(target, self.state, &rules, &trace, rng);
-        match (target, found) {
-            (_, LookupResult::Foreign) => Err(EmptyResponseCause::Foreign),
-            (QueriedName::Reverse(_), LookupResult::NoName(cause)) => Err(cause),
-            (QueriedName::Imported { peer, .. }, found) => {
-                let builder = ResponseBuilder {
-                    peer: Some(peer),
-                    ..*builder
-                };
-                Ok(builder.sections(found, rng))
-            }
-            (_, found) => Ok(builder.sections(found, rng)),
-        }
-    }
-
-    /// `text`: `owner` as text, in lower case.
-    fn response_builder<'q>(
-        &'q self,
-        owner: &'q Name,
-        qtype: RecordType,
-        text: &str,
-        most: usize,
-    ) -> ResponseBuilder<'q> {
-        ResponseBuilder {
-            options: &self.compiled.options,
-            owner,
-            qtype,
-            domain: self.compiled.domain_of(text),
-            peer: None,
-            max_records: most,
-            wall: self.clock.wall(),
-        }
-    }
 }

@@ -99,13 +99,7 @@ impl DnsServer {
         let tcp = tcp.map_err(failed)?;
         let recursion = RecursorClient::with_entropy(deps.metrics.clone()).map_err(failed)?;
         let resolver = Arc::new(DnsResolver::new(options, deps, recursion));
-        tokio::spawn(serve_udp(
-            udp,
-            resolver.clone(),
-            SmallRng::seed_from_u64(seed),
-            stop.clone(),
-        ));
-        tokio::spawn(serve_tcp(tcp, resolver.clone(), seed.wrapping_add(1), stop));
+        spawn_listeners((udp, tcp), resolver.clone(), seed, stop);
         Ok(Self { local, resolver })
     }
 
@@ -119,6 +113,18 @@ impl DnsServer {
     pub fn reload(&self, options: DnsOptions) {
         self.resolver.reload(options);
     }
+}
+
+/// Not async, so that the loops are compiled with this crate's optimization and not the caller's.
+fn spawn_listeners(
+    (udp, tcp): (DnsUdpSocket, TcpListener),
+    resolver: Arc<DnsResolver>,
+    seed: u64,
+    stop: CancellationToken,
+) {
+    let rng = SmallRng::seed_from_u64(seed);
+    tokio::spawn(serve_udp(udp, resolver.clone(), rng, stop.clone()));
+    tokio::spawn(serve_tcp(tcp, resolver, seed.wrapping_add(1), stop));
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {

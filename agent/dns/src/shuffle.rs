@@ -48,6 +48,23 @@ impl<'a, 'd, R: rand::Rng> InstanceOrder<'a, 'd, R> {
     }
 }
 
+/// Number of the orders of five instances. Those of fewer instances divide it.
+pub(crate) const ORDERS: usize = 120;
+
+/// Puts up to five instances into the order with this number, which is below [`ORDERS`]. Returns how many orders there
+/// are; `None` for more instances, which stay as they are.
+pub(crate) fn arrange<T>(all: &mut [T], mut order: usize) -> Option<usize> {
+    if all.len() > 5 {
+        return None;
+    }
+    for at in 0..all.len() {
+        let choices = all.len() - at;
+        all.swap(at, at + order % choices);
+        order /= choices;
+    }
+    Some((1..=all.len()).product())
+}
+
 impl<'a, R: rand::Rng> Iterator for InstanceOrder<'a, '_, R> {
     type Item = WeightedInstance<'a>;
 

@@ -3,6 +3,7 @@
 mod datacenters;
 mod destinations;
 mod permissions;
+mod repeated;
 mod selected;
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -16,11 +16,8 @@ use weft_catalog::ReadTrace;
 use weft_catalog::view::ViewTopic;
 use weft_cluster::CatalogViewState;
 
-use super::{
-    CompiledOptions, DnsResolver, MissingData, QueryOutcome, QueryProgress, QuerySource,
-    ResponseBuilder,
-};
-use crate::answer::ANSWERS_MAX;
+use super::{CompiledOptions, DnsResolver, MissingData, QueryOutcome, QueryProgress, QuerySource};
+use crate::answer::{ANSWERS_MAX, ResponseBuilder};
 use crate::lookup::LookupResult;
 use crate::name::{self, QueriedName};
 
@@ -49,7 +46,12 @@ impl DnsResolver {
         progress: QueryProgress,
         rng: &mut SmallRng,
     ) -> QueryOutcome {
-        let QuerySource { via, client, begun } = source;
+        let QuerySource {
+            via,
+            client,
+            begun,
+            order,
+        } = source;
         let found = match self.find_destination(&question, client, &progress) {
             Ok(Some(found)) => found,
             Ok(None) => return self.forward_or_refuse(question, compiled, via, client, begun),
@@ -69,6 +71,7 @@ impl DnsResolver {
             peer: None,
             max_records: ANSWERS_MAX,
             wall: self.clock.wall(),
+            order,
         };
         let address = LookupResult::Virtual(found.address.into(), found.service);
         let mut sections = builder.sections(address, rng);
