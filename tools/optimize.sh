@@ -28,7 +28,7 @@ build() {
   shift
   # Both builds must have the same functions under the same names, so they differ only in these flags. With --target, build
   # scripts and macros do not get them. Values are not profiled, because counters in a mapped file cannot hold them.
-  RUSTFLAGS="${RUSTFLAGS:-} -Cllvm-args=-disable-vp $*" \
+  RUSTFLAGS="${RUSTFLAGS:-} -Cllvm-args=-disable-vp $*" CARGO_PROFILE_DIST_LTO=thin \
     cargo build --profile dist --target "$host" -p weft -p weft-proxy --bin weft --example pair
   mkdir -p "$folder/examples"
   cp "$target/$host/dist/weft" "$folder/"
