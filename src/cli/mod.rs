@@ -54,9 +54,18 @@ pub(crate) enum Invocation {
     disable_help_subcommand = true,
     max_term_width = 100
 )]
-struct CommandLine {
+struct CommandLine<C: Subcommand> {
     #[command(subcommand)]
-    command: TopLevelCommand,
+    command: C,
+}
+
+// The branches of `TopLevelCommand` whose processes run for long. The whole tree takes 3 MiB, and the pages that it has
+// used would stay resident.
+#[derive(Subcommand)]
+enum LastingCommand {
+    Agent(agent::AgentArgs),
+    Capture(capture::CaptureArgs),
+    Connect(connect::ConnectArgs),
 }
 
 #[derive(Subcommand)]
@@ -125,6 +134,10 @@ fn command() -> clap::Command {
     let own_format = |debug: clap::Command| {
         debug.mut_arg("output", |form| form.visible_alias(None).long("format"))
     };
+    argv::accept_go_booleans(root::<TopLevelCommand>().mut_subcommand("debug", own_format))
+}
+
+fn root<C: Subcommand>() -> clap::Command {
     // clap's version flag is `-V`; Consul's is `-v`.
     let version = clap::Arg::new("version")
         .long("version")
@@ -132,8 +145,7 @@ fn command() -> clap::Command {
         .short_alias('V')
         .action(clap::ArgAction::Version)
         .help("Print version");
-    let command = CommandLine::command().arg(version);
-    argv::accept_go_booleans(command.mut_subcommand("debug", own_format))
+    CommandLine::<C>::command().arg(version)
 }
 
 /// Parses the command line and runs the command, except for starting an agent.
@@ -150,7 +162,7 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
     if sidecar::is_called_envoy(&argv) {
         return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));
     }
-    let mut command = built_command();
+    let mut command = command_for(&argv);
     let argv = argv::normalize_flags(&command, argv);
     let program = ProgramName::of(&argv);
     let format = if wants_json(&argv) {
@@ -203,6 +215,17 @@ fn print_usage_error(
     }
 }
 
+/// As much of the tree as `argv` needs.
+fn command_for(argv: &[String]) -> clap::Command {
+    let is_lasting = |name: &String| LastingCommand::has_subcommand(name);
+    if !argv.get(1).is_some_and(is_lasting) {
+        return built_command();
+    }
+    let mut command = argv::accept_go_booleans(root::<LastingCommand>());
+    command.build();
+    command
+}
+
 fn built_command() -> clap::Command {
     let mut command = command();
     command.build();
@@ -223,12 +246,12 @@ fn parse_command_line(
     argv: &[String],
 ) -> Result<TopLevelCommand, clap::Error> {
     let matches = command.try_get_matches_from_mut(argv)?;
-    CommandLine::from_arg_matches(&matches).map(|cli| cli.command)
+    CommandLine::<TopLevelCommand>::from_arg_matches(&matches).map(|cli| cli.command)
 }
 
 #[cfg(test)]
 fn parse(argv: Vec<String>) -> Result<TopLevelCommand, clap::Error> {
-    let mut command = built_command();
+    let mut command = command_for(&argv);
     let argv = argv::normalize_flags(&command, argv);
     parse_command_line(&mut command, &argv)
 }
