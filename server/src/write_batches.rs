@@ -23,11 +23,11 @@ const WRITES_PER_CALL_MAX: usize = 256;
 const COMMAND_MAX_BYTES: usize = 16 * 1024;
 
 type WriteResult = Result<v1::WriteReply, PeerCallError>;
-type WaitingWrite = (Bytes, oneshot::Sender<WriteResult>);
+type UnsentWrite = (Bytes, oneshot::Sender<WriteResult>);
 
 /// The writes that have not been sent yet, by the address of the leader.
 #[derive(Default)]
-pub(crate) struct WriteBatches(Arc<Mutex<BTreeMap<String, Vec<WaitingWrite>>>>);
+pub(crate) struct WriteBatches(Arc<Mutex<BTreeMap<String, Vec<UnsentWrite>>>>);
 
 /// Whether a command is of a frequent kind, and it and its outcome are small.
 pub(crate) fn may_share_call(cluster_version: u32, stamped: &v1::Stamped, bytes: usize) -> bool {
@@ -71,7 +71,7 @@ impl WriteBatches {
     }
 }
 
-async fn send(forwarder: &Forwarder, address: &str, writes: Vec<WaitingWrite>) {
+async fn send(forwarder: &Forwarder, address: &str, writes: Vec<UnsentWrite>) {
     let (commands, mut callers): (Vec<_>, Vec<_>) = writes.into_iter().unzip();
     let abandoned = async {
         for caller in &mut callers {

@@ -65,7 +65,7 @@ struct CommandLine<C: Subcommand> {
 enum LastingCommand {
     Agent(agent::AgentArgs),
     Capture(capture::CaptureArgs),
-    Connect(connect::ConnectArgs),
+    Connect(Box<connect::ConnectArgs>),
 }
 
 #[derive(Subcommand)]
