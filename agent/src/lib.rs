@@ -21,7 +21,7 @@ mod hostnames;
 mod in_process_request;
 mod join;
 pub mod logging;
-mod memory;
+pub mod memory;
 mod node;
 mod offline;
 mod pods;

@@ -31,7 +31,7 @@ struct AddressRange {
 ///
 /// A page that is still in use is mapped again from the page cache, at the cost of a minor fault. Pages that only
 /// start-up needed (parsing arguments and configuration, opening the log, forming the cluster) stay released.
-pub(crate) async fn release_periodically() {
+pub async fn release_periodically() {
     for pause in FIRST_RELEASE_PAUSES
         .into_iter()
         .chain(std::iter::repeat(RELEASE_INTERVAL))
