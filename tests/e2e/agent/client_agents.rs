@@ -339,6 +339,27 @@ fn requests_of_many_clients_travel_together_and_each_gets_its_own_answer() {
 }
 
 #[test]
+fn a_write_that_shares_a_message_has_only_the_rights_of_its_own_token() {
+    let w = World::servers(1).clients(1).start();
+    std::thread::scope(|scope| {
+        for (own, other) in [("a", "b"), ("b", "a")] {
+            let rules = format!(r#"key_prefix "{own}/" {{ policy = "write" }}"#);
+            let at = w.at(11).with_rules(&rules);
+            scope.spawn(move || {
+                for _ in 0..50 {
+                    at.put(&format!("/v1/kv/{own}/mine"), "1").unwrap().ok();
+                    let refused = at.put(&format!("/v1/kv/{other}/theirs"), "1").unwrap();
+                    assert_eq!(refused.status, 403, "{}", refused.text());
+                }
+            });
+        }
+    });
+    let keys = w.at(1).get("/v1/kv/?keys").unwrap().ok().json();
+    assert_eq!(keys, serde_json::json!(["a/mine", "b/mine"]));
+    assert!(metric(&w.at(11), "weft_rpc_client_shared_writes_total") > 0.0);
+}
+
+#[test]
 fn a_restart_keeps_registrations_and_their_health() {
     let mut w = World::servers(3).clients(1);
     w.argument(11, "-hcl=leave_on_terminate = false");

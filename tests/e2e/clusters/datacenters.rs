@@ -51,6 +51,25 @@ fn read(at: &Api, path: &str) -> Option<Value> {
 }
 
 #[test]
+fn frequent_writes_through_an_agent_reach_the_other_datacenter_once() {
+    let (first, second) = two_datacenters();
+    let (agent, mut written) = (first.at(11), 0);
+    first.until("writes to share a message", || {
+        for _ in 0..10 {
+            let key = format!("new/{written}");
+            let created = agent.put(&format!("/v1/kv/{key}?dc=dc2&cas=0"), "red");
+            assert_eq!(created.unwrap().ok().text(), "true");
+            assert_eq!(second.at(1).kv_get(&key, "").as_deref(), Some("red"));
+            assert_eq!(first.at(1).kv_get(&key, ""), None);
+            written += 1;
+            // Only frequent requests open the stream.
+            (0..3).for_each(|_| drop(agent.get("/v1/kv/missing")));
+        }
+        (agent.metric("weft_rpc_client_shared_writes_total")? > 0.0).then_some(())
+    });
+}
+
+#[test]
 fn any_agent_answers_for_the_other_datacenter() {
     let (first, second) = two_datacenters();
     first.until("all servers in one pool", || {

@@ -1,7 +1,7 @@
 //! Responses with ACLs: only what the agent's `dns` token may read, and never a difference between a hidden name and
 //! one that does not exist.
 
-use weft_acl::AccessSettings;
+use weft_acl::{AccessSettings, TokenSlot};
 use weft_catalog::acl::{AclDefaults, secret_hash};
 use weft_cluster::{ReadError, TokenDirectory};
 use weft_config::runtime::{AclDownPolicy, AclTokensConfig};
@@ -167,6 +167,22 @@ async fn only_what_the_token_may_read_is_shown() {
         let found = answers(&resolver, name, RecordType::A);
         assert_eq!(found, (ResponseCode::NXDomain, Vec::new()), "{name}");
         assert_eq!(counted(&resolver, denied), before + 1, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_query_follows_a_change_of_the_token() {
+    use AclRuleResource::{Node, Service};
+    let wide = token(&[(Service, "", true), (Node, "", true)]);
+    let access = access(Tokens(Some(vec![("dns", wide), ("narrow", token(&[]))]))).await;
+    let resolver = resolver_with(DnsOptions::for_tests(), catalog(), access.clone());
+    for (secret, records) in [("dns", 1), ("narrow", 0), ("dns", 1)] {
+        access.set_token(TokenSlot::Dns, secret).unwrap();
+        // The second response may come from the cache.
+        for _ in 0..2 {
+            let (_, found) = answers(&resolver, "db.service.consul.", RecordType::A);
+            assert_eq!(found.len(), records, "{secret}");
+        }
     }
 }
 
