@@ -20,10 +20,7 @@ use super::handshakes::{AuthenticatedConnection, CLOSED_WITHOUT_HELLO};
 use super::http::authorize_connection;
 use super::open_connections::OutgoingHandle;
 use super::recorder::ConnectionAddresses;
-use super::{
-    AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause, TUNNELS_OF_A_CALLER_MAX,
-    captured,
-};
+use super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause, captured};
 use crate::app_socket::AppSocket;
 use crate::balance::ActiveConnection;
 use crate::cluster_label::service_of_peer;
@@ -75,9 +72,10 @@ impl ProxyShard {
         address: Option<SocketAddr>,
     ) {
         let proven = proven.and_then(|(caller, stream)| {
-            match self.connections.tunnels_of(service, &caller) >= TUNNELS_OF_A_CALLER_MAX {
-                true => Err(RefusalCause::new("proxy.tunnels")),
-                false => Ok((caller, stream)),
+            let caller = Rc::new(AuthenticatedCaller { address, ..caller });
+            match self.connections.has_room_for_tunnel(service, &caller) {
+                true => Ok((caller, stream)),
+                false => Err(RefusalCause::new("proxy.tunnels")),
             }
         });
         let (caller, stream) = match proven {
@@ -85,7 +83,6 @@ impl ProxyShard {
             Err(cause) if cause.reason == CLOSED_WITHOUT_HELLO => return,
             Err(cause) => return self.recorder.turn_away(service, &cause, address),
         };
-        let caller = Rc::new(AuthenticatedCaller { address, ..caller });
         match stream {
             AuthenticatedStream::Tunnel(records, _) => {
                 let accept = self.streams_of(service, &caller);

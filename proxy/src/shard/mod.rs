@@ -29,6 +29,7 @@ mod recorder;
 mod terminating;
 #[cfg(test)]
 mod tests;
+mod tunnel_limit;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -67,8 +68,6 @@ use crate::wire::ResetReason;
 
 /// Interval at which idle connections and closed tunnels are looked for.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Maximum number of tunnels from one calling service to one service of a shard.
-const TUNNELS_OF_A_CALLER_MAX: usize = 256;
 /// Reason id: the called application has no port of that name, or its proxy does not support named ports.
 const NO_PORT: &str = "proxy.no_port";
 /// Maximum number of queued orders for a shard.

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use weft_identity::ca::{MeshVerifier, PeerRole, RefusalReason};
 
 use super::context::ShardContext;
-use super::{AuthenticatedCaller, seconds};
+use super::{AuthenticatedCaller, seconds, tunnel_limit};
 use crate::config::PlaintextPolicy;
 use crate::config::{MeshService, OutboundListener, RunningConfig, TcpOrUnixAddress};
 use crate::relay::RelayHandle;
@@ -285,15 +285,21 @@ impl OpenConnections {
         self.incoming.borrow_mut().push(entry);
     }
 
-    /// Number of open tunnels from the caller to the service.
-    pub(super) fn tunnels_of(&self, service: &MeshService, caller: &AuthenticatedCaller) -> usize {
+    /// Whether the caller may open a further tunnel to the service.
+    pub(super) fn has_room_for_tunnel(
+        &self,
+        service: &MeshService,
+        caller: &AuthenticatedCaller,
+    ) -> bool {
+        let source = |caller: &AuthenticatedCaller| caller.address.map(|address| address.ip());
         let watched = self.incoming.borrow();
         let of = |entry: &&IncomingConnection| {
             matches!(entry.what, IncomingHandle::Tunnel(_))
                 && entry.service == service.id
                 && entry.caller.id == caller.id
         };
-        watched.iter().filter(of).count()
+        let open = watched.iter().filter(of).map(|entry| source(&entry.caller));
+        tunnel_limit::has_room(open, source(caller))
     }
 
     /// Ends the connection if the current configuration does not allow it, for example because an intention has
