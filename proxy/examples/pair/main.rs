@@ -137,9 +137,9 @@ fn endpoint_branch(service: &str, endpoint: SocketAddr) -> BranchPlan {
         targets: vec![TargetPlan {
             service: service.into(),
             port: None,
-            server_name: format!("{service}.default.dc1.internal.mesh"),
-            // All services expect the same identity and share tunnels, because a service limits the tunnels of each
-            // caller.
+            // All services have the same server name and identity and so share tunnels, because a service limits the
+            // tunnels of each caller.
+            server_name: "db.default.dc1.internal.mesh".to_owned(),
             expected: vec![spiffe("db")],
             endpoints: vec![EndpointPlan {
                 address: endpoint,
