@@ -89,8 +89,8 @@ impl From<SyntaxError> for AclRulesError {
 /// a label is no rule.
 ///
 /// # Errors
-/// [`AclRulesError`] at the first position that is not valid: syntax, unknown keys, unknown access levels, and two rules
-/// for the same label. Consul ignores unknown keys, so that a typo silently removes a rule.
+/// [`AclRulesError`] at the first position that is not valid: syntax, unknown keys, unknown access levels, and two
+/// different rules for the same label. Consul ignores unknown keys, so that a typo silently removes a rule.
 pub fn parse(text: &str) -> Result<Vec<AclRule>, AclRulesError> {
     let source = SourceText::text("rules", text);
     if text.len() > RULES_SIZE_MAX_BYTES {
