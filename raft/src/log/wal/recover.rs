@@ -303,19 +303,16 @@ impl SegmentScan<'_> {
 
     /// Offset of the next position from `from` on at which a record of this epoch could begin.
     fn find_tag(&mut self, from: u64, capacity: u64) -> Result<Option<u64>, LogError> {
-        let tag = self.seed().tag();
+        let tag = self.seed().tag().to_le_bytes();
         let mut at = from;
         while at + RECORD_HEADER as u64 <= capacity {
             let len = (capacity - at).min(WINDOW as u64);
             let bytes = self.window.bytes(self.disk, self.segment, at, len)?;
-            let word = tag.to_le_bytes();
-            let hit = bytes
-                .chunks_exact(ALIGN as usize)
-                .position(|bytes| bytes[..4] == word);
-            if let Some(word) = hit {
-                return Ok(Some(at + word as u64 * ALIGN));
+            match memchr::memmem::find(bytes, &tag).map(|offset| offset as u64) {
+                Some(offset) if offset.is_multiple_of(ALIGN) => return Ok(Some(at + offset)),
+                Some(offset) => at += offset.next_multiple_of(ALIGN),
+                None => at += len,
             }
-            at += len;
         }
         Ok(None)
     }
@@ -558,7 +555,7 @@ mod tests {
     }
 
     /// The records of one segment: (type, index, `synced` offset).
-    fn folder(records: &[(RecordType, u64, u32)]) -> FaultDisk {
+    fn segment(records: &[(RecordType, u64, u32)]) -> Vec<u8> {
         let capacity = 16_384;
         let header = SegmentHeader {
             epoch: 1,
@@ -580,18 +577,38 @@ mod tests {
             bytes.extend(SEED.encode(bytes.len() as u64, &header, &[]));
         }
         bytes.resize(16_384, 0);
-        FaultDisk::of(&[(segment_name(1), bytes)].into())
+        bytes
     }
 
-    fn check(records: &[(RecordType, u64, u32)], expected: &str) {
-        let found = match recover_log(&folder(records)) {
+    fn outcome(segment: Vec<u8>) -> String {
+        match recover_log(&FaultDisk::of(&[(segment_name(1), segment)].into())) {
             Ok(found) => format!(
                 "last {:?}",
                 found.recovered.tail.state.last.map(|p| p.index)
             ),
             Err(e) => e.to_string(),
-        };
+        }
+    }
+
+    fn check(records: &[(RecordType, u64, u32)], expected: &str) {
+        let found = outcome(segment(records));
         assert!(found.contains(expected), "{records:?}: {found}");
+    }
+
+    #[test]
+    fn damage_that_contains_the_tag_does_not_hide_the_records_behind_it() {
+        let first = HEADER_BLOCK as usize;
+        let second = first + record_size(0) as usize;
+        for offset in first..=second - 4 {
+            let mut bytes = segment(&[
+                (RecordType::Entry, 0, 4_096),
+                (RecordType::Entry, 1, second as u32),
+            ]);
+            bytes[first..second].fill(0xff);
+            bytes[offset..offset + 4].copy_from_slice(&SEED.tag().to_le_bytes());
+            let found = outcome(bytes);
+            assert!(found.contains("it was durable"), "{offset}: {found}");
+        }
     }
 
     #[test]
