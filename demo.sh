@@ -67,9 +67,10 @@ none_failed() {
 }
 
 is_answered() { [[ $(order) = "$1 "* ]]; }
-leader() { curl -s -m 5 "$API/v1/status/leader" | tr -d '"' | cut -d: -f1; }
-leads_another() { local now; now=$(leader); [ -n "$now" ] && [ "$now" != "$1" ]; }
-root() { curl -s -m 5 "$API/v1/connect/ca/roots" | grep -o '"ActiveRootID": *"[^"]*"'; }
+leader() { curl -sf -m 5 "$API/v1/status/leader" | grep -o '[0-9][0-9.]*:' | tr -d :; }
+leads_another() { local now; now=$(leader) && [ "$now" != "$1" ]; }
+root() { curl -sf -m 5 "$API/v1/connect/ca/roots" | grep -o '"ActiveRootID": *"[^"]*"'; }
+has_new_root() { local now; now=$(root) && [ "$now" != "$1" ]; }
 is_written() { curl -s -m 5 -X PUT -d "$1" "$API/v1/kv/demo" | grep -q true; }
 servers_are_well() { curl -s -m 5 "$API/v1/operator/autopilot/health" | grep -q '"FailureTolerance": *1'; }
 payments() { curl -s -m 5 "$API/v1/health/service/payments?passing" | grep -o '"version": *"v[12]"' | sort -u | wc -l; }
@@ -93,7 +94,7 @@ deny() {
 
 kill_leader() {
   local old name
-  old=$(leader)
+  old=$(leader) || die "no server leads"
   name=server-${old##*.1}
   say "$name leads; it is killed"
   open
@@ -123,15 +124,17 @@ servers_down() {
   undo=
   until_true 60 leads_another none || die "no server leads after 60 s"
   until_true 60 is_written "after all" || die "the key-value store takes no writes"
+  until_true 60 servers_are_well || die "a server has not caught up after 60 s"
   none_failed
 }
 
 rotate_ca() {
-  local old; old=$(root)
+  local old
+  old=$(root) || die "the agent does not name the mesh's root"
   say "the mesh gets a new root"
   open
-  weft ca rotate
-  [ "$(root)" != "$old" ] || die "the root is the old one"
+  weft ca rotate || die "weft ca rotate"
+  has_new_root "$old" || die "the agent does not name a new root"
   sleep 5
   none_failed
 }

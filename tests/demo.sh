@@ -31,6 +31,7 @@ ended() {
   exit $status
 }
 trap ended EXIT
+trap 'echo "error: line $LINENO: $BASH_COMMAND" >&2' ERR
 
 image() {
   docker_compiler_image "$BUILT"
