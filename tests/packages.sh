@@ -30,7 +30,8 @@ expect_text() {
 guide() {
   awk -v n="$1" '/^```/ { if (inside) inside = 0; else if (/^```sh machine/) inside = ++seen; next } inside == n' docs/src/how-to/install.md
 }
-says() { "${@:2}" 2>&1 | grep -q -- "$1"; }
+# Not `grep -q`: it stops reading at the first match, and the command's next line of output would end the command.
+says() { "${@:2}" 2>&1 | grep -- "$1" >/dev/null; }
 
 step "packages are made"
 COMPRESS=no tools/package.sh "$1" "$packages/old"
