@@ -4,10 +4,10 @@
 # The gate. OTHERS run side by side, the longest first.
 FIRST=(format scripts deny)
 IDLE=(lints rustdoc)
-# Without the other stages. The tests of `unit` have time limits, and the kernel gives a whole Kubernetes cluster no more of the
-# processors than a single process beside it.
-ALONE=(unit kubernetes)
-OTHERS=(ui packages traffic differential demo containers docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
+# Without the other stages. The tests of `unit` have time limits, and the kernel gives all pods or containers together no more of
+# the processors than a single process beside them.
+ALONE=(unit kubernetes demo containers)
+OTHERS=(ui packages traffic differential docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
 # `tools/test.sh long`. The first ones use all processor time that they get.
 LONG_ALONE=(simulation properties soak disks)
 LONG_OTHERS=(pods long_unit diagnoses jobs vault chaos clusters away gateways streams upgrade oldest ${WEFT_GATEWAY_API:+gateway_api})

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 . tools/stages.sh
 
 # Stages that run side by side. Most of them wait more than they compute.
-STAGES_AT_ONCE=${WEFT_STAGES_AT_ONCE:-3}
+STAGES_AT_ONCE=${WEFT_STAGES_AT_ONCE:-2}
 # The exit code of a stage of which a part cannot run on this machine, while the rest has passed.
 INCOMPLETE=3
 
@@ -119,6 +119,11 @@ prepare() {
   [ "$(cat "$RESULTS/$build.result")" = passed ] || report "$build"
 }
 
+# Prints the last error messages of a stage. Its last lines are often those of a log that it has printed afterwards.
+print_errors() {
+  grep -aE '^ *(FAIL|[A-Za-z.]*[Ee]rror\b|differs|thread .* panicked)' "$RESULTS/$1.log" | tail -n 4 | cut -c -300 | sed "s/^ */$1: /" || true
+}
+
 # Prints the result of each stage. Ends the script unless all have passed.
 report() {
   local stage result seconds user system code=0
@@ -135,6 +140,9 @@ report() {
     read -r seconds user system < <(cat "$RESULTS/$stage.time" 2>/dev/null || echo 0 0 0)
     printf '%-14s %8s %8s  %s\n' "$stage" "$seconds" "$((user + system))" "$result"
     [ "$result" = passed ] || code=1
+  done
+  for stage in "$@"; do
+    ! grep -q '^FAILED' "$RESULTS/$stage.result" || print_errors "$stage"
   done
   [ $code = 0 ] || die "not all stages have passed"
   echo "all stages passed"
