@@ -136,7 +136,7 @@ class Replay:
         for namespace, name in ((INFRA, "tls-validity-checks-certificate"), (WEB, "certificate")):
             cluster.apply(namespace, manifest("Secret", name, type="kubernetes.io/tls", stringData={"tls.crt": self.certificate.read_text(), "tls.key": key.read_text()}))
         cluster.kubectl(INFRA, "wait", "--for=condition=Programmed", "gateways", "--all", PATIENCE)
-        cluster.kubectl(INFRA, "wait", "--for=condition=Available", "deployments", "--all", "-A", PATIENCE)
+        cluster.on("control", "kubectl", "wait", "--for=condition=Available", "deployments", "--all", "-A", PATIENCE, check=True)
 
     @staticmethod
     def containers(name):
