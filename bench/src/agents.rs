@@ -39,7 +39,7 @@ const SRV: u16 = 33;
 /// Number of agents, and of changes, in the row that measures changes.
 const MANY: u8 = 50;
 const CHANGES: u32 = 40;
-/// Pause before the changes. For so long after their start, agents release memory, which is no part of a change's cost.
+/// Pause before the changes, so that the agents' start does not count as the cost of a change.
 const STARTING: Duration = Duration::from_secs(24);
 const CHANGE_PAUSE: Duration = Duration::from_millis(150);
 const CHANGE_LIMIT: Duration = Duration::from_secs(20);
@@ -166,6 +166,7 @@ async fn idle(agents: &ClientAgents, found: RowSink<'_>) -> Result<()> {
     #[expect(clippy::cast_precision_loss, reason = "sizes far below 2^52")]
     let figures = RowFigures::from([
         ("rss_mib", memory.rss_kib as f64 / 1024.0),
+        ("anon_mib", memory.anon_kib as f64 / 1024.0),
         ("pss_mib", memory.pss_kib as f64 / 1024.0),
         ("cpu_percent_per_server", share * 100.0),
     ]);
@@ -284,7 +285,7 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
                 rows::touch(cluster, leader, 10, change).await?;
                 board.wait_all(count, CHANGE_LIMIT).await?;
                 tokio::time::sleep(CHANGE_PAUSE).await;
-                // The first change maps the released pages again.
+                // The first change is a warm-up.
                 match change {
                     1 => board.reset(),
                     _ => cpu += threads.used_since()?,

@@ -83,8 +83,10 @@ async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowFigure
     figures.extend([
         ("cpu_percent_per_server", of_server.cpu_percent),
         ("rss_mib", of_server.rss_mib),
+        ("anon_mib", of_server.anon_mib),
         ("agent_cpu_percent", of_agent.cpu_percent),
         ("agent_rss_mib", of_agent.rss_mib),
+        ("agent_anon_mib", of_agent.anon_mib),
     ]);
 
     let mut joins = Vec::new();
@@ -115,13 +117,16 @@ async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowFigure
 struct IdleCost {
     cpu_percent: f64,
     rss_mib: f64,
+    anon_mib: f64,
 }
 
 async fn idle(pid: u32) -> Result<IdleCost> {
     let share = crate::turns::idle_cpu_share(&[pid], IDLE_WATCH).await?;
+    let memory = procfs::memory(pid)?;
     Ok(IdleCost {
         cpu_percent: 100.0 * share,
-        rss_mib: f64::from(u32::try_from(procfs::memory(pid)?.rss_kib)?) / 1024.0,
+        rss_mib: f64::from(u32::try_from(memory.rss_kib)?) / 1024.0,
+        anon_mib: f64::from(u32::try_from(memory.anon_kib)?) / 1024.0,
     })
 }
 

@@ -13,6 +13,8 @@ use anyhow::{Context, Result};
 pub(crate) struct ProcessMemory {
     /// Resident memory, including shared pages.
     pub(crate) rss_kib: u64,
+    /// Resident memory that no file backs, such as the heap and stacks.
+    pub(crate) anon_kib: u64,
     /// Proportional set size: each shared page is divided among the processes that use it.
     pub(crate) pss_kib: u64,
 }
@@ -94,8 +96,10 @@ pub(crate) fn memory(pid: u32) -> Result<ProcessMemory> {
         .with_context(|| format!("process {pid} is gone"))?;
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
     let rss_kib = kib(&status, "VmRSS:").context("/proc/PID/status has no VmRSS")?;
+    let anon_kib = kib(&status, "RssAnon:").context("/proc/PID/status has no RssAnon")?;
     Ok(ProcessMemory {
         rss_kib,
+        anon_kib,
         pss_kib: kib(&rollup, "Pss:").unwrap_or(0),
     })
 }
@@ -134,7 +138,8 @@ mod tests {
     #[test]
     fn this_process_can_be_read() {
         let pid = std::process::id();
-        assert!(memory(pid).unwrap().rss_kib > 0);
+        let used = memory(pid).unwrap();
+        assert!((1..used.rss_kib).contains(&used.anon_kib));
         assert!(peak_rss_kib(pid).unwrap() > 0);
         assert!(cpu(pid).is_ok());
         let threads = ThreadTimes::of(&[pid]).unwrap();

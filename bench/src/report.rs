@@ -27,12 +27,13 @@ pub(crate) struct BenchmarkRun {
 }
 
 /// Columns: heading, name of the figure, number of decimals.
-const COLUMNS: [(&str, &str, usize); 61] = [
+const COLUMNS: [(&str, &str, usize); 63] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
     ("p99 µs", "p99_us", 0),
     ("CPU µs/op", "cpu_us_per_op", 1),
     ("RSS MiB", "rss_mib", 1),
+    ("anonymous MiB", "anon_mib", 1),
     ("PSS MiB", "pss_mib", 1),
     ("idle CPU %", "cpu_percent_per_server", 2),
     ("first write ms", "first_write_ms", 0),
@@ -88,17 +89,19 @@ const COLUMNS: [(&str, &str, usize); 61] = [
     ("100 joins CPU ms", "burst_cpu_ms", 0),
     ("agent start ms", "agent_start_ms", 0),
     ("agent RSS MiB", "agent_rss_mib", 1),
+    ("agent anonymous MiB", "agent_anon_mib", 1),
     ("agent idle CPU %", "agent_cpu_percent", 2),
 ];
 
 /// Figures that are compared: label, name of the figure, and whether smaller is better.
-const RATIOS: [(&str, &str, bool); 12] = [
+const RATIOS: [(&str, &str, bool); 13] = [
     ("CPU", "cpu_us_per_op", true),
     ("rate", "rate_per_s", false),
     ("gap", "gap_p50_ms", true),
     ("read", "first_stale_read_ms", true),
     ("write", "first_write_ms", true),
     ("RSS", "rss_mib", true),
+    ("anonymous", "anon_mib", true),
     ("all", "all_answered_ms", true),
     ("load", "load_s", true),
     ("memory", "kib_per_connection", true),

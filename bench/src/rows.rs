@@ -67,6 +67,7 @@ pub(crate) async fn idle(cluster: &BenchCluster, found: RowSink<'_>) -> Result<(
     let per_server = share * 100.0 / pids.len() as f64;
     let figures = RowFigures::from([
         ("rss_mib", mean(|m| m.rss_kib)),
+        ("anon_mib", mean(|m| m.anon_kib)),
         ("pss_mib", mean(|m| m.pss_kib)),
         ("cpu_percent_per_server", per_server),
     ]);

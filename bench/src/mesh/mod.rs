@@ -82,7 +82,7 @@ const fn bulk(connections: usize) -> MeshRow {
 
 #[derive(Clone, Copy)]
 enum MeshRow {
-    /// Resident memory of both proxies before any traffic.
+    /// Resident and anonymous memory of both proxies before any traffic.
     Rss,
     /// Memory of both proxies per idle open connection.
     Quiet,
@@ -183,7 +183,7 @@ async fn measure(
     time: Duration,
 ) -> Result<RowFigures> {
     match row {
-        MeshRow::Rss => Ok(RowFigures::from([("rss_mib", kib(&pair.pids())? / 1024.0)])),
+        MeshRow::Rss => memory(&pair.pids()),
         MeshRow::Quiet => {
             let before = kib(&pair.pids())?;
             let held = application::hold(pair.entry, QUIET).await?;
@@ -199,6 +199,18 @@ async fn measure(
             figures.with_context(|| format!("through {}", pair.kind.name()))
         }
     }
+}
+
+/// Resident and anonymous memory of all processes.
+fn memory(pids: &[u32]) -> Result<RowFigures> {
+    let mut anon_kib = 0;
+    for pid in pids {
+        anon_kib += u32::try_from(procfs::memory(*pid)?.anon_kib)?;
+    }
+    Ok(RowFigures::from([
+        ("rss_mib", kib(pids)? / 1024.0),
+        ("anon_mib", f64::from(anon_kib) / 1024.0),
+    ]))
 }
 
 /// Resident memory of all processes, in KiB.

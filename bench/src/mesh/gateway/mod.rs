@@ -26,7 +26,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use self::proxies::{BenchGateway, GatewayKind};
 use super::application::{self, ApplicationProtocol, BenchApplication, CallTarget, MeshLoad};
 use super::proxies::ProxyTestbed;
-use super::{CONNECT, LONG, MeshBenchmark, MeshRow, MeshRowSink, kib, paced};
+use super::{CONNECT, LONG, MeshBenchmark, MeshRow, MeshRowSink, memory, paced};
 use crate::cluster::BenchSystem;
 use crate::figures::RowFigures;
 
@@ -139,10 +139,6 @@ const PACED: MeshLoad = MeshLoad::Paced {
     connections: 16,
     per_second: 1_000,
 };
-
-fn memory(pids: &[u32]) -> Result<RowFigures> {
-    Ok(RowFigures::from([("rss_mib", kib(pids)? / 1024.0)]))
-}
 
 /// A client outside the mesh, which uses TLS and trusts the gateway's certificate.
 fn outside(
