@@ -760,16 +760,21 @@ impl FrontendState {
             }
             count += 1;
         }
-        if count == self.queue.len() {
-            let committed = self.take_committed();
-            return WriterWork::Batch(std::mem::take(&mut self.queue).into(), committed);
-        }
-        WriterWork::Batch(self.queue.drain(..count).collect(), None)
+        let batch = if count == self.queue.len() {
+            std::mem::take(&mut self.queue).into()
+        } else {
+            self.queue.drain(..count).collect()
+        };
+        WriterWork::Batch(batch, self.take_committed())
     }
 
     /// The committed position, if it changed and its entry is in the log. A log that ends before its own committed
     /// position must always mean data loss, never a moment between two calls.
     fn take_committed(&mut self) -> Option<Option<LogPosition>> {
+        // `tail` includes the queued changes, which reach the disk only after this position.
+        if !self.queue.is_empty() {
+            return None;
+        }
         let covered = self
             .tail
             .state

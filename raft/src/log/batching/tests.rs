@@ -220,3 +220,68 @@ fn entries_purged_while_being_written_get_no_location() {
     world.write(1);
     assert_eq!(world.read(1, 3), ["b", "c"]);
 }
+
+/// Keeps the bounds that a recovery would find after each write.
+struct RecordingEngine(Arc<Mutex<Vec<LogBounds>>>);
+
+impl LogEngine for RecordingEngine {
+    fn commit(&mut self, batch: WriteBatch<'_>) -> io::Result<()> {
+        let mut writes = self.0.lock();
+        let mut durable = writes.last().cloned().unwrap_or_default();
+        for queued in batch.queued {
+            if let LogChange::Append(entries) = &queued.op {
+                durable.append(entries[0].position.index, entries.last().unwrap().position);
+            }
+        }
+        durable.state.committed = batch.committed.unwrap_or(durable.state.committed);
+        writes.push(durable);
+        Ok(())
+    }
+
+    fn free_unused_space(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn idle(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn close(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn an_idle_writer_does_not_commit_entries_that_are_only_queued() {
+    let writes = Arc::default();
+    let front = LogFrontend::without_thread(
+        Box::new(RecordingEngine(Arc::clone(&writes))),
+        Box::new(FromDisk(Disk::default())),
+        RecoveredLog::default(),
+        LogStoreLimits {
+            cache_bytes: 0,
+            idle_after: Duration::ZERO,
+        },
+        Arc::default(),
+    );
+    let WriterOwner::Caller(writer) = &front.writer else {
+        panic!("the test is the writer");
+    };
+    let entry = LogEntry {
+        position: at(0),
+        kind: EntryKind::Normal,
+        body: Bytes::new(),
+    };
+
+    // The two steps of an idle writer, and between them what a follower gets from its leader.
+    assert!(matches!(writer.lock().wait(true), WriterWork::Idle));
+    front.append(vec![entry], Box::new(drop)).unwrap();
+    front.save_committed(Some(at(0))).unwrap();
+    writer.lock().write_committed().unwrap();
+    assert_eq!(*writes.lock(), [], "a crash now must find no commit");
+
+    assert!(front.write_queued());
+    let durable = writes.lock().pop().unwrap().state;
+    assert_eq!(durable.last, Some(at(0)));
+    assert_eq!(durable.committed, Some(at(0)));
+}
