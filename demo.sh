@@ -72,12 +72,7 @@ leads_another() { local now; now=$(leader) && [ "$now" != "$1" ]; }
 root() { curl -sf -m 5 "$API/v1/connect/ca/roots" | grep -o '"ActiveRootID": *"[^"]*"'; }
 has_new_root() { local now; now=$(root) && [ "$now" != "$1" ]; }
 is_written() { curl -s -m 5 -X PUT -d "$1" "$API/v1/kv/demo" | grep -q true; }
-members_alive() { curl -sf -m 5 "$API/v1/agent/members" | grep -o '"Status": *1' | wc -l; }
-# The servers may agree before gossip has told the agent that they are back. Until then it can still declare the one that
-# it uses failed, and be left with none.
-servers_are_well() {
-  [ "$(members_alive)" -ge 4 ] && curl -s -m 5 "$API/v1/operator/autopilot/health" | grep -q '"FailureTolerance": *1'
-}
+servers_are_well() { curl -s -m 5 "$API/v1/operator/autopilot/health" | grep -q '"FailureTolerance": *1'; }
 payments() { curl -s -m 5 "$API/v1/health/service/payments?passing" | grep -o '"version": *"v[12]"' | sort -u | wc -l; }
 takers_are() { [ "$(payments)" = "$1" ]; }
 has_peer() { curl -s -m 5 "$API/v1/health/service/payments?peer=away&passing" | grep -q PeerName; }

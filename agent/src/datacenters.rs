@@ -20,7 +20,7 @@ use weft_client::datacenters::{
     DatacenterConnector, ReachableDatacenter, RemoteDatacenters, RemoteDatacentersConfig,
 };
 use weft_client::views::SubscriptionStreams;
-use weft_client::{DialResult, ServerAddress, ServerClient, ServerStream};
+use weft_client::{DialResult, ReportedServers, ServerAddress, ServerClient, ServerStream};
 use weft_cluster::{PoolMembership, RelayBody, RelayCall, RelayTimeout, RequestRelay as _};
 use weft_config::RuntimeConfig;
 use weft_gossip::{Gossip, GossipDriverConfig, GossipMember, GossipMemberStatus};
@@ -297,7 +297,11 @@ impl PoolFollower {
             return;
         }
         let addresses = found.iter().map(|one| {
-            let servers = one.servers.iter().map(|server| server.address.clone());
+            let servers = one
+                .servers
+                .alive
+                .iter()
+                .map(|server| server.address.clone());
             (one.name.clone(), servers.collect::<Vec<_>>())
         });
         self.server.set_remote_servers(addresses.collect());
@@ -340,9 +344,10 @@ fn reachable(
                 .iter()
                 .filter_map(|(member, _)| coordinates.get(&member.name));
             let distances = here.map(|here| places.map(|place| here.distance(place)).collect());
+            let servers: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
             let datacenter = ReachableDatacenter {
                 name: name.to_owned(),
-                servers: servers.into_iter().map(|(_, address)| address).collect(),
+                servers: servers.into(),
             };
             (median(distances.unwrap_or_default()), datacenter)
         })
@@ -453,8 +458,8 @@ impl DatacenterNames {
             // The own servers may have changed, and they forward the connections. Without other datacenters, a change of
             // the pool costs nothing.
             let servers = match names.is_empty() {
-                true => Vec::new(),
-                false => server_discovery::server_addresses(&lan, &self.own),
+                true => ReportedServers::default(),
+                false => server_discovery::reported_servers(&lan, &self.own),
             };
             let all = names.iter().map(|(name, _)| ReachableDatacenter {
                 name: name.clone(),

@@ -92,7 +92,8 @@ pub(crate) async fn rejoin_without_servers(
             () = gossip.ended() => return,
             () = tokio::time::sleep(pause) => {}
         }
-        if !server_discovery::server_addresses(gossip, datacenter).is_empty() {
+        let servers = server_discovery::reported_servers(gossip, datacenter);
+        if !servers.alive.is_empty() {
             rounds = 0;
             continue;
         }

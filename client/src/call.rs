@@ -163,8 +163,11 @@ impl ServerClient {
             is_idempotent: safe,
             limit,
         };
-        self.call_with_permit(CallPermit::acquire(&self.inner), call)
-            .await
+        let permit = CallPermit::acquire(&self.inner);
+        if permit.is_ok() && self.known_servers() == 0 {
+            Box::pin(self.wait_while_joining()).await;
+        }
+        self.call_with_permit(permit, call).await
     }
 
     /// Sends a call of the agent itself.

@@ -34,6 +34,23 @@ pub struct ServerAddress {
     pub name: String,
 }
 
+/// The servers that gossip knows, without those that have left.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReportedServers {
+    pub alive: Vec<ServerAddress>,
+    /// These are used only while they answer at their RPC address.
+    pub failed: Vec<ServerAddress>,
+}
+
+impl From<Vec<ServerAddress>> for ReportedServers {
+    fn from(alive: Vec<ServerAddress>) -> Self {
+        Self {
+            alive,
+            failed: Vec::new(),
+        }
+    }
+}
+
 /// Settings of the client role.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {

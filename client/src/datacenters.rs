@@ -20,7 +20,7 @@ use weft_catalog::view::ViewTopic;
 use weft_cluster::{CatalogView, CatalogViewState, DatacenterDirectory};
 use weft_proto::clock::Clock;
 
-use crate::config::{ClientConfig, DialResult, ServerAddress, ServerDialer};
+use crate::config::{ClientConfig, DialResult, ReportedServers, ServerDialer};
 use crate::server_client::{AgentTokenSource, ServerClient};
 use crate::views::{CatalogViews, SubscriptionStreams, ViewsConfig};
 
@@ -33,7 +33,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReachableDatacenter {
     pub name: String,
-    pub servers: Vec<ServerAddress>,
+    pub servers: ReportedServers,
 }
 
 /// Opens connections to other datacenters.
@@ -383,10 +383,11 @@ mod tests {
     fn datacenter(name: &str, server: &str) -> ReachableDatacenter {
         ReachableDatacenter {
             name: name.to_owned(),
-            servers: vec![ServerAddress {
+            servers: vec![crate::ServerAddress {
                 address: server.to_owned(),
                 name: "s1".to_owned(),
-            }],
+            }]
+            .into(),
         }
     }
 

@@ -3,7 +3,7 @@
 /// Why a call got no response. Each variant tells whether the call may have been executed, and whether a retry is safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServerCallError {
-    /// Gossip shows no server of this datacenter. Nothing was sent.
+    /// No server of this datacenter is alive in gossip, or answers. Nothing was sent.
     #[error("No known Consul servers")]
     NoServers,
     /// No server accepted the call within `performance.rpc_hold_timeout`. Nothing was executed; safe to retry.

@@ -15,6 +15,7 @@ mod config;
 mod connection;
 pub mod datacenters;
 mod error;
+mod failed_servers;
 mod liveness;
 mod metrics;
 mod node_cache;
@@ -31,7 +32,9 @@ pub mod views;
 
 pub use call::{CallPayload, ResponseTimeout, ServerBody, ServerResponse};
 pub use channel::ServerChannel;
-pub use config::{ClientConfig, DialResult, ServerAddress, ServerDialer, ServerStream};
+pub use config::{
+    ClientConfig, DialResult, ReportedServers, ServerAddress, ServerDialer, ServerStream,
+};
 pub use error::ServerCallError;
 pub use node_cache::RowsError;
 pub use requests::SyncError;

@@ -67,7 +67,8 @@ impl ServerLiveness {
         }
     }
 
-    fn probe(&self) -> Shared<BoxFuture<'static, bool>> {
+    /// Whether the server responds to a probe in time.
+    pub(crate) fn probe(&self) -> Shared<BoxFuture<'static, bool>> {
         let mut state = self.state.lock();
         if let Some(probe) = &state.probe {
             return probe.clone();

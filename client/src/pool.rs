@@ -11,8 +11,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
-use crate::config::{ServerAddress, ServerDialer};
+use crate::config::{ReportedServers, ServerAddress, ServerDialer};
 use crate::connection::ServerConnection;
 use crate::metrics::ClientMetrics;
 use crate::servers::ServerOrder;
@@ -25,6 +26,8 @@ const REFUSED_FOR: Duration = Duration::from_secs(2);
 type ConnectionSlot = Shared<BoxFuture<'static, Result<Arc<ServerConnection>, Arc<str>>>>;
 
 pub(crate) struct ServerPool {
+    pub(crate) reported: watch::Sender<ReportedServers>,
+    /// The servers that get calls: those that are alive, and failed ones that answer.
     pub(crate) servers: Mutex<ServerOrder>,
     slots: Mutex<BTreeMap<String, ConnectionSlot>>,
     /// The last logged connection error of each server, to log it only once.
@@ -38,6 +41,7 @@ pub(crate) struct ServerPool {
 impl ServerPool {
     pub(crate) fn new(dial: Arc<dyn ServerDialer>, metrics: Arc<ClientMetrics>, seed: u64) -> Self {
         Self {
+            reported: watch::Sender::default(),
             servers: Mutex::new(ServerOrder::new(seed)),
             slots: Mutex::default(),
             logged_errors: Mutex::default(),
@@ -47,16 +51,54 @@ impl ServerPool {
         }
     }
 
-    /// Updates the list of servers from gossip. Calls to a server that is gone are moved to another one if that is
-    /// safe.
-    pub(crate) fn set_servers(&self, now: &[ServerAddress]) {
-        let gone = self.servers.lock().set(now);
-        self.metrics
-            .servers
-            .set(i64::try_from(now.len()).unwrap_or(i64::MAX));
+    /// Updates the list of servers from gossip. One that has just failed stays, behind the live ones, until it is probed.
+    pub(crate) fn set_servers(&self, now: ReportedServers) {
+        let mut servers = self.servers.lock();
+        if *self.reported.borrow() == now {
+            return;
+        }
+        let kept = now
+            .failed
+            .iter()
+            .filter(|one| servers.order().contains(one));
+        let usable: Vec<_> = now.alive.iter().chain(kept).cloned().collect();
+        self.set_usable(&mut servers, &usable);
+        servers.prefer(&now.alive);
+        let is_known = |address: &String| {
+            let mut all = now.alive.iter().chain(&now.failed);
+            all.any(|one| one.address == *address)
+        };
         self.logged_errors
             .lock()
-            .retain(|address, _| now.iter().any(|one| one.address == *address));
+            .retain(|address, _| is_known(address));
+        self.slots.lock().retain(|address, _| is_known(address));
+        self.reported.send_replace(now);
+    }
+
+    /// Records the result of probing a server, unless gossip no longer counts it as failed.
+    pub(crate) fn set_failed_server_usable(&self, server: &ServerAddress, is_usable: bool) {
+        let mut servers = self.servers.lock();
+        let is_failed = self.reported.borrow().failed.contains(server);
+        if !is_failed || servers.order().contains(server) == is_usable {
+            return;
+        }
+        let mut usable = servers.order().to_vec();
+        if is_usable {
+            tracing::info!(server.addr = %server.address, node.name = %server.name, "using a server that answers, although gossip counts it as failed");
+            usable.push(server.clone());
+        } else {
+            usable.retain(|one| one != server);
+        }
+        self.set_usable(&mut servers, &usable);
+        servers.move_to_end(&server.address);
+    }
+
+    /// Calls to a server that is gone are moved to another one if that is safe.
+    fn set_usable(&self, servers: &mut ServerOrder, usable: &[ServerAddress]) {
+        let gone = servers.set(usable);
+        self.metrics
+            .servers
+            .set(i64::try_from(usable.len()).unwrap_or(i64::MAX));
         for server in gone {
             tracing::info!(server.addr = %server.address, node.name = %server.name, "server left the cluster or failed");
             self.mark_lost(&server.address);

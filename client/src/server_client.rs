@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 use weft_catalog::{CatalogState, WatchHub};
 use weft_proto::clock::Clock;
 
-use crate::config::{ClientConfig, ServerAddress, ServerDialer};
+use crate::config::{ClientConfig, ReportedServers, ServerAddress, ServerDialer};
+use crate::failed_servers::probe_failed_servers;
 use crate::metrics::ClientMetrics;
 use crate::node_cache::NodeCache;
 use crate::pool::ServerPool;
@@ -40,6 +41,8 @@ pub(crate) struct ServerClientInner {
     pub(crate) node_cache: Arc<NodeCache>,
     pub(crate) large_reads: LargeReads,
     agent_token: OnceLock<AgentTokenSource>,
+    /// End of the wait for the first server, on the monotonic clock.
+    joining_until: OnceLock<Duration>,
 }
 
 impl ServerClient {
@@ -58,6 +61,7 @@ impl ServerClient {
                 node_cache: Arc::default(),
                 large_reads: LargeReads::default(),
                 agent_token: OnceLock::new(),
+                joining_until: OnceLock::new(),
                 config,
             }),
         }
@@ -82,11 +86,36 @@ impl ServerClient {
         self.inner.metrics.register(registry);
     }
 
-    /// Sets the list of servers that gossip reports as alive.
-    pub fn set_servers(&self, mut servers: Vec<ServerAddress>) {
-        servers.sort();
-        servers.dedup();
-        self.inner.pool.set_servers(&servers);
+    /// Sets the servers that gossip reports.
+    pub fn set_servers(&self, servers: impl Into<ReportedServers>) {
+        let mut servers = servers.into();
+        for list in [&mut servers.alive, &mut servers.failed] {
+            list.sort_unstable();
+            list.dedup();
+        }
+        // A new server may have the address of a failed one, and connections are kept by address.
+        let ReportedServers { alive, failed } = &mut servers;
+        failed.retain(|old| alive.iter().all(|new| new.address != old.address));
+        self.inner.pool.set_servers(servers);
+    }
+
+    /// Lets forwarded requests wait for the first server, until the hold time has passed from now. Call it once, if the
+    /// agent is about to join.
+    pub fn expect_servers(&self) {
+        let until = self.inner.clock.monotonic() + self.inner.config.hold_timeout;
+        self.inner.joining_until.get_or_init(|| until);
+    }
+
+    /// See [`ServerClient::expect_servers`].
+    pub(crate) async fn wait_while_joining(&self) {
+        let until = self.inner.joining_until.get().copied().unwrap_or_default();
+        let left = until.saturating_sub(self.inner.clock.monotonic());
+        if !left.is_zero() {
+            let mut reported = self.inner.pool.reported.subscribe();
+            let found = reported.wait_for(|servers| !servers.alive.is_empty());
+            // After the timeout, the call fails for lack of a server.
+            let _ = tokio::time::timeout(left, found).await;
+        }
     }
 
     /// Number of known servers.
@@ -101,15 +130,20 @@ impl ServerClient {
         self.inner.pool.servers.lock().order().first().cloned()
     }
 
-    /// Regularly chooses a new order of the servers, until `stop`.
+    /// Probes failed servers, and regularly chooses a new order of the servers, until `stop`.
     pub async fn run(self, stop: CancellationToken) {
-        loop {
-            let more = self.inner.pool.servers.lock().jitter(REBALANCE_EVERY / 2);
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(REBALANCE_EVERY + more) => self.rebalance().await,
+        let rebalancing = async {
+            loop {
+                let more = self.inner.pool.servers.lock().jitter(REBALANCE_EVERY / 2);
+                tokio::time::sleep(REBALANCE_EVERY + more).await;
+                self.rebalance().await;
             }
+        };
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = probe_failed_servers(&self.inner.pool) => {}
+            () = rebalancing => {}
         }
     }
 

@@ -25,7 +25,7 @@ impl ServerOrder {
         }
     }
 
-    /// Sets the servers that gossip reports. Returns those that are gone. The remaining ones keep their order, and new
+    /// Sets the usable servers. Returns those that are gone. The remaining ones keep their order, and new
     /// ones are inserted at random positions.
     pub(crate) fn set(&mut self, now: &[ServerAddress]) -> Vec<ServerAddress> {
         let (stay, gone) = std::mem::take(&mut self.order)
@@ -44,6 +44,13 @@ impl ServerOrder {
     /// The servers in the order in which they are tried.
     pub(crate) fn order(&self) -> &[ServerAddress] {
         &self.order
+    }
+
+    /// Moves these servers before all others. Both groups keep their order.
+    pub(crate) fn prefer(&mut self, preferred: &[ServerAddress]) {
+        let others = self.order.extract_if(.., |one| !preferred.contains(one));
+        let others: Vec<_> = others.collect();
+        self.order.extend(others);
     }
 
     /// Moves a server that did not respond to the end.

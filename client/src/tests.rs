@@ -21,7 +21,9 @@ use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
 use crate::call::{CallPayload, ResponseTimeout, ServerCall};
-use crate::config::{ClientConfig, DialResult, ServerAddress, ServerDialer, ServerStream};
+use crate::config::{
+    ClientConfig, DialResult, ReportedServers, ServerAddress, ServerDialer, ServerStream,
+};
 use crate::error::ServerCallError;
 use crate::server_client::ServerClient;
 
@@ -476,4 +478,101 @@ async fn a_call_to_one_server_goes_to_no_other() {
         "{error:?}"
     );
     assert!(net.executed.lock().is_empty());
+}
+
+/// As [`world`], with the client's background task, and a connection to the first server.
+async fn running_world(manners: &[ServerBehaviour]) -> (ServerClient, Arc<TestServers>) {
+    let (client, net) = world(manners);
+    tokio::spawn(
+        client
+            .clone()
+            .run(tokio_util::sync::CancellationToken::new()),
+    );
+    write(&client).await.unwrap();
+    (client, net)
+}
+
+/// Gossip reports the servers with these numbers.
+fn report(client: &ServerClient, alive: &[u8], failed: &[u8]) {
+    let server = |n: &u8| ServerAddress {
+        address: format!("s{n}:8300"),
+        name: format!("s{n}"),
+    };
+    client.set_servers(ReportedServers {
+        alive: alive.iter().map(server).collect(),
+        failed: failed.iter().map(server).collect(),
+    });
+}
+
+async fn pass_seconds(seconds: u64) {
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_server_that_answers_keeps_its_connection_and_its_calls() {
+    let (client, net) = running_world(&[ServerBehaviour::IsSlow]).await;
+    let (in_flight, ()) = tokio::join!(write(&client), async {
+        pass_seconds(1).await;
+        report(&client, &[], &[0]);
+    });
+    in_flight.unwrap();
+    for _ in 0..60 {
+        write(&client).await.unwrap();
+    }
+    assert_eq!(net.dialed.load(Ordering::Relaxed), 1);
+
+    report(&client, &[], &[]);
+    assert_eq!(write(&client).await, Err(ServerCallError::NoServers));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_server_is_dropped_while_it_is_silent_and_used_when_it_answers_again() {
+    let (client, net) = running_world(&[ServerBehaviour::Answers]).await;
+    let behave = |manner| net.servers.lock().insert("s0:8300".into(), manner);
+    behave(ServerBehaviour::Freezes);
+    report(&client, &[], &[0]);
+    pass_seconds(3).await;
+    let begun = tokio::time::Instant::now();
+    assert_eq!(write(&client).await, Err(ServerCallError::NoServers));
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+
+    behave(ServerBehaviour::Answers);
+    pass_seconds(3).await;
+    write(&client).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_servers_get_new_calls_before_a_failed_one() {
+    let (client, net) = running_world(&[ServerBehaviour::Answers; 2]).await;
+    report(&client, &[1], &[0]);
+    write(&client).await.unwrap();
+    assert_eq!(*net.executed.lock(), ["s0:8300", "s1:8300"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_with_a_live_server_does_not_dial_failed_ones() {
+    let (client, net) = running_world(&[ServerBehaviour::Answers; 2]).await;
+    report(&client, &[0], &[1]);
+    pass_seconds(600).await;
+    assert_eq!(net.dialed.load(Ordering::Relaxed), 1);
+    assert_eq!(client.known_servers(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_wait_for_a_server_only_just_after_the_start() {
+    let (client, _) = world(&[ServerBehaviour::Answers]);
+    let begun = tokio::time::Instant::now();
+    report(&client, &[], &[]);
+    client.expect_servers();
+    let (first, ()) = tokio::join!(write(&client), async {
+        pass_seconds(1).await;
+        report(&client, &[0], &[]);
+    });
+    first.unwrap();
+
+    report(&client, &[], &[]);
+    for _ in 0..2 {
+        assert_eq!(write(&client).await, Err(ServerCallError::NoServers));
+        assert_eq!(begun.elapsed().as_secs(), 7);
+    }
 }

@@ -193,17 +193,16 @@ impl CertificateRenewal {
         Ok(())
     }
 
-    /// RPC addresses of the live servers. Each agent starts with a different one.
+    /// RPC addresses of the servers, the live ones first. Each agent starts with a different one.
     fn servers(&self) -> Vec<String> {
-        let mut servers =
-            server_discovery::live_servers(&self.gossip, &self.datacenter, |_, address| {
-                address.to_string()
-            });
-        if !servers.is_empty() {
-            let first = usize::try_from(self.seed % servers.len() as u64).unwrap_or_default();
-            servers.rotate_left(first);
+        let mut servers = server_discovery::reported_servers(&self.gossip, &self.datacenter);
+        if let Some(first) = self.seed.checked_rem(servers.alive.len() as u64) {
+            servers
+                .alive
+                .rotate_left(usize::try_from(first).unwrap_or_default());
         }
-        servers
+        let all = servers.alive.into_iter().chain(servers.failed);
+        all.map(|server| server.address).collect()
     }
 }
 

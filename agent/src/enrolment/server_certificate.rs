@@ -168,7 +168,8 @@ impl ServerCertificateRenewal {
             build: env!("CARGO_PKG_VERSION").to_owned(),
             ..v1::EnrolRequest::default()
         };
-        for server in server_discovery::server_addresses(&self.gossip, datacenter) {
+        let servers = server_discovery::reported_servers(&self.gossip, datacenter);
+        for server in servers.alive.into_iter().chain(servers.failed) {
             if server.name != own.name
                 && let Ok(Answer::Enrolled(enrolled)) =
                     request_certificate(&server.address, &context, &request).await

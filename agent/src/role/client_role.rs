@@ -64,8 +64,12 @@ pub(crate) fn create_client_role(
             ..v1::AgentGreeting::default()
         },
     };
+    let client = ServerClient::new(client_config(config, seed), Arc::new(dialer), clock);
+    if !config.join.retry_join.is_empty() || !config.join.clouds.is_empty() {
+        client.expect_servers();
+    }
     ClientRole {
-        client: ServerClient::new(client_config(config, seed), Arc::new(dialer), clock),
+        client,
         gossip,
         access,
         revoked,
@@ -159,11 +163,11 @@ impl ServerDialer for AgentDialer {
     }
 }
 
-/// Updates the role's list of live servers from the gossip pool, until gossip ends.
+/// Updates the role's list of servers from the gossip pool, until gossip ends.
 async fn update_servers(gossip: Arc<Gossip>, client: ServerClient, datacenter: String) {
     let mut events = gossip.events();
     loop {
-        client.set_servers(server_discovery::server_addresses(&gossip, &datacenter));
+        client.set_servers(server_discovery::reported_servers(&gossip, &datacenter));
         tokio::select! {
             () = gossip.ended() => return,
             // Missed events do not matter, because the whole list is read again.

@@ -2,16 +2,8 @@
 
 use std::net::SocketAddr;
 
-use weft_client::ServerAddress;
+use weft_client::{ReportedServers, ServerAddress};
 use weft_gossip::{Gossip, GossipMember, GossipMemberStatus};
-
-/// The RPC address of a member, if it is a live server of `datacenter`.
-pub(crate) fn server_port(member: &GossipMember, datacenter: &str) -> Option<SocketAddr> {
-    let is_ours = member.is_server() && member.tag("dc") == datacenter;
-    let port = member.tag("port").parse().ok()?;
-    (is_ours && member.status == GossipMemberStatus::Alive)
-        .then(|| SocketAddr::new(member.address, port))
-}
 
 /// Calls `take` with each live server of this cluster and its RPC address, and returns the results.
 pub(crate) fn live_servers<T>(
@@ -19,18 +11,45 @@ pub(crate) fn live_servers<T>(
     datacenter: &str,
     take: impl Fn(&GossipMember, SocketAddr) -> T,
 ) -> Vec<T> {
-    let (members, own) = (gossip.servers(), gossip.local());
-    let servers = members
-        .iter()
-        .filter(|member| !member.is_foreign_to(own.cluster()))
-        .filter_map(|member| Some(take(member, server_port(member, datacenter)?)));
-    servers.collect()
+    let mut found = Vec::new();
+    for_each_server(gossip, datacenter, |member, address| {
+        if member.status == GossipMemberStatus::Alive {
+            found.push(take(member, address));
+        }
+    });
+    found
 }
 
-/// The live servers, for the client role.
-pub(crate) fn server_addresses(gossip: &Gossip, datacenter: &str) -> Vec<ServerAddress> {
-    live_servers(gossip, datacenter, |member, address| ServerAddress {
-        address: address.to_string(),
-        name: member.name.clone(),
-    })
+/// The servers to call. A failed one may still answer at its RPC address.
+pub(crate) fn reported_servers(gossip: &Gossip, datacenter: &str) -> ReportedServers {
+    let mut servers = ReportedServers::default();
+    for_each_server(gossip, datacenter, |member, address| {
+        let list = match member.status {
+            GossipMemberStatus::Alive => &mut servers.alive,
+            GossipMemberStatus::Failed => &mut servers.failed,
+            GossipMemberStatus::Leaving | GossipMemberStatus::Left => return,
+        };
+        list.push(ServerAddress {
+            address: address.to_string(),
+            name: member.name.clone(),
+        });
+    });
+    servers
+}
+
+fn for_each_server(
+    gossip: &Gossip,
+    datacenter: &str,
+    mut visit: impl FnMut(&GossipMember, SocketAddr),
+) {
+    let own = gossip.local();
+    for member in gossip.servers().iter() {
+        if member.is_server()
+            && member.tag("dc") == datacenter
+            && !member.is_foreign_to(own.cluster())
+            && let Ok(port) = member.tag("port").parse()
+        {
+            visit(member, SocketAddr::new(member.address, port));
+        }
+    }
 }
