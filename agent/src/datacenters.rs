@@ -551,7 +551,7 @@ mod tests {
         let found = reachable(&members, "dc1", Some(at(0.0)), &coordinates.into());
         let found: Vec<_> = found
             .iter()
-            .map(|one| (one.name.as_str(), one.servers.len()))
+            .map(|one| (one.name.as_str(), one.servers.alive.len()))
             .collect();
         assert_eq!(found, [("dc3", 1), ("dc2", 1), ("dc4", 1)]);
     }
