@@ -21,7 +21,6 @@ mod hostnames;
 mod in_process_request;
 mod join;
 pub mod logging;
-pub mod memory;
 mod node;
 mod offline;
 mod pods;
@@ -164,7 +163,6 @@ async fn run_async(
         },
         &notifications,
     );
-    tokio::spawn(memory::release_periodically());
     tokio::spawn(auto_reload::run(
         parts.clone(),
         process.clone(),

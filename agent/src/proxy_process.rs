@@ -15,8 +15,6 @@ use weft_mesh::ProcessConfig;
 use weft_proto::clock::SystemClock;
 use weft_proxy::process::ControlSocketSource;
 
-use super::memory;
-
 /// Runs the proxy process until it is no longer needed; with a `socket` of its own, until SIGTERM. Blocks.
 pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
     let source = match (socket, ListenFd::from_env().take_unix_listener(0)?) {
@@ -30,7 +28,6 @@ pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
         // A process that took over from a previous one is the service's main process now. Has no effect without a
         // service manager.
         let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::MainPid(std::process::id())]);
-        tokio::spawn(memory::release_periodically());
     })
 }
 

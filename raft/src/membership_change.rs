@@ -85,14 +85,6 @@ impl RaftNode {
         .await
     }
 
-    /// Makes exactly these members voters, in one joint change; other voters become learners.
-    ///
-    /// Errors: [`ChangeError::Refused`] if one of them is not a member, or the set is empty.
-    pub async fn set_voters(&self, voters: BTreeSet<RaftId>) -> Result<(), ChangeError> {
-        self.change(ChangeMembers::ReplaceAllVoters(voters), true)
-            .await
-    }
-
     /// Completes a joint change that was left half done because its leader failed or its timeout passed: afterwards
     /// only the new set of voters is in force. Voters that are not in it are removed from the membership, as by
     /// [`Self::remove`].

@@ -95,7 +95,6 @@ async fn serve(
     tracing::info!(proxy.id = %bootstrap.proxy_id, version = env!("CARGO_PKG_VERSION"), "weft's proxy starts as a sidecar task");
     let (sender, mut events) = mpsc::channel(EVENTS_WAITING_MAX);
     tokio::spawn(link.follow(sender));
-    tokio::spawn(crate::memory::release_periodically());
     let lines = Arc::<LineQueue>::default();
     // The process ids of containers are all alike.
     let (seed, _) = uuid::Uuid::parse_str(&weft_proto::ids::new_uuid())?.as_u64_pair();

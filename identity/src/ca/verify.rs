@@ -226,12 +226,6 @@ impl TrustBundle {
         &self.trust_domain
     }
 
-    /// Number of trusted roots.
-    #[must_use]
-    pub const fn root_count(&self) -> usize {
-        self.anchors.len()
-    }
-
     /// Verifies `chain` (the peer's own certificate first) and returns the peer's identity.
     ///
     /// `algorithms` are those of the crypto provider in use. Costs one signature check per certificate of the chain:

@@ -117,7 +117,6 @@ async fn run_proxy(
     args: &ConnectProxyArgs,
     clock: Arc<SystemClock>,
 ) -> CliResult {
-    tokio::spawn(weft_agent::memory::release_periodically());
     let mut signals = ForwardedSignals::listen();
     let starting = ForegroundProxy::begin(Arc::new(client), args, clock);
     let proxy = signals.defer_during(starting).await?;

@@ -66,11 +66,6 @@ impl World {
         Self::new(Profile::Production, count)
     }
 
-    /// Servers of [`Profile::WithoutAcls`].
-    pub fn without_acls(count: usize) -> Self {
-        Self::new(Profile::WithoutAcls, count)
-    }
-
     /// Servers of [`Profile::Plain`], for tests of settings that the production profile has already made.
     pub fn plain(count: usize) -> Self {
         Self::new(Profile::Plain, count)
@@ -82,7 +77,6 @@ impl World {
     }
 
     fn new(profile: Profile, servers: usize) -> Self {
-        profile.record();
         let dir = tempfile::Builder::new()
             .prefix("weft-world-")
             .tempdir_in(scratch_folder());
@@ -262,8 +256,7 @@ impl World {
             let servers: Vec<_> = servers
                 .map(|(n, _)| (self.node(*n), self.address(*n)))
                 .collect();
-            let acl = self.profile == Profile::Production;
-            ClusterFiles::init(&self.path("keys"), &self.datacenter, &servers, acl)
+            ClusterFiles::init(&self.path("keys"), &self.datacenter, &servers, true)
         })
     }
 

@@ -14,8 +14,6 @@ pub enum Profile {
     /// What users run: the files of `weft init` (TLS, gossip key, ACLs that deny), client agents that have joined with a
     /// token, and secrets that are sealed on disk.
     Production,
-    /// The same after `weft init -acl=false`.
-    WithoutAcls,
     /// No keys and no ACLs, unless the test configures them.
     Plain,
     /// `weft agent -dev`.
@@ -24,17 +22,7 @@ pub enum Profile {
 
 impl Profile {
     pub(crate) fn has_keys(self) -> bool {
-        matches!(self, Self::Production | Self::WithoutAcls)
-    }
-
-    /// Notes that the running test uses this profile, for the count of `tools/run_tests.py`.
-    pub(crate) fn record(self) {
-        let Some(path) = std::env::var_os("WEFT_PROFILE_LOG") else {
-            return;
-        };
-        let line = format!("{self:?}\n");
-        let log = File::options().create(true).append(true).open(path);
-        log.unwrap().write_all(line.as_bytes()).unwrap();
+        self == Self::Production
     }
 }
 
