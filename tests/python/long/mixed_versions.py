@@ -34,7 +34,7 @@ TOKEN_FOR_PEER = "weft peering generate-token -name=remote"
 READ_REMOTE = "weft kv get -datacenter=dc2 color"
 # What the last release lacks, each with a part of the reason for which it is refused: keys of `server_settings`, and
 # commands. Remove what a release has.
-NEW_SETTINGS = {"recovery_key_file": "recovery_key_file"}
+NEW_SETTINGS: dict[str, str] = {}
 NEW_COMMANDS: dict[str, str] = {}
 # Checks that warn while versions differ.
 VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
@@ -52,7 +52,7 @@ class Upgrade:
         self.remote = Machine(folder, "r1", "-server", "-bootstrap-expect=1", "-datacenter=dc2")
         self.client_settings = {"retry_join": [cloud_query(folder)]}
         self.server_settings = self.client_settings | {"performance": {"lease_reads": True}, "retry_join_wan": [REMOTE]}
-        # With it, the view of the CA has a field that the release does not know.
+        # Only servers of this version get it, so the CA's record changes during the upgrade.
         key = folder / "recovery-key.pem"
         subprocess.run(["openssl", "genpkey", "-algorithm=EC", "-pkeyopt=ec_paramgen_curve:P-256", f"-out={key}"], check=True)
         self.server_settings["recovery_key_file"] = str(key)
