@@ -1,6 +1,6 @@
 """Generates the parts of the reference that come from the code, so that they cannot become outdated.
 
-    python3 -m tests.python.docs.generate WEFT            updates docs/src/reference and the README
+    python3 -m tests.python.docs.generate WEFT            updates docs/src/reference
     python3 -m tests.python.docs.generate --check WEFT    fails when a page differs from what it would write
 
 Commands come from `weft <verb> -h`, checks from `weft check -list`, routes from agent/http/src/table.rs, configuration keys
@@ -156,18 +156,7 @@ def reloadable(_weft):
     return ", ".join(f"`{top}`" for top in tops if top not in definitions) + "; `service`, `services`, `check`, `checks`."
 
 
-def contents(_weft):
-    """The guide's table of contents, as one row for each part."""
-    rows = []
-    for title, body in re.findall(r"^# ([^\n]*)\n(.*?)(?=^# |\Z)", (ROOT / "docs/src/SUMMARY.md").read_text(), re.M | re.S):
-        pages = [f"[{name}](docs/src/{path})" for name, path in re.findall(r"^- \[(.*)\]\((.*)\)", body, re.M)]
-        if pages:
-            rows.append(f"| {title} | {' · '.join(pages)} |")
-    return "\n".join(["| Subject | Pages |", "|---|---|", *rows])
-
-
 PARTS = {
-    "contents": contents,
     "commands": commands,
     "checks": checks,
     "routes": routes,
@@ -197,8 +186,8 @@ def unexplained():
     name = r'"([a-z_]+(?:\.[a-z_0-9]+)+)"'
     given = re.compile(rf"ApiError::\w+\(\s*(?:StatusCode::\w+,\s*)?{name}|=> {name},|reason(?:: | = ){name}")
     found = set()
-    agent = ("agent", *(f"agent/{part}" for part in ("acl", "audit", "config", "dns", "http", "local", "login", "mesh", "outbound")))
-    for crate in (*agent, "catalog", "cli", "client", "cluster", "gossip", "identity", "proxy", "server"):
+    agent = ("agent", *(f"agent/{part}" for part in ("acl", "audit", "config", "dns", "http", "local", "login", "mesh")))
+    for crate in (*agent, "catalog", "cli", "client", "cluster", "gossip", "identity", "outbound", "proxy", "server"):
         for file in sorted((ROOT / crate / "src").rglob("*.rs")):
             if "tests" not in str(file.relative_to(ROOT)):
                 code = file.read_text().split("#[cfg(test)]")[0]
@@ -212,7 +201,7 @@ def main():
     check = "--check" in sys.argv
     weft = sys.argv[-1]
     stale = []
-    for page in [ROOT / "README.md", *sorted(REFERENCE.glob("*.md"))]:
+    for page in sorted(REFERENCE.glob("*.md")):
         old = page.read_text()
         new = PART.sub(lambda m: f"{m[1]}\n{PARTS[m[2]](weft)}\n\n{m[4]}", old)
         if new != old and not check:

@@ -138,14 +138,18 @@ def timed(page, weft, wrap):
 
 def main():
     weft, words = sys.argv[1], sys.argv[2:]
-    pages = [p for p in sorted(SRC.rglob("*.md")) if not words or any(w in str(p.relative_to(SRC)) for w in words)]
+    names = {ROOT / "README.md": "README.md", **{p: str(p.relative_to(SRC)) for p in sorted(SRC.rglob("*.md"))}}
+    for word in words:
+        if not any(word in name for name in names.values()):
+            sys.exit(f"error: no page has {word!r} in its path")
+    pages = [p for p, name in names.items() if not words or any(w in name for w in words)]
     pages = [page for page in pages if words or NEEDS_ROOT not in page.read_text()]
     wraps = {page: unshare(keep_root=NEEDS_ROOT in page.read_text()) for page in pages}
     failed = 0
     with concurrent.futures.ThreadPoolExecutor(PAGES_AT_ONCE) as pool:
         for page, (problem, seconds) in zip(pages, pool.map(lambda p: timed(p, weft, wraps[p]), pages)):
             blocks = len(pieces(page.read_text()))
-            print(f"{'FAIL' if problem else 'ok  '}  {page.relative_to(SRC)}: {blocks} blocks, {seconds:.1f} s", flush=True)
+            print(f"{'FAIL' if problem else 'ok  '}  {names[page]}: {blocks} blocks, {seconds:.1f} s", flush=True)
             if problem:
                 failed += 1
                 print("      " + problem.replace("\n", "\n      "), flush=True)
