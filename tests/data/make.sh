@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Makes the files of one data format, which `tests/e2e/cluster/formats.rs` opens with every later version:
 #   tests/data/make.sh WEFT tests/data/v1        WEFT: the release's binary
-# Needs `unshare`, `curl`, `openssl`, `python3` and `tar`. A server is filled with something of every kind, once for each log store; its data
-# directory, a snapshot, and what it answered are kept. From format 4 on, make_production.sh adds a cluster as users run it.
+# Needs `unshare`, `curl`, `openssl`, `python3`, `jq`, `vault` and `tar`. A server is filled with something of every kind, once for
+# each log store; its data directory, a snapshot, and what it answered are kept.
+# From format 4 on, make_production.sh adds a cluster as users run it.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 weft=$(realpath "$1")
@@ -49,6 +50,14 @@ fill() {
   curl -sSf -X POST "$api/v1/query" -d '{"Name": "near-db", "Service": {"Service": "db", "OnlyPassing": true}}'
   put /v1/txn '[{"KV": {"Verb": "set", "Key": "app/txn", "Value": "MQ=="}}]'
   put /v1/operator/autopilot/configuration '{"CleanupDeadServers": false}'
+  put '/v1/connect/intentions/exact?source=report&destination=web' '{"Action": "allow"}'
+  curl -sSf -X DELETE "$api/v1/connect/intentions/exact?source=shop&destination=web"
+  put /v1/txn/config '[{"Verb": "set", "Entry": {"Kind": "service-defaults", "Name": "login", "Protocol": "http"}},
+    {"Verb": "set", "Entry": {"Kind": "http-route", "Name": "orders", "Hostnames": ["orders.example.com"], "Parents": [{"Name": "edge"}],
+      "Rules": [{"Services": [{"Name": "web"}], "Filters": {"ExtAuthz": {"HttpService": {"Target": {"Service": {"Name": "login"}}}},
+        "RequestMirrors": [{"Service": "login", "Percent": 5}], "TimeoutFilter": {"PerTryTimeout": "2s"},
+        "RateLimits": [{"RequestsPerMinute": 600, "ByClientAddress": true}]}}]}}]'
+  put /v1/catalog/register '{"Node": "no-address", "SkipNodeUpdate": true, "Service": {"Service": "db", "Address": "10.0.0.8", "Port": 5432}}'
   put /v1/agent/service/register '{"Name": "web", "ID": "web1", "Port": 80, "Tags": ["v1"], "Meta": {"version": "v1"}, "EnableTagOverride": true, "Check": {"CheckID": "alive", "TTL": "24h", "Status": "passing"}, "Connect": {"SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "db", "LocalBindPort": 9191}]}}}}'
   until_ok curl -sf "$api/v1/catalog/service/web-sidecar-proxy?near=s1"
 }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The part of make.sh for a cluster as users run it: the files of `weft init`, sealed secrets, a client agent that has joined
-# with a token, narrow tokens, each kind of gateway, and a peer. All keys and tokens in the result are for this test only.
+# with a token, narrow tokens, each kind of gateway, a peer, and a revoked machine. A further cluster has Vault as its CA.
+# All keys and tokens in the result are for this test only.
 #   tests/data/make_production.sh WEFT FOLDER
 set -euo pipefail
 weft=$(realpath "$1")
@@ -12,7 +13,7 @@ mount -t tmpfs tmpfs /run
 mkdir /run/weft-data
 cd /run/weft-data
 ip link set lo up
-for host in 1 2 11; do ip address add "10.77.0.$host/32" dev lo; done
+for host in 1 2 3 11; do ip address add "10.77.0.$host/32" dev lo; done
 umask 077
 # The test must still pass in many years.
 DAYS=7300
@@ -43,14 +44,25 @@ END
   until_ok has "/v1/health/node/$1" passing
 }
 
-# server NODE DATACENTER
+# server NODE DATACENTER ARGUMENT...
 server() {
   "$weft" init -directory="$1/etc" -datacenter="$2" -server="$1=10.77.0.${1#?}" -days=$DAYS -token-sink-file="$1.token"
   rm "$1/etc/consul-agent-ca-key.pem"
   echo "join_tokens { certificate_ttl = \"$((DAYS * 24 - 24))h\" }" >"$1/etc/zz-join.hcl"
+  echo "acl { readable_secrets = true }" >"$1/etc/zz-secrets.hcl"
   use "$1" "$1"
-  start "$1"
+  start "$1" "${@:3}"
   until_ok "$weft" ca status
+}
+
+# Vault's own data is not kept: the server must start and show its roots without it.
+fill_with_vault() {
+  env -i "$(command -v vault)" server -dev -dev-root-token-id=test -dev-no-store-token >/run/vault.log 2>&1 &
+  agents+=($!)
+  until_ok curl -sf -H 'X-Vault-Token: test' http://127.0.0.1:8200/v1/sys/mounts
+  server s3 west '-hcl=connect { ca_provider = "vault" ca_config { address = "http://127.0.0.1:8200" token = "test"
+    root_pki_path = "mesh-root" intermediate_pki_path = "mesh-west" root_cert_ttl = "350400h" intermediate_cert_ttl = "175200h" } }'
+  until_ok has /v1/connect/ca/configuration vault
 }
 
 fill() {
@@ -62,7 +74,7 @@ fill() {
 
   server s1 dc1
   until_ok "$weft" peering establish -name=east -peering-token="$peering"
-  "$weft" join-token create -node=c11 >/run/join.token
+  "$weft" join-token create -node=c11 -service=cache -gateway=edge >/run/join.token
   use c11 s1
   start c11 -join-token-file=/run/join.token
 
@@ -71,6 +83,9 @@ fill() {
   "$weft" acl policy create -name=app -rules='key_prefix "app/" { policy = "write" }'
   "$weft" acl role create -name=apps -policy-name=app
   secret -role-name=apps >app.token
+  api /v1/catalog/register -X PUT -d '{"Node": "lost", "Address": "10.77.0.98", "Service": {"Service": "ledger", "Port": 80, "Connect": {"Native": true}}}'
+  "$weft" revoke lost
+  entry '{"Kind": "acme-certificate", "Name": "shop", "Hostnames": ["shop.example.com"], "Directory": "https://127.0.0.1:14000/dir", "Profile": "shortlived"}'
 
   # For the routes of the gateway.
   "$weft" acl policy create -name=mesh -rules='mesh = "read"'
@@ -100,15 +115,31 @@ fill() {
   sleep 12
 }
 
+# answer PATH [JQ-FILTER]: the filter removes what changes with time.
+answer() {
+  local body
+  body=$(api "$1")
+  # Not for all answers: jq rounds large numbers.
+  [ $# = 1 ] || body=$(jq -c "$2" <<<"$body")
+  printf '%s %s\n' "$1" "${body//$'\n'/}"
+}
+
+fill_with_vault >/dev/null
+{
+  answer /v1/connect/ca/configuration
+  answer /v1/connect/ca/roots
+} >"$out/vault.answers"
 fill >/dev/null
-for path in "/v1/kv/?recurse" /v1/acl/{policies,roles,tokens} /v1/config/{inline-certificate,api-gateway,http-route} \
-  /v1/config/{ingress-gateway,terminating-gateway,service-intentions} /v1/connect/ca/roots /v1/agent/services \
-  /v1/catalog/services /v1/imported-services "/v1/catalog/service/orders?peer=east"; do
-  body=$(api "$path")
-  printf '%s %s\n' "$path" "${body//$'\n'/}"
-done >"$out/production.answers"
+{
+  for path in "/v1/kv/?recurse" /v1/acl/{policies,roles,tokens} /v1/config/{inline-certificate,api-gateway,http-route} \
+    /v1/config/{ingress-gateway,terminating-gateway,service-intentions} /v1/connect/ca/roots /v1/agent/services \
+    /v1/catalog/services /v1/imported-services "/v1/catalog/service/orders?peer=east" /v1/operator/revoked; do
+    answer "$path"
+  done
+  answer /v1/config/acme-certificate 'del(.[].Status)'
+} >"$out/production.answers"
 "$weft" snapshot save snapshot.tgz
 kill "${agents[@]}"
 wait
 tar --sort=name --owner=0 --group=0 -czf "$out/production.tar.gz" .
-chmod 644 "$out"/production.*
+chmod 644 "$out"/*

@@ -22,6 +22,9 @@ const VOLATILE: [&str; 7] = [
     "Hash",
 ];
 
+/// The configuration files in `production.tar.gz` contain this path.
+const PRODUCTION_FOLDER: &str = "/run/weft-data";
+
 fn formats() -> Vec<PathBuf> {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
     let mut found: Vec<_> = std::fs::read_dir(data)
@@ -114,35 +117,96 @@ fn snapshots_restore_whole() {
 }
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn a_production_cluster_of_format_4_continues_with_its_keys_tokens_gateways_and_peer() {
     in_own_network(|| open_production_cluster("v4"));
 }
 
-/// Starts the machines of `tests/data/make_production.sh` with their files, at the addresses and paths that they had.
-fn open_production_cluster(format: &str) {
-    let format = formats().into_iter().find(|path| path.ends_with(format));
-    let (format, network) = (format.unwrap(), Network::first());
-    let folder = Path::new("/run/weft-data");
-    unpack(&format.join("production.tar.gz"), folder);
-    let token = |name: &str| {
-        let text = std::fs::read_to_string(folder.join(format!("{name}.token")));
-        text.unwrap().trim().to_owned()
-    };
+#[test]
+#[ignore = "needs network namespaces"]
+fn a_production_cluster_of_format_5_continues_with_its_keys_tokens_gateways_and_peer() {
+    in_own_network(|| open_production_cluster("v5"));
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn a_server_of_format_5_keeps_the_settings_and_the_root_of_its_vault() {
+    in_own_network(|| {
+        let network = Network::first();
+        let format = unpack_production("v5");
+        let mut west = World::plain(0).in_datacenter("west");
+        west.add(3);
+        let west = start_production(west, network, "s3");
+        compare(&west.at(3), &answers(&format.join("vault.answers")));
+    });
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn a_new_server_opens_a_snapshot_of_format_5_with_the_recovery_key() {
+    in_own_network(|| {
+        let network = Network::first();
+        let format = unpack_production("v5");
+        let folder = Path::new(PRODUCTION_FOLDER);
+        std::fs::remove_dir_all(folder.join("s1/data")).unwrap();
+        let home = start_production(World::plain(1), network, "s1");
+        let snapshot = folder.join("snapshot.tgz");
+        let restored = home.cli(1, &["snapshot", "restore", snapshot.to_str().unwrap()]);
+        assert!(restored.status.success(), "{}", output_text(&restored));
+        // The list of tokens has their secrets, which only the recovery key can open here.
+        let paths = [
+            "/v1/acl/tokens",
+            "/v1/connect/ca/roots",
+            "/v1/operator/revoked",
+        ];
+        let mut expected = answers(&format.join("production.answers"));
+        expected.retain(|(path, _)| paths.contains(&path.as_str()));
+        assert_eq!(expected.len(), paths.len());
+        compare(&home.at(1), &expected);
+    });
+}
+
+/// Unpacks the machines of `tests/data/make_production.sh`, and returns the format's folder in `tests/data`.
+/// Call it after `Network::first`, which mounts a new `/run`.
+fn unpack_production(name: &str) -> PathBuf {
+    let format = formats().into_iter().find(|path| path.ends_with(name));
+    let format = format.unwrap();
+    unpack(
+        &format.join("production.tar.gz"),
+        Path::new(PRODUCTION_FOLDER),
+    );
+    format
+}
+
+fn production_token(name: &str) -> String {
+    let text = std::fs::read_to_string(format!("{PRODUCTION_FOLDER}/{name}.token"));
+    text.unwrap().trim().to_owned()
+}
+
+/// Starts the unpacked machines of the cluster of `server`, at the addresses and paths that they had.
+fn start_production(world: World, network: Network, server: &str) -> World {
+    let mut world = world
+        .on_machines(network)
+        .with_token(&production_token(server));
+    for n in world.names() {
+        let machine = Path::new(PRODUCTION_FOLDER).join(world.node(n));
+        world.keep_data_in(n, &machine.join("data"));
+        world.argument(n, format!("-config-dir={}", machine.join("etc").display()));
+    }
+    world.start()
+}
+
+fn open_production_cluster(name: &str) {
+    let network = Network::first();
+    let format = unpack_production(name);
     let mut east = World::plain(0).in_datacenter("east");
     east.add(2);
-    let [home, east] = [(World::plain(1).clients(1), "s1"), (east, "s2")].map(|(world, server)| {
-        let mut world = world.on_machines(network).with_token(&token(server));
-        for n in world.names() {
-            let machine = folder.join(world.node(n));
-            world.keep_data_in(n, &machine.join("data"));
-            world.argument(n, format!("-config-dir={}", machine.join("etc").display()));
-        }
-        world.start()
-    });
+    let home = start_production(World::plain(1).clients(1), network, "s1");
+    let east = start_production(east, network, "s2");
     let agent = home.at(11);
     compare(&agent, &answers(&format.join("production.answers")));
 
-    let app = agent.with_token(&token("app"));
+    let app = agent.with_token(&production_token("app"));
     assert_eq!(app.kv_get("app/color", "").as_deref(), Some("red"));
     assert_eq!(app.get("/v1/kv/secret").unwrap().status, 403);
     let found = home.on(11, || {
@@ -168,7 +232,7 @@ fn open_production_cluster(format: &str) {
     });
 
     app.kv_put("app/color", "blue");
-    let snapshot = folder.join("snapshot.tgz");
+    let snapshot = Path::new(PRODUCTION_FOLDER).join("snapshot.tgz");
     let restored = home.cli(11, &["snapshot", "restore", snapshot.to_str().unwrap()]);
     assert!(restored.status.success(), "{}", output_text(&restored));
     assert_eq!(app.kv_get("app/color", "").as_deref(), Some("red"));
