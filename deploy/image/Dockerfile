@@ -1,6 +1,7 @@
 # weft, its programs for Kubernetes and the services of its demo, in an image without a shell.
 #   docker build -f deploy/image/Dockerfile -t weft .
 #   docker build -f deploy/image/Dockerfile --target sidecar -t weft-sidecar .     weft's proxy for Nomad jobs
+# `--build-arg WEFT_REVISION=COMMIT` puts the commit into `weft version`; the build does not see `.git`.
 # `--build-arg BUILT=IMAGE` takes /out from an image that has it already, and compiles nothing.
 ARG BUILT=built
 
@@ -8,10 +9,9 @@ FROM rust:1.95-bookworm AS built
 RUN apt-get update && apt-get install -y --no-install-recommends nftables
 WORKDIR /source
 COPY . .
-# The CNI plugin is static, because it runs on the nodes, with whatever libraries they have.
-RUN cargo build --profile dist -p weft -p weft-demo -p weft-kubernetes --bin weft --bin weft-demo --bin weft-kubernetes \
- && cargo rustc --profile dist -p weft-cni -- -C target-feature=+crt-static \
- && deploy/image/collect.sh target/dist /out
+ARG WEFT_REVISION
+# No cache mounts: the default builder of Docker before version 23, as in Debian 12, refuses them.
+RUN deploy/image/build.sh && deploy/image/collect.sh target/dist /out
 
 FROM ${BUILT} AS files
 

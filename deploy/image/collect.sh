@@ -27,4 +27,5 @@ install -D -m644 -t "$out/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
 ln -sf weft "$out/envoy"
 # Docker names its namespaces by this path.
 ln -sfn ../run "$out/var/run"
-chown -R 65532:65532 "$out/data" "$out/tmp"
+# Without root, the caller sets the owner in its archive.
+[ $EUID != 0 ] || chown -R 65532:65532 "$out/data" "$out/tmp"

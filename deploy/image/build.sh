@@ -1,0 +1,7 @@
+#!/usr/bin/env bash
+# Compiles the programs of the image and of a release into target/dist. Run it in the root of the sources.
+set -euo pipefail
+
+cargo build --locked --profile dist -p weft -p weft-demo -p weft-kubernetes --bin weft --bin weft-demo --bin weft-kubernetes
+# The CNI plugin is static, because it runs on the nodes, with whatever libraries they have.
+cargo rustc --locked --profile dist -p weft-cni --bin weft-cni -- -C target-feature=+crt-static
