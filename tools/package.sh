@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Makes a .deb and an .rpm of a weft that is already built; it compiles nothing of weft.
 #   cargo build --profile dist --bin weft && tools/package.sh target/dist out
-#   tools/optimize.sh && tools/package.sh target/optimized out        a faster weft, for releases
 #   VERSION=0.2.0~rc1 tools/package.sh target/dist out      another version than Cargo.toml's
 #   COMPRESS=no tools/package.sh target/debug out           larger packages, made in seconds instead of minutes: for tests
 #   QUICK=yes tools/package.sh target/debug out             the same, and a .deb alone
@@ -37,7 +36,7 @@ gzip -9n "$share"/man/man1/*
 # The changes of this version by subject; the date is that of the last commit, so that a package can be made again.
 {
   printf 'weft (%s-1) unstable; urgency=medium\n\n' "$VERSION"
-  sed -n 's/^## \(.*\)/\n  [ \1 ]/p; s/^[* ]/  &/p' changes/*.md
+  sed -n 's/^## \(.*\)/\n  [ \1 ]/p; s/^[* ]/  &/p' "$(printf '%s\n' changes/[0-9]*.md | sort -V | tail -n 1)"
   printf '\n -- The weft maintainers <weft@example.invalid>  %s\n' "$(git log -1 --format=%cD 2>/dev/null || date -R)"
 } | gzip -9n >"$share-deb/doc/weft/changelog.Debian.gz"
 
