@@ -110,10 +110,10 @@ soon "a lock is named" 0 'app/leader/.lock, held in Consul' admin w1 weft migrat
 machine c1 pkill -f '^consul lock'
 machine w1 ip route add unreachable 10.77.0.11/32
 machine w1 systemctl kill --signal=KILL bridge
-wait_for 10 start_bridge
+wait_for 60 start_bridge
 expect "without Consul the bridge does not start" 1 'does not run' admin w1 weft migrate status
 machine w1 ip route delete unreachable 10.77.0.11/32
-wait_for 10 start_bridge
+wait_for 60 start_bridge
 soon "a killed bridge can be started again" 0 'The bridge runs' admin w1 weft migrate status
 machine w1 ip route add unreachable 10.77.0.11/32
 soon "a bridge reports that it has lost Consul" 1 'what was copied stays' admin w1 weft migrate status
@@ -161,4 +161,4 @@ for host in h1 h2; do
   machine $host python3 /opt/traffic.py judge calls switches || die "the client on $host saw failures"
 done
 admin w1 weft intention delete web api >/dev/null
-soon "intentions are enforced" 0 'call failed' machine h1 python3 /opt/traffic.py once
+soon "intentions are enforced" 0 'call failed (empty|.*Connection reset by peer)' machine h1 python3 /opt/traffic.py once

@@ -16,7 +16,16 @@ import tempfile
 import threading
 import time
 
-from .harness import Cluster, Program, Report, ask, in_own_network, print_logs, until
+from .harness import (
+    Cluster,
+    Program,
+    Report,
+    ask,
+    in_own_network,
+    last_result,
+    print_logs,
+    until,
+)
 from .harness.cluster import write_secret
 
 # Not a loopback address.
@@ -101,7 +110,7 @@ def check_run(app):
     )
     until(lambda: "up" in web.tail())
     web.process.send_signal(signal.SIGHUP)
-    check("a signal is passed on", until(lambda: "reloaded" in web.tail()), True)
+    check("a signal is passed on", last_result(lambda: "reloaded" in web.tail()), True)
     for name, flags, text in [
         ("a second run", ["-service=db", "-port=9002"], "9002"),
         ("a taken upstream port", ["-service=web", "-port=8081", "-upstream=db:5000"], "5000"),
@@ -116,13 +125,15 @@ def check_run(app):
 
     thread = threading.Thread(target=load)
     thread.start()
-    until(lambda: answers["9001"] and answers["9002"])
-    first.process.terminate()
-    code = first.process.wait(60)
-    before = answers.total()
-    until(lambda: answers.total() > before + 20)
-    stop.set()
-    thread.join()
+    try:
+        until(lambda: answers["9001"] and answers["9002"])
+        first.process.terminate()
+        code = first.process.wait(60)
+        before = answers.total()
+        until(lambda: answers.total() > before + 20)
+    finally:
+        stop.set()
+        thread.join()
     check("an instance stops without a failed call", (code, sorted(answers, key=str)), (128 + signal.SIGTERM, ["9001", "9002"]))
     app.expect(
         "a program that does not exist is an error", app.weft("run", "-service=db", "-port=9003", "--", "./absent", token=""), 1, "./absent"
@@ -139,7 +150,7 @@ def check_restart(app):
     app.api.put("/agent/service/register", {"ID": "db-9004", "Name": "db", "Port": 9004, "Connect": {"SidecarService": {}}})
     app.api.put("/agent/service/maintenance/db-9004?enable=true")
     again = app.run_db(9004)
-    app.report.check("its successor gets calls", until(call, "9004"), "9004")
+    app.report.check("its successor gets calls", last_result(call, "9004"), "9004")
     again.process.terminate()
     again.process.wait(60)
     until(lambda: len(app.api.get("/health/connect/db")), 1)
@@ -185,7 +196,7 @@ def check_apply(app):
     check("intentions are added to each other", app.entries()[1:], ["service-router/db", "service-intentions/db mailer shop web"])
     app.weft("intention", "delete", "-peer=east", "shop", "db")
     # The router needs HTTP, so neither change is valid first.
-    pruned = until(
+    pruned = last_result(
         lambda: app.apply("shop", 'service_defaults "db" { protocol = "tcp" }', "-prune", "-dry-run"), lambda got: "warning" in got[1]
     )
     app.expect("a caller with traffic is warned about", pruned, 0, "warning: web => db would be denied")

@@ -12,13 +12,12 @@ import time
 
 import consul
 
-from ..harness import Agent, Program, Report, ask, print_logs, until
+from ..harness import SOON, Agent, Program, Report, ask, last_result, print_logs, until
 from .backend import Backend
 
 weft, command_line, prometheus = sys.argv[1:]
 ADDRESS = "127.0.0.23"
 SETTINGS = 'acl { enabled = true default_policy = "deny" enable_token_persistence = true }'
-SOON = 30
 
 # A login as a CI system sends it, valid until 2126. Nobody has the private key any more.
 PUBLIC_KEY = """-----BEGIN PUBLIC KEY-----
@@ -148,7 +147,7 @@ def check_python(token):
     report.check("beat", c.agent.check.ttl_pass("service:web"), True)
     report.check("register a service of others", refused(register, "db"), True)
     report.check("the agent lists its own service", list(c.agent.services()), ["web"])
-    seen = until(lambda: list(c.catalog.services()[1]), ["web"], SOON)
+    seen = last_result(lambda: list(c.catalog.services()[1]), ["web"])
     report.check("so does the catalog", seen, ["web"])
     report.check("others are not there", c.health.service("hidden")[1], [])
     session = c.session.create(lock_delay=0)
@@ -186,9 +185,9 @@ def check_prometheus(tokens, folder):
     arguments = [prometheus, f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/prometheus",
                  f"--web.listen-address={listen}"]
     with Program(arguments, folder / "prometheus.log") as program:
-        report.check("it starts", until(ready, True, SOON), True)
+        report.check("it starts", last_result(ready, True), True)
         wanted = {job: services for job, (_, services) in tokens.items()}
-        report.check("it finds what each token may read", until(targets, wanted, SOON), wanted)
+        report.check("it finds what each token may read", last_result(targets, wanted), wanted)
         if report.failed:
             print(program.tail())
     return report.failed
@@ -207,7 +206,7 @@ def main():
             everything = consul.Consul(host=ADDRESS, port=8500, token=management)
             everything.kv.put("secret/a", "hidden")
             everything.agent.service.register("hidden", port=9101, address="127.0.75.2")
-            until(lambda: "hidden" in everything.catalog.services()[1], True, SOON)
+            until(lambda: "hidden" in everything.catalog.services()[1], True)
             failed += check_python(app)
             script = pathlib.Path(__file__).with_name("acl.mjs")
             failed += subprocess.run(["node", script, ADDRESS, app], env=os.environ, check=False).returncode

@@ -7,7 +7,7 @@ import time
 
 import consul
 
-from ..harness import Report, until
+from ..harness import Report, last_result
 
 c = consul.Consul(host=sys.argv[1], port=8500)
 report = Report("py-consul")
@@ -40,7 +40,7 @@ index, seen = watch()
 check("a watcher sees the registration", [entry["Service"]["ID"] for entry in seen], ["pyweb-1"])
 check("a TTL check begins critical", passing("pyweb"), [])
 c.agent.check.ttl_pass("service:pyweb-1", "beating")
-check("and passes when it beats", until(lambda: passing("pyweb"), ["pyweb-1"]), ["pyweb-1"])
+check("and passes when it beats", last_result(lambda: passing("pyweb"), ["pyweb-1"]), ["pyweb-1"])
 checks = c.agent.checks()
 check("with the note as its output", checks["service:pyweb-1"]["Output"], "beating")
 check("the agent lists the service", c.agent.services()["pyweb-1"]["Port"], 8080)
@@ -51,7 +51,7 @@ c.agent.check.ttl_fail("service:pyweb-1", "broken")
 _, seen = watch()
 check("a watcher sees it fail", seen, [])
 c.agent.service.deregister("pyweb-1")
-check("the catalog forgets it", until(lambda: c.catalog.service("pyweb")[1], []), [])
+check("the catalog forgets it", last_result(lambda: c.catalog.service("pyweb")[1], []), [])
 
 # Keys.
 check("put", c.kv.put("py/a", "one"), True)

@@ -23,8 +23,8 @@ from ..harness import (
     Report,
     ask,
     in_own_network,
+    last_result,
     print_logs,
-    until,
 )
 
 IS_ROOT = in_own_network()
@@ -129,9 +129,9 @@ def writes(address: str) -> str:
 
 def is_primary(report: Report, what: str, member: Member, seconds: int = IN_DNS) -> None:
     """Once a member is primary, its name leads there and nowhere else."""
-    report.check(f"{what}: {member.name} is primary", until(member.role, "primary", SOON), "primary")
+    report.check(f"{what}: {member.name} is primary", last_result(member.role, "primary", SOON), "primary")
     began = time.monotonic()
-    found = until(lambda: named("primary"), [member.address], seconds)
+    found = last_result(lambda: named("primary"), [member.address], seconds)
     report.check(f"{what}: DNS names it, after {time.monotonic() - began:.1f} s", found, [member.address])
     report.check(f"{what}: it takes writes", writes(member.address), "yes")
 
@@ -141,14 +141,14 @@ def story(report: Report, folder: pathlib.Path, python: str, stack: contextlib.E
     first = Member("a", "127.0.0.11", folder, python, stack)
     is_primary(report, "start", first, SOON)
     second = Member("b", "127.0.0.12", folder, python, stack)
-    report.check("a replica follows", until(second.role, "replica", SOON), "replica")
-    report.check("DNS names it", until(lambda: named("replica"), [second.address], SOON), [second.address])
+    report.check("a replica follows", last_result(second.role, "replica", SOON), "replica")
+    report.check("DNS names it", last_result(lambda: named("replica"), [second.address], SOON), [second.address])
 
     wish = {"leader": first.name, "candidate": second.name}
     ask(f"http://{first.address}:8008/switchover", "POST", wish)
     is_primary(report, "switchover", second)
-    report.check("the old one follows", until(first.role, "replica", SOON), "replica")
-    report.check("DNS names it", until(lambda: named("replica"), [first.address], SOON), [first.address])
+    report.check("the old one follows", last_result(first.role, "replica", SOON), "replica")
+    report.check("DNS names it", last_result(lambda: named("replica"), [first.address], SOON), [first.address])
 
     second.kill()
     is_primary(report, "kill -9", first)

@@ -7,14 +7,13 @@ import sys
 import tempfile
 import time
 
-from ..harness import Api, Program, Report, ask, until
+from ..harness import Api, Program, Report, ask, last_result, until
 from .backend import Backend, register
 
 address, binary = sys.argv[1:]
 weft = Api(address)
 report = Report("HAProxy")
 MANY = 60
-SOON = 10
 
 
 def configuration(folder):
@@ -102,7 +101,7 @@ def through(port):
 
 
 def expect(name, backend, wanted):
-    report.check(name, until(lambda: addresses(backend), wanted, SOON), wanted)
+    report.check(name, last_result(lambda: addresses(backend), wanted), wanted)
 
 
 # Three live instances, the last on another port, checked by the agent over HTTP.
@@ -122,7 +121,7 @@ with tempfile.TemporaryDirectory() as folder:
     folder = pathlib.Path(folder)
     (folder / "haproxy.cfg").write_text(configuration(folder))
     with Program([binary, "-db", "-f", str(folder / "haproxy.cfg")], folder / "log") as program:
-        until(lambda: (folder / "stats").exists(), True, SOON)
+        until(lambda: (folder / "stats").exists() or program.process.poll() is not None)
         time.sleep(0.2)
         if program.process.poll() is not None:
             sys.exit(f"HAProxy ended:\n{program.tail()}")
@@ -130,12 +129,12 @@ with tempfile.TemporaryDirectory() as folder:
         one, two, three = (f"{b.address}:{b.port}" for b in backends)
         expect("SRV fills the servers", "srv", [one, two])
         expect("A fills the servers", "plain", [one, two])
-        report.check("requests reach both, by SRV", until(lambda: through(9201), ["hweb-1", "hweb-2"], 5), ["hweb-1", "hweb-2"])
-        report.check("requests reach both, by A", until(lambda: through(9202), ["hweb-1", "hweb-2"], 5), ["hweb-1", "hweb-2"])
+        report.check("requests reach both, by SRV", last_result(lambda: through(9201), ["hweb-1", "hweb-2"]), ["hweb-1", "hweb-2"])
+        report.check("requests reach both, by A", last_result(lambda: through(9202), ["hweb-1", "hweb-2"]), ["hweb-1", "hweb-2"])
 
         start(backends[2])
         expect("a new instance joins, with its own port", "srv", [one, two, three])
-        report.check("and takes requests", until(lambda: through(9201), ["hweb-1", "hweb-2", "hweb-3"], 5), ["hweb-1", "hweb-2", "hweb-3"])
+        report.check("and takes requests", last_result(lambda: through(9201), ["hweb-1", "hweb-2", "hweb-3"]), ["hweb-1", "hweb-2", "hweb-3"])
 
         backends[0].healthy = False
         expect("an instance that fails its check is drained", "srv", [two, three])

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import tempfile
 
-from ..harness import SOON, until
+from ..harness import SOON, last_result as until
 
 ADDRESS = "127.0.91.1"
 LARGE = 32 << 20

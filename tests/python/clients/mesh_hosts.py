@@ -1,17 +1,21 @@
 """What the parts of `mesh.py` work with: a host with an agent, its services, and the programs beside them."""
 
 import contextlib
+import http.client
 import os
 import pathlib
 import sys
 import tempfile
 
-from ..harness import Agent, Api, Cluster, Program, Report, ask, print_logs, until
+from ..harness import Agent, Api, Cluster, Program, Report, last_result, print_logs
+from ..harness.http import REQUEST_SECONDS_MAX
 from .backend import Backend
 
 PEERS = pathlib.Path(os.environ.get("PEERS", pathlib.Path.home() / ".cache/weft-peers"))
 CONSUL = str(PEERS / "consul/usr/bin/consul")
 ENVOY = str(PEERS / "envoy/envoy")
+# How a proxy refuses a TCP call: it accepts the connection, and closes it without a response.
+CLOSED = "closed without a response"
 
 
 class Host(Api):
@@ -58,11 +62,16 @@ class Host(Api):
         return rows.get(proxy)
 
     def call(self, port):
-        """What answers at an upstream's port; None: nobody, or a proxy refused the request on the way."""
-        try:
-            return ask(f"http://{self.address}:{port}/")
-        except RuntimeError:
-            return None
+        """What answers at an upstream's port: the body, an error status, `CLOSED`, or the name of another error."""
+        with contextlib.closing(http.client.HTTPConnection(self.address, port, timeout=REQUEST_SECONDS_MAX)) as connection:
+            try:
+                connection.request("GET", "/", headers={"Connection": "close"})
+                response = connection.getresponse()
+                return response.read().decode() if response.status == 200 else response.status
+            except (ConnectionResetError, BrokenPipeError):
+                return CLOSED
+            except (OSError, http.client.HTTPException) as error:
+                return type(error).__name__
 
 
 class Part:
@@ -88,7 +97,8 @@ class Part:
         if binary == CONSUL:
             agent = Agent(self.folder, "consul", address, CONSUL)
             self.stack.callback(agent.kill)
-            agent.start("-dev")
+            # The update check would call HashiCorp's server.
+            agent.start("-dev", settings={"disable_update_check": True})
             agent.wait_ready()
             return Host(agent, lambda *_: "")
         addresses = {"s1": address.replace(".91.", ".191."), "apps": address}
@@ -107,12 +117,12 @@ class Part:
         return self.stack.enter_context(Program(arguments, self.folder / f"{name}.log"))
 
     def soon(self, name, what, wanted):
-        self.report.check(name, until(what, wanted), wanted)
+        self.report.check(name, last_result(what, wanted), wanted)
 
-    def allowed_and_denied(self, agent, source, destination, call, answer):
+    def allowed_and_denied(self, agent, source, destination, call, answer, refusal=CLOSED):
         """An intention decides; what it allows works again when it is back."""
         self.soon(f"{source} calls {destination}", call, answer)
         agent.intend("deny", source, destination)
-        self.soon("an intention denies it", call, None)
+        self.soon("an intention denies it", call, refusal)
         agent.intend("allow", source, destination)
         self.soon("and another allows it", call, answer)

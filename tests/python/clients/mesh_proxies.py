@@ -4,7 +4,7 @@ built-in proxy and calls it."""
 import json
 
 from ..harness import SOON
-from .mesh_hosts import CONSUL, ENVOY
+from .mesh_hosts import CLOSED, CONSUL, ENVOY
 
 WEFT_AT, CONSUL_AT = "127.0.91.1", "127.0.91.2"
 
@@ -98,7 +98,7 @@ def envoy(part):
     # A service that Envoy's rule does not name.
     agent.service("other", 9003, 21003, {"far": 9103, "near": 9104})
     part.soon("other calls near", lambda: agent.call(9104), "near")
-    part.report.check("but Envoy denies whom its rule does not name", agent.call(9103), None)
+    part.report.check("but Envoy denies whom its rule does not name", agent.call(9103), CLOSED)
 
 
 def static(folder, address, domain):

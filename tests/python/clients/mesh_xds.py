@@ -5,7 +5,7 @@ import urllib.error
 import urllib.request
 
 from ..harness import SOON
-from .mesh_hosts import ENVOY
+from .mesh_hosts import CLOSED, ENVOY
 from .mesh_proxies import both_ways, pair
 
 ADDRESS = "127.0.91.9"
@@ -65,8 +65,9 @@ def requests(part, agent):
     agent.service("stock", 9004, 21004, {"shop": 9104})
     agent.service("shop", 9003, 21003, {"stock": 9103})
     sidecar(part, agent, "stock", 19003)
-    part.allowed_and_denied(agent, "shop", "stock", lambda: agent.call(9103), "stock")
-    part.allowed_and_denied(agent, "stock", "shop", lambda: agent.call(9104), "shop")
+    part.allowed_and_denied(agent, "shop", "stock", lambda: agent.call(9103), "stock", 403)
+    # The built-in proxy closes the connection of a caller that may send no request at all, and Envoy reports that as 503.
+    part.allowed_and_denied(agent, "stock", "shop", lambda: agent.call(9104), "shop", 503)
     permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}, {"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
     agent.put("/config", {"Kind": "service-intentions", "Name": "stock", "Sources": [{"Name": "shop", "Permissions": permissions}]})
     part.soon("Envoy denies some requests", lambda: status(9103, "/admin/x"), 403)
@@ -98,7 +99,7 @@ def peers(part):
         agent.service(own, 9001, 21001, {f"{other}@{peer}": 9101})
         sidecar(part, agent, own, 19001)
     for agent, own, peer, caller, calling in [(east, "orders", "west", "shop", west), (west, "shop", "east", "orders", east)]:
-        for source, expected in [({"Name": caller, "Peer": peer}, own), ({"Name": caller}, None)]:
+        for source, expected in [({"Name": caller, "Peer": peer}, own), ({"Name": caller}, CLOSED)]:
             agent.put("/config", {"Kind": "service-intentions", "Name": own, "Sources": [source | {"Action": "allow"}]})
             part.soon(f"a call from {peer} while {source} is allowed", lambda calling=calling: calling.call(9101), expected)
         part.report.check("the Envoy has refused nothing", rejected(agent), [])

@@ -7,7 +7,7 @@ import sys
 import tempfile
 import urllib.parse
 
-from ..harness import Api, Program, Report, ask, until
+from ..harness import Api, Program, Report, ask, last_result
 from .backend import Backend, register
 
 address, binary = sys.argv[1:]
@@ -15,8 +15,6 @@ weft = Api(address)
 report = Report("Prometheus")
 listen = f"{address}:9090"
 
-# Discovery is throttled to one update every 5 s by Prometheus itself.
-SOON = 14
 
 # (job, what consul_sd_configs asks for, relabelling)
 JOBS = [
@@ -81,7 +79,7 @@ def query(expression):
 def expect(name, **wanted):
     """Every job's targets; those not named here have none."""
     wanted = {job: wanted.get(job.replace("-", "_"), []) for job, _, _ in JOBS}
-    report.check(name, until(targets, wanted, SOON), wanted)
+    report.check(name, last_result(targets, wanted), wanted)
 
 
 ONE, TWO, THREE = (f"127.0.75.{n}:9101" for n in (1, 2, 3))
@@ -103,7 +101,7 @@ with tempfile.TemporaryDirectory() as folder:
     arguments = [binary, f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/data",
                  f"--web.listen-address={listen}"]
     with Program(arguments, folder / "log") as program:
-        report.check("it starts", until(ready, True, SOON), True)
+        report.check("it starts", last_result(ready, True), True)
         expect("targets appear", by_service=[ONE, TWO], by_tag=[ONE], by_two_tags=[ONE], by_node_meta=[ONE],
                by_service_meta=[TWO], healthy=[ONE, TWO], by_tag_label=[ONE], stale=[ONE, TWO])
         labels = labels_of(ONE)
@@ -111,8 +109,8 @@ with tempfile.TemporaryDirectory() as folder:
                   "address": "127.0.75.1", "service_port": "9101", "health": "passing",
                   "metadata_rack": "r7", "service_metadata_version": "1"}
         report.check("labels of a target", {k: labels.get(f"__meta_consul_{k}") for k in wanted}, wanted)
-        report.check("the server is scraped", until(lambda: query('up{job="weft"}'), ["1"], SOON), ["1"])
-        report.check("and its metrics are kept", until(lambda: query('weft_raft_is_leader{job="weft"}'), ["1"], 5), ["1"])
+        report.check("the server is scraped", last_result(lambda: query('up{job="weft"}'), ["1"]), ["1"])
+        report.check("and its metrics are kept", last_result(lambda: query('weft_raft_is_leader{job="weft"}'), ["1"]), ["1"])
 
         # One phase, four changes: a new instance, one that fails, one with other tags, none left on r7 but the new one.
         remove_three = register(weft, "prom-3", "127.0.75.3", web(3, ["azure"], "2"), {"rack": "r7"})

@@ -1,8 +1,9 @@
 """Containers in a closed mesh, on a real Docker daemon. Needs root.
 
-    python3 -B -m tests.python.containers WEFT [figures]
+    python3 -B -m tests.python.containers WEFT [journey | figures]
 
-One line per check; exit 1 when any fails. `figures` measures in place of the checks."""
+One line per check; exit 1 when any fails. `journey` ends after the allowed and denied calls. `figures` measures in place of
+the checks."""
 
 import contextlib
 import os
@@ -12,11 +13,23 @@ import subprocess
 import sys
 import tempfile
 
-from ..harness import Program, Report, ask, in_own_network, print_logs, until
+from ..harness import (
+    Program,
+    Report,
+    ask,
+    in_own_network,
+    last_result,
+    print_logs,
+    until,
+)
 from .figures import measure
 from .host import SERVER, DockerHost, packets
 
 REFUSED = "Connection refused"
+# What redis-cli prints when a proxy accepts its connection and closes it.
+CLOSED = ("Error: Connection reset by peer", "Error: Server closed the connection")
+# Exit codes of curl: the connection is rejected, or its packets are dropped.
+CURL_REJECTED, CURL_TIMED_OUT = 7, 28
 # Calls by name all the time, beside one connection to db that has to last.
 CALLER = """
 import os, socket, time, urllib.request
@@ -53,7 +66,7 @@ class Checks:
         self.report.check(name, text if text in str(got) else got, text)
 
     def soon(self, name, probe, text):
-        self.now(name, until(probe, lambda got: text in str(got)), text)
+        self.now(name, last_result(probe, lambda got: text in str(got)), text)
 
     def calls(self):
         host = self.host
@@ -124,11 +137,8 @@ class Checks:
             host.inside("web", "python3", "-c", lookups),
             "{'240.'}",
         )
-        self.report.check(
-            "a call without an intention",
-            "PONG" in host.inside("api-1", "redis-cli", "-h", "db", "ping"),
-            False,
-        )
+        denied = host.inside("api-1", "redis-cli", "-h", "db", "ping")
+        self.report.check("a call without an intention", denied in CLOSED or denied, True)
         self.now(
             "a caller without a certificate",
             host.inside("outside", "redis-cli", "-h", "db", "ping"),
@@ -264,7 +274,7 @@ class Checks:
         host.upgrade_agent()
         self.report.check(
             "the proxy process is replaced",
-            until(lambda: "took over the listeners" in host.agent.log.read_text())
+            last_result(lambda: "took over the listeners" in host.agent.log.read_text())
             and bool(set(host.pids("proxy", "run")) - set(before)),
             True,
         )
@@ -384,7 +394,7 @@ class Checks:
         host.cluster.start(host.agent)
         self.report.check(
             "a missed event leaves no instance",
-            until(lambda: host.cluster.operator().get("/catalog/service/plain"), []),
+            last_result(lambda: host.cluster.operator().get("/catalog/service/plain"), []),
             [],
         )
 
@@ -408,13 +418,9 @@ class Checks:
             self.soon(
                 f"the container {name}", lambda name=name: host.status(name), finding
             )
-            self.report.check(
-                f"{name} lets nobody in",
-                host.inside(
-                    "outside", "curl", "-sm1", "-w%{num_connects}", f"{name}:6379"
-                ),
-                "0",
-            )
+            # By address, so that a timeout is not that of a name lookup.
+            got = host.inside("outside", "curl", "-sm1", "-w%{num_connects} %{exitcode}", f"{host.address(name)}:6379")
+            self.report.check(f"{name} lets nobody in", got in (f"0 {CURL_REJECTED}", f"0 {CURL_TIMED_OUT}") or got, True)
         host.run(
             "worker",
             "service=early mesh=true exclude=6379",
@@ -452,12 +458,14 @@ class Checks:
         )
         self.report.check(
             "containers that it has not started again are gone",
-            until(lambda: host.healthy("api"), 0),
+            last_result(lambda: host.healthy("api"), 0),
             0,
         )
 
 
 def main():
+    if sys.argv[2:] not in ([], ["journey"], ["figures"]):
+        sys.exit(__doc__)
     if not in_own_network():
         sys.exit("cannot run here: Docker needs root")
     report = Report("containers")
@@ -487,16 +495,17 @@ def main():
                 )
             )
             checks = Checks(host, report)
-            for part in (
-                checks.calls,
+            scenarios = [
                 checks.first_millisecond,
                 checks.changes,
                 checks.last_instance,
                 checks.declarations,
                 checks.discovery,
                 checks.bad_input,
-            ):
-                part()
+            ]
+            checks.calls()
+            for scenario in [] if sys.argv[2:] == ["journey"] else scenarios:
+                scenario()
         except BaseException:
             print_logs(folder)
             raise

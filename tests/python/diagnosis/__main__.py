@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 
-from ..harness import SOON, in_own_network, print_logs, until
+from ..harness import SOON, in_own_network, last_result, print_logs
 from .clients import PATIENCE
 from .faults import COMBINATIONS
 from .site import QUESTIONS, Site
@@ -84,14 +84,14 @@ def examine(site, seed):
     is_failing = failed_part >= FAILING_PART
     result, notes = judge(planted, code, answer, is_failing), []
     if planted.finding:
-        is_seen = until(lambda: is_found(site.machines["peer" if place == "peer" else queried], planted.finding), seconds=FOUND_WITHIN - NOTICED_AFTER)
+        is_seen = last_result(lambda: is_found(site.machines["peer" if place == "peer" else queried], planted.finding), seconds=FOUND_WITHIN - NOTICED_AFTER)
         notes.append(f"weft check {'has' if is_seen else 'LACKS'} {planted.finding}")
         # Calls outlast some faults. These are for `weft check` to find.
         if result in (RIGHT, UNKNOWN) and not (is_failing and is_seen):
             result = RIGHT if is_seen else UNKNOWN
     elif result == UNKNOWN and not is_failing and code == 0:
         result = RIGHT
-    if planted.is_mended_by_remedy and result == RIGHT and not (run_remedy(site, answer["Remedy"]) and until(client.is_well)):
+    if planted.is_mended_by_remedy and result == RIGHT and not (run_remedy(site, answer["Remedy"]) and last_result(client.is_well)):
         result = UNMENDED
     planted.undo()
     print(f"{result:8} {seed} {fault.__name__} at {place}, {path} from {queried}: {failed_part:.0%} fail, exit code {code}", *notes,

@@ -8,7 +8,7 @@ import dataclasses
 import subprocess
 import uuid
 
-from ..harness import Api, Cluster, until
+from ..harness import Api, Cluster, last_result
 from ..traffic.tools import peer
 from . import clients
 from .machine import APPLICATION_PORT, Machine, create_network
@@ -158,4 +158,4 @@ class Site:
 
     def failing_paths(self, seconds):
         """The paths whose calls do not all succeed within this time."""
-        return until(lambda: [path for path, client in self.clients.items() if not client.is_well()], [], seconds)
+        return last_result(lambda: [path for path, client in self.clients.items() if not client.is_well()], [], seconds)

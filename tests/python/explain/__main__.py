@@ -10,7 +10,7 @@ import pathlib
 import sys
 import tempfile
 
-from ..harness import until_async
+from ..harness import last_result_async, until_async
 from .faults import FAULTS
 from .mesh import Mesh
 from .planting import SERVER
@@ -33,7 +33,7 @@ class Examiner:
 
     async def examine_one(self, fault):
         async with self.permits:
-            answer = await until_async(lambda: self.call_and_ask(fault), lambda answer: names_cause(answer, fault))
+            answer = await last_result_async(lambda: self.call_and_ask(fault), lambda answer: names_cause(answer, fault))
             problem = "" if names_cause(answer, fault) else expectation(fault)
             if fault.repairs and not problem:
                 problem = await self.repair(fault, answer["Remedy"])
@@ -62,7 +62,7 @@ class Examiner:
         code, output = await self.mesh.server.run(remedy)
         if code:
             return f"the remedy ends with {code}: {output}"
-        statuses = await until_async(lambda: self.mesh.call(fault), succeeds)
+        statuses = await last_result_async(lambda: self.mesh.call(fault), succeeds)
         return "" if succeeds(statuses) else f"after the remedy, calls end with {statuses}"
 
 

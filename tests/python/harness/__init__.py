@@ -7,7 +7,7 @@ from .namespaces import in_own_network, unshare
 from .process import Program, print_logs
 from .report import Report
 from .services import Service
-from .wait import SOON, reach, until, until_async
+from .wait import SOON, last_result, last_result_async, reach, until, until_async
 
 __all__ = [
     "SOON",
@@ -19,6 +19,8 @@ __all__ = [
     "Service",
     "ask",
     "in_own_network",
+    "last_result",
+    "last_result_async",
     "print_logs",
     "reach",
     "unshare",

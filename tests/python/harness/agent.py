@@ -10,7 +10,7 @@ from typing import Any
 
 from .http import Api
 from .process import Program, tail
-from .wait import until
+from .wait import last_result
 
 
 class Agent:
@@ -50,7 +50,7 @@ class Agent:
             roots = self.api.try_get("/connect/ca/roots") or {}
             return bool(roots.get("Roots") and self.api.try_get(f"/health/node/{self.node}"))
 
-        if not until(lambda: self.has_ended() or is_ready()) or self.has_ended():
+        if not last_result(lambda: self.has_ended() or is_ready()) or self.has_ended():
             raise RuntimeError(f"{self.node} is not ready; its log ends with:\n{tail(self.log)}")
 
     def has_ended(self) -> bool:

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 
-from ..harness import Cluster, Report, ask, in_own_network, until
+from ..harness import SOON, Cluster, Report, ask, in_own_network, last_result, until
 from .nomad_cluster import (
     HOST,
     OTHER,
@@ -43,7 +43,7 @@ def main():
     with nomad_cluster(weft, report, with_vault=part == "deployment") as cluster:
 
         def expect(name, probe, wanted):
-            got = until(probe, wanted)
+            got = last_result(probe, wanted)
             report.check(name, got, got if callable(wanted) and wanted(got) else wanted)
 
         parts[part](cluster, expect, part)
@@ -300,7 +300,10 @@ def time_to_first_call(arguments, environment):
     until(lambda: call("127.0.0.1", 5000), "ConnectionRefusedError")
     began, quiet = time.monotonic(), subprocess.DEVNULL
     with subprocess.Popen(arguments, env=environment, cwd=f"{environment['NOMAD_ALLOC_DIR']}/..", stdout=quiet, stderr=quiet) as process:
-        while call("127.0.0.1", 5000) != "api" and time.monotonic() < began + 10:
+        while call("127.0.0.1", 5000) != "api":
+            if time.monotonic() > began + SOON:
+                process.kill()
+                raise RuntimeError(f"no call passes through {arguments[0]} within {SOON} s")
             time.sleep(0.002)
         took = time.monotonic() - began
         process.kill()

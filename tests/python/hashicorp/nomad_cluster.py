@@ -14,7 +14,7 @@ import threading
 import time
 from collections import Counter
 
-from ..harness import Cluster, Program, ask, print_logs, until
+from ..harness import Cluster, Program, ask, last_result, print_logs, until
 
 HOST, SERVER = "10.77.0.1", "10.77.0.2"
 # For servers of other clusters, and applications outside Nomad.
@@ -155,7 +155,7 @@ class NomadCluster:
             with contextlib.suppress(RuntimeError):
                 return probe()
 
-        if not until(lambda: agent.process.poll() is not None or is_ready()) or not is_ready():
+        if not last_result(lambda: agent.process.poll() is not None or is_ready()) or not is_ready():
             raise RuntimeError(f"{name} is not ready:\n{agent.tail()}")
 
     def nomad(self, *arguments, environment=None, text=None):

@@ -17,7 +17,15 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
-from ..harness import Agent, Api, Cluster, Report, in_own_network, print_logs, until
+from ..harness import (
+    Agent,
+    Api,
+    Cluster,
+    Report,
+    in_own_network,
+    last_result,
+    print_logs,
+)
 from .vault_logins import approle, cert, jwt, kubernetes
 from .vault_mesh import Mesh, Part, Vault, leads_to, leaf
 from .vault_sealing import sealing
@@ -225,7 +233,7 @@ def renewal(part: Part) -> None:
     part.check(
         "a cut-off is accepted", part.weft(mesh.caller, "ca", "cut-off", "unused")[0], 0
     )
-    after = until(
+    after = last_result(
         lambda: leaf(part, mesh.called, "unused"),
         lambda chain: chain != before and leads_to(part, chain, root),
     )
@@ -246,7 +254,7 @@ def renewal(part: Part) -> None:
         first in leaf(part, mesh.called, "short"),
         True,
     )
-    after = until(
+    after = last_result(
         lambda: leaf(part, mesh.called, "short"),
         lambda chain: first not in chain and leads_to(part, chain, root),
     )
@@ -305,7 +313,7 @@ def logins(part: Part) -> None:
     mesh.use(
         "periodic token", "vault", vault.ca_config(CAFile=vault.ca_file, Token=token)
     )
-    renewed = until(
+    renewed = last_result(
         lambda: "last_renewal" in vault.write("auth/token/lookup", token=token)["data"]
     )
     part.check("the token is renewed", renewed, True)
@@ -335,7 +343,7 @@ def faults(part: Part) -> None:
             "vault",
             vault.ca_config(Token=vault.token("ca", ttl="10s", renewable=False)),
         )
-        warned = until(
+        warned = last_result(
             lambda: (
                 "cannot be renewed"
                 in part.weft(mesh.caller, "check", "-only=ca.provider")[1]
@@ -414,14 +422,14 @@ def check_outage(mesh: Mesh, name: str, reason: str, finding: str) -> None:
         return answer
 
     part.check(
-        f"{name}: signing fails with a reason", until(timed_leaf, reason), reason
+        f"{name}: signing fails with a reason", last_result(timed_leaf, reason), reason
     )
     part.check(
         f"{name}: it fails fast",
         max(durations) < REFUSAL_SECONDS_MAX or durations,
         True,
     )
-    code, output = until(
+    code, output = last_result(
         lambda: part.weft(mesh.caller, "check", "-only=ca.provider"),
         lambda done: finding in done[1],
     )
@@ -535,7 +543,7 @@ def secondary(part: Part) -> None:
 
     def check_all(when: str, root: str, wanted: list[str]) -> None:
         for server in servers:
-            leads = until(
+            leads = last_result(
                 lambda server=server: leads_to(part, leaf(part, server, "shop"), root)
             )
             part.check(
@@ -612,7 +620,7 @@ def auto_encrypt(part: Part) -> None:
     def is_from_vault(certificate: str) -> bool:
         return leads_to(part, certificate + vault.root("inter") + "\n", vault.root())
 
-    certificate = until(served, is_from_vault)
+    certificate = last_result(served, is_from_vault)
     part.check(
         "the port's certificate leads to the root", is_from_vault(certificate), True
     )
@@ -661,12 +669,12 @@ session_prefix "" { policy = "write" }"""
     mesh.replace_leader()
     part.check(
         "the lock outlives a change of the leader",
-        (bool(session), until(holder)),
+        (bool(session), last_result(holder)),
         (True, session),
     )
     part.check(
         "Vault writes afterwards",
-        until(lambda: active.send("POST", "secret/size", {"value": "9"})[0], 204),
+        last_result(lambda: active.send("POST", "secret/size", {"value": "9"})[0], 204),
         204,
     )
     mesh.check_signs("new leader", root)
@@ -682,18 +690,24 @@ session_prefix "" { policy = "write" }"""
     reader = Api(mesh.caller.address, lease["data"]["token"])
     part.check(
         "the secrets engine creates a token",
-        bool(until(lambda: reader.try_get("/kv/vault/core/lock"))),
+        bool(last_result(lambda: reader.try_get("/kv/vault/core/lock"))),
         True,
     )
     active.write("sys/leases/revoke", lease_id=lease["lease_id"], sync=True)
-    part.check(
-        "and revokes it", until(lambda: reader.try_get("/acl/token/self"), None), None
-    )
+
+    def is_unknown() -> bool | str:
+        try:
+            reader.get("/acl/token/self")
+        except RuntimeError as error:
+            return "403 ACL not found" in str(error) or str(error)
+        return False
+
+    part.check("and revokes it", last_result(is_unknown, True), True)
 
     active.program.process.terminate()
     part.check(
         "the standby takes over",
-        until(lambda: standby.send("GET", "sys/health")[0], 200),
+        last_result(lambda: standby.send("GET", "sys/health")[0], 200),
         200,
     )
     part.check("it has the data", standby.read("secret/color"), {"value": "red"})

@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from ..harness import Agent, Cluster, Program, Report, Service, ask, until
+from ..harness import Agent, Cluster, Program, Report, Service, ask, last_result, until
 
 COMMAND_SECONDS_MAX = 60
 APPLICATION_PORT, UPSTREAM_PORT = 9001, 9101
@@ -296,8 +296,7 @@ class Mesh:
                 "Sources": [{"Name": "shop", "Action": "allow"}],
             },
         )
-        if until(self.call, "ok") != "ok":
-            raise RuntimeError("shop cannot call orders")
+        until(self.call, "ok")
         self.ended = threading.Event()
         thread = threading.Thread(target=self.keep_calling)
         thread.start()
@@ -361,7 +360,7 @@ class Mesh:
         return leaf(self.part, agent or self.caller, f"new-{self.leaves}")
 
     def check_signs(self, when: str, root: str) -> None:
-        chain = until(self.new_leaf, lambda chain: leads_to(self.part, chain, root))
+        chain = last_result(self.new_leaf, lambda chain: leads_to(self.part, chain, root))
         self.part.check(
             f"{when}: a new certificate leads to the root",
             leads_to(self.part, chain, root) or chain,
@@ -371,7 +370,7 @@ class Mesh:
     def check_moved(self, when: str, root: str) -> None:
         """Both proxies get certificates of this root, and no call fails meanwhile."""
         leaves = [(self.caller, "shop"), (self.called, "orders")]
-        moved = until(
+        moved = last_result(
             lambda: all(
                 leads_to(self.part, leaf(self.part, agent, name), root)
                 for agent, name in leaves
@@ -399,7 +398,7 @@ class Mesh:
         before.kill()
         self.part.check(
             "another server leads",
-            until(lambda: self.leader() not in (None, before)),
+            last_result(lambda: self.leader() not in (None, before)),
             True,
         )
         self.cluster.start(before)

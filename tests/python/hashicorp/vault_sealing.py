@@ -2,7 +2,7 @@
 
 import json
 
-from ..harness import Agent, until
+from ..harness import Agent, last_result, until
 from .vault_logins import approle
 from .vault_mesh import Part, Vault, leaf
 
@@ -39,7 +39,7 @@ def sealing(part: Part) -> None:
     def check_runs(when: str, agent: Agent, is_sealed: bool = True) -> str:
         """Signing needs the server's key, which is sealed. Returns the active root's id."""
         agent.wait_ready()
-        signs = until(
+        signs = last_result(
             lambda: "BEGIN CERTIFICATE" in leaf(part, agent, f"new-{len(part.outputs)}")
         )
         sealed = (
@@ -73,7 +73,7 @@ def sealing(part: Part) -> None:
         part.check("a reload needs no Vault", first.api.put("/agent/reload"), True)
         check_runs("Vault is away", first)
         start(first, sealing_key_vault=block)
-        waits = until(lambda: "vault.unreachable" in first.log.read_text())
+        waits = last_result(lambda: "vault.unreachable" in first.log.read_text())
         part.check(
             "the start waits for Vault, and says why",
             (waits, first.has_ended()),

@@ -10,6 +10,7 @@ import socketserver
 import sys
 import threading
 import time
+import urllib.error
 import urllib.request
 
 
@@ -56,7 +57,16 @@ def get(url):
     try:
         print(fetch(url))
     except (OSError, AssertionError, http.client.HTTPException) as error:
-        sys.exit(f"failed: {error!r}")
+        sys.exit(f"failed: {kind_of(error)}: {error!r}")
+
+
+def kind_of(error):
+    """Tells a refusal by the mesh from other failures, such as that of a name lookup."""
+    if isinstance(error, urllib.error.HTTPError):
+        return f"{error.code} {error.headers['x-weft-reason']}"
+    cause = error.reason if isinstance(error, urllib.error.URLError) else error
+    # Which of these a client gets depends on whether it had sent its request.
+    return "closed" if isinstance(cause, ConnectionResetError | BrokenPipeError) else type(cause).__name__
 
 
 def greeting(host):

@@ -3,12 +3,14 @@
 import json
 import os
 
-from ..harness import until
+from ..harness import last_result, until
 from .cluster import NODES, PATIENCE, manifest, pod_spec, resource, workload
-from .journey import FAILED, Journey
+from .journey import CLOSED, DENIED_REQUEST, Journey
 
 SCALE = int(os.environ.get("WEFT_LONG_SCALE", "1"))
 SERVERS = "app.kubernetes.io/name=weft-server"
+# The connections of a closed pod are redirected to ports at which no proxy listens.
+REJECTED = "failed: ConnectionRefusedError"
 
 
 class Faults(Journey):
@@ -19,8 +21,8 @@ class Faults(Journey):
     def readiness(self):
         cluster, db = self.cluster, self.cluster.address("db")
         cluster.python("db", "open('/tmp/unready', 'w')")
-        self.report.check("a pod that is not ready leaves DNS", until(lambda: cluster.dig("db.service.consul"), []), [])
-        self.soon("its Service has no instance", lambda: cluster.get("web", "db/"), FAILED)
+        self.report.check("a pod that is not ready leaves DNS", last_result(lambda: cluster.dig("db.service.consul"), []), [])
+        self.soon("its Service has no instance", lambda: cluster.get("web", "db/"), CLOSED)
         self.now("its address still leads to it", cluster.get("web", f"{db}:8000/"), "db-")
         cluster.python("db", "import os; os.remove('/tmp/unready')")
         self.soon("it returns", lambda: cluster.get("web", "db/"), "db-")
@@ -36,8 +38,9 @@ class Faults(Journey):
         cluster.rolled_out("other", "deployment/web")
         cluster.kubectl("other", "label", "namespace", "other", "weft/mesh=enabled")
         self.soon("the same account in another namespace gets an Event", lambda: cluster.events("other"), "NameTaken the name web belongs to the namespace shop")
-        self.soon("and is closed", lambda: cluster.get("mail", "web.other/", "plain"), FAILED)
-        self.now("also for its own calls", cluster.get("web", "db.shop/", "other"), FAILED)
+        self.soon("and is closed", lambda: cluster.get("mail", "web.other/", "plain"), REJECTED)
+        # By address, because its name lookups fail too.
+        self.now("also for its own calls", cluster.get("web", f"{cluster.address('db')}:8000/", "other"), REJECTED)
         cluster.apply("other", manifest("ServiceAccount", "ledger"), manifest("Pod", "ledger", spec=pod_spec("ledger")))
         self.soon("a pod with a machine's name does not start", lambda: cluster.events("other"), "cannot join the mesh: the name ledger belongs to a service outside")
         cluster.kubectl("other", "annotate", "namespace", "other", "weft/name-suffix=test")
@@ -45,7 +48,7 @@ class Faults(Journey):
         cluster.kubectl("other", "label", "--overwrite", "namespace", "other", "weft/mesh=permissive")
         self.soon("permissive mode accepts other callers", lambda: cluster.get("mail", "web.other/", "plain"), "web-")
         self.now("also if the server speaks first", cluster.run("mail", "greeting", "web.other", namespace="plain"), "hello")
-        self.now("and keeps the intentions", cluster.get("api", "web.other/"), FAILED)
+        self.now("and keeps the intentions", cluster.get("api", "web.other/"), CLOSED)
         cluster.kubectl("other", "label", "namespace", "other", "weft/mesh-")
         self.soon("without the label, pods leave the mesh", lambda: cluster.get("api", "web.other/"), "web-")
         cluster.kubectl("other", "delete", "namespace", "other", "--wait=false")
@@ -62,7 +65,7 @@ class Faults(Journey):
         cluster.kubectl("weft", "scale", "deployment/weft-controller", "--replicas=2")
         cluster.rolled_out("shop", "deployment/api")
         wanted = sorted(pod["status"]["podIP"] for pod in cluster.pods("shop", "app=api"))
-        self.report.check("the deleted pod leaves no instance", until(lambda: sorted(cluster.dig("api.service.consul")), wanted), wanted)
+        self.report.check("the deleted pod leaves no instance", last_result(lambda: sorted(cluster.dig("api.service.consul")), wanted), wanted)
 
     def changes(self):
         cluster = self.cluster
@@ -82,11 +85,11 @@ class Faults(Journey):
         cluster.on("vm", "bash", "-c", f"kill $(cat {cluster.folder}/vm.pid)")
         with cluster.meanwhile("web", "keep_calling", "db", "api/") as printed:
             for number in rounds:
-                assert until(lambda number=number: "Success" in cluster.weft("kv", "put", f"round/{number}", "yes", check=False), seconds=200)
+                until(lambda number=number: "Success" in cluster.weft("kv", "put", f"round/{number}", "yes", check=False), seconds=200)
                 cluster.kubectl("weft", "delete", "pods", "-l", SERVERS, *(["--force", "--grace-period=0"] if number % 2 else []))
             cluster.rolled_out("weft", "statefulset/weft-server")
         self.report.check("no call fails while all servers are deleted", printed, ["enough calls"])
-        self.report.check("no write is lost", until(lambda: cluster.weft("kv", "get", "-recurse", "round/", check=False).count("yes"), len(rounds)), len(rounds))
+        self.report.check("no write is lost", last_result(lambda: cluster.weft("kv", "get", "-recurse", "round/", check=False).count("yes"), len(rounds)), len(rounds))
         cluster.start_machine()
         cluster.apply("shop", *workload("late"))
         cluster.rolled_out("shop", "deployment/late")
@@ -117,9 +120,9 @@ class Faults(Journey):
         before = descriptors()
         template = {"spec": pod_spec("batch", command=("get", "api/")) | {"restartPolicy": "Never"}}
         cluster.apply("shop", manifest("Job", "many", "batch/v1", spec={"completions": 500, "parallelism": 6, "backoffLimit": 0, "template": template}))
-        ended = until(lambda: cluster.kubectl("shop", "wait", "--for=condition=Complete", "job/many", "--timeout=20s", check=False) and cluster.kubectl("shop", "get", "job", "many"), lambda job: "Running" not in job, 1800)
+        ended = last_result(lambda: cluster.kubectl("shop", "wait", "--for=condition=Complete", "job/many", "--timeout=20s", check=False) and cluster.kubectl("shop", "get", "job", "many"), lambda job: "Running" not in job, 1800)
         self.now("the first calls of 500 pods pass", ended, "500/500")
-        self.report.check("they leave no descriptor", until(lambda: max(descriptors() - before, 0), 0), 0)
+        self.report.check("they leave no descriptor", last_result(lambda: max(descriptors() - before, 0), 0), 0)
         cluster.kubectl("shop", "delete", "job", "many", PATIENCE)
 
     def condition(self, namespace, name):
@@ -140,7 +143,7 @@ class Faults(Journey):
             resource("ServiceDefaults", "cart", protocol="http"),
         )
         self.soon("routes and rules of resources apply", lambda: cluster.get("web", "cart/old/7"), ":8000/new/7")
-        self.now("and deny the rest", cluster.get("web", "cart/other"), "403")
+        self.now("and deny the rest", cluster.get("web", "cart/other"), DENIED_REQUEST)
         secret = {"secret": {"name": "west-token", "key": "data", "backend": "kubernetes"}}
         everywhere = [
             resource("ProxyDefaults", "global", meshGateway={"mode": "local"}, config={"local_connect_timeout_ms": 9000}),
@@ -169,8 +172,8 @@ class Faults(Journey):
         cluster.kubectl("weft", "delete", "weft", "--all")
         cluster.kubectl("shop", "delete", "serviceintentions,servicerouter,servicesplitter,serviceresolver,servicedefaults,service,deployment", "cart")
         # The Gateway's route keeps one.
-        self.report.check("entries go with their resources", until(lambda: cluster.weft("config", "list", "-kind", "service-defaults"), "front"), "front")
-        self.report.check("so do registrations", until(lambda: cluster.dig("billing.service.consul"), []), [])
+        self.report.check("entries go with their resources", last_result(lambda: cluster.weft("config", "list", "-kind", "service-defaults"), "front"), "front")
+        self.report.check("so do registrations", last_result(lambda: cluster.dig("billing.service.consul"), []), [])
 
     def annotations(self):
         cluster, prefix = self.cluster, "consul.hashicorp.com/"
@@ -212,7 +215,7 @@ class Faults(Journey):
         self.now("the cluster's name cannot be changed", cluster.helm("upgrade", "--set", "clusterName=other", "--dry-run=server", check=False), "--cluster=kubernetes")
         cluster.helm("uninstall")
         cluster.helm("install")
-        self.soon("after a new installation, pods are in the mesh again", lambda: cluster.get("mail", "api.shop/", "plain"), FAILED)
+        self.soon("after a new installation, pods are in the mesh again", lambda: cluster.get("mail", "api.shop/", "plain"), CLOSED)
         self.soon("and call each other", lambda: cluster.get("web", "api/"), "api-")
 
     def external_servers(self):
@@ -224,7 +227,7 @@ class Faults(Journey):
         files = {"token": f"{keys}.token", "ca.crt": keys / "consul-agent-ca.pem", "tls.crt": keys / "dc1-cli-consul-0.pem", "tls.key": keys / "dc1-cli-consul-0-key.pem"}
         cluster.kubectl("weft", "create", "secret", "generic", "servers", *(f"--from-file={name}={file}" for name, file in files.items()))
         cluster.helm("install", "--set", "externalServers.join={192.168.77.100},externalServers.secretName=servers")
-        self.soon("with servers outside, pods are in the mesh again", lambda: cluster.get("mail", "api.shop/", "plain"), FAILED)
+        self.soon("with servers outside, pods are in the mesh again", lambda: cluster.get("mail", "api.shop/", "plain"), CLOSED)
         self.soon("and their resources apply", lambda: cluster.get("web", "api/"), "api-")
         self.soon("the server's DNS has them", lambda: cluster.dig("db.service.consul"), cluster.address("db"))
         cluster.helm("uninstall")

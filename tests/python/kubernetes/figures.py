@@ -8,6 +8,7 @@ import time
 
 from ..harness import until
 from .cluster import NODES, PATIENCE, manifest, pod_spec, resource, workload
+from .journey import CLOSED
 
 LOAD_SECONDS = 10
 SAMPLES = 10
@@ -78,7 +79,7 @@ class Figures:
         for number, pod in enumerate(pods):
             pod["status"] = {"phase": "Running", "hostIP": "192.0.2.1", "podIPs": [{"ip": f"10.245.{number // 200}.{number % 200 + 1}"}], "conditions": [{"type": "Ready", "status": "True"}]}
         send("apply", "--server-side", "--force-conflicts", "--subresource=status", objects=pods)
-        assert until(lambda: "s999" in cluster.weft("catalog", "services").split(), seconds=300)
+        until(lambda: "s999" in cluster.weft("catalog", "services").split(), seconds=300)
         print("resident KiB of the controllers with 1,000 Services and 2,000 pods:", [self.kib(node, "/weft-kubernetes controller", "VmRSS") for node in NODES], flush=True)
 
     def measure(self):
@@ -93,7 +94,7 @@ class Figures:
         cluster.helm("install", "--create-namespace")
         cluster.weft("intention", "create", "-allow", "web", "*")
         cluster.kubectl("shop", "label", "namespace", "shop", "weft/mesh=enabled")
-        until(lambda: "failed" in cluster.get("db", "web/") and "db-" in cluster.get("web", "db/"))
+        until(lambda: CLOSED in cluster.get("db", "web/") and "db-" in cluster.get("web", "db/"))
         print(f"from the installation to the first call: {time.monotonic() - began:.0f} s", flush=True)
         self.load("TCP")
         cluster.apply("shop", resource("ServiceDefaults", "quick", protocol="http"))

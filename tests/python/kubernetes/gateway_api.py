@@ -9,7 +9,7 @@ import re
 import shlex
 import subprocess
 
-from ..harness import until
+from ..harness import last_result
 from .cluster import PATIENCE, manifest
 
 INFRA, MESH, WEB = (f"gateway-conformance-{name}" for name in ("infra", "mesh", "web-backend"))
@@ -176,14 +176,14 @@ class Replay:
         return [] if all(is_right) else [(case, status, headers)]
 
     def expect(self, test, *expected):
-        return next(filter(None, (until(lambda case=case: self.differences(test, case), []) for case in expected)), [])
+        return next(filter(None, (last_result(lambda case=case: self.differences(test, case), []) for case in expected)), [])
 
     def shares(self, test, case):
         def found():
             pods = collections.Counter(literal(r"-(v\d)-", headers.get("x-pod", "")) for _, headers in self.request(test, case, 300))
             return [] if set(pods) == {"v1", "v2"} and abs(pods["v1"] / 300 - 0.7) <= 0.05 else [pods]
 
-        return until(found, [])
+        return last_result(found, [])
 
     def statuses(self, objects, expected):
         def wrong():
@@ -193,7 +193,7 @@ class Replay:
                     yield one["metadata"]["name"], summary(one)
 
         objects = [one for one in objects if one["kind"] in ("Gateway", "GatewayClass", "HTTPRoute", "GRPCRoute")]
-        return until(lambda: list(wrong()), []) if objects else []
+        return last_result(lambda: list(wrong()), []) if objects else []
 
     def changes(self, test, objects):
         """What a test does after it has applied its manifest."""

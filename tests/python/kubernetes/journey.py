@@ -2,7 +2,7 @@
 
 import time
 
-from ..harness import until
+from ..harness import last_result
 from .cluster import (
     APPLICATION,
     NODES,
@@ -13,7 +13,9 @@ from .cluster import (
     workload,
 )
 
-FAILED = "failed: "
+# A proxy has accepted the connection, and closed it without a response.
+CLOSED = "failed: closed"
+DENIED_REQUEST = "failed: 403 intention."
 
 
 def gateway_definition(kind, group):
@@ -32,7 +34,7 @@ class Journey:
         self.report.check(name, text if text in str(got) else got, text)
 
     def soon(self, name, probe, text, seconds=None):
-        self.now(name, until(probe, lambda got: text in str(got), *filter(None, [seconds])), text)
+        self.now(name, last_result(probe, lambda got: text in str(got), *filter(None, [seconds])), text)
 
     def install(self):
         cluster = self.cluster
@@ -51,7 +53,7 @@ class Journey:
         self.soon("before the label, pods call as always", lambda: cluster.get("web", "db/"), "db-")
         with cluster.meanwhile("web", "keep_calling", "db") as printed:
             cluster.kubectl("shop", "label", "namespace", "shop", "weft/mesh=enabled")
-            self.soon("after it, a call is denied", lambda: cluster.get("web", "db/"), FAILED)
+            self.soon("after it, a call is denied", lambda: cluster.get("web", "db/"), CLOSED)
             self.soon("for lack of an intention", lambda: cluster.get("web", "db/") and cluster.weft("explain", "call", "web", "db", check=False), "intention.default")
             cluster.weft("intention", "create", "-allow", "web", "db")
             self.soon("and passes once it is allowed", lambda: cluster.get("web", "db/"), "db-")
@@ -70,13 +72,13 @@ class Journey:
         self.soon("weft explain knows pods", lambda: cluster.get("web", "db/") and cluster.weft("explain", "call", *pods, check=False), "a connection has reached the application")
         self.now("a further port, where the server speaks first", cluster.run("web", "greeting", "db"), "hello")
         self.report.check("a pod calls its own Service", [":8000/" in cluster.get("api", "api/") for _ in range(4)], [True] * 4)
-        self.now("another account is refused", cluster.get("api", "db/"), FAILED)
-        self.now("so is a pod outside the mesh", cluster.get("mail", "db.shop/", "plain"), FAILED)
-        self.now("also at the pod's address", cluster.get("mail", f"{db}:8000/", "plain"), FAILED)
+        self.now("another account is refused", cluster.get("api", "db/"), CLOSED)
+        self.now("so is a pod outside the mesh", cluster.get("mail", "db.shop/", "plain"), CLOSED)
+        self.now("also at the pod's address", cluster.get("mail", f"{db}:8000/", "plain"), CLOSED)
         port = cluster.kubectl("shop", "get", "service", "db", "-o", "jsonpath={.spec.ports[0].nodePort}")
         for node, address in NODES.items():
-            self.now(f"and at the port of {node}", cluster.get_from("vm", f"{address}:{port}/"), FAILED)
-        self.now("the node itself reaches only ports with a probe", cluster.get_from("node2", f"{db}:8001/"), FAILED)
+            self.now(f"and at the port of {node}", cluster.get_from("vm", f"{address}:{port}/"), CLOSED)
+        self.now("the node itself reaches only ports with a probe", cluster.get_from("node2", f"{db}:8001/"), CLOSED)
         job = {"backoffLimit": 0, "template": {"spec": pod_spec("batch", command=("get", "api/first")) | {"restartPolicy": "Never"}}}
         cluster.apply("shop", manifest("ServiceAccount", "batch"), manifest("Job", "batch", "batch/v1", spec=job))
         self.soon("a Job's first call passes, and it ends", lambda: cluster.kubectl("shop", "get", "job", "batch"), "Complete")
@@ -108,11 +110,11 @@ class Journey:
         )
         cluster.kubectl("shop", "wait", "--for=condition=Programmed", "gateway/edge", PATIENCE)
         port = cluster.kubectl("shop", "get", "service", "weft-edge", "-o", "jsonpath={.spec.ports[0].nodePort}")
-        self.soon("a Gateway needs an intention", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), "403")
+        self.soon("a Gateway needs an intention", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), DENIED_REQUEST)
         cluster.weft("intention", "create", "-allow", "edge", "front")
         self.soon("and then serves its route", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), ":8000/inner/7")
         self.soon("weft explain agrees", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7") and cluster.weft("explain", "call", "edge", "front", check=False), "is a gateway and needs no upstream")
-        self.report.check("and weft check", until(lambda: [line for line in cluster.weft("check", check=False).splitlines() if "FAIL" in line], []), [])
+        self.report.check("and weft check", last_result(lambda: [line for line in cluster.weft("check", check=False).splitlines() if "FAIL" in line], []), [])
 
     def replace(self, kind, name):
         self.cluster.kubectl("weft", "rollout", "restart", f"{kind}/{name}")
@@ -128,7 +130,7 @@ class Journey:
             self.replace("daemonset", "weft-proxy")
             self.report.check("the old proxies stay for an open connection", len(draining()), 2)
         self.report.check("no call fails while the proxies are upgraded", printed, ["enough calls"])
-        self.report.check("they end with it", until(draining, []), [])
+        self.report.check("they end with it", last_result(draining, []), [])
 
     def uninstall(self):
         cluster = self.cluster

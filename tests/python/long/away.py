@@ -28,7 +28,7 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator
 
-from ..harness import SOON, Agent, Cluster, Program, Service, reach, until_async
+from ..harness import SOON, Agent, Cluster, Program, Service, last_result_async, reach
 from ..harness.applications import answers, start
 from .edge import WebClient, allow, write
 from .steps import UPSTREAMS_FROM, new_cluster, run, running
@@ -339,7 +339,7 @@ class Clients:
         def is_right(value: float) -> bool:
             return abs(value - expected) <= TOLERANCE_SECONDS
 
-        value = await until_async(lambda: machine.gauge(name), is_right, UPDATE_SECONDS_MAX)
+        value = await last_result_async(lambda: machine.gauge(name), is_right, UPDATE_SECONDS_MAX)
         self.note("durations in metrics", f"{name} is {value:.0f}, not {expected:.0f}", is_right(value))
 
     def figures(self) -> str:

@@ -12,7 +12,7 @@ import shutil
 import sys
 import tempfile
 
-from ..harness import SOON, Report, in_own_network, until_async
+from ..harness import SOON, Report, in_own_network, last_result_async
 from ..harness.applications import read_head, request
 from .upgrade_machines import (
     DENIED_PORT,
@@ -73,7 +73,7 @@ async def upgrade(folder, weft, oldest, check):
 
     async def verify(step):
         for port, wanted in ((UPSTREAM_PORT, 200), (DENIED_PORT, 403)):
-            status = await until_async(lambda p=port: call(client, p), lambda status, w=wanted: status == w, SOON)
+            status = await last_result_async(lambda p=port: call(client, p), lambda status, w=wanted: status == w, SOON)
             check(f"{step}: a call to port {port}", status, wanted)
 
     await verify("at first")
@@ -83,10 +83,10 @@ async def upgrade(folder, weft, oldest, check):
     for machine in (server, client):
         await machine.install(weft, WITHOUT_ACLS)
         await verify(f"{machine.node} runs this version")
-    new_pids = await until_async(lambda: proxy_pids(client), lambda pids: pids and not pids & (old_pids | {None}), SOON)
+    new_pids = await last_result_async(lambda: proxy_pids(client), lambda pids: pids and not pids & (old_pids | {None}), SOON)
     check("another process has taken over the proxies", len(new_pids - old_pids - {None}), 1)
     wanted = await caller.count() + 100
-    check("calls go on", await until_async(caller.count, lambda count: count >= wanted, SOON) >= wanted, True)
+    check("calls go on", await last_result_async(caller.count, lambda count: count >= wanted, SOON) >= wanted, True)
     calling.cancel()
     check(f"all {len(caller.statuses)} calls succeeded", set(caller.statuses), {200})
 

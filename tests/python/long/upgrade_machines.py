@@ -4,7 +4,7 @@ import asyncio
 import json
 import signal
 
-from ..harness import SOON, Agent, until_async
+from ..harness import SOON, Agent, last_result_async
 from ..harness.applications import answers, read_head, start
 
 SERVERS = {"s1": "127.0.97.1", "s2": "127.0.97.2", "s3": "127.0.97.3"}
@@ -47,7 +47,7 @@ class Machine(Agent):
         self.is_away = True
         await self.stop()
         self.launch(program, settings)
-        if not await until_async(lambda: self.get("/status/leader"), lambda leader: leader or self.process.poll() is not None, SOON):
+        if not await last_result_async(lambda: self.get("/status/leader"), lambda leader: leader or self.process.poll() is not None, SOON):
             raise RuntimeError(f"{self.node} does not start:\n{self.log.read_text()[-3000:]}")
         self.is_away = False
 

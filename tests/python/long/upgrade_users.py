@@ -6,7 +6,7 @@ import json
 import socket
 import struct
 
-from ..harness import SOON, until_async
+from ..harness import SOON, last_result_async, until_async
 from ..harness.applications import request, send
 from .upgrade_machines import CLIENTS, DENIED_PORT, UPSTREAM_PORT
 
@@ -85,15 +85,15 @@ class Use:
         clients = [machine for machine in machines if machine.node in CLIENTS]
         addresses = {client.address for client in clients}
         for machine in machines:
-            names_all = await until_async(lambda m=machine: resolves_all(m, addresses), seconds=SOON)
+            names_all = await last_result_async(lambda m=machine: resolves_all(m, addresses), seconds=SOON)
             check(f"DNS of {machine.node} has all instances", names_all, True)
-            value = await until_async(lambda m=machine: self.value(m), lambda value: value == step, SOON)
+            value = await last_result_async(lambda m=machine: self.value(m), lambda value: value == step, SOON)
             check(f"the blocking query at {machine.node} has returned the change", value, step)
             rows = await machine.get(LOCK_KEY)
             check(f"{machine.node} knows who has the lock", rows and rows[0].get("Session"), self.session)
         for client in clients:
             check(f"{client.node} may not call a service without an intention", await call(client, DENIED_PORT), 403)
-            went_on = await until_async(lambda c=client: self.has_called(c, calls), seconds=SOON)
+            went_on = await last_result_async(lambda c=client: self.has_called(c, calls), seconds=SOON)
             check(f"calls from {client.node} go on", went_on, True)
         check("no call and no blocking query has failed", self.failures, [])
         self.failures = []

@@ -218,18 +218,30 @@ def tls(part):
     variables = {"x-client-cert": "%DOWNSTREAM_PEER_CERT%", "x-client-hash": "%DOWNSTREAM_PEER_FINGERPRINT_256%", "x-client": "%DOWNSTREAM_PEER_DNS_SAN%"}
     apply(part, agent, rule("/", Headers=[{"Set": variables}]))
 
-    def call(name, trusted, **headers):
+    def connect(name, trusted):
         context = ssl.create_default_context(cafile=files[trusted][0])
         context.load_cert_chain(*files["partner.example"])
+        return context.wrap_socket(socket.create_connection((ADDRESS, 8443), 5), server_hostname=name)
+
+    def handshake_failure(name, trusted):
+        try:
+            connect(name, trusted).close()
+        except (ssl.SSLEOFError, ConnectionResetError):
+            return "closed"
+        except OSError as error:
+            return repr(error)
+        return None
+
+    def call(name, trusted, **headers):
         connection = http.client.HTTPConnection(name, timeout=5)
         try:
-            connection.sock = context.wrap_socket(socket.create_connection((ADDRESS, 8443), 5), server_hostname=name)
+            connection.sock = connect(name, trusted)
         except OSError:
             return None
         return send_on(connection, **headers)
 
     part.soon("the client gets the application's own certificate", lambda: (answer := call("bank.pass.example", "bank.pass.example")) and seen(answer, "name"), ["bank"])
-    check("a name without a route is closed", call("other.pass.example", "bank.pass.example"), None)
+    check("a name without a route is closed", handshake_failure("other.pass.example", "bank.pass.example"), "closed")
     check("its host is not served on another connection", call("shop.example", "shop.example", host="bank.pass.example").status, 404)
     pem = (part.folder / "partner.example.crt").read_text()
     sent, digest, name = seen(call("shop.example", "shop.example", x_client="forged"), *variables)

@@ -97,12 +97,13 @@ def wait_for(look, is_done):
 
 
 def settled(look):
-    seen = look()
-    while True:
+    seen, deadline = look(), time.monotonic() + SOON
+    while time.monotonic() < deadline:
         time.sleep(0.4)
         before, seen = seen, look()
         if before == seen:
             return seen
+    raise RuntimeError(f"the configuration of the proxies still changes after {SOON} s")
 
 
 def try_sample(world, sample, open_cells):
@@ -135,8 +136,7 @@ def try_sample(world, sample, open_cells):
         for host, document, _ in changes:
             write(host, document)
         if wait_for(look, lambda seen, base=base: seen == base) != base:
-            print(f"      {setting}: the configuration is another one after the setting has been restored", flush=True)
-            base = settled(look)
+            raise RuntimeError(f"{setting}: the configuration is another one after the setting has been restored")
     for host, name, rows in reversed(stored):
         if rows:
             host.put("/config", rows[0])
