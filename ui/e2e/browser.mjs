@@ -16,7 +16,9 @@ export async function stopAll() {
 
 /** Calls `story` with a page. Fails if the page reports an error, breaks its security policy, or sends a request beyond `origin`. */
 export async function withBrowser({ origin, token = "", width = 1_440, height = 900, theme = "light" }, story) {
-  const args = ["--no-sandbox", `--host-resolver-rules=MAP ${SHOP_HOST} ${Machines.address(1)}`];
+  // Chromium calls its vendor's hosts by itself. With these rules it reaches only the test's agents.
+  const rules = [`MAP ${SHOP_HOST} ${Machines.address(1)}`, "MAP * ~NOTFOUND", `EXCLUDE ${Machines.address("*")}`];
+  const args = ["--no-sandbox", "--no-proxy-server", `--host-resolver-rules=${rules.join(",")}`];
   browser ??= chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
   const context = await (await browser).newContext({ viewport: { width, height }, colorScheme: theme });
   const faults = new Set();
