@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The demo as its users run it: the image, docker-compose.yml, and all that demo.sh promises.
-#   tests/demo.sh BUILD-FOLDER     where weft and weft-demo were built
+#   tests/demo.sh BUILD-FOLDER            where weft and weft-demo were built
+#   tests/demo.sh BUILD-FOLDER journey    of demo.sh, only `deny`
 # Nothing is pulled: a stand-in for the compiler takes the programs from BUILD-FOLDER.
 # It all runs in a docker and a network of its own, so that nothing stays and no running demo is in its way. Needs root.
 set -Eeuo pipefail
@@ -8,8 +9,10 @@ cd "$(dirname "$0")/.."
 . tools/lib.sh
 . tools/docker.sh
 
-if [ "${2:-}" != inside ]; then
-  exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$1" inside
+SCOPE=${2:-all}
+[[ $# -ge 1 && $SCOPE =~ ^(all|journey)$ ]] || die "usage: tests/demo.sh BUILD-FOLDER [journey]"
+if [ "${3:-}" != inside ]; then
+  exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$1" "$SCOPE" inside
 fi
 docker_prepare
 
@@ -72,6 +75,10 @@ done
 dig @127.0.0.1 -p 8600 +short payments.service.consul | grep -q 172.31.177 || die "payments has no address"
 
 step "demo: what can be tried"
+if [ "$SCOPE" = journey ]; then
+  ./demo.sh deny
+  exit
+fi
 ./demo.sh all
 
 step "demo: a second cluster"

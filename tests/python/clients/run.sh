@@ -110,27 +110,27 @@ header() { grep -i "^$1:" "$work/headers" | tr -d '\r' | cut -d' ' -f2-; }
 check_dig_and_curl() {
   local base=http://$address:8500 got
   # a service on a node of its own, so that names and addresses are known
-  curl -sf -X PUT "$base/v1/catalog/register" -d '{"Node":"shell-1","Address":"10.77.0.1",
+  curl -sf -X PUT "$base/v1/catalog/register" -d '{"Node":"shell-1","Address":"127.0.77.1",
     "Service":{"ID":"shop-1","Service":"shop","Tags":["blue"],"Port":8080},
     "Check":{"CheckID":"shop","Name":"shop","Status":"passing","ServiceID":"shop-1"}}' >"$work/out"
   verdict "curl: register in the catalog" "$(cat "$work/out")" true
 
-  verdict_soon "dig: node A" 10.77.0.1 ask shell-1.node.consul A
-  verdict_soon "dig: service A" 10.77.0.1 ask shop.service.consul A
-  verdict "dig: service by tag" "$(ask blue.shop.service.consul A)" 10.77.0.1
+  verdict_soon "dig: node A" 127.0.77.1 ask shell-1.node.consul A
+  verdict_soon "dig: service A" 127.0.77.1 ask shop.service.consul A
+  verdict "dig: service by tag" "$(ask blue.shop.service.consul A)" 127.0.77.1
   verdict "dig: service of an unknown tag" "$(ask red.shop.service.consul A)" ""
   verdict "dig: service SRV" "$(ask shop.service.consul SRV)" "1 1 8080 shell-1.node.dc1.consul."
   verdict "dig: RFC 2782 SRV" "$(ask _shop._blue.service.consul SRV)" "1 1 8080 shell-1.node.dc1.consul."
-  verdict "dig: over TCP" "$(ask +tcp shop.service.consul A)" 10.77.0.1
-  verdict "dig: with EDNS" "$(ask +bufsize=1232 shop.service.consul A)" 10.77.0.1
-  verdict "dig: without EDNS" "$(ask +noedns shop.service.consul A)" 10.77.0.1
-  verdict "dig: reverse" "$(ask -x 10.77.0.1)" "shell-1.node.dc1.consul."
+  verdict "dig: over TCP" "$(ask +tcp shop.service.consul A)" 127.0.77.1
+  verdict "dig: with EDNS" "$(ask +bufsize=1232 shop.service.consul A)" 127.0.77.1
+  verdict "dig: without EDNS" "$(ask +noedns shop.service.consul A)" 127.0.77.1
+  verdict "dig: reverse" "$(ask -x 127.0.77.1)" "shell-1.node.dc1.consul."
   got=$(dig +time=2 -p 8600 "@$address" nothing.service.consul A | grep -o 'status: [A-Z]*')
   verdict "dig: an unknown service" "$got" "status: NXDOMAIN"
   got=$(dig +time=2 -p 8600 "@$address" shell-1.node.consul AAAA | grep -o 'status: [A-Z]*')
   verdict "dig: no such record" "$got" "status: NOERROR"
 
-  curl -sf -X PUT "$base/v1/catalog/register" -d '{"Node":"shell-1","Address":"10.77.0.1",
+  curl -sf -X PUT "$base/v1/catalog/register" -d '{"Node":"shell-1","Address":"127.0.77.1",
     "Check":{"CheckID":"shop","Name":"shop","Status":"critical","ServiceID":"shop-1"}}' >"$work/out"
   verdict_soon "dig: a critical instance is hidden" "" ask shop.service.consul A
   got=$(curl -sf "$base/v1/health/service/shop?passing")
@@ -176,13 +176,14 @@ case ${1:-} in
     install_clients
     every_client "the agent on $address" "$(curl -sf "http://$address:8500/v1/agent/members" | grep -o '"Status"' | wc -l)"
     ;;
-  "" | -*) fail_setup "usage: $0 BINARY | --address ADDRESS" ;;
+  "" | -*) fail_setup "usage: $0 BINARY [journey] | --address ADDRESS" ;;
   *)
     binary=$(realpath "$1")
     [ -x "$binary" ] || fail_setup "$binary is no program"
     install_clients
     start "$binary" clients "$server" -server -bootstrap-expect=1
     every_client "a server" 1
+    [ "${2:-}" != journey ] || exit $((failed > 0))
     # Names and keys are what the first round left, as clients that move from one agent to another find them.
     start "$binary" through "$agent" -retry-join="$server"
     address=$agent
