@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::Uri;
 use http::header::{HOST, HeaderValue, USER_AGENT};
 use http::uri::Scheme;
@@ -116,12 +117,12 @@ pub async fn fetch(
         let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
         let stream = TlsConnector::from(tls()?).connect(name, stream).await;
         exchange(
-            stream.map_err(|error| format!("TLS handshake failed: {error}"))?,
+            Box::new(stream.map_err(|error| format!("TLS handshake failed: {error}"))?),
             request,
         )
         .await?
     } else {
-        exchange(stream, request).await?
+        exchange(Box::new(stream), request).await?
     };
     let (head, body) = response.into_parts();
     Ok(Response::from_parts(
@@ -170,23 +171,30 @@ async fn tunnel(proxy: &Uri, target: &str) -> Result<TcpStream, String> {
     }
 }
 
+/// A connection with or without TLS. It is passed in a box, so that each protocol is compiled once.
+pub trait OutboundStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> OutboundStream for S {}
+
 /// Sends a request as it is over an open connection, which closes when the response is dropped.
-pub async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+pub fn exchange(
+    stream: Box<dyn OutboundStream>,
     request: Request<Full<Bytes>>,
-) -> Result<Response<Incoming>, String> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::trace!(%error, "an outbound connection ended");
-        }
-    });
-    sender
-        .send_request(request)
-        .await
-        .map_err(|error| error.to_string())
+) -> BoxFuture<'static, Result<Response<Incoming>, String>> {
+    Box::pin(async move {
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| error.to_string())?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::trace!(%error, "an outbound connection ended");
+            }
+        });
+        sender
+            .send_request(request)
+            .await
+            .map_err(|error| error.to_string())
+    })
 }
 
 /// Moves the host from the request target to the header, as servers expect it (RFC 9112 §3.2.1).

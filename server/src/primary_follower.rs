@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use weft_proto::v1;
 use weft_raft::RaftRole;
 
@@ -27,25 +28,29 @@ impl Server {
     /// datacenter.
     ///
     /// Errors: the reason, for people. Nothing changed.
-    pub async fn request_intermediate(
-        &self,
-        primary: &v1::MeshCa,
-    ) -> Result<Option<IntermediateRequest>, String> {
-        let request = self.parts.ca.request_intermediate(primary).await;
-        request.map_err(|why| why.text)
+    pub fn request_intermediate<'a>(
+        &'a self,
+        primary: &'a v1::MeshCa,
+    ) -> BoxFuture<'a, Result<Option<IntermediateRequest>, String>> {
+        Box::pin(async move {
+            let request = self.parts.ca.request_intermediate(primary).await;
+            request.map_err(|why| why.text)
+        })
     }
 
     /// Takes over the CA roots of the primary datacenter, with the certificate that it has signed if there is a new one.
     /// Leader only.
     ///
     /// Errors: the reason, for people. Nothing changed.
-    pub async fn follow_primary_ca(
-        &self,
-        primary: &v1::MeshCa,
+    pub fn follow_primary_ca<'a>(
+        &'a self,
+        primary: &'a v1::MeshCa,
         signed: Option<(IntermediateRequest, v1::CaIntermediate)>,
-    ) -> Result<(), String> {
-        let followed = self.parts.ca.follow_primary(primary, signed).await;
-        followed.map_err(|why| why.text)
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let followed = self.parts.ca.follow_primary(primary, signed).await;
+            followed.map_err(|why| why.text)
+        })
     }
 
     /// Sets how this server follows the primary datacenter.
@@ -56,21 +61,23 @@ impl Server {
     /// How the leader follows the primary datacenter.
     ///
     /// Errors: [`ServerError`] if the leader does not answer.
-    pub async fn replication(&self) -> Result<v1::ReplicationReport, ServerError> {
-        let core = &self.parts.core;
-        if core.status().role == RaftRole::Leader {
-            return Ok(core.replication.lock().clone());
-        }
-        let address = core.leader_address().ok_or(ServerError::NoLeader)?;
-        let request = v1::ReplicationReportRequest {};
-        let reply = core
-            .forwarder
-            .call(&address, REPORT_LIMIT, async move |mut client| {
-                client.replication(request).await
-            });
-        reply.await.map_err(|cause| match cause {
-            PeerCallError::NotSent(_) => ServerError::NoLeader,
-            PeerCallError::Unknown(why) => ServerError::Failed(why),
+    pub fn replication(&self) -> BoxFuture<'_, Result<v1::ReplicationReport, ServerError>> {
+        Box::pin(async move {
+            let core = &self.parts.core;
+            if core.status().role == RaftRole::Leader {
+                return Ok(core.replication.lock().clone());
+            }
+            let address = core.leader_address().ok_or(ServerError::NoLeader)?;
+            let request = v1::ReplicationReportRequest {};
+            let reply = core
+                .forwarder
+                .call(&address, REPORT_LIMIT, async move |mut client| {
+                    client.replication(request).await
+                });
+            reply.await.map_err(|cause| match cause {
+                PeerCallError::NotSent(_) => ServerError::NoLeader,
+                PeerCallError::Unknown(why) => ServerError::Failed(why),
+            })
         })
     }
 }

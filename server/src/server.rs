@@ -215,25 +215,27 @@ impl Server {
     /// empty: the anonymous token.
     ///
     /// Errors: as [`Server::write`], and [`WriteFailure::Denied`].
-    pub async fn register(
-        &self,
+    pub fn register<'a>(
+        &'a self,
         command: Command,
-        token: &str,
-    ) -> Result<v1::Outcome, WriteFailure> {
-        let agent = RegisteringAgent {
-            node: &self.parts.core.config.node_name,
-            address: None,
-        };
-        self.parts.access.register(command, token, agent).await
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<v1::Outcome, WriteFailure>> {
+        Box::pin(async move {
+            let agent = RegisteringAgent {
+                node: &self.parts.core.config.node_name,
+                address: None,
+            };
+            self.parts.access.register(command, token, agent).await
+        })
     }
 
     /// The rules of the token whose secret has this SHA-256 hash; empty: of the anonymous token. `None`: there is no
     /// such token, also not at the leader.
-    pub async fn resolve_token(
-        &self,
-        secret_hash: &[u8],
-    ) -> Result<Option<v1::AclResolvedToken>, ReadFailure> {
-        self.parts.access.resolve_token(secret_hash).await
+    pub fn resolve_token<'a>(
+        &'a self,
+        secret_hash: &'a [u8],
+    ) -> BoxFuture<'a, Result<Option<v1::AclResolvedToken>, ReadFailure>> {
+        Box::pin(async move { self.parts.access.resolve_token(secret_hash).await })
     }
 
     /// Whether tokens are checked on this server.
@@ -294,8 +296,8 @@ impl Server {
 
     /// Collects the observations of all agents, through all servers, within a few seconds. The first query makes the
     /// agents report, so its result may be empty; repeat it after a second.
-    pub async fn observe(&self, query: v1::ObserveRequest) -> ClusterObservations {
-        self.parts.observations.observe(query).await
+    pub fn observe(&self, query: v1::ObserveRequest) -> BoxFuture<'_, ClusterObservations> {
+        Box::pin(async move { self.parts.observations.observe(query).await })
     }
 
     /// Recent changes of the catalog that this server has applied, newest first.
@@ -316,20 +318,22 @@ impl Server {
     /// Verifies an archive as it arrives, stages it through the log and commits it.
     ///
     /// Continues if the caller disconnects: a complete archive is restored, an incomplete one is refused.
-    pub async fn snapshot_restore(
+    pub fn snapshot_restore(
         &self,
         source: ArchiveStream,
         without_keys: bool,
-    ) -> Result<Vec<String>, ServerError> {
-        snapshot::restore(self.parts.core.clone(), source, without_keys).await
+    ) -> BoxFuture<'_, Result<Vec<String>, ServerError>> {
+        Box::pin(
+            async move { snapshot::restore(self.parts.core.clone(), source, without_keys).await },
+        )
     }
 
     /// Runs an operator's request on this server or the leader.
-    pub async fn operate(
+    pub fn operate(
         &self,
         op: v1::operate_request::Op,
-    ) -> Result<Option<v1::RaftPeers>, ServerError> {
-        self.parts.operator.operate(op).await
+    ) -> BoxFuture<'_, Result<Option<v1::RaftPeers>, ServerError>> {
+        Box::pin(async move { self.parts.operator.operate(op).await })
     }
 
     /// The Raft membership as this server knows it.
@@ -339,13 +343,13 @@ impl Server {
     }
 
     /// Leaves the cluster permanently: gives up leadership and requests its removal.
-    pub async fn leave(&self) -> Result<(), ServerError> {
-        self.parts.operator.leave().await
+    pub fn leave(&self) -> BoxFuture<'_, Result<(), ServerError>> {
+        Box::pin(async move { self.parts.operator.leave().await })
     }
 
     /// Sends a request to the mesh's CA, on this server or the leader.
-    pub async fn ca(&self, op: v1::ca_request::Op) -> v1::CaReply {
-        self.parts.ca.request(op).await
+    pub fn ca(&self, op: v1::ca_request::Op) -> BoxFuture<'_, v1::CaReply> {
+        Box::pin(async move { self.parts.ca.request(op).await })
     }
 
     /// Sets the key that opens the sealed CA key, and the settings for a CA that does not exist yet (`Config` of

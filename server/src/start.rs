@@ -12,6 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -66,115 +67,117 @@ impl Server {
     ///
     /// `public_key` is the server's own key, bound to its Raft id in the membership.
     /// Errors: name the file or port and the remedy. No task is left running.
-    pub async fn start(
+    pub fn start(
         config: ServerConfig,
         tls: Option<Arc<dyn RpcTls>>,
         public_key: Bytes,
         clock: Arc<dyn Clock>,
-    ) -> Result<Self, ServerError> {
-        let listener = listen(config.rpc_bind).map_err(|cause| ServerError::Io {
+    ) -> BoxFuture<'static, Result<Self, ServerError>> {
+        Box::pin(async move {
+            let listener = listen(config.rpc_bind).map_err(|cause| ServerError::Io {
             what: format!("cannot listen on the server port {}; is another server running there? change ports.server or bind_addr", config.rpc_bind),
             cause,
         })?;
-        let store = open_log(&config)?;
-        let id = raft_id(&config, store.as_ref())?;
-        if let Some(dir) = raft_dir(&config) {
-            recover::refuse_incomplete_recovery(&dir)?;
-            recover::peers_file::apply_peers_file(&dir, id, &store, &clock)?;
-        }
-        let metrics = Arc::new(ServerMetrics::default());
-        let time = Arc::new(ClusterTime::default());
-        let mut catalog = Catalog::new();
-        let published = Arc::new(PublishedState::new(catalog.publish().0));
-        let hashes = Arc::new(StateHashes::default());
-        let changes = Arc::new(RecentChanges::default());
-        let fsm = CatalogStateMachine::new(
-            catalog,
-            published.clone(),
-            time.clone(),
-            clock.clone(),
-            metrics.clone(),
-            hashes.clone(),
-            changes.clone(),
-        );
-        let transport = ServerTransport::new(tls, Duration::from_secs(2));
-        let raft = RaftNode::start(
-            raft_config(&config, id),
-            store,
-            snapshot_dir(&config),
-            fsm,
-            Arc::new(transport.clone()),
-            clock.clone(),
-        )
-        .map_err(|cause| ServerError::Store(cause.to_string()))?;
-        let forwarder = Forwarder::new(transport.clone(), FORWARD_TIMEOUT);
-        let tokens = TokenPermissionReader::new(
-            config.acl.enabled.then_some(config.acl.defaults),
-            config.datacenter.clone(),
-            published.clone(),
-            clock.clone(),
-        );
-        let max_conns = MaxConns::new(config.rpc_max_conns_per_client, clock.clone());
-        let core = Arc::new_cyclic(|weak| ServerCore {
-            read_index_rounds: ReadIndexRounds::new(read_index_from_leader(weak.clone())),
-            leader_confirmations: ReadIndexRounds::new(confirmation_from_leader(weak.clone())),
-            disk: Arc::new(DiskReserve::new(config.data_dir.clone())),
-            raft,
-            published,
-            time,
-            started: clock.monotonic(),
-            clock,
-            transport,
-            forwarder,
-            write_batches: Default::default(),
-            metrics,
-            hashes,
-            tokens: Arc::new(tokens),
-            gossip: ArcSwapOption::empty(),
-            leaving: false.into(),
-            leading_since: None.into(),
-            public_key,
-            own_key: OnceLock::new(),
-            secrets_key: Mutex::default(),
-            recovery_key: OnceLock::new(),
-            first_leader_seen: OnceLock::new(),
-            replication: Mutex::default(),
-            failed: watch::channel(None).0,
-            stop: watch::channel(false).0,
-            config,
-        });
-        let health = Arc::<Mutex<ServerHealth>>::default();
-        let coordinates = Arc::new(PendingCoordinates::default());
-        let access = Arc::new(AgentAccess::new(core.clone()));
-        let observations = core.metrics.observation.clone();
-        let observations = Arc::new(ObservationStore::new(core.clock.clone(), observations));
-        let agents = AgentEndpoint::new(
-            core.clone(),
-            coordinates.clone(),
-            access.clone(),
-            observations.clone(),
-        );
-        let ca = Arc::new(CertificateAuthority::new(core.clone()));
-        let parts = ServerParts {
-            peerings: Arc::new(ServerPeerings::new(core.clone(), ca.clone())),
-            max_conns,
-            membership: Arc::new(Membership::new(core.clone())),
-            operator: Arc::new(RaftOperator::new(core.clone(), health.clone())),
-            agents: Arc::new(agents),
-            access,
-            coordinates,
-            enrolment: OnceLock::new(),
-            ca,
-            acme: Arc::default(),
-            observations: Arc::new(ObservationRounds::new(core.clone(), observations)),
-            changes,
-            core,
-        };
-        let server = Self {
-            parts: Arc::new(parts),
-        };
-        server.spawn(listener, health);
-        Ok(server)
+            let store = open_log(&config)?;
+            let id = raft_id(&config, store.as_ref())?;
+            if let Some(dir) = raft_dir(&config) {
+                recover::refuse_incomplete_recovery(&dir)?;
+                recover::peers_file::apply_peers_file(&dir, id, &store, &clock)?;
+            }
+            let metrics = Arc::new(ServerMetrics::default());
+            let time = Arc::new(ClusterTime::default());
+            let mut catalog = Catalog::new();
+            let published = Arc::new(PublishedState::new(catalog.publish().0));
+            let hashes = Arc::new(StateHashes::default());
+            let changes = Arc::new(RecentChanges::default());
+            let fsm = CatalogStateMachine::new(
+                catalog,
+                published.clone(),
+                time.clone(),
+                clock.clone(),
+                metrics.clone(),
+                hashes.clone(),
+                changes.clone(),
+            );
+            let transport = ServerTransport::new(tls, Duration::from_secs(2));
+            let raft = RaftNode::start(
+                raft_config(&config, id),
+                store,
+                snapshot_dir(&config),
+                fsm,
+                Arc::new(transport.clone()),
+                clock.clone(),
+            )
+            .map_err(|cause| ServerError::Store(cause.to_string()))?;
+            let forwarder = Forwarder::new(transport.clone(), FORWARD_TIMEOUT);
+            let tokens = TokenPermissionReader::new(
+                config.acl.enabled.then_some(config.acl.defaults),
+                config.datacenter.clone(),
+                published.clone(),
+                clock.clone(),
+            );
+            let max_conns = MaxConns::new(config.rpc_max_conns_per_client, clock.clone());
+            let core = Arc::new_cyclic(|weak| ServerCore {
+                read_index_rounds: ReadIndexRounds::new(read_index_from_leader(weak.clone())),
+                leader_confirmations: ReadIndexRounds::new(confirmation_from_leader(weak.clone())),
+                disk: Arc::new(DiskReserve::new(config.data_dir.clone())),
+                raft,
+                published,
+                time,
+                started: clock.monotonic(),
+                clock,
+                transport,
+                forwarder,
+                write_batches: Default::default(),
+                metrics,
+                hashes,
+                tokens: Arc::new(tokens),
+                gossip: ArcSwapOption::empty(),
+                leaving: false.into(),
+                leading_since: None.into(),
+                public_key,
+                own_key: OnceLock::new(),
+                secrets_key: Mutex::default(),
+                recovery_key: OnceLock::new(),
+                first_leader_seen: OnceLock::new(),
+                replication: Mutex::default(),
+                failed: watch::channel(None).0,
+                stop: watch::channel(false).0,
+                config,
+            });
+            let health = Arc::<Mutex<ServerHealth>>::default();
+            let coordinates = Arc::new(PendingCoordinates::default());
+            let access = Arc::new(AgentAccess::new(core.clone()));
+            let observations = core.metrics.observation.clone();
+            let observations = Arc::new(ObservationStore::new(core.clock.clone(), observations));
+            let agents = AgentEndpoint::new(
+                core.clone(),
+                coordinates.clone(),
+                access.clone(),
+                observations.clone(),
+            );
+            let ca = Arc::new(CertificateAuthority::new(core.clone()));
+            let parts = ServerParts {
+                peerings: Arc::new(ServerPeerings::new(core.clone(), ca.clone())),
+                max_conns,
+                membership: Arc::new(Membership::new(core.clone())),
+                operator: Arc::new(RaftOperator::new(core.clone(), health.clone())),
+                agents: Arc::new(agents),
+                access,
+                coordinates,
+                enrolment: OnceLock::new(),
+                ca,
+                acme: Arc::default(),
+                observations: Arc::new(ObservationRounds::new(core.clone(), observations)),
+                changes,
+                core,
+            };
+            let server = Self {
+                parts: Arc::new(parts),
+            };
+            server.spawn(listener, health);
+            Ok(server)
+        })
     }
 
     fn spawn(&self, listener: TcpListener, health: Arc<Mutex<ServerHealth>>) {

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::watch;
 use weft_config::definition::{CheckStatus, RegistrationSource, ServiceDefinition};
@@ -76,59 +77,61 @@ struct RegisteredInstance {
 
 impl ContainerWatcher {
     /// Runs until it is dropped. Registrations and rules stay, for the next agent.
-    pub async fn run(config: WatcherConfig) {
-        let ((declared, to_write), (errors, entry_errors)) = (
-            watch::channel(BTreeMap::new()),
-            watch::channel(BTreeMap::new()),
-        );
-        let services = config.local.services();
-        let networks = services
-            .values()
-            .filter(|local| !local.is_sidecar)
-            .filter_map(|local| {
-                Some((
-                    local.container.as_ref()?.network.as_ref()?,
-                    &local.service.name,
-                ))
+    pub fn run(config: WatcherConfig) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let ((declared, to_write), (errors, entry_errors)) = (
+                watch::channel(BTreeMap::new()),
+                watch::channel(BTreeMap::new()),
+            );
+            let services = config.local.services();
+            let networks = services
+                .values()
+                .filter(|local| !local.is_sidecar)
+                .filter_map(|local| {
+                    Some((
+                        local.container.as_ref()?.network.as_ref()?,
+                        &local.service.name,
+                    ))
+                });
+            let known = networks
+                .flat_map(|(network, name)| {
+                    network
+                        .addresses
+                        .iter()
+                        .map(|address| (*address, name.clone()))
+                })
+                .collect();
+            let inherited = services
+                .values()
+                .filter_map(|local| Some(local.container.as_ref()?.id.clone()))
+                .collect();
+            let writing = entries::follow(config.api.clone(), to_write, errors);
+            let mut watcher = Self {
+                planner: InstancePlanner::new(config.helper_socket.clone(), known, inherited),
+                protection: ContainerProtection::new(config.helper_socket.clone()),
+                config,
+                containers: Vec::new(),
+                bridges: Vec::new(),
+                read_at: None,
+                engine_error: None,
+                changed: BTreeSet::new(),
+                stopping: BTreeMap::new(),
+                registered: BTreeMap::new(),
+                declared,
+                entry_errors,
+            };
+            tokio::join!(writing, async {
+                loop {
+                    let error = watcher.follow_engine().await;
+                    watcher.engine_error = Some(format!(
+                        "the container engine does not answer at {}: {error}",
+                        watcher.config.engine_socket.display()
+                    ));
+                    watcher.apply().await;
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
             });
-        let known = networks
-            .flat_map(|(network, name)| {
-                network
-                    .addresses
-                    .iter()
-                    .map(|address| (*address, name.clone()))
-            })
-            .collect();
-        let inherited = services
-            .values()
-            .filter_map(|local| Some(local.container.as_ref()?.id.clone()))
-            .collect();
-        let writing = entries::follow(config.api.clone(), to_write, errors);
-        let mut watcher = Self {
-            planner: InstancePlanner::new(config.helper_socket.clone(), known, inherited),
-            protection: ContainerProtection::new(config.helper_socket.clone()),
-            config,
-            containers: Vec::new(),
-            bridges: Vec::new(),
-            read_at: None,
-            engine_error: None,
-            changed: BTreeSet::new(),
-            stopping: BTreeMap::new(),
-            registered: BTreeMap::new(),
-            declared,
-            entry_errors,
-        };
-        tokio::join!(writing, async {
-            loop {
-                let error = watcher.follow_engine().await;
-                watcher.engine_error = Some(format!(
-                    "the container engine does not answer at {}: {error}",
-                    watcher.config.engine_socket.display()
-                ));
-                watcher.apply().await;
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-        });
+        })
     }
 
     /// Returns why the engine was lost.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
@@ -20,18 +21,20 @@ const ROUNDS_MAX: usize = 8;
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 
 /// Runs the checks whose id is wanted, by group. If the agent does not answer, or refuses the token, this is always reported.
-pub async fn run_checks(
-    source: &dyn FactSource,
-    clock: &dyn Clock,
-    is_wanted: &(dyn Fn(&str) -> bool + Sync),
-) -> Vec<CheckGroupReport> {
-    run(
-        source,
-        clock,
-        CheckFacts::new(CheckScope::Command),
-        &|_, id| is_wanted(id),
-    )
-    .await
+pub fn run_checks<'a>(
+    source: &'a dyn FactSource,
+    clock: &'a dyn Clock,
+    is_wanted: &'a (dyn Fn(&str) -> bool + Sync),
+) -> BoxFuture<'a, Vec<CheckGroupReport>> {
+    Box::pin(async move {
+        run(
+            source,
+            clock,
+            CheckFacts::new(CheckScope::Command),
+            &|_, id| is_wanted(id),
+        )
+        .await
+    })
 }
 
 /// Which findings an agent looks for.
@@ -46,51 +49,53 @@ pub enum FindingScope {
 }
 
 /// One finding for each problem. Except for [`FindingScope::Passive`], failures count only if they last for some seconds.
-pub async fn findings(
-    source: &dyn FactSource,
-    clock: &dyn Clock,
+pub fn findings<'a>(
+    source: &'a dyn FactSource,
+    clock: &'a dyn Clock,
     wanted: FindingScope,
-) -> Vec<v1::ObservedFinding> {
-    let scope = match wanted {
-        FindingScope::Cluster => CheckScope::Mesh,
-        FindingScope::Passive if is_leader(source, clock).await => CheckScope::Cluster,
-        FindingScope::Machine | FindingScope::Passive => CheckScope::Agent,
-    };
-    let facts = || {
-        let mut facts = CheckFacts::new(scope);
-        facts.is_passive = wanted == FindingScope::Passive;
-        facts
-    };
-    let is_meant = |of: CheckScope| wanted != FindingScope::Cluster || of != CheckScope::Agent;
-    let mut reports = run(source, clock, facts(), &|of, _| is_meant(of)).await;
-    let failures = problems(&reports)
-        .filter(|(_, outcome)| matches!(outcome.verdict, CheckVerdict::Failed(_)));
-    let failed: BTreeSet<&str> = failures.map(|(_, outcome)| outcome.id).collect();
-    if !failed.is_empty() && wanted != FindingScope::Passive {
-        tokio::time::sleep(CONFIRMATION_DELAY).await;
-        reports.iter_mut().for_each(|report| {
-            report
-                .outcomes
-                .retain(|outcome| !failed.contains(outcome.id))
+) -> BoxFuture<'a, Vec<v1::ObservedFinding>> {
+    Box::pin(async move {
+        let scope = match wanted {
+            FindingScope::Cluster => CheckScope::Mesh,
+            FindingScope::Passive if is_leader(source, clock).await => CheckScope::Cluster,
+            FindingScope::Machine | FindingScope::Passive => CheckScope::Agent,
+        };
+        let facts = || {
+            let mut facts = CheckFacts::new(scope);
+            facts.is_passive = wanted == FindingScope::Passive;
+            facts
+        };
+        let is_meant = |of: CheckScope| wanted != FindingScope::Cluster || of != CheckScope::Agent;
+        let mut reports = run(source, clock, facts(), &|of, _| is_meant(of)).await;
+        let failures = problems(&reports)
+            .filter(|(_, outcome)| matches!(outcome.verdict, CheckVerdict::Failed(_)));
+        let failed: BTreeSet<&str> = failures.map(|(_, outcome)| outcome.id).collect();
+        if !failed.is_empty() && wanted != FindingScope::Passive {
+            tokio::time::sleep(CONFIRMATION_DELAY).await;
+            reports.iter_mut().for_each(|report| {
+                report
+                    .outcomes
+                    .retain(|outcome| !failed.contains(outcome.id))
+            });
+            reports.extend(run(source, clock, facts(), &|_, id| failed.contains(id)).await);
+        }
+        let found = problems(&reports).flat_map(|(group, outcome)| {
+            outcome
+                .verdict
+                .problems()
+                .iter()
+                .map(move |problem| v1::ObservedFinding {
+                    id: outcome.id.to_owned(),
+                    group: group.to_owned(),
+                    status: outcome.verdict.status().to_owned(),
+                    detail: problem.text.clone(),
+                    hint: outcome.remedy(problem).to_owned(),
+                    condition: outcome.condition.to_owned(),
+                    subject: problem.subject.clone(),
+                })
         });
-        reports.extend(run(source, clock, facts(), &|_, id| failed.contains(id)).await);
-    }
-    let found = problems(&reports).flat_map(|(group, outcome)| {
-        outcome
-            .verdict
-            .problems()
-            .iter()
-            .map(move |problem| v1::ObservedFinding {
-                id: outcome.id.to_owned(),
-                group: group.to_owned(),
-                status: outcome.verdict.status().to_owned(),
-                detail: problem.text.clone(),
-                hint: outcome.remedy(problem).to_owned(),
-                condition: outcome.condition.to_owned(),
-                subject: problem.subject.clone(),
-            })
-    });
-    found.collect()
+        found.collect()
+    })
 }
 
 /// Whether the agent's server leads the cluster.

@@ -32,6 +32,7 @@ use std::sync::atomic::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -299,8 +300,15 @@ impl NodeMesh {
 
     /// Keeps the proxies configured according to the catalog until `stop`. Proxies inside the agent then stop soon
     /// after; a separate process keeps running, unless [`NodeMesh::leave`] was called.
-    pub async fn run(self, config: MeshConfig, deps: MeshDeps, stop: CancellationToken) {
-        reconciler::run(self.state, config, deps, stop).await;
+    pub fn run(
+        self,
+        config: MeshConfig,
+        deps: MeshDeps,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            reconciler::run(self.state, config, deps, stop).await;
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use weft_capture::NamespaceAddresses;
 use weft_containers::{ContainerStatus, ContainerStatuses};
@@ -94,36 +95,38 @@ impl PodWatcher {
     }
 
     /// Runs until it is dropped. The rules stay, for the next agent.
-    pub async fn run(mut self, reader: Box<dyn KeyReader>) {
-        let ((changed, mut changes), (requested, mut requests)) =
-            (mpsc::channel(QUEUE_LENGTH), mpsc::channel(QUEUE_LENGTH));
-        let (cluster, node, dir) = (
-            self.config.cluster.clone(),
-            self.config.node.clone(),
-            self.config.run_dir.clone(),
-        );
-        let serving = async {
-            if let Err(error) = plugin::serve(&dir, requested).await {
-                tracing::error!(reason = "container.host", %error, "cannot listen for the CNI plugin: new pods of the mesh will not start");
-            }
-        };
-        tokio::join!(
-            records::follow(&*reader, (ClusterKeys(&cluster), &node), &changed),
-            serving,
-            async {
-                loop {
-                    let pause = self.apply().await;
-                    tokio::select! {
-                        Some(change) = changes.recv() => self.note(change),
-                        Some(request) = requests.recv() => self.waiting.push((request, self.config.clock.monotonic())),
-                        () = tokio::time::sleep(pause) => {}
-                    }
-                    while let Ok(change) = changes.try_recv() {
-                        self.note(change);
+    pub fn run(mut self, reader: Box<dyn KeyReader>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let ((changed, mut changes), (requested, mut requests)) =
+                (mpsc::channel(QUEUE_LENGTH), mpsc::channel(QUEUE_LENGTH));
+            let (cluster, node, dir) = (
+                self.config.cluster.clone(),
+                self.config.node.clone(),
+                self.config.run_dir.clone(),
+            );
+            let serving = async {
+                if let Err(error) = plugin::serve(&dir, requested).await {
+                    tracing::error!(reason = "container.host", %error, "cannot listen for the CNI plugin: new pods of the mesh will not start");
+                }
+            };
+            tokio::join!(
+                records::follow(&*reader, (ClusterKeys(&cluster), &node), &changed),
+                serving,
+                async {
+                    loop {
+                        let pause = self.apply().await;
+                        tokio::select! {
+                            Some(change) = changes.recv() => self.note(change),
+                            Some(request) = requests.recv() => self.waiting.push((request, self.config.clock.monotonic())),
+                            () = tokio::time::sleep(pause) => {}
+                        }
+                        while let Ok(change) = changes.try_recv() {
+                            self.note(change);
+                        }
                     }
                 }
-            }
-        );
+            );
+        })
     }
 
     fn note(&mut self, change: PodRecordChange) {

@@ -15,6 +15,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer;
+use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -116,45 +117,48 @@ impl XdsServer {
     }
 
     /// Serves until `stop`.
-    pub async fn run(self, deps: XdsDependencies, stop: CancellationToken) {
-        let (accepted, connections) = mpsc::channel(CONNECTIONS_WAITING_MAX);
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        for listener in self.listeners {
-            let acceptor = GrpcAcceptor {
-                listener,
-                permits: permits.clone(),
-                accepted: accepted.clone(),
-            };
-            tokio::spawn(acceptor.accept_all(stop.clone()));
-        }
-        if let Some(mut connections) = self.accepted_elsewhere {
-            tokio::spawn(async move {
-                while let Some(stream) = connections.next().await {
-                    if let Some(permit) = take_permit(&permits) {
-                        // An error means that the server has stopped.
-                        let _ = accepted.send(connection(stream, permit)).await;
+    pub fn run(self, deps: XdsDependencies, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (accepted, connections) = mpsc::channel(CONNECTIONS_WAITING_MAX);
+            let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            for listener in self.listeners {
+                let acceptor = GrpcAcceptor {
+                    listener,
+                    permits: permits.clone(),
+                    accepted: accepted.clone(),
+                };
+                tokio::spawn(acceptor.accept_all(stop.clone()));
+            }
+            if let Some(mut connections) = self.accepted_elsewhere {
+                tokio::spawn(async move {
+                    while let Some(stream) = connections.next().await {
+                        if let Some(permit) = take_permit(&permits) {
+                            // An error means that the server has stopped.
+                            let _ = accepted.send(connection(stream, permit)).await;
+                        }
                     }
-                }
-            });
-        } else {
-            drop(accepted);
-        }
-        let service = EnvoyControlPlane {
-            deps,
-            metrics: self.metrics,
-            stop: stop.clone(),
-        };
-        let served = Server::builder()
-            .http2_keepalive_interval(Some(PING_AFTER))
-            .http2_keepalive_timeout(Some(PING_AFTER))
-            .add_service(
-                SidecarsServer::new(service.clone()).max_decoding_message_size(REPORT_BYTES_MAX),
-            )
-            .add_service(AggregatedDiscoveryServiceServer::new(service))
-            .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.cancelled());
-        if let Err(cause) = served.await {
-            tracing::error!(error = %cause, "the service for Envoys ended");
-        }
+                });
+            } else {
+                drop(accepted);
+            }
+            let service = EnvoyControlPlane {
+                deps,
+                metrics: self.metrics,
+                stop: stop.clone(),
+            };
+            let served = Server::builder()
+                .http2_keepalive_interval(Some(PING_AFTER))
+                .http2_keepalive_timeout(Some(PING_AFTER))
+                .add_service(
+                    SidecarsServer::new(service.clone())
+                        .max_decoding_message_size(REPORT_BYTES_MAX),
+                )
+                .add_service(AggregatedDiscoveryServiceServer::new(service))
+                .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.cancelled());
+            if let Err(cause) = served.await {
+                tracing::error!(error = %cause, "the service for Envoys ended");
+            }
+        })
     }
 }
 

@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
@@ -201,9 +202,15 @@ impl CatalogViews {
     }
 
     /// Keeps the views up to date until `stop`, then stores them on disk before it returns.
-    pub async fn run(self, streams: Arc<dyn SubscriptionStreams>, stop: CancellationToken) {
-        let keeping = disk::write_changes(self.inner.clone(), stop.clone());
-        tokio::join!(session::run(self.inner.clone(), streams, stop), keeping);
+    pub fn run(
+        self,
+        streams: Arc<dyn SubscriptionStreams>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let keeping = disk::write_changes(self.inner.clone(), stop.clone());
+            tokio::join!(session::run(self.inner.clone(), streams, stop), keeping);
+        })
     }
 
     /// Current content of a view; `None` if unknown. The first call for a topic creates the view. Never blocks.

@@ -8,16 +8,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::server::Connected;
 use weft_catalog::{CatalogState, ReadTrace, TableTopic, TopicSet, WatchTopic};
 use weft_identity::ca::create_request;
 use weft_identity::peering::{PeeringPortName, ServerTls, StartedHandshake, server_config};
@@ -29,7 +25,9 @@ use weft_proto::v1::peers_server::PeersServer;
 use super::ServerPeerings;
 use super::records::all_peerings;
 use super::service::PeerRpcService;
-use crate::transport::{AddressPermit, ConnectionsByAddress, ServerPortConnection};
+use crate::transport::{
+    AddressPermit, ConnectionsByAddress, PermittedConnection, ServerPortConnection,
+};
 
 /// Open connections, of peers and Envoys. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1_024;
@@ -158,7 +156,7 @@ pub(super) async fn serve(peerings: &Arc<ServerPeerings>) {
     drop(accepted);
 }
 
-type AcceptedPeers = mpsc::Sender<io::Result<PeerConnection>>;
+type AcceptedPeers = mpsc::Sender<io::Result<PermittedConnection>>;
 
 /// Accepts connections at one address until the role stops.
 async fn listen_until_stopped(
@@ -239,11 +237,12 @@ async fn listen(address: SocketAddr) -> TcpListener {
 async fn open(
     peerings: &ServerPeerings,
     tcp: TcpStream,
-    permit: PeerPermit,
+    (of_port, of_address): PeerPermit,
     accepted: &AcceptedPeers,
 ) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     let local = tcp.local_addr()?;
+    let from = tcp.peer_addr()?;
     let handshake = StartedHandshake::read(tcp).await?;
     let port = &peerings.port;
     if PeeringPortName::parse(handshake.server_name()).is_some() {
@@ -252,10 +251,12 @@ async fn open(
         let known = certificate.wait_for(Option::is_some).await;
         let tls = known.ok().and_then(|known| known.clone());
         let tls = tls.ok_or(io::ErrorKind::NotConnected)?;
-        let connection = PeerConnection {
-            stream: Box::new(handshake.finish(tls).await?),
-            _permit: permit,
-        };
+        let connection = PermittedConnection::new(
+            Box::new(handshake.finish(tls).await?),
+            from,
+            of_address,
+            Some(of_port),
+        );
         // An error means that the server stops.
         let _ = accepted.send(Ok(connection)).await;
         return Ok(());
@@ -266,10 +267,7 @@ async fn open(
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     };
     let stream = handshake.finish((envoys.tls)()).await?;
-    let connection = PeerConnection {
-        stream: Box::new(stream),
-        _permit: permit,
-    };
+    let connection = PermittedConnection::new(Box::new(stream), from, of_address, Some(of_port));
     let _ = envoys.accepted.send(Box::new(connection)).await;
     Ok(())
 }
@@ -351,43 +349,3 @@ async fn request_certificate(
 
 /// Permits of one connection: among all, and among those of its address.
 type PeerPermit = (OwnedSemaphorePermit, AddressPermit);
-
-/// An accepted connection, which counts until it is closed.
-struct PeerConnection {
-    stream: ServerPortConnection,
-    _permit: PeerPermit,
-}
-
-impl Connected for PeerConnection {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) -> Self::ConnectInfo {}
-}
-
-impl AsyncRead for PeerConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, into)
-    }
-}
-
-impl AsyncWrite for PeerConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}

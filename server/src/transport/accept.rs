@@ -137,11 +137,7 @@ impl ServerPortAcceptor {
                     Ok(Ok((kind, stream))) => {
                         // Some services use another runtime than this one.
                         moves.request();
-                        let seated = PermittedConnection {
-                            stream,
-                            from,
-                            _permit: seat,
-                        };
+                        let seated = PermittedConnection::new(stream, from, seat, None);
                         match kind {
                             ConnectionKind::Raft => raft(Box::new(seated)),
                             // If the RPC service has ended, the connection closes, too.

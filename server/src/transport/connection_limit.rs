@@ -106,7 +106,8 @@ impl Drop for AddressPermit {
 pub(crate) struct PermittedConnection {
     pub(super) stream: ServerPortConnection,
     pub(super) from: SocketAddr,
-    pub(super) _permit: AddressPermit,
+    _address_permit: AddressPermit,
+    _port_permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl tokio::io::AsyncRead for PermittedConnection {
@@ -152,6 +153,21 @@ impl tokio::io::AsyncWrite for PermittedConnection {
 }
 
 impl PermittedConnection {
+    /// `port_permit`: at a port that also limits the connections of all addresses together.
+    pub(crate) fn new(
+        stream: ServerPortConnection,
+        from: SocketAddr,
+        address_permit: AddressPermit,
+        port_permit: Option<tokio::sync::OwnedSemaphorePermit>,
+    ) -> Self {
+        Self {
+            stream,
+            from,
+            _address_permit: address_permit,
+            _port_permit: port_permit,
+        }
+    }
+
     /// Address of the client.
     pub(crate) fn from(&self) -> SocketAddr {
         self.from

@@ -130,6 +130,18 @@ pub(crate) async fn read(
     form: ReadFeatures,
     look: impl Fn(&ReadPass<'_>) -> ReadResult + Send + Sync,
 ) -> Result<ApiReply, ApiError> {
+    run_read(call, form, &look).await
+}
+
+/// The query of an endpoint.
+type ReadQuery<'a> = dyn Fn(&ReadPass<'_>) -> ReadResult + Send + Sync + 'a;
+
+/// Not generic, so that it is compiled once and not for each endpoint.
+async fn run_read(
+    call: &ApiCall,
+    form: ReadFeatures,
+    look: &ReadQuery<'_>,
+) -> Result<ApiReply, ApiError> {
     let options = call.options()?;
     let api = &call.api;
     let look = |pass: &ReadPass<'_>| {
@@ -169,7 +181,7 @@ pub(crate) async fn read(
             .enter(&api.limits(), call.forwarding_node())?;
         let is_current = call.view.is_none() && freshness.mode != ReadConsistency::Stale;
         let wait = BlockingWait::new(call, eyes, &options, is_current);
-        (wait.run(&look).await?, true)
+        (Box::pin(wait.run(&look)).await?, true)
     };
     let freshness = match (waited, &call.view) {
         (false, _) => freshness,
@@ -199,7 +211,7 @@ fn read_by_lease(
     call: &ApiCall,
     options: &ReadOptions,
     form: ReadFeatures,
-    look: &impl Fn(&ReadPass<'_>) -> ReadResult,
+    look: &ReadQuery<'_>,
 ) -> Option<ReadResult> {
     let (backend, config) = (&call.api.deps.backend, &call.api.config);
     let may_be_old = form.discovery && !config.discovery_max_stale.is_zero();
@@ -227,7 +239,7 @@ fn evaluate_read(
     (state, peer): (&CatalogState, Option<&str>),
     since: Option<u64>,
     trace: &ReadTrace,
-    look: &impl Fn(&ReadPass<'_>) -> ReadResult,
+    look: &ReadQuery<'_>,
 ) -> ReadResult {
     let imported = peer.map(|peer| state.imported(peer));
     let source = imported.as_deref().unwrap_or(state);
@@ -449,10 +461,7 @@ impl<'a> BlockingWait<'a> {
         }
     }
 
-    async fn run(
-        mut self,
-        look: &(impl Fn(&ReadPass<'_>) -> ReadResult + Send + Sync),
-    ) -> Result<ReadResult, ApiError> {
+    async fn run(mut self, look: &ReadQuery<'_>) -> Result<ReadResult, ApiError> {
         let mut registered: Option<(TopicSet, TopicWatch)> = None;
         loop {
             let (topics, found) = self.evaluate(look);
@@ -489,10 +498,7 @@ impl<'a> BlockingWait<'a> {
     }
 
     /// Evaluates the read once. Returns its topics, and the response if it can be sent now.
-    fn evaluate(
-        &mut self,
-        look: &impl Fn(&ReadPass<'_>) -> ReadResult,
-    ) -> (TopicSet, Option<ReadResult>) {
+    fn evaluate(&mut self, look: &ReadQuery<'_>) -> (TopicSet, Option<ReadResult>) {
         let state = self.source.state();
         // After a restore, indexes cannot be compared with the client's: respond with the current state.
         if *self.epoch.get_or_insert(state.restore_epoch()) != state.restore_epoch() {
@@ -545,7 +551,7 @@ impl<'a> BlockingWait<'a> {
     }
 
     /// The response at the end of the wait: the whole body, changed or not.
-    fn evaluate_at_end(&self, look: &impl Fn(&ReadPass<'_>) -> ReadResult) -> ReadResult {
+    fn evaluate_at_end(&self, look: &ReadQuery<'_>) -> ReadResult {
         let (state, peer) = (self.source.state(), self.source.peer(self.call));
         evaluate_read((&state, peer), None, &ReadTrace::off(), look)
     }

@@ -428,7 +428,7 @@ impl ConnectionAcceptor {
         h2: bool,
     ) {
         if h2 {
-            self.tasks.spawn(serve_h2(permit, stream));
+            self.tasks.spawn(serve_h2(permit, Box::new(stream)));
         } else {
             self.tasks.spawn(serve_h1(permit, stream));
         }
@@ -527,10 +527,8 @@ fn h2_builder(head_max: usize) -> http2::Builder<TokioExecutor> {
     builder
 }
 
-async fn serve_h2(
-    permit: ConnectionPermit,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) {
+/// The stream is boxed, so that HTTP/2 is compiled once for all kinds of listeners.
+async fn serve_h2(permit: ConnectionPermit, stream: Box<dyn weft_client::ServerStream>) {
     let api = &permit.acceptor.api;
     let router = permit.acceptor.router.for_connection(permit.source);
     let stopping = api.stopping.clone();

@@ -11,7 +11,6 @@ use http::header::{CONTENT_TYPE, HOST, HeaderValue};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Bytes, Incoming};
-use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use weft_config::definition::CheckStatus;
@@ -94,15 +93,6 @@ async fn send(
     let stream = UnixStream::connect(socket)
         .await
         .map_err(|error| format!("cannot reach the engine at {}: {error}", socket.display()))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    // Ends with the response body, which is dropped with this check's run.
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::trace!(%error, "connection to the container engine ended");
-        }
-    });
     let body = if body.is_null() {
         Bytes::new()
     } else {
@@ -114,10 +104,7 @@ async fn send(
     let headers = request.headers_mut();
     headers.insert(HOST, HeaderValue::from_static("docker"));
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    sender
-        .send_request(request)
-        .await
-        .map_err(|error| error.to_string())
+    weft_outbound::exchange(Box::new(stream), request).await
 }
 
 /// Returns the JSON body of a 2xx response, or the engine's error message for any other status.

@@ -10,9 +10,9 @@ use h2::RecvStream;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
 use weft_config::definition::CheckStatus;
 use weft_config::definition::GrpcCheck;
+use weft_outbound::OutboundStream;
 
 use super::connector::CheckConnector;
 use super::dial::host_of;
@@ -67,16 +67,18 @@ async fn attempt(check: &GrpcCheck, reach: &CheckConnector) -> Result<i32, Strin
     if check.use_tls {
         let host = host_of(address);
         let stream = reach.secure(stream, &check.tls, host, &["h2"]).await?;
-        call(stream, "https", address, service).await
+        call(Box::new(stream), "https", address, service).await
     } else {
-        call(stream, "http", address, service).await
+        call(Box::new(stream), "http", address, service).await
     }
 }
 
-async fn call<S>(stream: S, scheme: &str, address: &str, service: &str) -> Result<i32, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn call(
+    stream: Box<dyn OutboundStream>,
+    scheme: &str,
+    address: &str,
+    service: &str,
+) -> Result<i32, String> {
     let failed = |error: h2::Error| error.to_string();
     let (sender, connection) = h2::client::handshake(stream).await.map_err(failed)?;
     // The connection is polled here instead of in a spawned task, so that it is closed whenever this future ends.

@@ -5,9 +5,9 @@
 
 use futures::FutureExt as _;
 use h2::Ping;
-use tokio::io::{AsyncRead, AsyncWrite};
 use weft_config::definition::CheckStatus;
 use weft_config::definition::H2PingCheck;
+use weft_outbound::OutboundStream;
 
 use super::connector::CheckConnector;
 use super::dial::host_of;
@@ -26,16 +26,13 @@ async fn attempt(check: &H2PingCheck, reach: &CheckConnector) -> Result<(), Stri
     if check.use_tls {
         let host = host_of(&check.address);
         let stream = reach.secure(stream, &check.tls, host, &["h2"]).await;
-        ping(stream.map_err(failed)?).await
+        ping(Box::new(stream.map_err(failed)?)).await
     } else {
-        ping(stream).await
+        ping(Box::new(stream)).await
     }
 }
 
-async fn ping<S>(stream: S) -> Result<(), String>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+async fn ping(stream: Box<dyn OutboundStream>) -> Result<(), String> {
     let failed = |error: h2::Error| format!("HTTP2 ping failed: {error}");
     // h2 closes the connection once the sender is dropped, so keep it.
     let (_requests, mut connection) = h2::client::handshake(stream).await.map_err(failed)?;

@@ -184,9 +184,9 @@ async fn exchange(
     let request = request(check, hop, own)?;
     let response = if secure {
         let stream = reach.secure(stream, &check.tls, host, &[]).await?;
-        weft_outbound::exchange(stream, request).await?
+        weft_outbound::exchange(Box::new(stream), request).await?
     } else {
-        weft_outbound::exchange(stream, request).await?
+        weft_outbound::exchange(Box::new(stream), request).await?
     };
     Ok((response, peer))
 }

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -361,30 +362,32 @@ impl LeafCertificates {
     }
 
     /// Renews certificates that are due, until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
-        loop {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            }
-            let entries: Vec<_> = {
-                let entries = self.inner.entries.lock();
-                entries
-                    .iter()
-                    .map(|(name, entry)| (name.clone(), entry.clone()))
-                    .collect()
-            };
-            if entries.is_empty() {
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                }
+                let entries: Vec<_> = {
+                    let entries = self.inner.entries.lock();
+                    entries
+                        .iter()
+                        .map(|(name, entry)| (name.clone(), entry.clone()))
+                        .collect()
+                };
+                if entries.is_empty() {
+                    self.inner.measure();
+                    continue;
+                }
+                let ca = self.inner.ca().await;
+                for (service, entry) in &entries {
+                    self.renew_if_due(service, entry, ca.as_deref());
+                }
                 self.inner.measure();
-                continue;
             }
-            let ca = self.inner.ca().await;
-            for (service, entry) in &entries {
-                self.renew_if_due(service, entry, ca.as_deref());
-            }
-            self.inner.measure();
-        }
+        })
     }
 
     /// Starts a renewal if one is due.

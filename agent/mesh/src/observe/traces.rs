@@ -195,7 +195,7 @@ async fn post_once(
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(body))
         .map_err(|error| error.to_string())?;
-    let response = weft_outbound::exchange(stream, request).await?;
+    let response = weft_outbound::exchange(Box::new(stream), request).await?;
     let status = response.status();
     let text = weft_outbound::read_body(response.into_body(), ANSWER_BYTES_MAX)
         .await
