@@ -11,9 +11,12 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The commit that was built; empty if the build did not know it.
+const REVISION: &str = env!("WEFT_REVISION");
+
 fn main() -> ExitCode {
     match cli::main(std::env::args_os()) {
-        cli::Invocation::RunAgent(start) => weft_agent::run(start.config, start.load),
+        cli::Invocation::RunAgent(start) => weft_agent::run(start.config, start.load, REVISION),
         cli::Invocation::Finished(code) => code,
     }
 }

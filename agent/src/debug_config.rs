@@ -175,7 +175,7 @@ fn acl_settings(config: &RuntimeConfig) -> DebugSettings {
 fn server_settings(config: &RuntimeConfig) -> DebugSettings {
     let (raft, autopilot) = (&config.raft, &config.autopilot);
     let sidecars = config.network.sidecar_ports.as_ref();
-    let revision = option_env!("WEFT_REVISION").unwrap_or_default();
+    let revision = crate::node::revision();
     vec![
         ("Version", json!(CONSUL_VERSION)),
         ("VersionMetadata", json!("")),

@@ -62,8 +62,9 @@ const EXIT_FATAL: u8 = 70;
 /// Reads the configuration again for a reload, as at the start.
 pub type LoadConfig = Arc<dyn Fn() -> Result<RuntimeConfig, String> + Send + Sync>;
 
-/// Runs the agent until it is stopped. Blocks.
-pub fn run(config: RuntimeConfig, load: LoadConfig) -> ExitCode {
+/// Runs the agent until it is stopped. Blocks. `revision`: the commit of the program.
+pub fn run(config: RuntimeConfig, load: LoadConfig, revision: &'static str) -> ExitCode {
+    node::REVISION.get_or_init(|| revision);
     let mut config = config;
     let sockets = match ActivatedSockets::from_env() {
         Ok(sockets) => sockets,
@@ -198,6 +199,7 @@ fn log_identity(config: &RuntimeConfig) {
     let role = if config.server { "server" } else { "client" };
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
+        revision = node::revision(),
         consul.version = CONSUL_VERSION,
         node.name = %config.node.name,
         datacenter = %config.datacenter,

@@ -17,6 +17,14 @@ use weft_proto::v1;
 /// The Consul version that weft reports; compatible clients check it.
 pub const CONSUL_VERSION: &str = "1.22.0";
 
+/// Set at the start and not in the build, so that a new commit does not recompile this crate.
+pub(crate) static REVISION: std::sync::OnceLock<&str> = std::sync::OnceLock::new();
+
+/// The commit of the program; empty if it is not known.
+pub(crate) fn revision() -> &'static str {
+    REVISION.get().copied().unwrap_or_default()
+}
+
 /// Gossip tag with the port at which a server can be joined in the pool of all datacenters.
 pub(crate) const WAN_PORT_TAG: &str = "wan_join_port";
 

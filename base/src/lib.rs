@@ -3,6 +3,11 @@
 //! Never: knows anything of weft's domain, reads a clock, or starts a task.
 #![forbid(unsafe_code)]
 
+#[cfg(not(target_os = "linux"))]
+compile_error!(
+    "weft runs only on Linux. Elsewhere, build its image: docker build -f deploy/image/Dockerfile -t weft ."
+);
+
 mod backoff;
 pub mod durable_file;
 mod log_throttle;

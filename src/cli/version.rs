@@ -6,6 +6,8 @@ use weft_cli::WEFT_VERSION;
 use weft_cli::failure::CliResult;
 use weft_cli::output::{self, FormatArgs, OutputFormat};
 
+use crate::REVISION;
+
 /// Print the version
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft version\n  weft version -format=json")]
@@ -41,7 +43,8 @@ impl ProgramName {
 
     pub(crate) fn as_text(self) -> String {
         match self {
-            Self::Weft => format!("weft v{WEFT_VERSION}"),
+            Self::Weft if REVISION.is_empty() => format!("weft v{WEFT_VERSION}\nRevision unknown"),
+            Self::Weft => format!("weft v{WEFT_VERSION}\nRevision {REVISION}"),
             // Tools parse the first line, older ones the last.
             Self::Consul => format!(
                 "Consul v{CONSUL_VERSION}\nRevision weft-{WEFT_VERSION}\nProtocol 2 spoken by default, understands 2 to 3 (agent will automatically use protocol >2 when speaking to compatible agents)"
@@ -51,7 +54,7 @@ impl ProgramName {
 
     fn as_json(self) -> serde_json::Value {
         let (version, revision) = match self {
-            Self::Weft => (WEFT_VERSION, String::new()),
+            Self::Weft => (WEFT_VERSION, REVISION.to_owned()),
             Self::Consul => (CONSUL_VERSION, format!("weft-{WEFT_VERSION}")),
         };
         json!({"Version": version, "Revision": revision, "Prerelease": "", "FIPS": ""})

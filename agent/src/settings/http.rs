@@ -167,7 +167,7 @@ pub(crate) fn agent_info(config: &RuntimeConfig, id: &str) -> AgentInfo {
         node_id: id.to_owned(),
         server: config.server,
         version: node::CONSUL_VERSION.into(),
-        revision: option_env!("WEFT_REVISION").unwrap_or_default().into(),
+        revision: node::revision().into(),
         build_date: option_env!("WEFT_BUILD_DATE")
             .unwrap_or("1970-01-01T00:00:00Z")
             .into(),

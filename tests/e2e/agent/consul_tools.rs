@@ -113,6 +113,22 @@ fn consuls_tools_get_a_consul_version() {
 }
 
 #[test]
+fn the_command_and_the_agent_name_the_commit() {
+    let revision = env!("WEFT_REVISION");
+    let is_checkout = std::path::Path::new(".git").exists();
+    assert!(!is_checkout || !revision.is_empty());
+    let text = String::from_utf8(run(weft().as_ref(), &["version"]).stdout).unwrap();
+    let expected = format!("weft v{}\nRevision {revision}", env!("CARGO_PKG_VERSION"));
+    assert!(text.starts_with(&expected), "{text}");
+    let output = run(weft().as_ref(), &["version", "-format=json"]);
+    let version: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(version["Revision"], revision);
+    let w = World::dev().start();
+    let about = w.at(1).get("/v1/agent/self").unwrap().ok().json();
+    assert_eq!(about["Config"]["Revision"], revision);
+}
+
+#[test]
 fn a_command_that_only_consul_has_names_the_alternative() {
     for (line, expected) in [
         (

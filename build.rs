@@ -1,0 +1,34 @@
+//! Sets `WEFT_REVISION` to the commit that is built, unless the environment names one. Only this package reads it, so that
+//! a new commit recompiles no library.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=WEFT_REVISION");
+    let given = std::env::var("WEFT_REVISION").ok();
+    let given = given.filter(|revision| !revision.is_empty());
+    let revision = given.or_else(checked_out_commit).unwrap_or_default();
+    println!("cargo::rustc-env=WEFT_REVISION={revision}");
+}
+
+fn checked_out_commit() -> Option<String> {
+    // Unpacked sources may lie within another project's repository.
+    if !Path::new(".git").exists() {
+        return None;
+    }
+    for name in ["HEAD", "refs/heads", "reftable"] {
+        let path = git(&["rev-parse", "--git-path", name])?;
+        // For cargo, a missing file has always changed.
+        if Path::new(&path).exists() {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    git(&["rev-parse", "--short=8", "HEAD"])
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
+}
