@@ -1,26 +1,31 @@
 # shellcheck shell=bash disable=SC2034  # tools/test.sh uses the lists
 # The stages of tools/test.sh: their order, what each needs, and what it runs. Sourced after lib.sh.
 
-# The gate. OTHERS run side by side, the longest first.
-FIRST=(format scripts deny)
-IDLE=(lints rustdoc)
-# Without the other stages. The tests of `unit` have time limits, and the kernel gives all pods or containers together no more of
-# the processors than a single process beside them.
-ALONE=(unit kubernetes demo containers)
-OTHERS=(ui packages traffic differential docs migrate hashicorp clients mesh observability diagnosis explain application powercut try)
-# `tools/test.sh long`. The first ones use all processor time that they get.
-LONG_ALONE=(simulation properties soak disks)
-LONG_OTHERS=(pods long_unit diagnoses jobs vault chaos clusters away gateways streams upgrade oldest ${WEFT_GATEWAY_API:+gateway_api})
+DEFAULT=(unit try)
+LINT=(format scripts deny lints)
+
+# The tier `system` runs journey_STAGE where there is one, and leaves stage_STAGE to `long`.
+IDLE=(rustdoc)
+# Without the other stages. `privileged` has time limits, and the kernel gives all pods or containers together no more of the
+# processors than a single process beside them.
+ALONE=(privileged kubernetes demo containers)
+# Side by side, the longest first.
+OTHERS=(migrate ui packages differential hashicorp observability clients diagnosis traffic docs explain mesh application powercut)
+SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
+
+# The first ones use all processor time that they get, or have time limits.
+LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers)
+LONG_OTHERS=(pods diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
+  traffic docs ui packages differential hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
+LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
 
 # Whatever `main` held at these commits counts as released.
-LAST_RELEASE=ed9a91be
+LAST_RELEASE=c95b5f21
 OLDEST_RELEASE=61eeadb
 # Multiplies the faults, seeds and minutes of the long forms.
 SCALE=${WEFT_LONG_SCALE:-1}
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
-export CARGO_INCREMENTAL=0   # one build, thrown away or cached whole: incremental files only cost time here
-export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}   # panics name their line without it, and the build is shorter
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 WEFT=$TARGET/debug/weft
@@ -66,17 +71,16 @@ install_for() {
     format) need_component fmt rustfmt ;;
     lints | rustdoc) need_component clippy clippy ;;
     scripts)
-      need_deb shellcheck:shellcheck
+      need_conda shellcheck 0.9.0 shellcheck
       need_pip ruff==0.17.8
       need_pip mypy==2.5.0 ;;
     deny) need_conda cargo-deny 0.19.0 cargo-deny ;;
-    unit | long_unit)
-      need_deb python3:python3
-      # Without root, the tests that need one of these fail with its name, and the others still run.
-      if has_root; then
-        need_deb ip:iproute2 unshare:util-linux pebble:pebble mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}"
-      fi ;;
-    try | application)
+    privileged | long_unit)
+      need_root
+      need_namespaces
+      need_deb pebble:pebble mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}" ;;
+    fuzz_targets) need_deb g++:g++ ;;
+    application)
       need_deb python3:python3 curl:curl dig:bind9-dnsutils
       need_namespaces ;;
     docs)
@@ -101,7 +105,7 @@ install_for() {
       need_deb chromium:chromium
       need_node
       (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund) ;;
-    explain | properties) need_deb python3:python3 ;;
+    explain) need_deb python3:python3 ;;
     diagnosis | diagnoses)
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
       need_namespaces ;;
@@ -113,7 +117,6 @@ install_for() {
       need_root
       need_namespaces
       need_deb /usr/bin/python3:python3 curl:curl dig:bind9-dnsutils pgrep:procps /usr/sbin/nginx:nginx-light
-      [ -d /sys/fs/cgroup/memory ] || die "its cluster needs cgroup v1"
       as_root tools/kube-cluster.sh install ;;
     observability)
       tools/setup-peers.sh observability
@@ -166,10 +169,14 @@ install_for() {
 
 python_test() { python3 -B -m "tests.python.$1" "${@:2}"; }
 
-# All programs, from the very pieces that the tests are made of: with `-p` or `--bin` cargo would choose other features, and
-# build most of it once more.
+# Programs are built with the tests: without these, dependencies would get other features, and be built once more.
 stage_build() {
-  cargo build --locked --workspace --all-targets --quiet
+  cargo build --locked --tests --bin weft --bin weft-demo "$@"
+}
+
+# What the tiers `system` and `long` run. Benchmarks are only checked, by `lints`.
+stage_programs() {
+  stage_build --quiet --bin=weft-{chaos,cni,differential,kubernetes,sim} --example powercut
 }
 
 stage_format() {
@@ -204,7 +211,11 @@ stage_deny() {
 }
 
 stage_unit() {
-  tools/run_tests.py
+  tools/run-tests.sh
+}
+
+stage_privileged() {
+  tools/run-tests.sh --ignored
 }
 
 stage_rustdoc() {
@@ -215,34 +226,53 @@ stage_rustdoc() {
 }
 
 stage_try() {
-  python_test first_command "$WEFT"
+  tests/try.sh "$WEFT"
 }
 
 stage_application() {
   python_test application "$WEFT"
 }
 
+journey_docs() {
+  tests/python/docs/run.sh "$WEFT" --short
+}
+
 stage_docs() {
   tests/python/docs/run.sh "$WEFT"
 }
 
-stage_differential() {
+compare_with_consul() {
   local consul=${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul
-  local compare=("$TARGET/debug/weft-differential" --weft "$WEFT" --consul "$consul")
+  tests/differential/run.sh "$TARGET/debug/weft-differential" --weft "$WEFT" --consul "$consul" "$@"
+}
+
+journey_differential() {
+  compare_with_consul
+}
+
+stage_differential() {
   step "differential: requests to servers"
-  "${compare[@]}"
+  compare_with_consul
   step "differential: requests to client agents"
-  "${compare[@]}" --through-client
+  compare_with_consul --through-client
 }
 
 stage_migrate() {
   as_root tests/migrate/run.sh "$WEFT" "${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul"
 }
 
-stage_hashicorp() {
+journey_hashicorp() {
   as_root python3 -B -m tests.python.hashicorp.nomad "$WEFT" deployment
+}
+
+stage_hashicorp() {
+  journey_hashicorp
   as_root python3 -B -m tests.python.docs.pages "$WEFT" how-to/nomad.md
   WEFT_TERRAFORM_PLUGINS=$TOOLS_DIR/conda/terraform-provider-consul-$TERRAFORM_PROVIDER/plugins python_test hashicorp.terraform "$WEFT"
+}
+
+journey_clients() {
+  tests/python/clients/run.sh "$WEFT" journey
 }
 
 stage_clients() {
@@ -254,27 +284,51 @@ stage_ui() {
   cd ui || return
   npm run --silent check
   npm run --silent same
-  WEFT=$WEFT npm run --silent e2e
+  WEFT=$WEFT npm run --silent e2e -- "$@"
+}
+
+journey_ui() {
+  stage_ui refusals
 }
 
 stage_explain() {
   python_test explain "$WEFT"
 }
 
+journey_diagnosis() {
+  python_test diagnosis "$WEFT" 0 2
+}
+
 stage_diagnosis() {
   python_test diagnosis "$WEFT" 0 9
+}
+
+journey_mesh() {
+  python_test clients.mesh "$WEFT" standalone consul envoy xds
 }
 
 stage_mesh() {
   python_test clients.mesh "$WEFT"
 }
 
+journey_traffic() {
+  python_test traffic "$WEFT" filters tls paths
+}
+
 stage_traffic() {
   python_test traffic "$WEFT"
 }
 
+journey_demo() {
+  as_root tests/demo.sh "$TARGET/debug" journey
+}
+
 stage_demo() {
   as_root tests/demo.sh "$TARGET/debug"
+}
+
+journey_containers() {
+  as_root python3 -B -m tests.python.containers "$WEFT" journey
 }
 
 stage_containers() {
@@ -290,8 +344,12 @@ stage_observability() {
   tests/observability.sh "$WEFT" "$TARGET/debug/weft-demo"
 }
 
-stage_packages() {
+journey_packages() {
   as_root tests/packages.sh "$TARGET/debug"
+}
+
+stage_packages() {
+  journey_packages
   step "packages: six machines"
   as_root examples/vm-cluster/local.sh "$TARGET/debug"
 }
@@ -308,8 +366,10 @@ stage_install() {
   AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo install --git "file://$PWD" --rev "$(git rev-parse HEAD)" weft --locked \
     --quiet --root "$TARGET/installed" --target-dir "$TARGET"
   echo "$("$INSTALLED" version | sed -n 1p): $(($(stat -c %s "$INSTALLED") >> 20)) MiB"
-  [ "$(readelf --sections "$INSTALLED" | grep -c debug_info)" = 0 ] || die "the program has debug information, which is most of its size"
-  [ "$(nm "$INSTALLED" | grep -c jent_)" = 0 ] || die "the program has aws-lc's jitter entropy, unlike that of cargo build (ADR 41)"
+  [ "$(readelf --sections "$INSTALLED" | grep -cE 'debug_info|symtab')" = 0 ] || die "the program is not stripped"
+  local symbols
+  symbols=$(nm --quiet --defined-only "$TARGET"/release/build/aws-lc-sys-*/out/*.a)
+  [[ $symbols != *jent_* ]] || die "the program has aws-lc's jitter entropy, unlike that of cargo build (ADR 41)"
 }
 
 # long_test MODULE ARGUMENT...
@@ -383,17 +443,26 @@ stage_simulation() {
   "$TARGET/debug/weft-sim" world --seeds "100..$((100 + 100 * SCALE * SCALE))"   # the gate has the first hundred
 }
 
+long_run() { WEFT_LONG=1 WEFT_TEST_SECONDS=$((3600 * SCALE)) tools/run-tests.sh "$@"; }
+
 stage_properties() {
-  WEFT_LOG_ROUNDS=$((4000 * SCALE)) PROPTEST_CASES=$((1000 * SCALE)) tools/run_tests.py raft/log_faults config/ dns/ http/
+  WEFT_LOG_ROUNDS=$((4000 * SCALE)) PROPTEST_CASES=$((1000 * SCALE)) long_run raft/log_faults config/ dns/ http/
 }
 
 stage_soak() {
-  WEFT_RAFT_SOAK_SECONDS=$((180 * SCALE)) tools/run_tests.py raft/purge_soak
+  WEFT_RAFT_SOAK_SECONDS=$((180 * SCALE)) long_run raft/purge_soak
 }
 
 # The end-to-end tests that have a long form.
 stage_long_unit() {
   local modules
-  mapfile -t modules < <(grep -rlE '\btimes\(' tests/e2e | sed 's/^tests\///; s/\.rs$/::/')
-  WEFT_LONG=1 tools/run_tests.py "${modules[@]}"
+  mapfile -t modules < <(grep -rlE '\b(times|check_duration)\(' tests/e2e | sed 's|^tests/e2e/||; s|/|::|g; s|\.rs$|::|; s|^|e2e/|')
+  export WEFT_TEST_JOBS=2   # they check durations
+  long_run "${modules[@]}" sim/
+  long_run --ignored "${modules[@]}"
+}
+
+stage_fuzz_targets() {
+  cp Cargo.lock fuzz/   # the versions that weft itself uses
+  RUSTFLAGS="--cfg fuzzing" cargo build --quiet --manifest-path fuzz/Cargo.toml
 }

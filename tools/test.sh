@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
-# Installs what the tests need, and runs them. docs/src/testing.md describes each stage, and tools/stages.sh defines them.
-#   tools/test.sh              the gate: all stages that every change must pass
-#   tools/test.sh long         upgrades from earlier releases, and the long forms of tests
-#   tools/test.sh unit docs    only these stages
-# Debian packages need root or sudo; other tools go into a cache outside the tree. A stage that cannot run here is reported
-# at once and listed at the end, and the others run. The exit code is 0 only if all have passed.
+# Runs a tier of the tests. docs/src/testing.md describes each stage, and tools/stages.sh defines them.
+#   tools/test.sh              the tests that need only Rust, gcc and git: any Linux, no root, nothing is installed
+#   tools/test.sh lint         format, scripts, licences and clippy; needs Python 3, but no root
+#   tools/test.sh system       one journey with each platform and real program; needs Debian 12, and root or sudo
+#   tools/test.sh long         their other scenarios, upgrades and long forms; needs the same
+#   tools/test.sh lint system  both at once, which is faster
+#   tools/test.sh unit docs    only these stages, with all their scenarios
+# Stages install what they need: Debian packages, and other tools into a cache outside the tree. One that cannot run here is
+# reported at once and listed at the end, and the others run. The exit code is 0 only if all have passed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
 . tools/stages.sh
 
 # Stages that run side by side. Most of them wait more than they compute.
-STAGES_AT_ONCE=${WEFT_STAGES_AT_ONCE:-2}
-# The exit code of a stage of which a part cannot run on this machine, while the rest has passed.
-INCOMPLETE=3
+STAGES_AT_ONCE=${WEFT_STAGES_AT_ONCE:-3}
+# Whether a stage with several scenarios runs only its journey.
+only_journeys=false
 
 # The files in here are the state of a stage: STAGE.result, STAGE.log and STAGE.time.
 RESULTS=$(mktemp -d)
@@ -63,12 +66,10 @@ print_block() {
 run_stage() {
   local stage=$1 result=$RESULTS/$1.result TIMEFORMAT='%0R %0U %0S'
   [ ! -e "$result" ] || return 0
-  { time checked "stage_$stage" 2>&1; } 2>"$RESULTS/$stage.time"
-  case $stage:$status in
-    *:0) echo passed ;;
-    unit:"$INCOMPLETE") echo "not run: some of its tests; the others have passed" ;;
-    *) echo "FAILED" ;;
-  esac >"$result"
+  local command=stage_$stage
+  if $only_journeys && declare -F "journey_$stage" >/dev/null; then command=journey_$stage; fi
+  { time checked "$command" 2>&1; } 2>"$RESULTS/$stage.time"
+  if [ "$status" = 0 ]; then echo passed; else echo FAILED; fi >"$result"
 }
 
 # Runs stages one after the other.
@@ -128,7 +129,7 @@ print_errors() {
 report() {
   local stage result seconds user system code=0
   for stage in "$@"; do
-    grep -q '^FAILED\|some of its tests' "$RESULTS/$stage.result" || continue
+    grep -q '^FAILED' "$RESULTS/$stage.result" || continue
     # Other stages have printed much since, and CI services often keep only the end of a log.
     step "the last lines of $stage"
     tail -n 40 "$RESULTS/$stage.log"
@@ -148,47 +149,72 @@ report() {
   echo "all stages passed"
 }
 
-gate() {
-  prepare build "${FIRST[@]}" "${ALONE[@]}" "${IDLE[@]}" "${OTHERS[@]}"
-  in_order "${FIRST[@]}"
-  in_background when_idle "${IDLE[@]}"
+keep_sudo() { while sleep 60; do sudo -n true; done; }
+
+# Asks for the password now, once: installations and tests run without the terminal.
+request_root() {
+  if [ "$(id -u)" != 0 ] && has_root; then in_background keep_sudo; fi
+}
+
+default_tier() {
+  prepare build
+  in_order "${DEFAULT[@]}"
+  step "left to the other tiers"
+  echo "tools/test.sh lint     ${LINT[*]}"
+  echo "tools/test.sh system   ${SYSTEM[*]}"
+  echo "tools/test.sh long     ${LONG[*]}"
+  echo "The stage privileged has the skipped tests, which need root, network namespaces or other programs."
+  report build "${DEFAULT[@]}"
+}
+
+# system_tier [STAGE...] also runs these stages, while the processors are idle.
+system_tier() {
+  only_journeys=true
+  request_root
+  has_root || die "the tier system needs root or sudo"
+  prepare programs "$@" "${SYSTEM[@]}"
+  in_background when_idle "$@" "${IDLE[@]}"
   local idle=$!
   in_order "${ALONE[@]}"
   side_by_side "${OTHERS[@]}"
   wait "$idle"
-  report build "${FIRST[@]}" "${ALONE[@]}" "${IDLE[@]}" "${OTHERS[@]}"
+  report programs "$@" "${SYSTEM[@]}"
 }
 
-long() {
-  prepare build install "${LONG_ALONE[@]}" "${LONG_OTHERS[@]}"
-  in_order install "${LONG_ALONE[@]}"
+long_tier() {
+  request_root
+  prepare programs "${LONG[@]}"
+  in_order "${LONG_ALONE[@]}"
   side_by_side "${LONG_OTHERS[@]}"
-  report build install "${LONG_ALONE[@]}" "${LONG_OTHERS[@]}"
+  report programs "${LONG[@]}"
 }
 
 named() {
-  local stage
+  local stage build=
   for stage in "$@"; do
-    declare -F "stage_$stage" >/dev/null || die "there is no stage $stage; there are: long $(compgen -A function stage_ | cut -c 7- | xargs)"
+    declare -F "stage_$stage" >/dev/null ||
+      die "there is no stage $stage. The tiers are lint, system and long, and the stages: $(compgen -A function stage_ | cut -c 7- | xargs)"
+    if [[ " ${DEFAULT[*]} " = *" $stage "* ]]; then
+      build=${build:-build}
+    elif [[ " build programs rustdoc ${LINT[*]} " != *" $stage "* ]]; then
+      build=programs
+    fi
   done
+  [ "$build" != programs ] || request_root
   step "installing what is missing"
   install_all "$@"
-  # Only these stages use the sources alone.
-  if printf '%s\n' "$@" | grep -qvxE 'build|format|scripts|deny|lints|rustdoc'; then
-    prepare build
-  fi
+  [ -z "$build" ] || prepare "$build"
   in_order "$@"
   report "$@"
 }
 
-keep_sudo() { while sleep 60; do sudo -n true; done; }
-
 type -P cargo >/dev/null || die "cargo is not on PATH: install Rust"
-# Asks for the password now, once: installations and tests run without the terminal.
-if [ "$(id -u)" != 0 ] && has_root; then in_background keep_sudo; fi
 case $* in
-  "") gate ;;
-  long) long ;;
+  "") default_tier ;;
+  lint) named "${LINT[@]}" ;;
+  system) system_tier ;;
+  "lint system" | "system lint") system_tier "${LINT[@]}" ;;
+  long) long_tier ;;
   -h | --help) usage ;;
   *) named "$@" ;;
 esac

@@ -14,6 +14,7 @@ import re
 import subprocess
 import sys
 import tokenize
+import tomllib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -136,6 +137,19 @@ def crowded_folders() -> Iterator[str]:
             yield f"{folder}: {count} source files; at most {FOLDER_FILES_MAX}: group them by subject"
 
 
+def tests_that_never_run() -> Iterator[str]:
+    """Cargo finds neither a crate that is no default member, nor a file that is no module."""
+    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]
+    for member in sorted(set(workspace["members"]) - set(workspace["default-members"])):
+        yield f"Cargo.toml: add {member!r} to default-members"
+    for path in files_of("tests/e2e/*.rs", "*/tests/integration/*.rs"):
+        file = ROOT / path
+        module = file.parent if file.name == "mod.rs" else file.with_suffix("")
+        parents = (module.parent / "main.rs", module.parent / "mod.rs", module.parent.with_suffix(".rs"))
+        if file.name != "main.rs" and not any(one.exists() and f"mod {module.name};" in one.read_text() for one in parents):
+            yield f"{path}: its tests never run: add `mod {module.name};` to the parent module"
+
+
 def faults(path: str, text: str) -> Iterator[str]:
     """What is wrong with one file."""
     lines = text.count("\n")
@@ -204,7 +218,7 @@ def main(arguments: list[str]) -> int:
     if rate > VOICES_MAX:
         found.append(f"comments: {rate:.1f} voices per 1,000 words; at most {VOICES_MAX}: --counts shows where")
     if not folders:
-        found += [*unknown_types(files), *crowded_folders(), *script_and_adr_faults()]
+        found += [*unknown_types(files), *crowded_folders(), *tests_that_never_run(), *script_and_adr_faults()]
         several = sorted(name for name, count in uses.items() if count > 1)
         found += [f"types: {name!r} is several types: give each a name that says which" for name in several]
         if one_word > ONE_WORD_TYPES_MAX:

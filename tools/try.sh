@@ -1,47 +1,43 @@
 #!/usr/bin/env bash
-# Builds weft and shows the mesh at work, on free ports of 127.0.0.1: two services find and call each other, and a third
-# is refused. On a terminal it keeps running until Ctrl-C; elsewhere, or with --once, it stops.
-#   tools/try.sh [--once]
-#   WEFT=PROGRAM tools/try.sh     with a weft that is already built
+# Shows the mesh at work, on free ports of 127.0.0.1: two services find and call each other, and a third is refused. It needs
+# no root and installs nothing. On a terminal it keeps running until Ctrl-C; elsewhere, or with --once, it stops.
+#   try.sh [--once]         in a checkout it builds weft; in a release's tarball it uses the programs beside it
+#   WEFT=PROGRAM try.sh     with a weft that is already built, and has weft-demo beside it
 set -euo pipefail
-[ -z "${WEFT:-}" ] || WEFT=$(realpath -e "$WEFT")
-cd "$(dirname "$0")/.."
-. tools/lib.sh
+
+# The tarball has this script alone, so it does not use lib.sh.
+step() { printf '\n== %s  (%ss)\n' "$*" "$SECONDS"; }
+die() { printf 'error: %s\n' "$*" >&2; exit 1; }
+
+# wait_for SECONDS COMMAND... until it succeeds.
+wait_for() {
+  local deadline=$((SECONDS + $1))
+  until "${@:2}" >/dev/null 2>&1; do
+    ((SECONDS < deadline)) && sleep 0.1 || return 1
+  done
+}
 
 case $* in
   "") [ -t 1 ] && once=false || once=true ;;
   --once) once=true ;;
-  -h | --help) usage ;;
-  *) die "usage: tools/try.sh [--once]" ;;
+  -h | --help) exec sed -n '2,/^[^#]/s/^# \?//p' "$0" ;;
+  *) die "usage: $0 [--once]" ;;
 esac
 
-need_deb curl:curl dig:bind9-dnsutils python3:python3
+here=$(dirname "$(realpath "$0")")
+[ ! -x "$here/weft" ] || WEFT=${WEFT:-$here/weft}
 if [ -z "${WEFT:-}" ]; then
+  type -P cargo >/dev/null || die "cargo is not on PATH: install Rust"
   step "building weft (a quick build, not for production; the first time takes some minutes)"
-  cargo build --locked --profile try --bin weft
-  WEFT=$(realpath "${CARGO_TARGET_DIR:-target}/try/weft")
+  cd "$here/.."
+  # With an example, dependencies get the features that they have in tests, which then reuse this build.
+  MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} cargo build --locked --bin weft --bin weft-demo --example powercut
+  WEFT=${CARGO_TARGET_DIR:-target}/debug/weft
 fi
-
-# Prints the first port from each argument on that is free for TCP and UDP.
-free_ports() {
-  python3 - "$@" <<'END'
-import socket, sys
-held = []
-for port in map(int, sys.argv[1:]):
-    while True:
-        pair = [socket.socket(type=kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]
-        pair[0].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            for one in pair:
-                one.bind(("127.0.0.1", port))
-            break
-        except OSError:
-            port += 1
-    held += pair
-    print(port, end=" ")
-print()
-END
-}
+[ -x "$WEFT" ] || die "there is no program at $WEFT"
+WEFT=$(realpath "$WEFT")
+[ -x "${WEFT%/*}/weft-demo" ] || die "there is no weft-demo beside $WEFT: build it with cargo build --bin weft-demo"
+PATH=${WEFT%/*}:$PATH
 
 # Prints a command as a user would type it, and runs it.
 show() {
@@ -55,7 +51,7 @@ weft() { "$WEFT" "$@"; }
 unset "${!CONSUL_@}" "${!WEFT_@}"
 export no_proxy=127.0.0.1
 read -r http dns rpc lan wan web api report web_proxy api_proxy report_proxy web_to_api api_to_web report_to_api \
-  < <(free_ports 8500 8600 8300 8301 8302 9001 9002 9003 21000 21001 21002 9101 9102 9103)
+  < <(weft-demo free-ports 8500 8600 8300 8301 8302 9001 9002 9003 21000 21001 21002 9101 9102 9103)
 export WEFT_HTTP_ADDR=127.0.0.1:$http
 folder=$(mktemp -d)
 pids=()
@@ -65,9 +61,7 @@ fail() { tail -n 20 "$folder/weft.log" >&2; die "$1; the end of the agent's log 
 
 # service NAME PORT PROXY-PORT UPSTREAM UPSTREAM-PORT starts a small web server, and registers it with a proxy.
 service() {
-  mkdir "$folder/$1"
-  echo "hello from $1" >"$folder/$1/index.html"
-  python3 -m http.server --bind 127.0.0.1 --directory "$folder/$1" "$2" >/dev/null 2>&1 &
+  weft-demo hello "127.0.0.1:$2" "$1" &
   pids+=($!)
   cat >"$folder/$1.hcl" <<END
 service {
@@ -86,10 +80,11 @@ END
 }
 
 # answers PORT STATUS: whether a request to this port gets a response with this status.
-answers() { [ "$(curl -s -o /dev/null -w '%{http_code}' "http://127.0.0.1:$1/")" = "$2" ]; }
-resolves() { dig +short @127.0.0.1 -p "$dns" "$1.service.consul" SRV | grep -q " $2 "; }
+answers() { [[ $(weft-demo get "http://127.0.0.1:$1/") = "$2 "* ]]; }
+resolves() { [[ $(weft-demo lookup "127.0.0.1:$dns" "$1.service.consul") = *" $2 "* ]]; }
+api_get() { weft-demo get "http://$WEFT_HTTP_ADDR/v1/$1"; }
 # Another program may have taken a port since: nothing is written before the agent is known to be this one.
-is_ours() { curl -sf "http://$WEFT_HTTP_ADDR/v1/health/node/demo" && curl -sf "http://$WEFT_HTTP_ADDR/v1/agent/self" | grep "$id"; }
+is_ours() { [[ $(api_get health/node/demo) = "200 "* && $(api_get agent/self) = *"$id"* ]]; }
 
 step "starting an agent: HTTP on 127.0.0.1:$http, DNS on 127.0.0.1:$dns"
 id=$(cat /proc/sys/kernel/random/uuid)
@@ -111,7 +106,7 @@ service report "$report" "$report_proxy" api "$report_to_api"
 step "web and api find each other by DNS"
 for pair in "api $api" "web $web"; do
   wait_for 30 resolves "${pair% *}" "${pair#* }" || fail "DNS does not have ${pair% *}"
-  show dig +short @127.0.0.1 -p "$dns" "${pair% *}.service.consul" SRV
+  show weft-demo lookup "127.0.0.1:$dns" "${pair% *}.service.consul"
 done
 
 step "they call each other on local ports, and their proxies carry the calls with mutual TLS"
@@ -119,16 +114,16 @@ show weft intention create web api
 show weft intention create api web
 for port in "$web_to_api" "$api_to_web"; do
   wait_for 30 answers "$port" 200 || fail "there is no response at port $port"
-  show curl -sf "http://127.0.0.1:$port/"
+  show weft-demo get "http://127.0.0.1:$port/"
 done
-echo "The certificate of api's proxy is for $(curl -sf "http://$WEFT_HTTP_ADDR/v1/agent/connect/ca/leaf/api" | grep -o 'spiffe://[^"]*')"
-answers "$api_proxy" 000 || fail "api's proxy has answered a caller without a certificate"
+echo "The certificate of api's proxy is for $(api_get agent/connect/ca/leaf/api | grep -o 'spiffe://[^"]*')"
+! weft-demo get "http://127.0.0.1:$api_proxy/" 2>/dev/null || fail "api's proxy has answered a caller without a certificate"
 echo "A caller without a certificate gets no response at its port, $api_proxy."
 
 step "an intention refuses report"
 show weft intention create -deny report api
 wait_for 30 answers "$report_to_api" 403 || fail "report was not refused"
-show curl -si "http://127.0.0.1:$report_to_api/"
+show weft-demo get "http://127.0.0.1:$report_to_api/"
 
 step "weft explain says why"
 # The exit code 1 means that the call fails.
@@ -145,7 +140,7 @@ cat <<TEXT
 Try from another terminal:
   export WEFT_HTTP_ADDR=$WEFT_HTTP_ADDR PATH=${WEFT%/*}:\$PATH no_proxy=127.0.0.1
   weft intention create -replace -allow report api
-  curl http://127.0.0.1:$report_to_api/
+  weft-demo get http://127.0.0.1:$report_to_api/
   weft proxy status
 Ctrl-C stops it.
 TEXT

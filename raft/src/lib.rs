@@ -39,7 +39,7 @@ mod storage_suite;
 mod types;
 mod votes;
 #[cfg(test)]
-#[path = "../tests/world/mod.rs"]
+#[path = "../tests/integration/world/mod.rs"]
 mod world;
 
 // The tests' `world` module refers to this crate by its external name.

@@ -8,6 +8,7 @@
 
 mod currency;
 mod customer;
+mod first_look;
 mod http;
 mod peering;
 mod shop;
@@ -17,7 +18,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
 
-const USAGE: &str = "usage: weft-demo web LISTEN API STOCK | api LISTEN PAYMENTS STOCK CURRENCY | payments LISTEN VERSION | stock LISTEN | currency LISTEN | customer WEB | welcome AGENT WEB | peer HOME AWAY";
+const USAGE: &str = "usage: weft-demo web LISTEN API STOCK | api LISTEN PAYMENTS STOCK CURRENCY | payments LISTEN VERSION | stock LISTEN | currency LISTEN | customer WEB | welcome AGENT WEB | peer HOME AWAY | hello LISTEN NAME | get URL | lookup SERVER NAME | free-ports PORT...";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
@@ -51,6 +52,10 @@ async fn main() -> Result<()> {
         ["peer", home, away] => peering::connect(home, away).await,
         // Health check of a container: any response counts as healthy.
         ["answers", address] => http::get(address, "/health").await.map(drop),
+        ["hello", listen, name] => first_look::hello(at(listen)?, name).await,
+        ["get", url] => first_look::get(url).await,
+        ["lookup", server, name] => first_look::lookup(at(server)?, name),
+        ["free-ports", ref wanted @ ..] => first_look::free_ports(wanted),
         _ => bail!(USAGE),
     }
 }

@@ -12,6 +12,7 @@ use weft_harness::mesh::{proxy, register};
 use weft_harness::{Api, World, acl};
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn a_server_that_is_behind_refuses_a_deleted_token() {
     in_own_network(|| {
         let w = World::servers(3).on_machines(Network::first()).start();

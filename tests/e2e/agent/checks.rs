@@ -15,6 +15,7 @@ use hyper::body::{Bytes, Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
+use weft_harness::machines::with_only_loopback;
 use weft_harness::{Api, World, output_text};
 
 /// Answers every HTTP/1 request with `answer` and closes.
@@ -301,20 +302,14 @@ fn commands_are_refused_until_a_key_allows_them() {
 }
 
 #[test]
-fn hanging_flooding_and_redirecting_checks_disturb_no_others() {
+fn hanging_and_flooding_checks_disturb_no_others() {
     let w = World::servers(1).with("-enable-script-checks").start();
     let at = w.at(1);
     let word = format!("7300{}", std::process::id());
-    let astray = http_peer(answer(
-        "302 Found",
-        "Location: http://169.254.169.254/latest/\r\n",
-        "",
-    ));
     let good = http_peer(answer("200 OK", "", "fine"));
     for body in [
         json!({"Name": "hangs", "Args": ["/bin/sh", "-c", format!("echo begun; sleep {word} & sleep {word}")], "Interval": "1s", "Timeout": "500ms"}),
         json!({"Name": "floods", "Args": ["yes"], "Interval": "1s"}),
-        json!({"Name": "astray", "HTTP": format!("http://{astray}/"), "Interval": "1s"}),
         json!({"Name": "good", "HTTP": format!("http://{good}/"), "Interval": "1s"}),
     ] {
         at.put("/v1/agent/check/register", body.to_string())
@@ -331,10 +326,6 @@ fn hanging_flooding_and_redirecting_checks_disturb_no_others() {
     printed("hangs", "Timed out (500ms) running check\n\nbegun\n");
     let flood = printed("floods", "Killed: wrote more than 64 MiB of output");
     assert!(flood.len() < 4_096 + 200, "{} bytes", flood.len());
-    printed(
-        "astray",
-        "refused to follow a redirect to 169.254.169.254:80: it is a link-local address",
-    );
     becomes(&w, "good", "passing");
 
     // Gone with its check, and with all it started.
@@ -410,7 +401,35 @@ fn health_is_the_same_after_a_restart() {
 }
 
 #[test]
-fn link_local_targets_wait_for_a_key() {
+#[ignore = "needs network namespaces"]
+fn a_check_follows_no_redirect_to_a_metadata_service() {
+    with_only_loopback(|| {
+        let w = World::servers(1).start();
+        let location = "Location: http://169.254.169.254/latest/\r\n";
+        let peer = http_peer(answer("302 Found", location, ""));
+        let body =
+            json!({"Name": "redirected", "HTTP": format!("http://{peer}/"), "Interval": "1s"});
+        let at = w.at(1);
+        at.put("/v1/agent/check/register", body.to_string())
+            .unwrap()
+            .ok();
+        let refusal =
+            "refused to follow a redirect to 169.254.169.254:80: it is a link-local address";
+        w.until("the check to name the refusal", || {
+            let check = check(&at, "redirected");
+            (check["Status"] == "critical" && check["Output"].as_str()?.contains(refusal))
+                .then_some(())
+        });
+    });
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn link_local_targets_need_a_setting() {
+    with_only_loopback(check_link_local_target);
+}
+
+fn check_link_local_target() {
     let file =
         r#"-hcl=check { name = "meta" tcp = "169.254.7.7:9" interval = "1s" timeout = "100ms" }"#;
     let check_output = |w: &World| {
@@ -430,5 +449,5 @@ fn link_local_targets_wait_for_a_key() {
         .with("-hcl=enable_link_local_checks = true")
         .start();
     let printed = check_output(&w);
-    assert!(!printed.contains("refused to send"), "{printed}");
+    assert!(printed.contains("unreachable"), "{printed}");
 }

@@ -5,6 +5,7 @@ use weft_harness::machines::in_own_network;
 use weft_harness::{World, netns};
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn a_response_comes_from_the_queried_address() {
     in_own_network(answers_come_from_each_address);
 }

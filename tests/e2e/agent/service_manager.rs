@@ -373,6 +373,7 @@ fn the_package_can_be_removed_when_a_unit_does_not_stop() {
 }
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn address_templates_find_the_default_route_where_only_processes_are_seen() {
     weft_harness::machines::in_own_network(|| {
         // As the unit has it (`ProcSubset=pid`), with one way out.

@@ -1,7 +1,7 @@
 //! Everything that can happen to servers, in random order under load: nothing acknowledged is lost,
 //! no linearizable read is stale.
 //!
-//! The order comes from a seed, printed at the start: `WEFT_SEED=… cargo test --test e2e_agent trouble::`.
+//! The order comes from a seed, printed at the start: `WEFT_SEED=… cargo test --test e2e agent::trouble::`.
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ impl SeededRandom {
             Ok(text) => text.parse().expect("WEFT_SEED is a number"),
             Err(_) => u64::from(std::process::id()),
         };
-        println!("replay: WEFT_SEED={seed} cargo test --test e2e_agent trouble::");
+        println!("replay: WEFT_SEED={seed} cargo test --test e2e agent::trouble::");
         Self(seed)
     }
 

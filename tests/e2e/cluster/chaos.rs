@@ -9,6 +9,7 @@ use weft_harness::machines::in_own_network;
 use weft_harness::{cannot_run, weft};
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn client_histories_under_faults_are_linearizable() {
     in_own_network(record_and_check_one_history);
 }

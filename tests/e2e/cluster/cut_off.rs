@@ -1,9 +1,11 @@
 //! A server that is cut off, from all others or from one of them, or frozen: answers go on, at it and at its agents.
 
+use std::process::Command;
 use std::time::Duration;
 
 use weft_harness::machines::{Network, in_own_network};
-use weft_harness::{Api, World};
+use weft_harness::process::output_of;
+use weft_harness::{Api, World, output_text};
 
 const SERVERS: [usize; 3] = [1, 2, 3];
 const AGENT: usize = 11;
@@ -13,8 +15,41 @@ const PROMISED: Duration = Duration::from_secs(2);
 const SOON: Duration = Duration::from_secs(6);
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn answers_arrive_although_a_server_is_cut_off() {
     in_own_network(cut_off_servers);
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn an_agent_uses_a_server_that_only_gossip_cannot_reach() {
+    in_own_network(|| {
+        let world = World::servers(1).clients(1);
+        let mut world = world.on_machines(Network::first()).start();
+        let rules = "add table ip f; add chain ip f i { type filter hook input priority 0; }; \
+                     add rule ip f i iif eth0 meta l4proto { tcp, udp } th dport 8301 drop";
+        for n in [1, AGENT] {
+            let drop_gossip = || output_of(Command::new("nft").arg(rules));
+            world.machine(n).run(drop_gossip).unwrap();
+        }
+        let agent = world.at(AGENT);
+        let write = || agent.put("/v1/kv/color", "red").unwrap();
+        world.until("gossip to count the server as failed", || {
+            write().ok();
+            let members = output_text(&world.cli(AGENT, &["members"]));
+            members.contains("failed").then_some(())
+        });
+        write().ok();
+
+        world.kill(1);
+        world.until("the agent to drop the server", || {
+            (write().header("x-weft-reason")? == "rpc.no_servers").then_some(())
+        });
+        world.launch(1);
+        world.until("the agent to use it again", || {
+            (write().status == 200).then_some(())
+        });
+    });
 }
 
 fn cut_off_servers() {

@@ -11,6 +11,7 @@ use weft_harness::{World, cannot_run};
 const MIB: u64 = 1 << 20;
 
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
     let mut w = World::servers(1);
     let disk = SmallDisk::mount(&w.path("disk"), 512 * MIB);
@@ -65,6 +66,7 @@ fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
 }
 
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_server_waits_for_room_for_its_next_log_segment() {
     let mut w = World::servers(1).with("-hcl=raft_logstore { wal { segment_size_mb = 1 } }");
     let disk = SmallDisk::mount(&w.path("disk"), 64 * MIB);
@@ -114,6 +116,7 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
 }
 
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_client_agent_starts_on_a_full_disk() {
     let mut w = World::servers(1).clients(1);
     let disk = SmallDisk::mount(&w.path("disk"), 16 * MIB);

@@ -274,6 +274,7 @@ fn an_agent_that_hangs_does_not_hold_up_the_end() {
 }
 
 #[test]
+#[ignore = "needs script of util-linux"]
 fn a_child_at_our_terminal_gets_each_ctrl_c_once() {
     let w = World::plain(1).start();
     let child = "trap \"echo int >>seen\" INT; echo up >>seen; while [ ! -e go ]; do :; done";

@@ -19,6 +19,7 @@ const AGENTS: [usize; 5] = [11, 12, 13, 14, 15];
 const CACHED: &str = "/v1/health/service/web?cached";
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn a_pool_of_machines_survives_all_faults() {
     in_own_network(fail_and_return);
 }

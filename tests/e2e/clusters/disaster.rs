@@ -155,8 +155,7 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
         .then_some(())
     });
     let took = w.now() - begun;
-    println!("everything works {took:?} after the restore");
-    assert!(took < RECOVERY_MAX, "{took:?}");
+    weft_harness::check_duration("the restored cluster works", took, RECOVERY_MAX);
 }
 
 #[test]

@@ -35,6 +35,7 @@ const PAYLOAD: &str = "a-payload-for-the-two-applications";
 const IN_CLEAR: &str = "a-word-that-everybody-may-read";
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn clusters_share_services_through_their_gateways() {
     in_own_network(share_services);
 }

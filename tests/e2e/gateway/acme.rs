@@ -227,6 +227,7 @@ impl PebbleAuthority {
 }
 
 #[test]
+#[ignore = "needs pebble"]
 fn the_test_authority_of_lets_encrypt_issues_and_renews() {
     let w = World::servers(1).clients(1).start();
     let (at, host) = (w.at(11), w.address(11));

@@ -23,6 +23,7 @@ const AGENTS: [usize; 4] = [11, 12, 13, 14];
 const DB: &str = "127.0.0.1:9191";
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn services_call_each_other_from_machine_to_machine() {
     in_own_network(call_through_changes);
 }
@@ -46,6 +47,7 @@ fn call_through_changes() {
 
 /// Without ACLs: with them, an agent that restarts without servers has no rights of any token, and its proxies fail.
 #[test]
+#[ignore = "needs network namespaces"]
 fn agents_restart_without_servers_and_their_intentions_hold() {
     in_own_network(|| {
         let world = World::servers(3);

@@ -229,7 +229,7 @@ fn a_proxy_in_a_process_of_its_own_is_replaced_soon_after_it_was_killed() {
     w.until("db to answer web again", || ask(&way(&w)).ok());
     let took = w.now().saturating_sub(killed);
     // Some two seconds; a machine that has much to do may need more.
-    assert!(took < Duration::from_secs(8), "{took:?}");
+    weft_harness::check_duration("db answers again", took, Duration::from_secs(8));
 }
 
 #[test]

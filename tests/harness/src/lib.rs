@@ -34,6 +34,8 @@ mod api;
 mod cluster;
 mod loopback;
 
+use std::time::Duration;
+
 pub use api::Api;
 pub use cluster::World;
 pub use process::{output_text, weft};
@@ -42,11 +44,25 @@ pub use wait::TIME_LIMIT;
 
 /// `short`, or `long` in the long form of the tests (`WEFT_LONG=1`).
 pub fn times(short: u32, long: u32) -> u32 {
-    let is_long = std::env::var_os("WEFT_LONG").is_some_and(|value| value != "0");
-    if is_long { long } else { short }
+    if is_long() { long } else { short }
 }
 
-/// Fails the test, because this machine lacks what it needs. `tools/run_tests.py` lists such tests by these words.
+/// Checks a promised duration in the long form, which has the machine to itself. Beside other tests, the time depends on
+/// their load, and is only printed.
+#[track_caller]
+pub fn check_duration(what: &str, took: Duration, limit: Duration) {
+    println!("{what} after {took:?}");
+    assert!(
+        !is_long() || took < limit,
+        "{what} after {took:?}, limit {limit:?}"
+    );
+}
+
+fn is_long() -> bool {
+    std::env::var_os("WEFT_LONG").is_some_and(|value| value != "0")
+}
+
+/// Fails the test, because this machine lacks what it needs.
 #[track_caller]
 pub fn cannot_run(reason: impl std::fmt::Display) -> ! {
     panic!("cannot run here: {reason}")

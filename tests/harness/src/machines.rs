@@ -10,6 +10,8 @@ const INSIDE: &str = "WEFT_TEST_INSIDE_NAMESPACES";
 const NOWHERE: &str = "02:00:00:00:00:99";
 
 /// Runs a test in namespaces of its own, where it can make machines. For that, the test is started again in another process.
+///
+/// Mark the test `#[ignore = "needs network namespaces"]`: `tools/test.sh system` runs it.
 pub fn in_own_network(test: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         return test();
@@ -19,7 +21,7 @@ pub fn in_own_network(test: impl FnOnce()) {
     let mut unshare: Command = netns::unshare().unwrap_or_else(|cause| cannot_run(cause));
     let done = unshare
         .arg(std::env::current_exe().expect("a test has a path"))
-        .args(["--exact", name, "--nocapture"])
+        .args(["--exact", name, "--nocapture", "--include-ignored"])
         .env(INSIDE, "1")
         .output()
         .expect("unshare runs, as it did a moment ago");
@@ -29,6 +31,14 @@ pub fn in_own_network(test: impl FnOnce()) {
         output_text(&done).contains(" 1 passed"),
         "no test is named {name}"
     );
+}
+
+/// Runs a test in a network that has only loopback, so that nothing that it sends can leave the machine.
+pub fn with_only_loopback(test: impl FnOnce()) {
+    in_own_network(|| {
+        netns::prepare().unwrap();
+        test();
+    });
 }
 
 /// A bridge for machines.

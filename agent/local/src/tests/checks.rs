@@ -327,8 +327,14 @@ async fn a_check_with_a_changed_target_runs_soon() {
     );
 }
 
-#[tokio::test]
-async fn redirects_do_not_lead_to_what_hands_out_credentials() {
+#[test]
+#[ignore = "needs network namespaces"]
+fn redirects_do_not_lead_to_what_hands_out_credentials() {
+    weft_harness::machines::with_only_loopback(follow_redirects_to_metadata_services);
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn follow_redirects_to_metadata_services() {
     let cases = [
         (
             "http://169.254.169.254/latest/meta-data/",

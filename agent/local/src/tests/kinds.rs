@@ -467,8 +467,14 @@ async fn an_answer_that_comes_with_the_end_of_the_connection_counts() {
     assert_eq!(seen.0, CheckStatus::Passing, "{}", seen.1);
 }
 
-#[tokio::test]
-async fn checks_do_not_begin_at_link_local_addresses_unless_allowed() {
+#[test]
+#[ignore = "needs network namespaces"]
+fn checks_do_not_begin_at_link_local_addresses_unless_allowed() {
+    weft_harness::machines::with_only_loopback(check_link_local_targets);
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn check_link_local_targets() {
     let kinds = ["HTTP", "TCP", "UDP", "GRPC", "H2PING"];
     for name in kinds {
         let at = match name {
@@ -495,5 +501,5 @@ async fn checks_do_not_begin_at_link_local_addresses_unless_allowed() {
         panic!("not a udp check")
     };
     let (_, output) = udp::run(&check, Duration::from_millis(20), &allowed).await;
-    assert!(!output.contains("enable_link_local_checks"), "{output}");
+    assert!(output.contains("unreachable"), "{output}");
 }

@@ -1,0 +1,779 @@
+//! Access control in the replicated state: tokens, policies, roles, auth methods and binding rules.
+
+use sha2::{Digest, Sha256};
+use weft_catalog::acl::{
+    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclAccess, AclDefaults, AclResource, Authorizer,
+    MANAGEMENT_POLICY, READ_ONLY_POLICY, TokenAuthorizer, identity, secret_hash,
+};
+use weft_catalog::{Catalog, CatalogState, ReadTrace, TableTopic, WatchTopic, snapshot};
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1::acl_command::Op;
+use weft_proto::v1::outcome::Result::Refusal;
+use weft_proto::v1::{self, stamped::Command};
+
+const HOUR: u64 = 3_600_000;
+
+struct World {
+    catalog: Catalog,
+    now: u64,
+}
+
+impl World {
+    fn new() -> Self {
+        Self {
+            catalog: Catalog::new(),
+            now: HOUR,
+        }
+    }
+
+    /// A cluster whose leader has created the built-in rows.
+    fn initialized() -> Self {
+        let mut world = Self::new();
+        assert_eq!(world.initialize(vec![]), "ok");
+        world
+    }
+
+    fn run(&mut self, command: Command) -> v1::Outcome {
+        self.catalog.apply_next(self.now, command)
+    }
+
+    /// The reason id and the text of the refusal, or `ok`.
+    fn apply(&mut self, op: Op, update: bool) -> String {
+        let command = v1::AclCommand {
+            secret: Default::default(),
+            op: Some(op),
+            update,
+        };
+        match self.run(Command::Acl(command)).result {
+            Some(Refusal(refusal)) => format!("{}: {}", refusal.reason, refusal.message),
+            _ => "ok".into(),
+        }
+    }
+
+    fn create(&mut self, op: Op) -> String {
+        self.apply(op, false)
+    }
+
+    fn update(&mut self, op: Op) -> String {
+        self.apply(op, true)
+    }
+
+    fn initialize(&mut self, tokens: Vec<v1::AclToken>) -> String {
+        self.create(Op::Initialize(v1::AclInitialize { tokens }))
+    }
+
+    fn bootstrap(&mut self, name: &str, reset_index: u64) -> String {
+        self.create(Op::Bootstrap(v1::AclBootstrap {
+            token: Some(token(name)),
+            reset_index,
+        }))
+    }
+
+    fn delete_tokens(&mut self, names: &[&str], expired: bool) -> String {
+        self.create(Op::TokensDelete(v1::AclTokensDelete {
+            accessor_ids: names.iter().map(|name| (*name).into()).collect(),
+            expired,
+        }))
+    }
+
+    fn state(&self) -> &CatalogState {
+        self.catalog.state()
+    }
+
+    fn token(&self, accessor_id: &str) -> Option<v1::AclToken> {
+        let trace = ReadTrace::off();
+        let row = self.state().read(&trace).acl_token(accessor_id).rows;
+        row.map(|row| v1::AclToken::clone(row))
+    }
+
+    fn tokens(&self) -> Vec<String> {
+        let trace = ReadTrace::off();
+        let rows = self.state().read(&trace).acl_tokens().rows;
+        rows.iter().map(|row| row.accessor_id.clone()).collect()
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        snapshot::write(self.state(), &mut bytes).unwrap();
+        bytes
+    }
+
+    fn restore(&mut self, archive: &[u8]) -> v1::Outcome {
+        let restore_id = "r".to_owned();
+        self.run(Command::RestoreBegin(v1::RestoreBegin {
+            restore_id: restore_id.clone(),
+            size_bytes: archive.len() as u64,
+            sha256: hex::encode(Sha256::digest(archive)),
+        }));
+        self.run(Command::RestoreChunk(v1::RestoreChunk {
+            restore_id: restore_id.clone(),
+            offset: 0,
+            data: archive.to_vec().into(),
+        }));
+        self.run(Command::RestoreCommit(v1::RestoreCommit {
+            takes_ca: false,
+            restore_id,
+        }))
+    }
+
+    fn raise_version(&mut self) {
+        self.run(Command::ClusterVersion(v1::ClusterVersion { version: 3 }));
+    }
+}
+
+/// A token whose accessor id is `name` and whose secret is `secret of NAME`.
+fn token(name: &str) -> v1::AclToken {
+    v1::AclToken {
+        accessor_id: name.into(),
+        secret_hash: hash(name),
+        ..v1::AclToken::default()
+    }
+}
+
+fn hash(name: &str) -> bytes::Bytes {
+    secret_hash(&format!("secret of {name}")).to_vec().into()
+}
+
+/// A policy with write access to one service.
+fn policy(id: &str, name: &str) -> v1::AclPolicy {
+    let parsed = identity::service_rules(name)[..1].to_vec();
+    v1::AclPolicy {
+        id: id.into(),
+        name: name.into(),
+        rules: identity::rules_text(&parsed),
+        parsed,
+        ..v1::AclPolicy::default()
+    }
+}
+
+fn role(id: &str, name: &str, policies: &[&str]) -> v1::AclRole {
+    v1::AclRole {
+        id: id.into(),
+        name: name.into(),
+        policy_ids: policies.iter().map(|id| (*id).into()).collect(),
+        ..v1::AclRole::default()
+    }
+}
+
+fn method(name: &str, kind: &str) -> v1::AclAuthMethod {
+    v1::AclAuthMethod {
+        name: name.into(),
+        r#type: kind.into(),
+        ..v1::AclAuthMethod::default()
+    }
+}
+
+fn binding_rule(id: &str, method: &str) -> v1::AclBindingRule {
+    v1::AclBindingRule {
+        id: id.into(),
+        auth_method: method.into(),
+        bind_vars: [("Name".to_owned(), "web".to_owned())].into(),
+        ..v1::AclBindingRule::default()
+    }
+}
+
+fn with_policies(token: v1::AclToken, ids: &[&str]) -> v1::AclToken {
+    v1::AclToken {
+        policy_ids: ids.iter().map(|id| (*id).into()).collect(),
+        ..token
+    }
+}
+
+#[test]
+fn the_first_management_token_is_created_once() {
+    let mut world = World::new();
+    assert!(!world.state().acl_initialized());
+    assert_eq!(world.state().acl_index(), 0);
+    assert_eq!(world.bootstrap("root", 0), "ok");
+    let index = world.state().index().get();
+    assert_eq!(world.state().acl_bootstrap_index(), index);
+    assert!(world.state().acl_initialized());
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR, "root"]);
+    assert_eq!(world.token("root").unwrap().policy_ids, [MANAGEMENT_POLICY]);
+    assert_eq!(
+        world.bootstrap("thief", 0),
+        format!(
+            "acl.bootstrap.done: Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
+        )
+    );
+    // An operator who can write the index to a server's disk may do it again.
+    assert_eq!(world.bootstrap("second", index), "ok");
+    assert!(world.state().acl_bootstrap_index() > index);
+    assert!(
+        world
+            .bootstrap("third", index)
+            .starts_with("acl.bootstrap.done")
+    );
+}
+
+#[test]
+fn the_leader_initializes_the_tables_once() {
+    let mut world = World::new();
+    let configured = vec![
+        with_policies(token("root"), &[MANAGEMENT_POLICY]),
+        token("dns"),
+    ];
+    assert_eq!(world.initialize(configured.clone()), "ok");
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR, "dns", "root"]);
+    assert!(world.state().acl_bootstrap_index() > 0);
+    assert!(world.bootstrap("late", 0).starts_with("acl.bootstrap.done"));
+    world.catalog.publish();
+    let index = world.state().acl_index();
+    assert_eq!(world.initialize(configured), "ok");
+    assert_eq!(world.state().acl_index(), index);
+    assert!(world.catalog.publish().1.is_empty(), "nothing changed");
+
+    let mut without = World::initialized();
+    assert_eq!(without.state().acl_bootstrap_index(), 0);
+    assert_eq!(without.bootstrap("root", 0), "ok");
+    // A refused command creates nothing.
+    let mut refused = World::new();
+    let wrong = with_policies(token("a"), &["unknown"]);
+    assert_eq!(
+        refused.initialize(vec![token("b"), wrong]),
+        "acl.policy.unknown: No such ACL policy with ID \"unknown\""
+    );
+    assert_eq!(refused.state().acl_index(), 0);
+}
+
+#[test]
+fn built_in_rows_can_be_described_but_not_weakened() {
+    let mut world = World::initialized();
+    let trace = ReadTrace::off();
+    let reader = |world: &World| {
+        let policy = world
+            .state()
+            .read(&trace)
+            .acl_policy(MANAGEMENT_POLICY)
+            .rows;
+        v1::AclPolicy::clone(policy.unwrap())
+    };
+    let management = reader(&world);
+    let renamed = v1::AclPolicy {
+        name: "admins".into(),
+        ..management.clone()
+    };
+    assert_eq!(world.update(Op::PolicySet(renamed)), "ok");
+    assert_eq!(reader(&world).name, "admins");
+    assert_eq!(reader(&world).parsed, management.parsed);
+    let weaker = v1::AclPolicy {
+        rules: String::new(),
+        ..management.clone()
+    };
+    assert_eq!(
+        world.update(Op::PolicySet(weaker)),
+        "acl.policy.builtin: Changing the Rules for the builtin global-management policy is not permitted"
+    );
+    let elsewhere = v1::AclPolicy {
+        datacenters: vec!["dc2".into()],
+        ..management
+    };
+    assert_eq!(
+        world.update(Op::PolicySet(elsewhere)),
+        "acl.policy.builtin: Changing the Datacenters of the builtin global-management policy is not permitted"
+    );
+    assert_eq!(
+        world.create(Op::PolicyDelete(READ_ONLY_POLICY.into())),
+        "acl.policy.builtin: Delete operation not permitted on the builtin builtin/global-read-only policy"
+    );
+    assert_eq!(
+        world.delete_tokens(&["a", ANONYMOUS_ACCESSOR], false),
+        "acl.token.immutable: Delete operation not permitted on the anonymous token"
+    );
+    let open = with_policies(
+        v1::AclToken {
+            accessor_id: ANONYMOUS_ACCESSOR.into(),
+            ..v1::AclToken::default()
+        },
+        &[READ_ONLY_POLICY],
+    );
+    assert_eq!(world.update(Op::TokenSet(open)), "ok");
+    let secret = secret_hash(ANONYMOUS_SECRET);
+    assert_eq!(
+        world.state().resolve_token(&secret, "dc1"),
+        world.state().resolve_token(&[], "dc1")
+    );
+}
+
+#[test]
+fn ids_secrets_and_names_are_unique() {
+    let mut world = World::new();
+    // The names of built-in policies are reserved before the leader creates them.
+    let early = policy("p0", "Global-Management");
+    assert!(
+        world
+            .create(Op::PolicySet(early))
+            .starts_with("acl.policy.name_taken")
+    );
+    assert_eq!(world.initialize(vec![]), "ok");
+    assert_eq!(world.create(Op::TokenSet(token("a"))), "ok");
+    assert_eq!(
+        world.create(Op::TokenSet(token("A"))),
+        "acl.token.exists: Invalid Token: AccessorID is already in use"
+    );
+    let same_secret = v1::AclToken {
+        accessor_id: "b".into(),
+        ..token("a")
+    };
+    assert_eq!(
+        world.create(Op::TokenSet(same_secret)),
+        "acl.token.exists: Invalid Token: SecretID is already in use"
+    );
+    let reserved = token("00000000-0000-0000-0000-000000000009");
+    assert!(
+        world
+            .create(Op::TokenSet(reserved))
+            .starts_with("acl.token.reserved")
+    );
+    assert_eq!(world.create(Op::PolicySet(policy("p1", "web"))), "ok");
+    assert_eq!(
+        world.create(Op::PolicySet(policy("p2", "WEB"))),
+        "acl.policy.name_taken: Invalid Policy: A Policy with Name \"WEB\" already exists"
+    );
+    assert_eq!(world.create(Op::PolicySet(policy("p2", "db"))), "ok");
+    assert_eq!(
+        world.update(Op::PolicySet(policy("p2", "web"))),
+        "acl.policy.name_taken: Invalid Policy: A policy with name \"web\" already exists"
+    );
+    assert_eq!(world.update(Op::PolicySet(policy("p1", "Web"))), "ok");
+    assert_eq!(world.create(Op::RoleSet(role("r1", "web", &[]))), "ok");
+    assert_eq!(
+        world.create(Op::RoleSet(role("r2", "web", &[]))),
+        "acl.role.name_taken: Invalid Role: A Role with Name \"web\" already exists"
+    );
+}
+
+#[test]
+fn rows_refer_only_to_rows_that_exist() {
+    let mut world = World::initialized();
+    let linked = with_policies(token("a"), &["p1"]);
+    let in_role = v1::AclToken {
+        role_ids: vec!["r1".into()],
+        ..token("a")
+    };
+    let by_login = v1::AclToken {
+        auth_method: "ci".into(),
+        ..token("a")
+    };
+    for (op, refusal) in [
+        (
+            Op::TokenSet(linked),
+            "acl.policy.unknown: No such ACL policy with ID \"p1\"",
+        ),
+        (
+            Op::TokenSet(in_role),
+            "acl.role.unknown: No such ACL role with ID \"r1\"",
+        ),
+        (
+            Op::TokenSet(by_login),
+            "acl.auth_method.unknown: No such auth method with Name: ci",
+        ),
+        (
+            Op::RoleSet(role("r1", "web", &["p1"])),
+            "acl.policy.unknown: No such ACL policy with ID \"p1\"",
+        ),
+        (
+            Op::BindingRuleSet(binding_rule("b1", "ci")),
+            "acl.auth_method.unknown: cannot find auth method with name \"ci\"",
+        ),
+    ] {
+        assert_eq!(world.create(op), refusal);
+    }
+    for (op, refusal) in [
+        (
+            Op::TokenSet(token("a")),
+            "acl.token.unknown: Cannot find token \"a\"",
+        ),
+        (
+            Op::PolicySet(policy("p1", "web")),
+            "acl.policy.unknown: cannot find policy p1",
+        ),
+        (
+            Op::RoleSet(role("r1", "web", &[])),
+            "acl.role.unknown: cannot find role r1",
+        ),
+        (
+            Op::AuthMethodSet(method("ci", "jwt")),
+            "acl.auth_method.unknown: cannot find auth method with name \"ci\"",
+        ),
+        (
+            Op::BindingRuleSet(binding_rule("b1", "ci")),
+            "acl.binding_rule.unknown: cannot find binding rule b1",
+        ),
+    ] {
+        assert_eq!(world.update(op), refusal);
+    }
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR]);
+}
+
+#[test]
+fn an_update_keeps_what_cannot_change() {
+    let mut world = World::initialized();
+    let created = v1::AclToken {
+        description: "old".into(),
+        local: true,
+        expires_millis: 3 * HOUR,
+        ..token("a")
+    };
+    assert_eq!(world.create(Op::TokenSet(created)), "ok");
+    let before = world.token("a").unwrap();
+    assert_eq!(before.created_millis, HOUR);
+    world.now += HOUR;
+    let change = v1::AclToken {
+        accessor_id: "a".into(),
+        description: "new".into(),
+        ..v1::AclToken::default()
+    };
+    assert_eq!(world.update(Op::TokenSet(change.clone())), "ok");
+    let after = world.token("a").unwrap();
+    let expected = v1::AclToken {
+        description: "new".into(),
+        modify_index: world.state().index().get(),
+        ..before
+    };
+    assert_eq!(after, expected);
+    type Change = fn(&mut v1::AclToken);
+    let changes: [(Change, &str); 3] = [
+        (
+            |token| token.secret_hash = hash("b"),
+            "Changing a token's SecretID is not permitted",
+        ),
+        (
+            |token| token.auth_method = "ci".into(),
+            "Cannot change AuthMethod of a",
+        ),
+        (
+            |token| token.expires_millis = 9 * HOUR,
+            "Cannot change expiration time of a",
+        ),
+    ];
+    for (edit, refusal) in changes {
+        let mut wrong = change.clone();
+        edit(&mut wrong);
+        let found = world.update(Op::TokenSet(wrong));
+        assert_eq!(found, format!("acl.token.immutable: {refusal}"));
+    }
+    // An expired token cannot be changed any more.
+    world.now = 3 * HOUR;
+    assert!(
+        world
+            .update(Op::TokenSet(change))
+            .starts_with("acl.token.unknown")
+    );
+}
+
+#[test]
+fn expired_tokens_are_found_in_order_and_only_these_are_deleted() {
+    let mut world = World::initialized();
+    for (name, expires_millis) in [("late", 5 * HOUR), ("soon", 2 * HOUR), ("never", 0)] {
+        let token = v1::AclToken {
+            expires_millis,
+            ..token(name)
+        };
+        assert_eq!(world.create(Op::TokenSet(token)), "ok");
+    }
+    let state = world.state();
+    assert_eq!(state.next_token_expiry(), Some(UnixMillis(2 * HOUR)));
+    let expired = |hours: u64, max| state.expired_tokens(UnixMillis(hours * HOUR), max);
+    assert_eq!(expired(1, 9), Vec::<String>::new());
+    assert_eq!(expired(2, 9), ["soon"]);
+    assert_eq!(expired(9, 9), ["soon", "late"]);
+    assert_eq!(expired(9, 1), ["soon"]);
+    world.now = 2 * HOUR;
+    let all = ["late", "soon", "never", "unknown"];
+    assert_eq!(world.delete_tokens(&all, true), "ok");
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR, "late", "never"]);
+    assert_eq!(world.delete_tokens(&all, false), "ok");
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR]);
+    assert_eq!(world.state().next_token_expiry(), None);
+    assert_eq!(world.state().resolve_token(&hash("never"), "dc1"), None);
+}
+
+#[test]
+fn links_to_deleted_rows_vanish() {
+    let mut world = World::initialized();
+    world.create(Op::PolicySet(policy("p1", "web")));
+    world.create(Op::PolicySet(policy("p2", "db")));
+    world.create(Op::RoleSet(role("r1", "both", &["p1", "p2", "P1"])));
+    let linked = v1::AclToken {
+        role_ids: vec!["r1".into()],
+        ..with_policies(token("a"), &["p2", "p1"])
+    };
+    assert_eq!(world.create(Op::TokenSet(linked)), "ok");
+    let before = world.token("a").unwrap();
+    assert_eq!(world.create(Op::PolicyDelete("p1".into())), "ok");
+    let after = world.token("a").unwrap();
+    assert_eq!(after.policy_ids, ["p2"]);
+    assert_eq!(after.modify_index, before.modify_index);
+    let trace = ReadTrace::off();
+    let reader = world.state().read(&trace);
+    assert_eq!(
+        reader.acl_role_by_name("BOTH").rows.unwrap().policy_ids,
+        ["p2"]
+    );
+    assert_eq!(reader.acl_tokens().index, world.state().index());
+    assert_eq!(world.create(Op::RoleDelete("r1".into())), "ok");
+    assert_eq!(world.token("a").unwrap().role_ids, Vec::<String>::new());
+    // Requests can be repeated.
+    assert_eq!(world.create(Op::RoleDelete("r1".into())), "ok");
+    assert_eq!(world.create(Op::PolicyDelete("p1".into())), "ok");
+}
+
+#[test]
+fn an_auth_method_takes_its_tokens_and_rules_along() {
+    let mut world = World::initialized();
+    assert_eq!(world.create(Op::AuthMethodSet(method("ci", "jwt"))), "ok");
+    let bound = binding_rule("b1", "CI");
+    assert_eq!(world.create(Op::BindingRuleSet(bound)), "ok");
+    let by_login = v1::AclToken {
+        auth_method: "ci".into(),
+        ..token("login")
+    };
+    assert_eq!(world.create(Op::TokenSet(by_login)), "ok");
+    assert_eq!(world.create(Op::TokenSet(token("other"))), "ok");
+    assert_eq!(
+        world.update(Op::AuthMethodSet(method("ci", "oidc"))),
+        "acl.auth_method.immutable: the Type field of an Auth Method is immutable"
+    );
+    assert_eq!(world.update(Op::AuthMethodSet(method("ci", ""))), "ok");
+    assert_eq!(
+        world.create(Op::AuthMethodSet(method("k8s", "kubernetes"))),
+        "ok"
+    );
+    assert_eq!(
+        world.update(Op::BindingRuleSet(binding_rule("b1", "k8s"))),
+        "acl.binding_rule.immutable: the AuthMethod field of an Binding Rule is immutable"
+    );
+    assert_eq!(
+        world.update(Op::BindingRuleSet(binding_rule("b1", ""))),
+        "ok"
+    );
+    assert_eq!(world.create(Op::AuthMethodDelete("ci".into())), "ok");
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR, "other"]);
+    let trace = ReadTrace::off();
+    let reader = world.state().read(&trace);
+    assert_eq!(reader.acl_binding_rules().rows.len(), 0);
+    assert_eq!(reader.acl_auth_methods().rows.len(), 1);
+}
+
+#[test]
+fn oversized_and_incomplete_rows_are_refused() {
+    let mut world = World::initialized();
+    let index = world.state().acl_index();
+    let long = "x".repeat(weft_catalog::ACL_RULES_BYTES_MAX + 1);
+    let rules = v1::AclPolicy {
+        rules: long.clone(),
+        ..policy("p1", "web")
+    };
+    let described = v1::AclToken {
+        description: long,
+        ..token("a")
+    };
+    let short_hash = v1::AclToken {
+        secret_hash: "short".into(),
+        ..token("a")
+    };
+    for (op, reason) in [
+        (Op::PolicySet(rules), "acl.limit"),
+        (Op::TokenSet(described), "acl.limit"),
+        (Op::TokenSet(short_hash), "acl.token.incomplete"),
+        (
+            Op::TokenSet(v1::AclToken::default()),
+            "acl.token.incomplete",
+        ),
+        (Op::PolicySet(policy("p1", "")), "acl.policy.incomplete"),
+        (Op::RoleSet(role("", "web", &[])), "acl.role.incomplete"),
+        (
+            Op::AuthMethodSet(method("ci", "")),
+            "acl.auth_method.incomplete",
+        ),
+        (
+            Op::BindingRuleSet(binding_rule("", "ci")),
+            "acl.binding_rule.incomplete",
+        ),
+        (
+            Op::Bootstrap(v1::AclBootstrap::default()),
+            "acl.token.incomplete",
+        ),
+    ] {
+        let found = world.create(op);
+        assert!(found.starts_with(reason), "{found}");
+    }
+    let nothing = world.run(Command::Acl(v1::AclCommand::default()));
+    assert!(matches!(nothing.result, Some(Refusal(_))));
+    assert_eq!(world.state().acl_index(), index);
+}
+
+#[test]
+fn a_resolved_token_has_the_rules_of_this_datacenter_by_source() {
+    let mut world = World::initialized();
+    let remote = v1::AclPolicy {
+        datacenters: vec!["dc2".into()],
+        ..policy("p2", "remote")
+    };
+    world.create(Op::PolicySet(policy("p1", "web")));
+    world.create(Op::PolicySet(remote));
+    let operators = v1::AclRole {
+        node_identities: vec![
+            v1::AclNodeIdentity {
+                node_name: "vm-1".into(),
+                datacenter: "dc1".into(),
+            },
+            v1::AclNodeIdentity {
+                node_name: "vm-2".into(),
+                datacenter: "dc2".into(),
+            },
+        ],
+        templated_policies: vec![v1::AclTemplatedPolicy {
+            template_name: "builtin/dns".into(),
+            ..v1::AclTemplatedPolicy::default()
+        }],
+        ..role("r1", "operators", &[])
+    };
+    world.create(Op::RoleSet(operators));
+    let full = v1::AclToken {
+        description: "ci".into(),
+        role_ids: vec!["r1".into()],
+        service_identities: vec![v1::AclServiceIdentity {
+            service_name: "api".into(),
+            datacenters: vec!["dc1".into()],
+        }],
+        ..with_policies(token("a"), &["p1", "p2"])
+    };
+    assert_eq!(world.create(Op::TokenSet(full)), "ok");
+    let resolved = world.state().resolve_token(&hash("a"), "dc1").unwrap();
+    let sources: Vec<_> = resolved
+        .sources
+        .iter()
+        .map(|source| (&*source.name, &*source.role))
+        .collect();
+    assert_eq!(
+        sources,
+        [
+            ("policy \"web\"", ""),
+            ("service identity \"api\"", ""),
+            ("node identity \"vm-1\"", "operators"),
+            ("templated policy \"builtin/dns\"", "operators"),
+        ]
+    );
+    assert_eq!(resolved.index, world.state().acl_index());
+    assert_eq!(
+        world.state().resolve_accessor("A", "dc1"),
+        Some(resolved.clone())
+    );
+    assert_eq!(world.state().resolve_accessor("b", "dc1"), None);
+    let defaults = AclDefaults {
+        allow: false,
+        key_list_policy: false,
+    };
+    let authorizer = TokenAuthorizer::new(resolved.into(), defaults);
+    let writes = |name: &str| {
+        let decision = authorizer.allows(AclResource::Service, name.as_bytes(), AclAccess::Write);
+        decision.allowed
+    };
+    assert_eq!(
+        ["web", "api", "api-sidecar-proxy", "remote"].map(writes),
+        [true, true, true, false]
+    );
+}
+
+#[test]
+fn without_acl_data_requests_are_anonymous_and_nothing_else_changes() {
+    let world = World::new();
+    let anonymous = world.state().resolve_token(&[], "dc1").unwrap();
+    assert_eq!(anonymous.accessor_id, ANONYMOUS_ACCESSOR);
+    assert_eq!(anonymous.sources, []);
+    assert_eq!(world.state().resolve_token(&hash("a"), "dc1"), None);
+    let has_acl_records = |world: &World| {
+        world.state().records().any(|record| {
+            use weft_catalog::SnapshotRecord as Record;
+            matches!(record, Record::AclIndexes(_) | Record::AclPolicy(_))
+        })
+    };
+    assert!(!has_acl_records(&world));
+    assert!(has_acl_records(&World::initialized()));
+}
+
+#[test]
+fn snapshots_keep_everything() {
+    let mut world = World::new();
+    assert_eq!(world.bootstrap("root", 0), "ok");
+    world.create(Op::PolicySet(policy("p1", "web")));
+    world.create(Op::RoleSet(role("r1", "web", &["p1"])));
+    world.create(Op::AuthMethodSet(method("ci", "jwt")));
+    world.create(Op::BindingRuleSet(binding_rule("b1", "ci")));
+    let login = v1::AclToken {
+        auth_method: "ci".into(),
+        role_ids: vec!["r1".into()],
+        expires_millis: 2 * HOUR,
+        ..token("login")
+    };
+    assert_eq!(world.create(Op::TokenSet(login)), "ok");
+    let mut again = World {
+        catalog: Catalog::read_snapshot(&mut &world.bytes()[..]).unwrap(),
+        ..world
+    };
+    assert_eq!(again.state().hash(), world.state().hash());
+    assert_eq!(again.state().counts(), world.state().counts());
+    assert_eq!(again.bytes(), world.bytes());
+    assert_eq!(again.state().acl_index(), world.state().acl_index());
+    // The derived indexes are there too.
+    assert!(again.bootstrap("late", 0).starts_with("acl.bootstrap.done"));
+    assert_eq!(
+        again.state().next_token_expiry(),
+        Some(UnixMillis(2 * HOUR))
+    );
+    assert!(again.state().resolve_token(&hash("login"), "dc1").is_some());
+    assert_eq!(again.create(Op::AuthMethodDelete("ci".into())), "ok");
+    assert_eq!(again.tokens(), [ANONYMOUS_ACCESSOR, "root"]);
+}
+
+#[test]
+fn a_restore_takes_the_tokens_of_the_archive_but_never_opens_a_cluster() {
+    let without = World::new().bytes();
+    let mut archived = World::new();
+    assert_eq!(archived.bootstrap("old", 0), "ok");
+
+    let mut world = World::new();
+    world.raise_version();
+    assert_eq!(world.bootstrap("root", 0), "ok");
+    let bootstrap = world.state().acl_bootstrap_index();
+    world.restore(&without);
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR, "root"]);
+    assert_eq!(world.state().acl_bootstrap_index(), bootstrap);
+    assert_eq!(world.state().acl_index(), world.state().index().get());
+    world.restore(&archived.bytes());
+    assert_eq!(world.tokens(), [ANONYMOUS_ACCESSOR, "old"]);
+    assert!(world.bootstrap("late", 0).starts_with("acl.bootstrap.done"));
+
+    // Servers of an older version could not read the rows.
+    let mut mixed = World::new();
+    let outcome = mixed.restore(&archived.bytes());
+    let Some(Refusal(refusal)) = outcome.result else {
+        panic!("not refused");
+    };
+    assert_eq!(refusal.reason, "restore.acl");
+    assert_eq!(mixed.state().acl_index(), 0);
+}
+
+#[test]
+fn every_change_wakes_the_readers() {
+    let mut world = World::initialized();
+    for op in [
+        Op::TokenSet(token("a")),
+        Op::PolicySet(policy("p1", "web")),
+        Op::RoleSet(role("r1", "web", &[])),
+        Op::AuthMethodSet(method("ci", "jwt")),
+        Op::BindingRuleSet(binding_rule("b1", "ci")),
+        Op::BindingRuleDelete("b1".into()),
+        Op::AuthMethodDelete("ci".into()),
+        Op::RoleDelete("r1".into()),
+        Op::PolicyDelete("p1".into()),
+    ] {
+        world.catalog.publish();
+        assert_eq!(world.create(op), "ok");
+        let (state, touched) = world.catalog.publish();
+        assert!(touched.touches(&WatchTopic::Table(TableTopic::Acl)));
+        assert_eq!(state.acl_index(), state.index().get());
+    }
+}

@@ -1,0 +1,17 @@
+//! Tests of the catalog. They are one program, so that what they share is compiled and linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
+
+mod acl;
+mod commands;
+mod config_entries;
+mod coordinates;
+pub mod corpora;
+mod join_tokens;
+mod mesh;
+mod mesh_ca;
+mod model;
+mod peerings;
+mod prepared_queries;
+mod promises;
+mod views;

@@ -1,0 +1,43 @@
+//! Simulated clusters of servers, agents and clients with faults, on 100 seeds.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use weft_sim::cluster::{FaultCounts, run, run_seeds};
+
+const SEEDS: u64 = 100;
+const TIME: Duration = Duration::from_secs(10);
+
+#[test]
+fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
+    let results = Mutex::new(BTreeMap::new());
+    run_seeds(0..SEEDS, TIME, |seed, result| {
+        results.lock().unwrap().insert(seed, result);
+    });
+    let (mut failures, mut faults) = (Vec::new(), FaultCounts::default());
+    let (mut commits, mut lock_holds) = (0, 0);
+    let results = results.into_inner().unwrap();
+    for (seed, result) in &results {
+        match result {
+            Ok(report) => {
+                faults += report.faults;
+                commits += report.commits;
+                lock_holds += report.lock_holds;
+            }
+            Err(why) => failures.push(format!(
+                "{why}\n  replay: weft-sim world --seeds {seed}..{} --seconds {}",
+                seed + 1,
+                TIME.as_secs()
+            )),
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(faults.total() > SEEDS, "{faults:?}");
+    // Without results of clients there would be nothing to check.
+    assert!(commits > 100 * SEEDS, "{commits} commits");
+    assert!(lock_holds > SEEDS, "{lock_holds} locks");
+    for seed in 0..2 {
+        assert_eq!(run(seed, TIME), results[&seed], "seed {seed}");
+    }
+}

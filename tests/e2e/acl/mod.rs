@@ -1,0 +1,11 @@
+//! Access control and secrets.
+
+mod agent_tokens;
+mod current_rights;
+mod hidden_data;
+mod login;
+mod matrix;
+mod planted_secrets;
+mod revocation;
+mod sealing;
+mod tokens;

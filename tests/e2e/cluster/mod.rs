@@ -1,0 +1,25 @@
+//! Servers: replication, membership, faults, backups.
+
+mod chaos;
+mod coordinates;
+mod copied_data;
+mod crashes;
+mod cut_off;
+mod deadlines;
+mod disk_full;
+mod events;
+mod formats;
+mod garbage;
+mod gossip;
+mod handshakes;
+mod index_resets;
+mod joining;
+mod locks;
+mod machines;
+mod membership;
+mod recover;
+mod replication;
+mod sessions;
+mod snapshots;
+mod tls;
+mod wrong_clocks;

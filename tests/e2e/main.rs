@@ -1,0 +1,10 @@
+//! End-to-end tests, which start the built program.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
+
+mod acl;
+mod agent;
+mod cluster;
+mod clusters;
+mod gateway;
+mod mesh;

@@ -1,0 +1,15 @@
+//! Calls between services: proxies, certificates, intentions.
+
+mod bad_input;
+mod calls;
+mod canary;
+mod certificates;
+mod drain;
+mod envoy;
+mod intentions;
+mod jwt;
+mod machines;
+mod named_ports;
+mod proxy_process;
+mod requests;
+mod rotation;

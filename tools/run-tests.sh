@@ -1,0 +1,96 @@
+#!/usr/bin/env bash
+# Runs the tests of `cargo test`, several programs at a time, and each end-to-end test in a process of its own. It ends those
+# that hang, shows the output of those that fail, and lists the slowest.
+#   tools/run-tests.sh [FILTER...]             only tests whose name, as in raft/log_faults::power_cuts, contains a FILTER
+#   tools/run-tests.sh --ignored [FILTER...]   instead those that need root, namespaces or other programs; runs them as root
+# WEFT_TEST_JOBS is the number of processes at a time, and WEFT_TEST_SECONDS the time limit of each.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. tools/lib.sh
+
+JOBS=${WEFT_TEST_JOBS:-$(($(nproc) > 4 ? 12 : 3 * $(nproc)))}
+LIMIT_SECONDS=${WEFT_TEST_SECONDS:-600}
+# These begin first, so that the run does not end with one of them alone.
+SLOW='machines::|rotation::|cut_off::|through_gateways::|chaos::|crashes::'
+
+selection=() runner=(env)
+case ${1:-} in
+  -h | --help) usage ;;
+  --ignored) selection=(--ignored) runner=(as_root) && shift ;;
+esac
+filters=$(printf '%s\n' "$@")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# Builds the test programs, and prints the folder of each one's package and its path.
+build() {
+  cargo test --locked --tests --no-run --quiet --message-format=json-render-diagnostics |
+    sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true}.*"executable":"\([^"]*\)".*|\1\t\2|p'
+}
+
+# selected_tests PROGRAM PREFIX
+selected_tests() {
+  "$1" --list --format=terse "${selection[@]}" | sed -n "s|^\(.*\): test\$|$2/\1|p" |
+    { grep -F "$filters" || true; } | sed 's|.*/||'
+}
+
+# Reads the output of `build`, and prints a line for each process: name, folder, program and tests.
+plan() {
+  local folder program name prefix tests test
+  while IFS=$'\t' read -r folder program; do
+    name=${program##*/} name=${name%-*} prefix=${folder##*/}
+    [ ! "$folder" -ef . ] || prefix=$name
+    tests=$(selected_tests "$program" "$prefix")
+    if [ "$name" = e2e ]; then
+      for test in $tests; do printf '%s\t%s\t%s\t%s\n' "e2e/$test" "$folder" "$program" "$test"; done
+    elif [ -n "$tests" ]; then
+      printf '%s\t%s\t%s\t%s\n' "$prefix ($name)" "$folder" "$program" "${tests//$'\n'/ }"
+    fi
+  done
+}
+
+# run LOG NAME FOLDER PROGRAM TESTS runs tests as cargo does, in the folder of their package.
+run() {
+  local log=$1 name=$2 tests result=ok seconds user system TIMEFORMAT='%0R %0U %0S'
+  read -ra tests <<<"$5"
+  cd "$3"
+  { time "${runner[@]}" timeout "$LIMIT_SECONDS" "$4" --exact "${selection[@]}" "${tests[@]}" >"$log" 2>&1; } 2>"$log.time" ||
+    result=FAILED
+  read -r seconds user system < <(tail -n 1 "$log.time")
+  [ "$seconds" -lt "$LIMIT_SECONDS" ] || echo "error: not finished within $LIMIT_SECONDS seconds" >>"$log"
+  if [ $result = FAILED ]; then
+    cat "$log"
+  elif grep -q '^test result: ok. 0 passed' "$log"; then
+    result=ignored
+  fi
+  printf '%-7s %4d s, CPU %3d s  %s\n' $result "$seconds" $((user + system)) "$name" | tee -a "$work/results"
+}
+
+# total WORD: the number of tests with this result.
+total() { echo $(($(sed -n "s/^test result:.* \([0-9]*\) $1;.*/\1 +/p" "$work"/*.log) 0)); }
+
+# The order of the checksums mixes tests that compute with tests that wait, and is the same in each run.
+in_order() {
+  local line name
+  while IFS= read -r line; do
+    name=${line%%$'\t'*}
+    if [[ $name =~ $SLOW ]]; then printf '0\t%s\n' "$line"; else printf '%s\t%s\n' "$(cksum <<<"$name")" "$line"; fi
+  done | sort -n | cut -f 2-
+}
+
+build >"$work/programs"
+plan <"$work/programs" | in_order >"$work/plan"
+[ -s "$work/plan" ] || die "no test has such a name"
+started=0
+while IFS=$'\t' read -r name folder program tests; do
+  while [ "$(jobs -rp | wc -l)" -ge "$JOBS" ]; do wait -n || true; done
+  started=$((started + 1))
+  run "$work/$started.log" "$name" "$folder" "$program" "$tests" </dev/null &
+done <"$work/plan"
+wait
+
+printf '\nThe slowest:\n'
+sort -k 2,2nr "$work/results" | sed -n 1,10p
+printf '\n%s passed, %s failed, %s skipped\n' "$(total passed)" "$(total failed)" "$(total ignored)"
+! grep ^FAILED "$work/results" || exit 1
+[ "$(wc -l <"$work/results")" = $started ] || die "not all of the $started processes have a result"
