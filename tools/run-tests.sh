@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 JOBS=${WEFT_TEST_JOBS:-$(($(nproc) > 4 ? 12 : 3 * $(nproc)))}
 LIMIT_SECONDS=${WEFT_TEST_SECONDS:-600}
 # These begin first, so that the run does not end with one of them alone.
-SLOW='machines::|rotation::|cut_off::|through_gateways::|chaos::|crashes::'
+SLOW='machines::|rotation::|cut_off::|through_gateways::|chaos::|crashes::|^(sim|catalog) .integration'
 
 selection=() runner=(env)
 case ${1:-} in
@@ -54,7 +54,7 @@ run() {
   local log=$1 name=$2 tests result=ok seconds user system TIMEFORMAT='%0R %0U %0S'
   read -ra tests <<<"$5"
   cd "$3"
-  { time "${runner[@]}" timeout "$LIMIT_SECONDS" "$4" --exact "${selection[@]}" "${tests[@]}" >"$log" 2>&1; } 2>"$log.time" ||
+  { time "${runner[@]}" timeout "$LIMIT_SECONDS" "$4" --test-threads=2 --exact "${selection[@]}" "${tests[@]}" >"$log" 2>&1; } 2>"$log.time" ||
     result=FAILED
   read -r seconds user system < <(tail -n 1 "$log.time")
   [ "$seconds" -lt "$LIMIT_SECONDS" ] || echo "error: not finished within $LIMIT_SECONDS seconds" >>"$log"

@@ -26,6 +26,7 @@ OLDEST_RELEASE=61eeadb
 SCALE=${WEFT_LONG_SCALE:-1}
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}   # a first build is shorter; 1 shares the build of a plain `cargo test`
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 WEFT=$TARGET/debug/weft
@@ -109,7 +110,7 @@ install_for() {
     diagnosis | diagnoses)
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
       need_namespaces ;;
-    demo) need_docker ;;
+    demo | dockerfile | release) need_docker ;;
     containers)
       need_docker
       need_deb /usr/bin/python3:python3 /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server ;;
@@ -372,6 +373,16 @@ stage_install() {
   [[ $symbols != *jent_* ]] || die "the program has aws-lc's jitter entropy, unlike that of cargo build (ADR 41)"
 }
 
+stage_release() {
+  rm -rf "$TARGET/release-files"
+  tools/release.sh "$(cargo pkgid -p weft | sed 's/.*[#@]//')" "$TARGET/release-files"
+  as_root tests/release.sh "$TARGET/release-files"
+}
+
+stage_dockerfile() {
+  tests/dockerfile.sh
+}
+
 # long_test MODULE ARGUMENT...
 long_test() {
   [ -x "$INSTALLED" ] || die "run the stage install first"
@@ -440,7 +451,7 @@ stage_chaos() {
 }
 
 stage_simulation() {
-  "$TARGET/debug/weft-sim" world --seeds "100..$((100 + 100 * SCALE * SCALE))"   # the gate has the first hundred
+  "$TARGET/debug/weft-sim" world --seeds "100..$((100 + 100 * SCALE * SCALE))"   # `long_unit` has the first hundred
 }
 
 long_run() { WEFT_LONG=1 WEFT_TEST_SECONDS=$((3600 * SCALE)) tools/run-tests.sh "$@"; }
@@ -453,7 +464,7 @@ stage_soak() {
   WEFT_RAFT_SOAK_SECONDS=$((180 * SCALE)) long_run raft/purge_soak
 }
 
-# The end-to-end tests that have a long form.
+# The end-to-end tests and simulations that have a long form.
 stage_long_unit() {
   local modules
   mapfile -t modules < <(grep -rlE '\b(times|check_duration)\(' tests/e2e | sed 's|^tests/e2e/||; s|/|::|g; s|\.rs$|::|; s|^|e2e/|')

@@ -30,8 +30,9 @@ if [ -z "${WEFT:-}" ]; then
   type -P cargo >/dev/null || die "cargo is not on PATH: install Rust"
   step "building weft (a quick build, not for production; the first time takes some minutes)"
   cd "$here/.."
+  export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}   # a shorter build
   # With an example, dependencies get the features that they have in tests, which then reuse this build.
-  MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} cargo build --locked --bin weft --bin weft-demo --example powercut
+  cargo build --locked --bin weft --bin weft-demo --example powercut
   WEFT=${CARGO_TARGET_DIR:-target}/debug/weft
 fi
 [ -x "$WEFT" ] || die "there is no program at $WEFT"

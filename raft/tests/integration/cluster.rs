@@ -339,6 +339,8 @@ const SNAPPY: fn(&mut weft_raft::RaftNodeConfig) = |config| {
     config.snapshot_entries = 200;
     config.snapshot_interval = Duration::ZERO;
     config.trailing_entries = 300;
+    // `fill` needs one leader throughout, and its bursts share two threads with the heartbeats of all servers.
+    config.multiplier = 5;
 };
 
 async fn fill(world: &World, count: usize) -> u64 {

@@ -41,6 +41,10 @@ fn rounds(default: u64) -> std::ops::Range<u64> {
     }
 }
 
+fn is_long_form() -> bool {
+    std::env::var_os("WEFT_LOG_ROUNDS").is_some()
+}
+
 fn options() -> WalOptions {
     WalOptions {
         segment_bytes: 8 << 10,
@@ -275,7 +279,7 @@ fn check_survivor(
 
 #[test]
 fn power_cuts_lose_nothing_acknowledged_and_never_prevent_opening() {
-    for seed in rounds(400) {
+    for seed in rounds(60) {
         let mut random = SeededRandom::new(seed + 1);
         let mut disk = FaultDisk::new();
         let mut base = (LogState::default(), Vec::new());
@@ -323,7 +327,7 @@ fn every_change_is_survived_by_a_cut_right_there() {
     assert!(changes > 100, "the story made {changes} changes only");
     let base = (LogState::default(), Vec::new());
     for change in 0..changes {
-        for seed in 0..3 {
+        for seed in (0..3).filter(|seed| is_long_form() || *seed == change % 3) {
             let disk = FaultDisk::new();
             disk.plan(FaultPlan {
                 dies_at_change: Some(change),
@@ -391,7 +395,7 @@ fn flipped_bits_are_detected_or_harmless() {
     let names: Vec<&String> = files.keys().collect();
     assert!(names.len() >= 4, "{names:?}");
     let (mut detected, mut harmless) = (0, 0);
-    for seed in rounds(2_000) {
+    for seed in rounds(300) {
         let mut random = SeededRandom::new(seed + 1);
         let name = names[random.below(names.len() as u64) as usize];
         let mut damaged = files.clone();
@@ -421,9 +425,10 @@ fn flipped_bits_are_detected_or_harmless() {
 #[test]
 fn each_live_byte_is_guarded() {
     let (files, kept) = sample();
+    let step = if is_long_form() { 5 } else { 29 };
     let mut guarded = 0;
     for (name, whole) in &files {
-        for at in (0..whole.len()).step_by(5) {
+        for at in (0..whole.len()).step_by(step) {
             let mut damaged = files.clone();
             damaged.get_mut(name).unwrap()[at] ^= 0x10;
             match reopen(&damaged) {
@@ -433,7 +438,7 @@ fn each_live_byte_is_guarded() {
         }
     }
     assert!(
-        guarded * 5 > 20_000,
+        guarded * step > 20_000,
         "only {guarded} bytes of the sample are guarded"
     );
 }
@@ -442,7 +447,7 @@ fn each_live_byte_is_guarded() {
 fn shortened_files_are_detected() {
     let (files, kept) = sample();
     let names: Vec<&String> = files.keys().collect();
-    for seed in rounds(400) {
+    for seed in rounds(60) {
         let mut random = SeededRandom::new(seed + 1);
         let name = names[random.below(names.len() as u64) as usize];
         let mut damaged = files.clone();

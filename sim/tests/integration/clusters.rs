@@ -1,4 +1,4 @@
-//! Simulated clusters of servers, agents and clients with faults, on 100 seeds.
+//! Simulated clusters of servers, agents and clients with faults.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use weft_sim::cluster::{FaultCounts, run, run_seeds};
 
-const SEEDS: u64 = 100;
 const TIME: Duration = Duration::from_secs(10);
 
 #[test]
 fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
+    let seeds = u64::from(weft_harness::times(12, 100));
     let results = Mutex::new(BTreeMap::new());
-    run_seeds(0..SEEDS, TIME, |seed, result| {
+    run_seeds(0..seeds, TIME, |seed, result| {
         results.lock().unwrap().insert(seed, result);
     });
     let (mut failures, mut faults) = (Vec::new(), FaultCounts::default());
@@ -33,10 +33,10 @@ fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(faults.total() > SEEDS, "{faults:?}");
+    assert!(faults.total() > seeds, "{faults:?}");
     // Without results of clients there would be nothing to check.
-    assert!(commits > 100 * SEEDS, "{commits} commits");
-    assert!(lock_holds > SEEDS, "{lock_holds} locks");
+    assert!(commits > 100 * seeds, "{commits} commits");
+    assert!(lock_holds > seeds, "{lock_holds} locks");
     for seed in 0..2 {
         assert_eq!(run(seed, TIME), results[&seed], "seed {seed}");
     }

@@ -1,10 +1,8 @@
-//! Runs pools of 3 to 20 agents with random faults, on 300 seeds. `WEFT_SEED` replays one.
+//! Runs pools of 3 to 20 agents with random faults. `WEFT_SEED` replays one.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-const SEEDS: u64 = 300;
 
 fn one(seed: u64) -> Result<(), String> {
     let reported = catch_unwind(AssertUnwindSafe(|| weft_sim::faults::run(seed)));
@@ -13,8 +11,9 @@ fn one(seed: u64) -> Result<(), String> {
 
 #[test]
 fn pools_agree_once_the_faults_are_over() {
+    let seeds = u64::from(weft_harness::times(60, 300));
     let first = std::env::var("WEFT_SEED").ok().map(|s| s.parse().unwrap());
-    let (from, to) = first.map_or((0, SEEDS), |seed| (seed, seed + 1));
+    let (from, to) = first.map_or((0, seeds), |seed| (seed, seed + 1));
     let (next, failures) = (AtomicU64::new(from), Mutex::new(Vec::new()));
     let work = || {
         loop {

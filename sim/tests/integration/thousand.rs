@@ -1,11 +1,10 @@
-//! Checks the promised figures with a thousand simulated agents, on one seed.
+//! Checks the promised figures with a thousand simulated agents, on one seed. Without `WEFT_LONG=1`, pools are smaller.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_sim::scenario;
 
-const AGENTS: u64 = 1_000;
 const SEED: u64 = 0x5eed;
 
 const fn seconds(n: u64) -> Duration {
@@ -13,9 +12,10 @@ const fn seconds(n: u64) -> Duration {
 }
 
 #[test]
-fn a_thousand_agents_notice_joins_and_failures_and_nothing_else() {
+fn many_agents_notice_joins_and_failures_and_nothing_else() {
+    let agents = u64::from(weft_harness::times(250, 1_000));
     println!("replay: seed {SEED:#x}");
-    let mut world = scenario::pool(SEED, AGENTS, |_| {});
+    let mut world = scenario::pool(SEED, agents, |_| {});
     assert_eq!(
         scenario::reported_failures(&world, &BTreeSet::new()),
         BTreeSet::new()
@@ -55,7 +55,7 @@ fn a_thousand_agents_notice_joins_and_failures_and_nothing_else() {
 fn every_member_is_probed_in_a_pool_of_a_hundred() {
     println!("replay: seed {SEED:#x}");
     let mut world = scenario::pool(SEED, 100, |_| {});
-    for _ in 0..40 {
+    for _ in 0..weft_harness::times(10, 40) {
         let joined = scenario::join(&mut world, |_| {}).unwrap();
         assert!(joined <= seconds(3), "{joined:?}");
         let victim = scenario::random_agent(&mut world);
@@ -70,7 +70,7 @@ fn every_member_is_probed_in_a_pool_of_a_hundred() {
 #[test]
 fn slow_members_cause_no_false_failures() {
     println!("replay: seed {SEED:#x}");
-    let mut world = scenario::pool(SEED, 300, |_| {});
+    let mut world = scenario::pool(SEED, weft_harness::times(100, 300).into(), |_| {});
     world.network.loss = 0.02;
     let gray = scenario::measure_unhealthy(&mut world, seconds(240));
     println!("{gray:?}");

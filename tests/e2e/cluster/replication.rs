@@ -182,13 +182,11 @@ fn a_server_with_bootstrap_does_not_take_silence_for_an_answer() {
     w.add(2);
     w.launch(1);
     w.until("the reason", || {
-        w.log(1).contains("formation.unsure").then_some(())
+        // The server role logs it before the API listens.
+        let log = w.log(1);
+        (log.contains("formation.unsure") && log.contains("the agent is up")).then_some(())
     });
-    assert!(
-        w.at(1)
-            .get("/v1/kv/color")
-            .is_ok_and(|reply| reply.status == 500)
-    );
+    assert_eq!(w.at(1).get("/v1/kv/color").unwrap().status, 500);
     w.launch(2);
     w.settle();
     w.at(1).kv_put("color", "red");

@@ -219,13 +219,13 @@ fn a_restore_whose_leader_dies_is_not_called_failed_when_it_was_done() {
         .unwrap()
         .ok();
     let usual = w.now() - begun;
-    for round in 0..times(4, 20) {
+    for round in 0..times(2, 20) {
         let (leader, follower) = (w.leader(), w.follower());
         w.at(follower).kv_put("color", "current");
         let (at, archive) = (w.at(follower), archive.clone());
         let restoring = std::thread::spawn(move || at.put("/v1/snapshot", &archive).unwrap());
         // Near the end, where the last step may be done and not answered.
-        std::thread::sleep(usual * (17 + round % 5) / 20);
+        std::thread::sleep(usual * (17 + round * 2 % 5) / 20);
         w.kill(leader);
         let answer = restoring.join().unwrap();
         w.settle();
