@@ -67,7 +67,11 @@ run() {
 }
 
 # total WORD: the number of tests with this result.
-total() { echo $(($(sed -n "s/^test result:.* \([0-9]*\) $1;.*/\1 +/p" "$work"/*.log) 0)); }
+total() {
+  local terms
+  terms=$(sed -n "s/^test result:.* \([0-9]*\) $1;.*/+\1/p" "$work"/*.log)
+  echo $((terms))
+}
 
 # The order of the checksums mixes tests that compute with tests that wait, and is the same in each run.
 in_order() {
