@@ -31,6 +31,12 @@ const DENY_WEB: &str = r#"[{"Name":"web","Action":"deny"}]"#;
 
 /// An address without a listener. The port is reserved for the duration of the tests.
 pub(super) async fn free() -> SocketAddr {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    // The reservations of all tests exceed a user's usual soft limit of 1,024 files.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).unwrap();
+
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.set_reuse_port(true).unwrap();
     // Other sockets can still bind to this port explicitly, but the system does not choose it.

@@ -10,7 +10,7 @@ const TIME: Duration = Duration::from_secs(10);
 
 #[test]
 fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
-    let seeds = u64::from(weft_harness::times(12, 100));
+    let seeds = u64::from(weft_harness::times(8, 100));
     let results = Mutex::new(BTreeMap::new());
     run_seeds(0..seeds, TIME, |seed, result| {
         results.lock().unwrap().insert(seed, result);

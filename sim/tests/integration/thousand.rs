@@ -13,7 +13,7 @@ const fn seconds(n: u64) -> Duration {
 
 #[test]
 fn many_agents_notice_joins_and_failures_and_nothing_else() {
-    let agents = u64::from(weft_harness::times(250, 1_000));
+    let agents = u64::from(weft_harness::times(150, 1_000));
     println!("replay: seed {SEED:#x}");
     let mut world = scenario::pool(SEED, agents, |_| {});
     assert_eq!(

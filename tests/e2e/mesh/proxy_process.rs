@@ -209,8 +209,9 @@ fn an_agent_may_be_killed_restarted_and_upgraded_under_load() {
         w.until("the older process to end", || {
             (!is_there(pids[at])).then_some(())
         });
-        let program = std::fs::read_link(format!("/proc/{}/exe", process(&w, n).0));
-        assert_eq!(program.unwrap(), newer);
+        // Only root may read `exe` of a process that forbids core dumps.
+        let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", process(&w, n).0));
+        assert_eq!(arguments.unwrap().split('\0').next(), newer.to_str());
     }
 }
 
