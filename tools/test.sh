@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a tier of the tests. docs/src/testing.md describes each stage, and tools/stages.sh defines them.
 #   tools/test.sh              the tests that need only Rust, gcc and git: any Linux, no root, nothing is installed
-#   tools/test.sh lint         format, scripts, licences and clippy; needs Python 3, but no root
+#   tools/test.sh lint         format, scripts, licences and clippy; needs Python 3.11 with venv, but no root
 #   tools/test.sh system       one journey with each platform and real program; needs Debian 12, and root or sudo
 #   tools/test.sh long         their other scenarios, upgrades and long forms; needs the same
 #   tools/test.sh lint system  both at once, which is faster
@@ -208,6 +208,7 @@ named() {
   report "$@"
 }
 
+case $* in -h | --help) usage ;; esac
 type -P cargo >/dev/null || die "cargo is not on PATH: install Rust"
 case $* in
   "") default_tier ;;
@@ -215,6 +216,5 @@ case $* in
   system) system_tier ;;
   "lint system" | "system lint") system_tier "${LINT[@]}" ;;
   long) long_tier ;;
-  -h | --help) usage ;;
   *) named "$@" ;;
 esac

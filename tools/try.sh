@@ -21,7 +21,7 @@ case $* in
   "") [ -t 1 ] && once=false || once=true ;;
   --once) once=true ;;
   -h | --help) exec sed -n '2,/^[^#]/s/^# \?//p' "$0" ;;
-  *) die "usage: $0 [--once]" ;;
+  *) die "unknown argument $*; usage: $0 [--once]" ;;
 esac
 
 here=$(dirname "$(realpath "$0")")
@@ -140,7 +140,7 @@ fi
 cat <<TEXT
 Try from another terminal:
   export WEFT_HTTP_ADDR=$WEFT_HTTP_ADDR PATH=${WEFT%/*}:\$PATH no_proxy=127.0.0.1
-  weft intention create -replace -allow report api
+  weft intention create -replace -allow -wait=10s report api
   weft-demo get http://127.0.0.1:$report_to_api/
   weft proxy status
 Ctrl-C stops it.
