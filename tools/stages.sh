@@ -10,7 +10,7 @@ IDLE=(rustdoc)
 # processors than a single process beside them.
 ALONE=(privileged kubernetes demo containers)
 # Side by side, the longest first.
-OTHERS=(migrate ui packages differential hashicorp observability clients diagnosis traffic docs explain mesh application powercut)
+OTHERS=(packages ui migrate differential hashicorp observability clients diagnosis traffic docs explain mesh application powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
