@@ -20,7 +20,16 @@ case ${1:-} in
 esac
 filters=$(printf '%s\n' "$@")
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+
+# `timeout` gives a test and its agents a process group of their own, which Ctrl-C does not reach.
+clean_up() {
+  local pids
+  pids=$(cat "$work"/*.pid 2>/dev/null) || true
+  [ -z "$pids" ] || "${runner[@]}" sh -c "kill ${pids//$'\n'/ }" 2>/dev/null || true
+  wait
+  rm -rf "$work"
+}
+trap clean_up EXIT
 
 # Builds the test programs, and prints the folder of each one's package and its path.
 build() {
@@ -54,8 +63,11 @@ run() {
   local log=$1 name=$2 tests result=ok seconds user system TIMEFORMAT='%0R %0U %0S'
   read -ra tests <<<"$5"
   cd "$3"
-  { time "${runner[@]}" timeout "$LIMIT_SECONDS" "$4" --test-threads=2 --exact "${selection[@]}" "${tests[@]}" >"$log" 2>&1; } 2>"$log.time" ||
+  # shellcheck disable=SC2016  # for the inner shell
+  local limited=(sh -c 'echo $$ >"$0"; exec timeout "$@"' "$log.pid" "$LIMIT_SECONDS")
+  { time "${runner[@]}" "${limited[@]}" "$4" --test-threads=2 --exact "${selection[@]}" "${tests[@]}" >"$log" 2>&1; } 2>"$log.time" ||
     result=FAILED
+  rm -f "$log.pid"
   read -r seconds user system < <(tail -n 1 "$log.time")
   [ "$seconds" -lt "$LIMIT_SECONDS" ] || echo "error: not finished within $LIMIT_SECONDS seconds" >>"$log"
   if [ $result = FAILED ]; then
