@@ -29,7 +29,7 @@ use weft_local::LocalState;
 use weft_proto::clock::Clock;
 use weft_proto::coordinate::Coordinate;
 use weft_proto::v1;
-use weft_server::{Server, ServerTransport};
+use weft_server::{DatacenterServers, Server, ServerTransport};
 
 use super::health_thread;
 use super::node::WAN_PORT_TAG;
@@ -297,12 +297,17 @@ impl PoolFollower {
             return;
         }
         let addresses = found.iter().map(|one| {
-            let servers = one
-                .servers
-                .alive
-                .iter()
-                .map(|server| server.address.clone());
-            (one.name.clone(), servers.collect::<Vec<_>>())
+            let addresses_of = |servers: &[ServerAddress]| {
+                servers
+                    .iter()
+                    .map(|server| server.address.clone())
+                    .collect()
+            };
+            let servers = DatacenterServers {
+                alive: addresses_of(&one.servers.alive),
+                failed: addresses_of(&one.servers.failed),
+            };
+            (one.name.clone(), servers)
         });
         self.server.set_remote_servers(addresses.collect());
         self.remote.set_datacenters(found);
@@ -310,7 +315,7 @@ impl PoolFollower {
 }
 
 /// The other datacenters, by the median round-trip time to their servers. If none of its servers is alive, a datacenter
-/// keeps the failed ones, so that calls try them for a while.
+/// lists the failed ones as alive, so that calls try them for a while.
 fn reachable(
     members: &[Arc<GossipMember>],
     own: &str,
@@ -337,17 +342,23 @@ fn reachable(
         .into_iter()
         .map(|(name, mut servers)| {
             let is_alive = |member: &GossipMember| member.status == GossipMemberStatus::Alive;
+            let mut failed = Vec::new();
             if servers.iter().any(|(member, _)| is_alive(member)) {
+                failed = servers
+                    .iter()
+                    .filter(|(member, _)| member.status == GossipMemberStatus::Failed)
+                    .map(|(_, address)| address.clone())
+                    .collect();
                 servers.retain(|(member, _)| is_alive(member));
             }
             let places = servers
                 .iter()
                 .filter_map(|(member, _)| coordinates.get(&member.name));
             let distances = here.map(|here| places.map(|place| here.distance(place)).collect());
-            let servers: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
+            let alive = servers.into_iter().map(|(_, address)| address).collect();
             let datacenter = ReachableDatacenter {
                 name: name.to_owned(),
-                servers: servers.into(),
+                servers: ReportedServers { alive, failed },
             };
             (median(distances.unwrap_or_default()), datacenter)
         })
@@ -536,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_datacenter_comes_first_and_an_unreachable_one_keeps_its_servers() {
+    fn the_nearest_datacenter_comes_first_and_each_keeps_its_failed_servers() {
         use GossipMemberStatus::{Alive, Failed, Left};
         let members = [
             server("s1", "dc1", Alive),
@@ -551,8 +562,14 @@ mod tests {
         let found = reachable(&members, "dc1", Some(at(0.0)), &coordinates.into());
         let found: Vec<_> = found
             .iter()
-            .map(|one| (one.name.as_str(), one.servers.alive.len()))
+            .map(|one| {
+                (
+                    one.name.as_str(),
+                    one.servers.alive.len(),
+                    one.servers.failed.len(),
+                )
+            })
             .collect();
-        assert_eq!(found, [("dc3", 1), ("dc2", 1), ("dc4", 1)]);
+        assert_eq!(found, [("dc3", 1, 0), ("dc2", 1, 1), ("dc4", 1, 0)]);
     }
 }

@@ -81,6 +81,8 @@ pub use snapshot::{
 };
 pub use state_machine::published::PublishedState;
 pub use token_permissions::DefaultPermission;
-pub use transport::{AcceptedTls, MovableSocket, RpcTls, ServerPortConnection, ServerTransport};
+pub use transport::{
+    AcceptedTls, DatacenterServers, MovableSocket, RpcTls, ServerPortConnection, ServerTransport,
+};
 pub use transport::{AgentCredential, REVOKED_REASON};
 pub use writes::RIGHTS_OUTDATED;

@@ -39,7 +39,7 @@ use crate::server_core::ServerCore;
 use crate::snapshot::{self, ArchiveStream};
 use crate::subscribe::ServerFreshness;
 use crate::token_permissions::DefaultPermission;
-use crate::transport::MaxConns;
+use crate::transport::{DatacenterServers, MaxConns};
 
 /// The running server role. Cheap to clone.
 #[derive(Clone)]
@@ -413,7 +413,7 @@ impl Server {
 
     /// Sets the addresses (`host:port`) of the servers of other datacenters, by datacenter. Agents of this one are
     /// connected to them.
-    pub fn set_remote_servers(&self, servers: BTreeMap<String, Vec<String>>) {
+    pub fn set_remote_servers(&self, servers: BTreeMap<String, DatacenterServers>) {
         self.parts.core.transport.set_remote_servers(servers);
     }
 

@@ -22,10 +22,18 @@ const REACH_LIMIT: Duration = Duration::from_secs(4);
 /// Limit of the connections of one server of another datacenter, which come from many agents there.
 const REMOTE_SERVER_CONNS_MAX: usize = 16_384;
 
+/// Addresses (`host:port`) of the servers of another datacenter, by their status in gossip.
+#[derive(Clone, Debug)]
+pub struct DatacenterServers {
+    pub alive: Vec<String>,
+    /// Tried last: gossip has its own ports and timers, so such a server may work.
+    pub failed: Vec<String>,
+}
+
 /// Addresses of the servers of other datacenters, by datacenter.
 #[derive(Default)]
 pub(super) struct RemoteServers {
-    addresses: ArcSwap<BTreeMap<String, Vec<String>>>,
+    addresses: ArcSwap<BTreeMap<String, DatacenterServers>>,
     /// Spreads connections over the servers.
     turn: AtomicUsize,
 }
@@ -33,25 +41,29 @@ pub(super) struct RemoteServers {
 impl RemoteServers {
     /// The servers of a datacenter, in the order in which to try them; `None`: there is no such datacenter.
     fn of(&self, datacenter: &str) -> Option<Vec<String>> {
-        let mut servers = self.addresses.load().get(datacenter)?.clone();
-        if !servers.is_empty() {
-            let first = self.turn.fetch_add(1, Ordering::Relaxed) % servers.len();
-            servers.rotate_left(first);
+        let DatacenterServers { mut alive, failed } =
+            self.addresses.load().get(datacenter)?.clone();
+        if !alive.is_empty() {
+            let first = self.turn.fetch_add(1, Ordering::Relaxed) % alive.len();
+            alive.rotate_left(first);
         }
-        Some(servers)
+        Some([alive, failed].concat())
     }
 }
 
 impl ServerTransport {
     /// Replaces the servers of other datacenters, by datacenter.
-    pub(crate) fn set_remote_servers(&self, servers: BTreeMap<String, Vec<String>>) {
+    pub(crate) fn set_remote_servers(&self, servers: BTreeMap<String, DatacenterServers>) {
         self.remote.addresses.store(Arc::new(servers));
     }
 
     /// Maximum number of connections from `ip`, if it is allowed `limit` as an agent.
     pub(super) fn connection_limit(&self, ip: IpAddr, limit: usize) -> usize {
         let remote = self.remote.addresses.load();
-        let is_remote_server = remote.values().flatten().any(|at| is_at(at, ip));
+        let is_remote_server = remote
+            .values()
+            .flat_map(|servers| servers.alive.iter().chain(&servers.failed))
+            .any(|at| is_at(at, ip));
         match is_remote_server {
             true => limit.max(REMOTE_SERVER_CONNS_MAX),
             false => limit,
@@ -125,16 +137,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_spread_over_the_servers_of_a_datacenter() {
+    fn connections_spread_over_live_servers_and_try_failed_ones_last() {
         let transport = ServerTransport::new(None, Duration::from_secs(1));
         let servers = ["10.0.0.1:8300", "10.0.0.2:8300"].map(str::to_owned);
-        transport.set_remote_servers([("dc2".to_owned(), servers.to_vec())].into());
+        let remote = DatacenterServers {
+            alive: servers.to_vec(),
+            failed: vec!["10.0.0.4:8300".to_owned()],
+        };
+        transport.set_remote_servers([("dc2".to_owned(), remote)].into());
+        assert_eq!(transport.remote.of("dc2").unwrap()[2], "10.0.0.4:8300");
         let first = |_| transport.remote.of("dc2").unwrap()[0].clone();
         let firsts: std::collections::BTreeSet<_> = (0..4).map(first).collect();
         assert_eq!(firsts, servers.into());
         assert_eq!(transport.remote.of("dc3"), None);
         let limit = |ip: [u8; 4]| transport.connection_limit(ip.into(), 100);
         assert_eq!(limit([10, 0, 0, 2]), REMOTE_SERVER_CONNS_MAX);
+        assert_eq!(limit([10, 0, 0, 4]), REMOTE_SERVER_CONNS_MAX);
         assert_eq!(limit([10, 0, 0, 3]), 100);
     }
 }

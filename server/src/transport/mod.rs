@@ -31,6 +31,7 @@ pub use admission::{AgentCredential, REVOKED_REASON};
 pub(crate) use connection_limit::{
     AddressPermit, ConnectionsByAddress, MaxConns, PermittedConnection,
 };
+pub use datacenters::DatacenterServers;
 use datacenters::RemoteServers;
 use detour::{ActiveDetours, ServerRoute};
 pub use movable_socket::MovableSocket;
