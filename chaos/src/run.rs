@@ -45,7 +45,7 @@ pub struct ChaosPlan {
     pub weft: PathBuf,
     /// Number of servers.
     pub servers: u8,
-    /// No history begins later.
+    /// The first history always runs. No other begins after this time.
     pub length: Duration,
     /// How long faults are injected in each history.
     pub history: Duration,
@@ -133,10 +133,13 @@ pub fn run(plan: &ChaosPlan, mut progress: impl FnMut(&HistorySummary)) -> Resul
     };
     let (first_term, begun) = (run.cluster.term(), clock.monotonic());
     let mut report = ChaosReport::default();
-    while report.violations.is_empty() && clock.monotonic() < begun + plan.length {
+    loop {
         let history = run.judge_history(report.histories + 1)?;
         progress(&history);
         report.add(history);
+        if !report.violations.is_empty() || clock.monotonic() >= begun + plan.length {
+            break;
+        }
     }
     report.elections = run.cluster.term().saturating_sub(first_term);
     if report.violations.is_empty() {

@@ -30,7 +30,7 @@ fn record_and_check_one_history() {
         weft: weft().into(),
         servers: 3,
         // One history.
-        length: Duration::from_millis(1),
+        length: Duration::ZERO,
         history: Duration::from_secs(15),
         fault_lengths: FaultLengths {
             pause: Duration::from_secs(2),
