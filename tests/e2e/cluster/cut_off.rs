@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weft_harness::machines::{Network, in_own_network};
 use weft_harness::process::output_of;
-use weft_harness::{Api, World, output_text};
+use weft_harness::{Api, World, check_duration, output_text};
 
 const SERVERS: [usize; 3] = [1, 2, 3];
 const AGENT: usize = 11;
@@ -81,10 +81,9 @@ fn a_follower_reaches_its_leader_through_the_third(world: &World) {
         (reply.status == 200).then_some(())
     };
     let written = first(world, follower, write);
-    println!(
-        "a follower was cut off from its leader: read after {read:?}, written after {written:?} more"
-    );
-    assert!(read < PROMISED && written < PROMISED);
+    check_duration("the cut-off follower reads", read, PROMISED);
+    check_duration("it then writes", written, PROMISED);
+    assert!(read < SOON && written < SOON);
     world.until("the log to say how", || {
         let detour = |server| world.log(server).contains("server.detour");
         (detour(leader) || detour(follower)).then_some(())
