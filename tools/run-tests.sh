@@ -25,7 +25,8 @@ work=$(mktemp -d)
 clean_up() {
   local pids
   pids=$(cat "$work"/*.pid 2>/dev/null) || true
-  [ -z "$pids" ] || "${runner[@]}" sh -c "kill ${pids//$'\n'/ }" 2>/dev/null || true
+  # A test that is the first process of a PID namespace ignores SIGTERM.
+  [ -z "$pids" ] || "${runner[@]}" bash -c "kill ${pids//$'\n'/ }; sleep 1; kill -KILL -- -${pids//$'\n'/ -}" 2>/dev/null || true
   wait
   rm -rf "$work"
 }
