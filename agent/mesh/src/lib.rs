@@ -55,6 +55,7 @@ pub use self::compile::settings::{chain_problems, unreachable_parts};
 pub use self::config::{MeshConfig, MeshDeps};
 pub use self::gateway::is_served_gateway;
 pub use self::inputs::hostnames::{HostnameAddresses, HostnameResolver};
+pub use self::inputs::pending_data::PENDING_DATA_TIMEOUT;
 pub use self::observe::metrics_collector::TrafficCollector;
 pub use self::observe::observation::ReportPosition;
 pub use self::observe::server_clock::ServerClock;

@@ -9,6 +9,7 @@ mod other_clusters;
 mod problem_log;
 mod sidecar;
 mod terminating;
+mod warming;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,6 +42,7 @@ use crate::compile::compiled_mesh::CompiledMesh;
 use crate::compile::settings;
 use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
 use crate::inputs::hostnames::HostnameFollower;
+use crate::inputs::pending_data::PendingData;
 use crate::inputs::pod_addresses::{self, CallerPlace};
 use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
 use crate::observe::{access_log, history, status};
@@ -191,6 +193,8 @@ struct MeshReconciler {
     gateways: GatewayCompiler,
     terminating: TerminatingGatewayCompiler,
     mesh_gateways: MeshGatewayCompiler,
+    /// What sidecars wait for.
+    warming: PendingData,
     runtime: ProxyRuntime,
     clock: Arc<dyn Clock>,
     topics: ReadTopics,
@@ -239,6 +243,7 @@ impl MeshReconciler {
             clock: deps.clock,
             topics: ReadTopics::default(),
             topics_moved: false,
+            warming: PendingData::default(),
             applied: None,
             inherited: BTreeMap::new(),
             routing_gateway: None,
@@ -296,7 +301,7 @@ impl MeshReconciler {
             .keep(|id| self.local.registration_or_pod(id).is_some());
     }
 
-    /// Reconciles the proxies once. Returns when the next claim expires or a gateway stops waiting for data, on the
+    /// Reconciles the proxies once. Returns when the next claim expires or a proxy stops waiting for data, on the
     /// monotonic clock.
     async fn reconcile(&mut self) -> Option<Duration> {
         let state = Arc::clone(&self.state);
@@ -321,7 +326,9 @@ impl MeshReconciler {
         self.gateways.end_round(is_registered);
         self.terminating.end_round(is_registered);
         self.mesh_gateways.end_round(is_registered);
+        self.warming.retain(is_registered);
         let deadlines = [
+            self.warming.next_deadline(now),
             self.gateways.next_deadline(now),
             self.terminating.next_deadline(now),
             self.mesh_gateways.next_deadline(now),
@@ -357,8 +364,12 @@ impl MeshReconciler {
                 .map(|(made, _)| self.connected_tasks(made))
                 .unwrap_or_default();
             let behind = tasks.iter().filter(|(_, is_current)| !is_current);
-            faults.extend(behind.map(|(id, _)| SnapshotFault {
-                service: (*id).to_owned(),
+            let warming = applied
+                .into_iter()
+                .flat_map(|(made, _)| warming::proxies(made));
+            let behind = behind.map(|(id, _)| *id).chain(warming);
+            faults.extend(behind.map(|id| SnapshotFault {
+                service: id.to_owned(),
                 reason: "proxy.behind",
                 detail: String::new(),
             }));

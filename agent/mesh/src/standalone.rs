@@ -232,6 +232,20 @@ impl StandaloneProxy {
         self.trust.is_some() && self.leaf.is_some()
     }
 
+    /// Whether the intentions and the instances of all upstreams have arrived.
+    #[must_use]
+    pub fn is_warm(&self) -> bool {
+        self.intentions.index.is_some()
+            && self
+                .upstreams()
+                .iter()
+                .all(|name| self.endpoints.contains_key(name))
+            && self
+                .upstreams_by_port()
+                .iter()
+                .all(|name| self.upstream_ports.contains_key(name))
+    }
+
     /// The SPIFFE id of a made-up service that no intention in the response names. Asking the agent to authorize it
     /// reveals the default policy. `None` if an intention matches every caller, or if the proxy is not
     /// [ready](Self::is_ready) yet.

@@ -102,7 +102,7 @@ fn upstream_chain(
 }
 
 /// All clusters have the same instances. The label of each is its port.
-fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
+pub(crate) fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
     let mut known = KnownEndpoints {
         endpoints: endpoints(target),
         ..KnownEndpoints::default()

@@ -565,12 +565,14 @@ impl<'a> ViewSession<'a> {
             message: refused.message,
         };
         let had_content = seat.view.state().is_some();
+        let was_refused = seat.view.refusal().is_some();
         seat.view.refuse(unknown, self.inner.contact.last_contact());
-        if had_content {
+        // Also without content: a proxy waits for a view until it arrives or is refused.
+        if !was_refused {
             self.inner.hub.publish(&TouchedTopics::all_topics());
-            if let Some(disk) = &self.inner.disk {
-                disk.forget(&seat.view.topic);
-            }
+        }
+        if had_content && let Some(disk) = &self.inner.disk {
+            disk.forget(&seat.view.topic);
         }
         let later = Duration::from_millis(refused.retry_after_millis);
         let at = self.inner.clock.monotonic() + later;

@@ -410,6 +410,26 @@ async fn at_the_bound_what_is_missed_least_goes() {
 }
 
 #[tokio::test]
+async fn the_refusal_of_a_view_without_content_wakes_its_watchers() {
+    let mut world = World::new(ViewsConfig::default());
+    assert!(world.views.look(&ViewTopic::service("web")).is_none());
+    let mut server = world.serve().await;
+    let id = server.topic().await.id;
+    let trace = weft_catalog::ReadTrace::on();
+    let _ = CatalogState::default()
+        .read(&trace)
+        .service_instances("web");
+    let watch = world.views.hub().watch(&trace.into_topics());
+    server.say(Reply::Refused(v1::SubscribeRefused {
+        id,
+        reason: "subscribe.denied".into(),
+        message: "no".into(),
+        retry_after_millis: 3_600_000,
+    }));
+    tokio::time::timeout(WAIT, watch).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_sync_waits_for_the_server_and_returns_its_refusal() {
     let mut world = World::new(ViewsConfig::default());
     let web = ViewTopic::service("web");

@@ -16,9 +16,10 @@ use weft_cli::child::ForwardedSignals;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_config::runtime::{LogConfig, MinimumLogLevel};
+use weft_mesh::PENDING_DATA_TIMEOUT;
 use weft_mesh::standalone::StandaloneProxy;
 use weft_mesh::standalone::{StandaloneRecords, compiled_plan};
-use weft_proto::clock::SystemClock;
+use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
 use weft_proxy::plan::ProxySnapshot;
 
@@ -139,6 +140,9 @@ struct ForegroundProxy {
     /// The last plan that the agent has compiled, and its problems; `None`: `proxy` builds it from Consul's API.
     compiled: Option<(ProxySnapshot, Vec<(&'static str, String)>)>,
     records: StandaloneRecords,
+    clock: Arc<SystemClock>,
+    /// When the proxy began to wait for its first data, on the monotonic clock.
+    warming_since: Option<Duration>,
 }
 
 impl ForegroundProxy {
@@ -186,10 +190,12 @@ impl ForegroundProxy {
             id,
             claim: hold,
             registered,
-            plane: DataPlane::new(clock, u64::from(std::process::id()))
+            plane: DataPlane::new(clock.clone(), u64::from(std::process::id()))
                 .with_line_queue(records.queue.clone()),
             compiled,
             records,
+            clock,
+            warming_since: None,
             applied: None,
             problems: Vec::new(),
             pending_intentions: None,
@@ -218,7 +224,7 @@ impl ForegroundProxy {
             self.apply().await;
             let has_faults = |(_, faults): &(ProxySnapshot, Vec<SnapshotFault>)| !faults.is_empty();
             let again =
-                self.pending_intentions.is_some() || self.applied.as_ref().is_some_and(has_faults);
+                self.pending_intentions.is_some() || self.applied.as_ref().is_none_or(has_faults);
             tokio::select! {
                 Some(update) = updates.recv() => {
                     self.apply_update(&feed, update);
@@ -350,7 +356,30 @@ impl ForegroundProxy {
         })
     }
 
+    /// Whether the proxy must not listen yet, because calls would fail for lack of data. The plans of an agent do this
+    /// themselves.
+    fn is_warming(&mut self) -> bool {
+        if self.compiled.is_some() || self.applied.is_some() || self.proxy.is_warm() {
+            return false;
+        }
+        if !self.proxy.is_ready() {
+            return true;
+        }
+        let now = self.clock.monotonic();
+        let since = self.warming_since.get_or_insert_with(|| {
+            tracing::info!(
+                reason = "proxy.warming",
+                "proxy waits for its intentions and the instances of its upstreams"
+            );
+            now
+        });
+        now.saturating_sub(*since) < PENDING_DATA_TIMEOUT
+    }
+
     async fn apply(&mut self) {
+        if self.is_warming() {
+            return;
+        }
         let (snapshot, problems) = self
             .compiled
             .clone()

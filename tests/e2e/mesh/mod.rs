@@ -13,3 +13,4 @@ mod named_ports;
 mod proxy_process;
 mod requests;
 mod rotation;
+mod warming;

@@ -97,6 +97,13 @@ fn certificate(
     let mut problems = observed.problems.iter();
     let problem = problems.find(|problem| CERTIFICATE_PROBLEMS.contains(&problem.reason.as_str()));
     if let Some(problem) = problem {
+        let mut problems = observed.problems.iter();
+        if let Some(warming) = problems.find(|problem| problem.reason == "proxy.warming") {
+            return CERTIFICATE
+                .failed(format!("{place} is starting: {}", warming.detail))
+                .because("proxy.warming")
+                .mended_by(on_node("weft check -only=views -only=servers", &node));
+        }
         let detail = &problem.detail;
         let remedy = certificate_remedy(&observed.service, detail, &node);
         return CERTIFICATE

@@ -56,6 +56,7 @@ const FAULTS: &[FaultCase] = &[
     // ---- certificates
     ("the certificate has expired", |w| w.observed("web-proxy").leaf_not_after = 1_700_000_000, "certificate", "weft check -only=ca"),
     ("the token may not get a certificate", |w| w.problem("db-proxy", "proxy.leaf_unknown", "Permission denied"), "certificate", "weft acl token create -for-service=db"),
+    ("a new proxy waits for data", |w| { w.problem("web-proxy", "proxy.leaf_unknown", "none yet"); w.problem("web-proxy", "proxy.warming", "the data for db"); w.observed("web-proxy").problems[1].severity = "warning".to_owned(); }, "certificate", "weft check -only=views"),
     ("a clock is wrong", |w| w.finding("n3", "gossip.clocks", "the clock of n2 is 5m behind"), "certificate", "timedatectl set-ntp true # on n2"),
     ("the new root is not there yet", |w| { w.fails("db-proxy", "identity.issuer.unknown"); }, "certificate", "weft check -only=views"),
     ("the client calls a proxy in plain text", |w| { w.fails("web-proxy", "tls.not_tls"); }, "certificate", "local port of the upstream db"),

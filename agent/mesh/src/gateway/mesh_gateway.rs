@@ -24,13 +24,13 @@ use weft_proxy::plan::passthrough::{
     PassthroughEndpointPlan, PassthroughPlan, PassthroughRoutePlan,
 };
 
-use super::pending_data::PendingData;
 use crate::chain::cluster_place::ClusterPlace;
 use crate::chain::entries::service_protocol;
 use crate::chain::resolver::DiscoveryTarget;
 use crate::compile::proxy;
 use crate::compile::proxy::{NodeContext, is_gateway};
 use crate::inputs::hostnames::HostnameFollower;
+use crate::inputs::pending_data::PendingData;
 use crate::inputs::reader::CatalogInputReader;
 use crate::problem::ProxyProblem;
 

@@ -27,9 +27,9 @@ use weft_proxy::plan::external::{
 };
 
 use super::certificate_files::{CertificateFiles, CertificatePair, CertificatePaths, PairResult};
-use super::pending_data::PendingData;
 use crate::compile::proxy::{is_gateway, subset_filter};
 use crate::inputs::hostnames::HostnameFollower;
+use crate::inputs::pending_data::PendingData;
 use crate::inputs::reader::CatalogInputReader;
 use crate::problem::{ProblemSeverity, ProxyProblem};
 

@@ -44,6 +44,7 @@ pub(crate) struct CatalogReader {
     read_unconfirmed: AtomicBool,
     /// Like `read_unconfirmed`, for a whole reconciliation.
     is_incomplete: AtomicBool,
+    pending_reads: AtomicU64,
 }
 
 impl CatalogReader {
@@ -60,6 +61,7 @@ impl CatalogReader {
             confirmed_from_index: AtomicU64::new(0),
             read_unconfirmed: AtomicBool::new(false),
             is_incomplete: AtomicBool::new(false),
+            pending_reads: AtomicU64::new(0),
         }
     }
 
@@ -84,6 +86,16 @@ impl CatalogReader {
     /// Whether a read since the last call returned no data, or data that no server has confirmed yet.
     pub(crate) fn take_incomplete(&self) -> bool {
         self.is_incomplete.swap(false, Relaxed)
+    }
+
+    /// The result of `read`, and whether it lacks pending data: views that the servers have neither sent nor refused yet.
+    pub(crate) fn with_pending<T>(&self, read: impl FnOnce() -> T) -> (T, bool) {
+        let before = self.pending_reads.load(Relaxed);
+        (read(), self.pending_reads.load(Relaxed) != before)
+    }
+
+    fn note_pending(&self, is_pending: bool) {
+        self.pending_reads.fetch_add(is_pending.into(), Relaxed);
     }
 
     fn note_unconfirmed(&self) {
@@ -157,6 +169,7 @@ impl CatalogReader {
                 // Run the same reads on an empty state, to record the topics that will change once the data arrives.
                 None => {
                     self.note_unconfirmed();
+                    self.note_pending(views.refusal(topic).is_none());
                     (Arc::new(CatalogState::default()), false)
                 }
             },
@@ -198,7 +211,12 @@ impl CatalogReader {
             }
             ClusterPlace::Datacenter(datacenter) => datacenter,
         };
-        let seen = self.datacenter(datacenter)?.look(&topic);
+        let Some(views) = self.datacenter(datacenter) else {
+            self.note_pending(self.knows_datacenter(datacenter));
+            return None;
+        };
+        let seen = views.look(&topic);
+        self.note_pending(seen.is_none() && views.refusal(&topic).is_none());
         let trace = ReadTrace::on();
         let state = seen.as_ref().map(|seen| seen.state.clone());
         let found = read(state.unwrap_or_default().read(&trace));

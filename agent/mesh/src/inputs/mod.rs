@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog_reader;
 pub(crate) mod hostnames;
+pub(crate) mod pending_data;
 pub(crate) mod pod_addresses;
 pub(crate) mod reader;
 pub(crate) mod server_names;

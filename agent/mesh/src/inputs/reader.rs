@@ -72,6 +72,10 @@ pub(crate) struct CatalogInputs {
     pub(crate) problems: Vec<ProxyProblem>,
     /// Upstreams whose endpoints no server has confirmed since this agent started.
     pub(crate) unconfirmed_upstreams: BTreeSet<String>,
+    /// Upstreams whose calls depend on data that the servers have neither sent nor refused yet.
+    pub(crate) pending_upstreams: BTreeSet<ChainKey>,
+    /// Such data is among the settings for all proxies.
+    pub(crate) are_settings_pending: bool,
     /// The CA roots come from state that a server has not confirmed since this agent started.
     pub(crate) is_trust_unconfirmed: bool,
     /// Policy for calls to hosts outside the mesh; `None`: no proxy needs it, or it is not known yet.
@@ -305,13 +309,18 @@ impl CatalogInputReader {
             trust_bundle(&*row?)
         });
         let doubts_trust = self.catalog.take_unconfirmed() || trust.is_none();
-        let mesh = self.entry(Kind::Mesh, MESH_ENTRY);
+        let (mesh, is_mesh_pending) = self
+            .catalog
+            .with_pending(|| self.entry(Kind::Mesh, MESH_ENTRY));
         let is_mesh_known = mesh.is_some();
         let mesh = mesh.and_then(|(_, entry)| entry);
-        let all = self.entry(Kind::ProxyDefaults, PROXY_DEFAULTS_ENTRY);
+        let (all, are_defaults_pending) = self
+            .catalog
+            .with_pending(|| self.entry(Kind::ProxyDefaults, PROXY_DEFAULTS_ENTRY));
         let all = all.and_then(|(_, entry)| entry);
         self.catalog.take_unconfirmed();
         let mut doubtful = BTreeSet::new();
+        let mut pending_upstreams = BTreeSet::new();
         let mut chains = DiscoveryChains::new();
         let upstreams = read
             .iter()
@@ -321,7 +330,12 @@ impl CatalogInputReader {
             if chains.contains_key(&key) {
                 continue;
             }
-            let chain = self.chain(&upstream.name, &key, &mut index);
+            let (chain, is_pending) = self.catalog.with_pending(|| {
+                // The protocol in the key comes from this entry.
+                self.entry(Kind::ServiceDefaults, &key.service);
+                self.chain(&upstream.name, &key, &mut index)
+            });
+            pending_upstreams.extend(is_pending.then(|| key.clone()));
             if self.catalog.take_unconfirmed() {
                 doubtful.insert(key.service.clone());
             }
@@ -336,7 +350,7 @@ impl CatalogInputReader {
         for (key, chain) in &mut chains {
             // Targets of other chains are read again, to learn whether this one is unconfirmed too.
             let mut own = TargetEndpoints::new();
-            read_service_endpoints(chain, &key.service, &mut own, &mut |target| {
+            let mut read = |target: &DiscoveryTarget| {
                 let found = self.endpoints(target, proxies);
                 if self.catalog.take_unconfirmed() {
                     doubtful.insert(key.service.clone());
@@ -345,11 +359,22 @@ impl CatalogInputReader {
                 index = index.max(at);
                 let is_complete = self.add_gateways(&mut endpoints, target, &modes);
                 is_complete.then_some(endpoints)
+            };
+            let mut pending = BTreeSet::new();
+            read_service_endpoints(chain, &key.service, &mut own, &mut |target| {
+                let (found, is_pending) = self.catalog.with_pending(|| read(target));
+                pending.extend(is_pending.then(|| target.clone()));
+                found
             });
+            if calls_any(chain, &pending, &own) {
+                pending_upstreams.insert(key.clone());
+            }
             endpoints.extend(own);
         }
         let needs_egress = read.iter().any(|(_, proxy)| proxy.is_transparent) && is_mesh_known;
-        let egress = needs_egress.then(|| self.egress(mesh.as_deref())).flatten();
+        let (egress, is_egress_pending) = self
+            .catalog
+            .with_pending(|| needs_egress.then(|| self.egress(mesh.as_deref())).flatten());
         let egress = egress.map(|(at, plan)| {
             index = index.max(at);
             plan
@@ -374,6 +399,8 @@ impl CatalogInputReader {
                 .flat_map(|entry| settings::entry_problems(entry))
                 .collect(),
             unconfirmed_upstreams: doubtful,
+            pending_upstreams,
+            are_settings_pending: is_mesh_pending || are_defaults_pending || is_egress_pending,
             is_trust_unconfirmed: doubts_trust,
             egress,
         }
@@ -569,6 +596,21 @@ pub(crate) fn without_operator_settings(service: &v1::Service) -> Cow<'_, v1::Se
     Cow::Owned(v1::Service {
         proxy_json: Value::Object(proxy).to_string(),
         ..service.clone()
+    })
+}
+
+/// Whether calls would reach one of `targets`. They reach no failover target behind one that has endpoints.
+fn calls_any(
+    chain: &DiscoveryChain,
+    targets: &BTreeSet<DiscoveryTarget>,
+    endpoints: &TargetEndpoints,
+) -> bool {
+    let has_endpoints =
+        |target| matches!(endpoints.get(target), Some(Some(known)) if !known.endpoints.is_empty());
+    chain.branches.iter().any(|branch| {
+        let mut in_order = branch.targets.iter();
+        let called = in_order.find(|target| targets.contains(target) || has_endpoints(*target));
+        called.is_some_and(|target| targets.contains(target))
     })
 }
 

@@ -32,7 +32,7 @@ impl MeshReconciler {
                         .get(id)
                         .is_some_and(|known| known.contains(problem))
                 });
-                if !is_known {
+                if !is_known && problem.reason != super::warming::WARMING {
                     tracing::warn!(proxy.id = %id, reason = problem.reason, detail = %problem.detail, "proxy ignores part of its configuration");
                 }
             }

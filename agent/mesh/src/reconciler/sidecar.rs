@@ -13,6 +13,8 @@ use weft_proto::v1;
 use weft_proxy::plan::{ContainerPlan, PodPlan, ServicePlan};
 
 use super::MeshReconciler;
+use super::warming::{self, PendingParts};
+use crate::chain::remote_cluster::upstream_label;
 use crate::compile::compiled_mesh::CompiledMesh;
 use crate::compile::proxy::{self, ProxyInputs};
 use crate::compile::{authorizers, jwt_providers, settings};
@@ -28,13 +30,51 @@ const SIDECAR_TASK_SETTINGS: [&str; 3] = [
 ];
 
 impl MeshReconciler {
-    /// Compiles the plan of a proxy. `ports`: the named ports of its application.
+    /// The plan that a proxy runs with from now on.
     pub(super) fn plan(
+        &mut self,
+        known: (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
+        seen: &CatalogInputs,
+        index: &mut u64,
+    ) -> (Arc<ServicePlan>, Vec<ProxyProblem>) {
+        let ((mut plan, mut problems), is_pending) = self
+            .inputs
+            .catalog
+            .with_pending(|| self.compile_sidecar(known, seen, index));
+        let (_, registration, _) = known;
+        let datacenter = &self.inputs.config.datacenter;
+        let upstreams = registration.upstreams.iter().filter(|upstream| {
+            !seen.pending_upstreams.is_empty()
+                && seen
+                    .pending_upstreams
+                    .contains(&proxy::chain_key(upstream, datacenter))
+        });
+        let parts = PendingParts {
+            has_settings: is_pending || seen.are_settings_pending || seen.trust.is_none(),
+            upstreams: upstreams
+                .map(|upstream| upstream_label(upstream, datacenter))
+                .collect(),
+        };
+        let before = self.plan_in_force(&plan.id);
+        let waits = (&mut self.warming, self.clock.monotonic());
+        problems.extend(warming::hold_back(
+            &mut plan,
+            before.as_deref(),
+            parts,
+            waits,
+        ));
+        // Keep the previous `Arc` if the plan is unchanged.
+        let same = before.filter(|before| **before == plan);
+        (same.unwrap_or_else(|| Arc::new(plan)), problems)
+    }
+
+    /// Compiles the plan of a proxy from the data that is known. `ports`: the named ports of its application.
+    pub(super) fn compile_sidecar(
         &self,
         (service, registration, ports): (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
         seen: &CatalogInputs,
         index: &mut u64,
-    ) -> (Arc<ServicePlan>, Vec<ProxyProblem>) {
+    ) -> (ServicePlan, Vec<ProxyProblem>) {
         let name = registration.destination_name.as_str();
         let intentions = self.inputs.intentions(name);
         *index = (*index).max(intentions.index.unwrap_or_default());
@@ -71,14 +111,7 @@ impl MeshReconciler {
             problems.extend(settings::entry_problems(entry));
         }
         problems.extend(late);
-        // Keep the previous `Arc` if the plan is unchanged.
-        let before = self.applied.as_ref().and_then(|(was, _)| {
-            was.snapshot
-                .services
-                .iter()
-                .find(|before| ***before == plan)
-        });
-        (before.cloned().unwrap_or_else(|| Arc::new(plan)), problems)
+        (plan, problems)
     }
 
     /// Moves the proxy of a container into its network.

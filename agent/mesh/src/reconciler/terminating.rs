@@ -205,13 +205,12 @@ impl MeshReconciler {
             self.inputs
                 .read_catalog(&[(service.clone(), registration.clone())], &BTreeMap::new())
         });
-        let (plan, found) = self.plan(
+        let (mut plan, found) = self.compile_sidecar(
             (&service, &registration, &[]),
             own.as_ref().unwrap_or(seen),
             index,
         );
         problems.extend(found);
-        let mut plan = ServicePlan::clone(&plan);
         // After a restart of the agent, the certificate in use is valid until the agent has one again.
         let leaf = plan.leaf.take();
         let leaf = leaf.or_else(|| was.and_then(|was| was.leaf.clone()));

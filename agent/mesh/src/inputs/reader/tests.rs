@@ -320,3 +320,26 @@ fn the_called_service_sets_the_mode_of_mesh_gateways_in_datacenters_but_not_in_p
         assert_eq!(known.gateways.default_mode, expected);
     }
 }
+
+#[test]
+fn a_pending_failover_target_matters_only_when_calls_would_reach_it() {
+    let target = |name| resolver::direct_chain(name).branches[0].targets[0].clone();
+    // Only `db` has instances.
+    for (order, expected) in [
+        (["db", "pending"], false),
+        (["empty", "pending"], true),
+        (["pending", "db"], true),
+        (["empty", "db"], false),
+    ] {
+        let mut chain = resolver::direct_chain("db");
+        chain.branches[0].targets = order.map(target).into();
+        let known = ["db", "empty"].map(|name| {
+            (
+                target(name),
+                Some(crate::tests::known_endpoints(&target(name))),
+            )
+        });
+        let found = calls_any(&chain, &[target("pending")].into(), &known.into());
+        assert_eq!(found, expected, "{order:?}");
+    }
+}

@@ -1,0 +1,176 @@
+//! Warming, as Envoy calls it: a sidecar uses no configuration whose data is still on its way from the servers.
+//!
+//! Owns: what stays in force meanwhile. A new proxy does not listen, and a running one keeps the upstream as it was.
+//! Never: reads the catalog, or delays the intentions or the certificate of a running proxy.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use weft_proxy::config::TcpOrUnixAddress;
+use weft_proxy::plan::{ServicePlan, UpstreamPlan};
+
+use crate::compile::compiled_mesh::CompiledMesh;
+use crate::inputs::pending_data::PendingData;
+use crate::problem::{ProblemSeverity, ProxyProblem};
+
+/// Reason id: a proxy waits for data.
+pub(super) const WARMING: &str = "proxy.warming";
+/// Stands for a proxy's own data among the names of its upstreams.
+const SETTINGS: &str = "its own settings";
+
+/// The parts of a plan that were compiled without all of their data.
+pub(super) struct PendingParts {
+    /// Config entries and intentions.
+    pub(super) has_settings: bool,
+    /// By [`UpstreamPlan::service`].
+    pub(super) upstreams: BTreeSet<String>,
+}
+
+/// Takes the pending parts out of `plan`, unless their time in `waits` is over. `before`: the plan in force. Returns what the
+/// proxy waits for.
+pub(super) fn hold_back(
+    plan: &mut ServicePlan,
+    before: Option<&ServicePlan>,
+    parts: PendingParts,
+    (waits, now): (&mut PendingData, Duration),
+) -> Option<ProxyProblem> {
+    let running = before.filter(|before| before.leaf.is_some());
+    let mut pending = parts.upstreams;
+    if parts.has_settings && running.is_none() {
+        pending.insert(SETTINGS.to_owned());
+    }
+    // The time counts from the certificate's arrival. Before that, the servers may not be up.
+    if plan.leaf.is_none() {
+        pending.clear();
+    }
+    let (overdue, is_waiting) = waits.update(&plan.id, pending.clone(), now);
+    if !is_waiting {
+        return None;
+    }
+    pending.retain(|name| !overdue.contains(name));
+    let effect = if let Some(running) = running {
+        keep_upstreams(plan, running, &pending);
+        "a change applies"
+    } else {
+        // Every program that runs plans, Envoy too, neither listens nor reports readiness without a certificate.
+        plan.leaf = None;
+        "the proxy gets its certificate and listens"
+    };
+    let names = Vec::from_iter(pending).join(", ");
+    let detail = format!("{effect} once the servers have sent the data for {names}");
+    Some(ProxyProblem {
+        severity: ProblemSeverity::Warning,
+        ..ProxyProblem::new(WARMING, detail)
+    })
+}
+
+/// Ids of the proxies that wait for data.
+pub(super) fn proxies(made: &CompiledMesh) -> impl Iterator<Item = &str> {
+    made.problems.iter().filter_map(|(id, problems)| {
+        let is_warming = problems.iter().any(|problem| problem.reason == WARMING);
+        is_warming.then_some(id.as_str())
+    })
+}
+
+/// Replaces the upstreams to `services` by those of `before`.
+fn keep_upstreams(plan: &mut ServicePlan, before: &ServicePlan, services: &BTreeSet<String>) {
+    let is_pending = |upstream: &UpstreamPlan| services.contains(&*upstream.service());
+    plan.upstreams.retain(|upstream| !is_pending(upstream));
+    for kept in before.upstreams.iter().filter(|kept| is_pending(kept)) {
+        // The registration may have given the port to another service.
+        let listens = !matches!(kept.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
+        if !listens || plan.upstreams.iter().all(|other| other.bind != kept.bind) {
+            plan.upstreams.push(kept.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_identity::ca::SpiffeId;
+    use weft_proxy::plan::LeafPlan;
+
+    use super::*;
+
+    /// A plan with a certificate. `upstreams`: names and local ports.
+    fn plan(upstreams: &[(&str, u16)]) -> ServicePlan {
+        let upstreams = upstreams.iter().map(|(name, port)| UpstreamPlan {
+            name: (*name).into(),
+            bind: TcpOrUnixAddress::Tcp(([127, 0, 0, 1], *port).into()),
+            branches: Vec::new(),
+            routes: Vec::new(),
+            idle_timeout: Duration::ZERO,
+            max_connections: 1,
+            max_pending: 1,
+            http: None,
+        });
+        ServicePlan {
+            leaf: Some(LeafPlan {
+                spiffe: SpiffeId::parse("spiffe://test.consul/ns/default/dc/dc1/svc/web").unwrap(),
+                serial: String::new(),
+                chain: String::new(),
+                key: weft_identity::Secret::new(String::new()),
+            }),
+            upstreams: upstreams.collect(),
+            ..ServicePlan::default()
+        }
+    }
+
+    fn parts(has_settings: bool, upstreams: &[&str]) -> PendingParts {
+        let upstreams = upstreams.iter().map(|name| (*name).to_owned()).collect();
+        PendingParts {
+            has_settings,
+            upstreams,
+        }
+    }
+
+    #[test]
+    fn a_new_proxy_waits_at_most_ten_seconds_from_its_certificate() {
+        for (has_settings, upstreams) in [(true, &[][..]), (false, &["db"])] {
+            let (mut waits, mut before) = (PendingData::default(), None);
+            for (second, has_leaf, listens) in [
+                (0, false, false),
+                (60, true, false),
+                (69, true, false),
+                (70, true, true),
+                (71, true, true),
+            ] {
+                let mut new = plan(&[("db", 1)]);
+                new.leaf.take_if(|_| !has_leaf);
+                let time = (&mut waits, Duration::from_secs(second));
+                let problem = hold_back(
+                    &mut new,
+                    before.as_ref(),
+                    parts(has_settings, upstreams),
+                    time,
+                );
+                assert_eq!(new.leaf.is_some(), listens, "at {second}");
+                assert_eq!(problem.is_some(), has_leaf && !listens, "at {second}");
+                before = Some(new);
+            }
+        }
+    }
+
+    #[test]
+    fn a_running_proxy_keeps_only_the_pending_upstreams_as_they_were() {
+        let before = plan(&[("api", 1), ("db", 2), ("db#2", 3)]);
+        for (compiled, pending, expected) in [
+            (
+                &[("api", 4), ("db", 5)][..],
+                "db",
+                &[("api", 4), ("db", 2), ("db#2", 3)][..],
+            ),
+            (&[("api", 1), ("new", 4)], "new", &[("api", 1)]),
+            (&[("api", 2), ("db", 1)], "db", &[("api", 2), ("db#2", 3)]),
+        ] {
+            let (mut new, mut waits) = (plan(compiled), PendingData::default());
+            hold_back(
+                &mut new,
+                Some(&before),
+                parts(true, &[pending]),
+                (&mut waits, Duration::ZERO),
+            );
+            assert_eq!(new, plan(expected));
+        }
+    }
+}
