@@ -15,7 +15,7 @@ SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
 LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers)
-LONG_OTHERS=(pods diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
+LONG_OTHERS=(years pods diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
 
@@ -154,7 +154,7 @@ install_for() {
     chaos)
       need_namespaces
       need_deb "$FAKETIME" "${NETWORK_FAULTS[@]}" ;;
-    clusters | away | gateways)
+    clusters | away | years | gateways)
       need_deb python3:python3 openssl:openssl dig:bind9-dnsutils pebble:pebble "$FAKETIME"
       need_namespaces ;;
     upgrade)
@@ -439,6 +439,10 @@ stage_streams() {
 
 stage_away() {
   long_test away
+}
+
+stage_years() {
+  long_test years
 }
 
 stage_disks() {

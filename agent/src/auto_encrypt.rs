@@ -128,7 +128,7 @@ impl AutomaticCertificate {
             .sign_agent(&self.names, &token, request.request)
             .await?;
         self.save(&signed.chain, request.key.reveal())?;
-        tls.use_renewed(&self.certificate)?;
+        tls.refresh()?;
         let not_after = u64::try_from(signed.not_after).unwrap_or_default();
         Ok(Duration::from_secs(
             not_after.saturating_sub(self.clock.wall().get() / 1_000),

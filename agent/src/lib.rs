@@ -26,14 +26,17 @@ mod offline;
 mod pods;
 mod process_control;
 pub mod proxy_process;
+mod reboot;
 mod replication;
 mod role;
+mod server_identity;
 mod service_manager;
 mod settings;
 pub mod sidecar;
 mod socket_owner;
 mod start_check;
 mod tls;
+mod trusted_stream;
 mod watch;
 
 pub use node::{CONSUL_VERSION, DataDirLock};

@@ -5,11 +5,13 @@ use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
+use weft_catalog::CLUSTER_VERSION_MAX;
+use weft_cluster::member_tags;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::BootstrapSetting;
 use weft_proto::v1;
@@ -92,12 +94,27 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
             },
         );
     }
+    let last_start = dir.join("last-start");
+    if std::fs::read_to_string(&last_start).ok() != Some(start_stamp(&file)) {
+        // After a rollback, the next upgrade gets its whole time again.
+        let _ = std::fs::remove_file(dir.join(weft_server::UPGRADED_AT_FILE));
+    }
     // The pid is only for the message above, so a full disk is no reason to fail.
     let _ = file
         .set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| writeln!(file, "{}", std::process::id()));
+    let _ = weft_base::durable_file::write_unsynced(&last_start, start_stamp(&file).as_bytes());
     Ok(DataDirLock(Some(file)))
+}
+
+/// Differs from the stamp of the last start if another version has run since: all versions write the lock file.
+fn start_stamp(lock: &File) -> String {
+    let written = lock
+        .metadata()
+        .map(|lock| (lock.mtime(), lock.mtime_nsec()));
+    let (seconds, nanos) = written.unwrap_or_default();
+    format!("{CLUSTER_VERSION_MAX} {seconds}.{nanos:09}\n")
 }
 
 /// The node's id: configured, or stored in `data_dir/node-id` since the first start.
@@ -161,6 +178,7 @@ pub(crate) fn tags(
                 "build",
                 &format!("{CONSUL_VERSION}:weft-{}", env!("CARGO_PKG_VERSION")),
             ),
+            (member_tags::VERSION, &CLUSTER_VERSION_MAX.to_string()),
             ("vsn", "2"),
             ("vsn_min", "2"),
             ("vsn_max", "3"),
@@ -191,4 +209,24 @@ pub(crate) fn tags(
         BootstrapSetting::Join => {}
     }
     tags
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_of_an_upgrade_outlasts_a_restart_but_not_a_rollback() {
+        let dir = tempfile::tempdir().unwrap();
+        let upgraded_at = dir.path().join(weft_server::UPGRADED_AT_FILE);
+        let start = || drop(lock_data_dir(Some(dir.path())).unwrap());
+        start();
+        std::fs::write(&upgraded_at, "1").unwrap();
+        start();
+        assert!(upgraded_at.exists());
+        let lock = File::create(dir.path().join("weft.lock")).unwrap();
+        lock.set_modified(std::time::UNIX_EPOCH).unwrap();
+        start();
+        assert!(!upgraded_at.exists());
+    }
 }

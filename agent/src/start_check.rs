@@ -10,6 +10,7 @@ use weft_config::runtime::AutoEncryptRole;
 use weft_identity::SealingKey;
 use weft_proto::clock::{Clock as _, SystemClock};
 
+use crate::server_identity::ServerIdentity;
 use crate::settings::sealing::key_file;
 use crate::settings::vault_sealing;
 use crate::tls::ConfiguredTls;
@@ -47,9 +48,11 @@ fn check_files(config: &RuntimeConfig) -> anyhow::Result<()> {
         Some(material) => SealingKey::before_file(material.reveal(), file.as_ref()),
         None => file.unwrap_or_default(),
     };
-    // The start renews an expired certificate of a server if the CA's key is at hand.
+    // The start renews an expired certificate of a server that has a signer.
     let clock = Arc::new(SystemClock::new());
-    if enrolment::server_certificate::renewal_of_expired(config, clock.wall()).is_some() {
+    if ServerIdentity::of(config, &sealing)
+        .is_some_and(|identity| identity.renewal_for_start(clock.wall()).is_some())
+    {
         return Ok(());
     }
     let mut config = config.clone();

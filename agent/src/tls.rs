@@ -5,16 +5,18 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::AutoEncryptRole;
 use weft_config::runtime::{TlsOptions, TlsVersion};
@@ -28,7 +30,8 @@ use weft_server::AgentCredential;
 use weft_server::{AcceptedTls, MovableSocket, RpcTls};
 use weft_xds::GrpcTlsSource;
 
-use crate::enrolment::server_certificate::{is_renewal_of, renewed_file};
+use crate::server_identity::ServerIdentity;
+use crate::trusted_stream::TrustedStream;
 
 /// The configured TLS contexts.
 #[derive(Clone)]
@@ -37,6 +40,8 @@ pub(crate) struct ConfiguredTls {
     https: Option<Arc<TlsContext>>,
     grpc: Option<Arc<TlsContext>>,
     checks: Option<Arc<TlsContext>>,
+    /// What they were loaded from. Locked while they are replaced.
+    source: Arc<Mutex<(RuntimeConfig, SealingKey)>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -70,6 +75,7 @@ impl ConfiguredTls {
             Arc::new(ServerPortTls {
                 context,
                 admits_tokens,
+                clock: clock.clone(),
                 limit: config.limits.rpc_handshake_timeout,
                 datacenter: config.datacenter.clone(),
                 domain: domain(config),
@@ -104,6 +110,7 @@ impl ConfiguredTls {
             grpc,
             checks,
             clock,
+            source: Arc::new(Mutex::new((config.clone(), sealing.clone()))),
         })
     }
 
@@ -142,6 +149,7 @@ impl ConfiguredTls {
         config: &RuntimeConfig,
         sealing: &SealingKey,
     ) -> anyhow::Result<Vec<String>> {
+        let mut source = self.source.lock();
         let new = Self::load(config, sealing, self.clock.clone())?;
         let mut needs_restart = Vec::new();
         for ((name, old), (_, new)) in self.contexts().into_iter().zip(new.contexts()) {
@@ -153,27 +161,56 @@ impl ConfiguredTls {
                 _ => needs_restart.push(format!("tls.{name}")),
             }
         }
+        source.0.clone_from(config);
         Ok(needs_restart)
     }
 
-    /// Uses a renewed certificate wherever its predecessor is in use.
-    pub(crate) fn use_renewed(&self, renewed: &Path) -> anyhow::Result<()> {
-        for context in self
-            .contexts()
-            .into_iter()
-            .filter_map(|(_, context)| context)
-        {
-            let mut settings = context.settings();
-            if settings
-                .cert_file
-                .as_deref()
-                .is_some_and(|file| file == renewed || is_renewal_of(renewed, file))
-            {
-                settings.cert_file = Some(renewed.to_owned());
-                context.replace(settings, self.clock.wall())?;
+    /// Reads the files again after a renewal. An interface whose files are unusable does not hold up the others.
+    pub(crate) fn refresh(&self) -> anyhow::Result<()> {
+        let (source, mut result) = (self.source.lock(), Ok(()));
+        let (config, sealing) = &*source;
+        let tls = &config.tls;
+        for ((name, context), options) in self.contexts().into_iter().zip([
+            &tls.internal_rpc,
+            &tls.https,
+            &tls.grpc,
+            &tls.internal_rpc,
+        ]) {
+            let Some(context) = context else { continue };
+            let TlsSettings {
+                cert_file,
+                added_roots,
+                retired_roots,
+                ..
+            } = tls_material(config, sealing, options, &[]);
+            let settings = TlsSettings {
+                cert_file,
+                added_roots,
+                retired_roots,
+                ..context.settings()
+            };
+            match context.replace(settings, self.clock.wall()) {
+                Ok(()) => {}
+                Err(cause) if name == "internal_rpc" => result = Err(cause.into()),
+                Err(cause) => {
+                    tracing::warn!(interface = name, error = %cause, "an interface keeps the certificates that it has")
+                }
             }
         }
-        Ok(())
+        result
+    }
+
+    pub(crate) fn server_identity(&self) -> Option<ServerIdentity> {
+        let source = self.source.lock();
+        ServerIdentity::of(&source.0, &source.1)
+    }
+
+    /// Whether this server can sign its own certificate; `None`: its CA is of another tool, which is expected to do that.
+    fn can_renew(&self) -> Option<bool> {
+        let can_renew = self.server_identity()?.sign_own(self.clock.wall()).is_ok();
+        let name = CertificateFields::read(&self.rpc_context()?.issuer()?)?.common_name;
+        (can_renew || name.starts_with("Weft Agent CA") || name.starts_with("Consul Agent CA"))
+            .then_some(can_renew)
     }
 
     fn contexts(&self) -> [(&'static str, Option<&Arc<TlsContext>>); 4] {
@@ -207,6 +244,36 @@ impl Collector for ConfiguredTls {
                     .encode_family(&[("interface", interface)])?
                     .encode_gauge(&certificate.not_after)?;
             }
+        }
+        let help =
+            "When the first CA that this agent depends on expires, in Unix time, by interface";
+        let mut family = encoder.encode_descriptor(
+            "weft_tls_ca_expires_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for (interface, context) in self.contexts() {
+            if let Some(expires) = context.and_then(|context| context.ca_expires()) {
+                family
+                    .encode_family(&[("interface", interface)])?
+                    .encode_gauge(&expires)?;
+            }
+        }
+        if let Some(identity) = self.server_identity() {
+            let replaced = identity
+                .record()
+                .map_or(0, |record| record.earlier_roots.len());
+            let help = "CAs that this server trusts although they were replaced";
+            encoder
+                .encode_descriptor("weft_tls_replaced_cas", help, None, MetricType::Gauge)?
+                .encode_gauge(&(replaced as i64))?;
+        }
+        if let Some(can_renew) = self.can_renew() {
+            let help = "1 if this server can renew its certificate";
+            encoder
+                .encode_descriptor("weft_tls_server_can_renew", help, None, MetricType::Gauge)?
+                .encode_gauge(&i64::from(can_renew))?;
         }
         Ok(())
     }
@@ -244,16 +311,10 @@ fn tls_material(
     options: &TlsOptions,
     alpn: &[&str],
 ) -> TlsSettings {
-    let renewed = renewed_file(config).filter(|renewed| {
-        options
-            .cert_file
-            .as_ref()
-            .is_some_and(|file| is_renewal_of(renewed, file))
-    });
-    TlsSettings {
+    let mut settings = TlsSettings {
         ca_file: options.ca_file.clone(),
         ca_path: options.ca_path.clone(),
-        cert_file: renewed.or_else(|| options.cert_file.clone()),
+        cert_file: options.cert_file.clone(),
         key_file: options.key_file.clone(),
         sealing: sealing.clone(),
         min_version: match options.min_version {
@@ -268,12 +329,18 @@ fn tls_material(
         datacenter: config.datacenter.clone(),
         domain: domain(config),
         alpn: alpn.iter().map(|protocol| (*protocol).to_owned()).collect(),
+        ..TlsSettings::default()
+    };
+    if let Some(identity) = ServerIdentity::of(config, sealing) {
+        identity.apply(&mut settings);
     }
+    settings
 }
 
 struct ServerPortTls {
     /// Whether client agents may have an ACL token in place of a certificate.
     admits_tokens: bool,
+    clock: Arc<dyn Clock>,
     context: Arc<TlsContext>,
     limit: Duration,
     datacenter: String,
@@ -289,14 +356,18 @@ impl ServerPortTls {
         datacenter: String,
     ) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>> {
         let (context, limit) = (self.context.clone(), self.limit);
-        let domain = self.domain.clone();
+        let (domain, clock) = (self.domain.clone(), self.clock.clone());
         Box::pin(async move {
+            let roots = context.roots();
             let (stream, facts) = context
                 .connect_to_datacenter(stream, &host, &datacenter, limit)
                 .await
                 .map_err(io::Error::other)?;
             require_server_certificate("called server", facts.as_ref(), &datacenter, &domain)?;
-            Ok(Box::new(stream) as Box<dyn RaftStream>)
+            let chain = stream.get_ref().1.peer_certificates();
+            let distrusted =
+                chain.map(|chain| context.until_distrusted(chain, &roots, clock.wall()));
+            Ok(while_trusted(stream, distrusted))
         })
     }
 }
@@ -305,8 +376,9 @@ impl RpcTls for ServerPortTls {
     fn accept(&self, tcp: MovableSocket) -> BoxFuture<'static, io::Result<AcceptedTls>> {
         let (context, limit) = (self.context.clone(), self.limit);
         let (datacenter, domain) = (self.datacenter.clone(), self.domain.clone());
-        let admits_tokens = self.admits_tokens;
+        let (admits_tokens, clock) = (self.admits_tokens, self.clock.clone());
         Box::pin(async move {
+            let roots = context.roots();
             let peer = tcp
                 .peer_addr()
                 .map_or_else(|_| "?".to_owned(), |address| address.to_string());
@@ -327,8 +399,11 @@ impl RpcTls for ServerPortTls {
                 AgentCredential::NotRequired
             };
             let server_of = facts.map(|facts| facts.server_datacenters(&domain));
+            let chain = stream.get_ref().1.peer_certificates();
+            let distrusted =
+                chain.map(|chain| context.until_distrusted(chain, &roots, clock.wall()));
             Ok(AcceptedTls {
-                stream: Box::new(stream),
+                stream: while_trusted(stream, distrusted),
                 credential: credential.unwrap_or(without),
                 not_a_server: shown.err().filter(|_| must_show),
                 server_of: must_show.then(|| server_of.unwrap_or_default()),
@@ -369,6 +444,17 @@ impl RpcTls for ServerPortTls {
 
     fn outgoing(&self) -> bool {
         self.context.settings().verify_outgoing
+    }
+}
+
+/// `None`: the peer has no certificate.
+fn while_trusted(
+    stream: impl RaftStream,
+    distrusted: Option<oneshot::Receiver<()>>,
+) -> Box<dyn RaftStream> {
+    match distrusted {
+        Some(distrusted) => Box::new(TrustedStream { stream, distrusted }),
+        None => Box::new(stream),
     }
 }
 
@@ -435,6 +521,7 @@ mod tests {
             ..TlsSettings::default()
         };
         ServerPortTls {
+            clock: Arc::new(weft_proto::clock::SystemClock::new()),
             admits_tokens: Default::default(),
             context: Arc::new(TlsContext::load(material, now).unwrap()),
             limit: Duration::from_secs(20),

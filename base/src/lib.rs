@@ -10,9 +10,11 @@ compile_error!(
 
 mod backoff;
 pub mod durable_file;
+pub mod file_limit;
 mod log_throttle;
 mod nearest_name;
 mod shell;
+pub mod url;
 
 pub use backoff::{Backoff, jittered};
 pub use log_throttle::LogThrottle;

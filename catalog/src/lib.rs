@@ -31,6 +31,7 @@ pub mod prepared_query;
 mod prepared_query_name;
 mod prepared_query_token;
 mod preview;
+pub mod protection;
 pub mod re2;
 mod read;
 pub mod record;
@@ -62,9 +63,9 @@ pub use apply::session::LOCK_DELAY_MILLIS_MAX;
 pub use apply::txn::TXN_OPS_MAX;
 pub use apply::{
     ACL_MIN_VERSION, ApplyError, CA_PROVIDERS_MIN_VERSION, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX,
-    Catalog, HASHES_KEPT_MAX, NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION,
+    Catalog, FINALIZE_HINT, HASHES_KEPT_MAX, NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION,
     RECOVERY_KEY_MIN_VERSION, REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION,
-    TOKEN_SECRETS_MIN_VERSION, required_cluster_version,
+    TOKEN_SECRETS_MIN_VERSION, required_cluster_version, version_refusal,
 };
 pub use changed_records::change::{AclRecordChange, RecordAction, RecordChange};
 pub use changed_records::probe::RecordProbe;

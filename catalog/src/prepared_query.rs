@@ -72,7 +72,7 @@ pub fn check(query: &PreparedQuery) -> Result<(), PreparedQueryError> {
 /// Shown instead of a token that the reader may not see.
 pub const REDACTED: &str = "<hidden>";
 
-/// The local instances that a rendered query selects, in the catalog's order. With `Connect`, these are the instances
+/// The instances of `reader` that a rendered query selects, in the catalog's order. With `Connect`, these are the instances
 /// through which the mesh reaches the service.
 #[must_use]
 pub fn select<'a>(reader: &StateReader<'a>, query: &PreparedQuery) -> Vec<InstanceHealth<'a>> {

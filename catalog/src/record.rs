@@ -74,6 +74,8 @@ pub enum SnapshotRecord {
     Import(ImportedRecord),
     #[prost(message, tag = "31")]
     RevokedNode(v1::RevokedNode),
+    #[prost(message, tag = "32")]
+    ClusterCa(v1::ClusterCa),
 }
 
 /// A record of what is imported from a peer.
@@ -92,7 +94,7 @@ pub struct RecordMessage {
     /// `None` for a record type of a newer version.
     #[prost(
         oneof = "SnapshotRecord",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32"
     )]
     pub record: Option<SnapshotRecord>,
 }

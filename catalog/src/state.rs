@@ -105,6 +105,8 @@ pub struct CatalogState {
     pub(crate) sessions: HashedTable<FoldedName, Arc<v1::Session>>,
     pub(crate) server_keys: HashedTable<FoldedName, Arc<v1::ServerKey>>,
     pub(crate) autopilot: Option<Arc<v1::AutopilotConfig>>,
+    /// A user's restore only adds it if there is none.
+    pub(crate) cluster_ca: Option<Arc<v1::ClusterCa>>,
     /// By kind and folded name.
     pub(crate) config: HashedTable<NamePair, Arc<ParsedConfigEntry>>,
     /// By folded id.
@@ -256,6 +258,12 @@ impl CatalogState {
         self.scalars.cluster_version
     }
 
+    /// The CA of servers and agents; `None`: their configuration files alone determine it.
+    #[must_use]
+    pub fn cluster_ca(&self) -> Option<&v1::ClusterCa> {
+        self.cluster_ca.as_deref()
+    }
+
     /// Id of the cluster (UUID text); empty before the first leader.
     #[must_use]
     pub fn cluster_id(&self) -> &str {
@@ -317,6 +325,9 @@ impl CatalogState {
         }
         if !self.revoked_nodes.is_empty() {
             fold.word(self.revoked_nodes.sum());
+        }
+        if let Some(ca) = self.cluster_ca() {
+            fold.bytes(&prost::Message::encode_to_vec(ca));
         }
         self.acl.digest(&mut fold);
         self.peerings.digest(&mut fold);

@@ -71,6 +71,8 @@ pub mod services;
 pub mod session;
 pub mod tap;
 pub mod tls;
+mod tls_ca;
+mod upgrade;
 pub mod validate;
 pub mod views;
 pub mod watch;

@@ -32,6 +32,12 @@ enum OperatorSubcommand {
         after_help = "Examples:\n  weft operator autopilot get-config\n  weft operator autopilot set-config -min-quorum=3"
     )]
     Autopilot(AutopilotSubcommand),
+    /// Show and finalize an upgrade
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  weft operator upgrade status\n  weft operator upgrade finalize"
+    )]
+    Upgrade(super::upgrade::UpgradeSubcommand),
     /// Count registered objects
     #[command(
         subcommand,
@@ -152,6 +158,7 @@ struct SetConfigArgs {
 
 pub fn run(args: OperatorArgs) -> CliResult {
     match args.what {
+        OperatorSubcommand::Upgrade(command) => super::upgrade::run(&command),
         OperatorSubcommand::Raft(RaftSubcommand::ListPeers(args)) => {
             super::with_client(&args.client, list_peers)
         }

@@ -66,7 +66,8 @@ async fn revoke(client: AgentHttpClient, node: &str) -> CliResult {
     }
     output::line("Its disk still has secrets that other machines use, too. Replace them:")?;
     output::line("  the gossip key (`weft keyring`), of which it gets no new one")?;
-    output::line("  the tokens of its services (`weft acl token delete`)")
+    output::line("  the tokens of its services (`weft acl token delete`)")?;
+    output::line("  if it was a server, the CA of the cluster (`weft tls ca replace`)")
 }
 
 async fn undo(client: AgentHttpClient, node: &str) -> CliResult {

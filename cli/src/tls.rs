@@ -41,6 +41,8 @@ enum TlsCaSubcommand {
         after_help = "Examples:\n  weft tls ca create\n  weft tls ca create -name-constraint -additional-name-constraint=example.org"
     )]
     Create(TlsCaArgs),
+    #[command(flatten)]
+    Cluster(Box<super::tls_ca::ClusterCaSubcommand>),
 }
 
 #[derive(clap::Args)]
@@ -114,6 +116,7 @@ struct TlsCertArgs {
 
 pub fn run(args: TlsArgs) -> CliResult {
     match args.what {
+        TlsSubcommand::Ca(TlsCaSubcommand::Cluster(command)) => super::tls_ca::run(&command),
         TlsSubcommand::Ca(TlsCaSubcommand::Create(args)) => create_ca(args),
         TlsSubcommand::Cert(TlsCertSubcommand::Create(args)) => create_cert(args),
     }

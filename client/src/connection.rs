@@ -108,12 +108,15 @@ impl ServerConnection {
     }
 }
 
-/// Whether the server states that it has not processed the request (REFUSED_STREAM, RFC 9113 §8.7).
+/// Whether the server states that it has not processed the request (REFUSED_STREAM or GOAWAY, RFC 9113 §8.7).
 fn was_refused(error: &hyper::Error) -> bool {
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
         if let Some(h2) = cause.downcast_ref::<h2::Error>() {
-            return h2.reason() == Some(h2::Reason::REFUSED_STREAM);
+            // h2 gives the error of a graceful GOAWAY only to the streams after the last one that the server has accepted.
+            let is_too_late =
+                h2.is_go_away() && h2.is_remote() && h2.reason() == Some(h2::Reason::NO_ERROR);
+            return is_too_late || h2.reason() == Some(h2::Reason::REFUSED_STREAM);
         }
         source = cause.source();
     }

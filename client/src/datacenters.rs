@@ -206,6 +206,14 @@ impl RemoteDatacenters {
         self.with_link(datacenter, |link| link.client.clone())
     }
 
+    /// See [`ServerClient::reconnect`].
+    pub fn reconnect(&self) {
+        let known = self.inner.known.lock();
+        for link in known.iter().flatten().filter_map(|one| one.link.as_ref()) {
+            link.client.reconnect();
+        }
+    }
+
     /// Cached views of a datacenter's catalog, as a client agent there has them; `None`: there is no such datacenter.
     #[must_use]
     pub fn views(&self, datacenter: &str) -> Option<CatalogViews> {

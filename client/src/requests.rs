@@ -66,19 +66,18 @@ impl ServerClient {
         Ok(index)
     }
 
-    /// The permissions of the token whose secret has this SHA-256 hash; empty: of the anonymous token. `None`: there is
-    /// no such token.
+    /// The permissions of the token whose secret has this SHA-256 hash; empty: of the anonymous token.
     pub async fn resolve_token(
         &self,
         secret_hash: &[u8],
-    ) -> Result<Option<v1::AclResolvedToken>, RowsError> {
+    ) -> Result<v1::ResolveTokenReply, RowsError> {
         let request = v1::ResolveTokenRequest {
             secret_hash: Bytes::copy_from_slice(secret_hash),
         };
         let mut agents = self.agents(ResponseTimeout::Ordinary);
         let reply = agents.resolve_token(request).await;
         let reply = reply.map_err(|status| read_failed(&status))?;
-        Ok(reply.into_inner().token)
+        Ok(reply.into_inner())
     }
 
     /// Brings the rows of any node up to date, and keeps them so until the returned guard is dropped.

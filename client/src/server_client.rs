@@ -130,6 +130,13 @@ impl ServerClient {
         self.inner.pool.servers.lock().order().first().cloned()
     }
 
+    /// Makes later calls use new connections. Running calls are not affected.
+    pub fn reconnect(&self) {
+        for address in self.inner.pool.connected() {
+            self.inner.pool.release(&address);
+        }
+    }
+
     /// Probes failed servers, and regularly chooses a new order of the servers, until `stop`.
     pub async fn run(self, stop: CancellationToken) {
         let rebalancing = async {

@@ -10,7 +10,9 @@
 mod audit;
 mod backend;
 mod catalog_view;
+mod cluster_ca;
 pub mod distance;
+pub mod member_tags;
 mod membership;
 mod observer;
 mod operator;
@@ -25,6 +27,7 @@ pub use backend::{
     Backend, NodeFollowGuard, ReadConsistency, ReadError, StateFreshness, WriteError,
 };
 pub use catalog_view::{CatalogView, CatalogViewState, DatacenterDirectory};
+pub use cluster_ca::{ClusterCaChange, ClusterCaStatus, ClusterRoot};
 pub use membership::{
     KeyringAction, KeyringReport, MemberDiagnosis, PoolMember, PoolMembership, SerfMemberStatus,
     UserEventError,
@@ -33,7 +36,9 @@ pub use observer::{
     CatalogChange, ChangePage, ChangeQuery, ChangedKind, ClusterObservations, ClusterObserver,
     ObservationDemands, ObservationSink,
 };
-pub use operator::{ClusterOperator, JoinTicket, OperatorError, SnapshotSource, SnapshotStream};
+pub use operator::{
+    ClusterOperator, JoinTicket, OperatorError, SnapshotSource, SnapshotStream, UpgradeStatus,
+};
 pub use peering::{
     PeeringError, PeeringEstablishRequest, PeeringFinding, PeeringOperator, PeeringStreamStatus,
     PeeringTokenRequest,

@@ -121,6 +121,8 @@ pub struct CatalogChange {
     pub name: String,
     /// Node of a service, check or node; empty: none.
     pub node: String,
+    /// It is about a check of a node, whose name [`Self::name`] is. A service may have the same name.
+    pub is_node_check: bool,
     /// Accessor id of the token with which it was changed, for registrations usually that of the agent; empty: a
     /// server's own duty, or ACLs are disabled.
     pub accessor: String,

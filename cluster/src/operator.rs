@@ -2,7 +2,10 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
+
+use crate::{ClusterCaChange, ClusterCaStatus, PoolMember};
 
 /// Why an operator's request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +35,18 @@ pub struct JoinTicket {
     pub text: String,
     /// SHA-256 of the secret, for the replicated state.
     pub secret_hash: Bytes,
+}
+
+/// How far an upgrade of the servers is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UpgradeStatus {
+    pub cluster_version: u32,
+    /// The version after the upgrade: the highest that a server supports.
+    pub target_version: u32,
+    /// A sentence for each server that prevents the end of the upgrade.
+    pub waiting_for: Vec<String>,
+    /// When the leader finalizes it by itself.
+    pub finalize_at: Option<UnixMillis>,
 }
 
 /// Chunks of a snapshot archive to restore; the caller sends them and closes the channel.
@@ -74,6 +89,18 @@ pub trait ClusterOperator: Send + Sync + 'static {
     fn join_ticket(&self, node: &str, expires_millis: u64) -> Result<JoinTicket, OperatorError>;
     /// Sends a request to the mesh's CA, on whichever server it runs. A refusal by the CA is a result, not an error.
     async fn ca(&self, op: v1::ca_request::Op) -> Result<v1::CaReply, OperatorError>;
+    /// The status of the upgrade, after it was finalized if `finalize` is set.
+    async fn upgrade(&self, _finalize: bool) -> Result<UpgradeStatus, OperatorError> {
+        Err(OperatorError::Failed("this agent is not a server".into()))
+    }
+    /// The status of the cluster's CA, after `change`. `members`: all that connect to the servers.
+    async fn cluster_ca(
+        &self,
+        _change: Option<ClusterCaChange>,
+        _members: &[PoolMember],
+    ) -> Result<ClusterCaStatus, OperatorError> {
+        Err(OperatorError::Failed("this agent is not a server".into()))
+    }
     /// How the leader of a secondary datacenter follows the primary one; `None`: this is the primary datacenter.
     async fn replication(&self) -> Result<Option<v1::ReplicationReport>, OperatorError> {
         Ok(None)

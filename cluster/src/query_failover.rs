@@ -1,6 +1,6 @@
 //! Where a prepared query is executed if it finds no instance here.
 //!
-//! Owns: the order of the datacenters, and which view of theirs has the instances.
+//! Owns: the order of the datacenters and peers, and which view of theirs has the instances.
 //! Never: executes the query.
 //! Source: Consul HTTP API, "Prepared queries", `Failover`.
 
@@ -12,21 +12,44 @@ use weft_proto::v1::PreparedQuery;
 /// Maximum age of another datacenter's view for a failover. A datacenter that is away would only have old instances.
 pub const FAILOVER_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The other datacenters in which `query` looks for instances, in this order and each once. `known`: all other
-/// datacenters, the nearest first; those that a query names in vain are left out. Peers are no datacenters.
-#[must_use]
-pub fn failover_datacenters(query: &PreparedQuery, known: &[String]) -> Vec<String> {
+/// A catalog other than that of this datacenter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum QueryPlace {
+    Datacenter(String),
+    Peer(String),
+}
+
+/// The places to which `query` fails over, in this order and each once. `known`: all other datacenters, the nearest
+/// first; those that a query names in vain are left out.
+pub fn failover_places(query: &PreparedQuery, known: &[String]) -> Vec<QueryPlace> {
     let Some(failover) = &query.failover else {
         return Vec::new();
     };
-    let nearest = usize::try_from(failover.nearest_n).unwrap_or(usize::MAX);
-    let targets = failover.targets.iter().map(|target| &target.datacenter);
-    let named = failover.datacenters.iter().chain(targets);
-    let named = named.filter_map(|name| known.iter().find(|one| one.eq_ignore_ascii_case(name)));
-    let mut order: Vec<String> = Vec::new();
-    for name in known.iter().take(nearest).chain(named) {
-        if !order.contains(name) {
-            order.push(name.clone());
+    let datacenter = |name: &String| {
+        known
+            .iter()
+            .find(|one| one.eq_ignore_ascii_case(name))
+            .cloned()
+            .map(QueryPlace::Datacenter)
+    };
+    let nearest = known
+        .iter()
+        .take(usize::try_from(failover.nearest_n).unwrap_or(usize::MAX));
+    let targets = failover
+        .targets
+        .iter()
+        .filter_map(|target| match target.peer.as_str() {
+            "" => datacenter(&target.datacenter),
+            peer => Some(QueryPlace::Peer(peer.to_owned())),
+        });
+    let mut order = Vec::new();
+    for place in nearest
+        .chain(&failover.datacenters)
+        .filter_map(datacenter)
+        .chain(targets)
+    {
+        if !order.contains(&place) {
+            order.push(place);
         }
     }
     order
@@ -55,7 +78,13 @@ mod tests {
                 failover: Some(failover),
                 ..PreparedQuery::default()
             };
-            failover_datacenters(&query, &known).join(" ")
+            let names = failover_places(&query, &known)
+                .into_iter()
+                .map(|place| match place {
+                    QueryPlace::Datacenter(name) => name,
+                    QueryPlace::Peer(name) => format!("peer:{name}"),
+                });
+            names.collect::<Vec<_>>().join(" ")
         };
         let texts = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let listed = QueryFailover {
@@ -72,6 +101,6 @@ mod tests {
             targets: vec![target("", "east"), target("far", ""), target("near", "")],
             ..QueryFailover::default()
         };
-        assert_eq!(order(targets), "far near");
+        assert_eq!(order(targets), "peer:east far near");
     }
 }

@@ -216,6 +216,24 @@ tests:
     eval_time: 20m
     exp_samples: [{labels: '{alertname="WeftTlsCertificateExpires", datacenter="ill"}', value: 1}]
 
+- interval: 1m
+  input_series:
+  - {series: 'weft_tls_ca_expires_seconds{datacenter="well", instance="s1"}', values: '7900000+0x20'}
+  - {series: 'weft_tls_ca_expires_seconds{datacenter="ill", instance="s1"}', values: '7700000+0x20'}
+  promql_expr_test:
+  - expr: count by (alertname, datacenter) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: [{labels: '{alertname="WeftClusterCaExpires", datacenter="ill"}', value: 1}]
+
+- interval: 1m
+  input_series:
+  - {series: 'weft_gateway_certificate_expires_seconds{datacenter="well", instance="s1", gateway="edge", source="inline-certificate shop"}', values: '1300000+0x20'}
+  - {series: 'weft_gateway_certificate_expires_seconds{datacenter="ill", instance="s1", gateway="edge", source="inline-certificate shop"}', values: '1200000+0x20'}
+  promql_expr_test:
+  - expr: count by (alertname, datacenter) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: [{labels: '{alertname="WeftGatewayTlsExpires", datacenter="ill"}', value: 1}]
+
 # Servers that are not the leader report 0.
 - interval: 1m
   input_series:

@@ -240,6 +240,29 @@ groups:
         `weft reload`.
       runbook: docs/src/how-to/alerts.md#wefttlscertificateexpires
 
+  - alert: WeftClusterCaExpires
+    expr: >-
+      min by (datacenter) (weft_tls_ca_expires_seconds) - time() < 90 * 86400
+    for: 15m
+    labels: {severity: critical}
+    annotations:
+      summary: The CA of servers and agents in {{ $labels.datacenter }} expires in {{ $value | humanizeDuration }}
+      description: >-
+        After that, no machine accepts another one. Move to a new CA with `weft tls ca replace`.
+      runbook: docs/src/how-to/alerts.md#weftclustercaexpires
+
+  - alert: WeftGatewayTlsExpires
+    expr: >-
+      min by (datacenter, gateway, source)
+      (weft_gateway_certificate_expires_seconds{source!~"the mesh certificate.*|acme-certificate.*"}) - time() < 14 * 86400
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: A certificate of the gateway {{ $labels.gateway }} expires in {{ $value | humanizeDuration }}
+      description: >-
+        After that, its TLS handshakes fail. Replace the certificate in {{ $labels.source }}.
+      runbook: docs/src/how-to/alerts.md#weftgatewaytlsexpires
+
   - alert: WeftRootExpires
     # Only the leader reports the time; other servers report 0. weft replaces a root that it created itself a year before.
     expr: weft_ca_root_expires_seconds < 30 * 86400 and on (datacenter, instance) weft_raft_is_leader == 1

@@ -68,6 +68,7 @@ pub fn exchange(bytes: &[u8]) {
 
 fn core() -> GossipCore {
     let config = GossipCoreConfig {
+        allowed_networks: Default::default(),
         name: "n1".to_owned(),
         id: "00000000-0000-0000-0000-000000000001".to_owned(),
         datacenter: "dc1".to_owned(),

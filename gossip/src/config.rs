@@ -192,6 +192,7 @@ pub struct GossipCoreConfig {
     pub tombstone_timeout: Duration,
     /// Maximum number of members in the table; updates about further ones are dropped and counted.
     pub members_max: usize,
+    pub allowed_networks: AllowedNetworks,
     /// Whether to compute this node's network coordinate; false with `disable_coordinates`.
     pub coordinates: bool,
     /// Whether to keep the coordinates of other members for [`crate::GossipMemberReport`]. For small pools.
@@ -213,9 +214,27 @@ impl GossipCoreConfig {
             reconnect_timeout: Duration::from_secs(72 * 3600),
             tombstone_timeout: Duration::from_secs(24 * 3600),
             members_max: 20_000,
+            allowed_networks: AllowedNetworks::default(),
             coordinates: true,
             peer_coordinates: false,
         }
+    }
+}
+
+/// Networks from which gossip is accepted, and in which members may have their addresses; empty: all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AllowedNetworks(Vec<ipnet::IpNet>);
+
+impl AllowedNetworks {
+    pub(crate) fn contains(&self, address: SocketAddr) -> bool {
+        let address = address.ip().to_canonical();
+        self.0.is_empty() || self.0.iter().any(|network| network.contains(&address))
+    }
+}
+
+impl FromIterator<ipnet::IpNet> for AllowedNetworks {
+    fn from_iter<I: IntoIterator<Item = ipnet::IpNet>>(networks: I) -> Self {
+        Self(networks.into_iter().collect())
     }
 }
 
@@ -241,8 +260,6 @@ pub struct GossipDriverConfig {
     pub known_path: Option<PathBuf>,
     /// Keep the known addresses after a graceful leave, so that the next start rejoins through them.
     pub rejoin_after_leave: bool,
-    /// Networks from which packets and connections are accepted; empty: all.
-    pub allowed_networks: Vec<ipnet::IpNet>,
 }
 
 impl GossipDriverConfig {
@@ -254,7 +271,7 @@ impl GossipDriverConfig {
             bind,
             keyring: None,
             keyring_path: None,
-            allowed_networks: Vec::new(),
+
             keyring_cipher: None,
             verify_incoming: true,
             verify_outgoing: true,

@@ -109,6 +109,9 @@ pub enum GossipError {
     /// The address given to join is this node's own.
     #[error("{peer} is this node itself")]
     Ourselves { peer: SocketAddr },
+    /// The other node advertises an address outside the allowed networks.
+    #[error("{peer} is outside serf_lan_allowed_cidrs or serf_wan_allowed_cidrs")]
+    Network { peer: SocketAddr },
     /// No member has this name.
     #[error("no member is named {name:?}")]
     UnknownMember { name: String },
@@ -212,6 +215,7 @@ impl GossipError {
             Self::Datacenter { .. } => "gossip.datacenter",
             Self::Cluster { .. } => "gossip.cluster",
             Self::Ourselves { .. } => "gossip.ourselves",
+            Self::Network { .. } => "gossip.network",
             Self::UnknownMember { .. } => "gossip.unknown_member",
             Self::MemberAlive { .. } => "gossip.member_alive",
             Self::KnownFile { .. } => "gossip.known_file",

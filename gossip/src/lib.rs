@@ -25,7 +25,7 @@ mod swim_identity;
 mod vivaldi;
 mod wire;
 
-pub use config::{GossipCoreConfig, GossipDriverConfig, LanTiming};
+pub use config::{AllowedNetworks, GossipCoreConfig, GossipDriverConfig, LanTiming};
 pub use core::GossipMemberReport;
 pub use driver::{
     EventStream, Gossip, JoinOutcome, KeyAction, KeyReport, UserEventStream, refuse_duplicate_id,

@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut};
 use foca::{BroadcastHandler, Codec, Header, Invalidates, Message, PostcardCodec};
 use serde::{Deserialize, Serialize};
 
-use crate::config::{ACCUSERS_MAX, TAGS_MAX_BYTES};
+use crate::config::{ACCUSERS_MAX, AllowedNetworks, TAGS_MAX_BYTES};
 use crate::error::GossipError;
 use crate::events::{UserEvent, UserEventLog, UserEventState};
 use crate::member::MemberTags;
@@ -159,6 +159,7 @@ impl SyncState {
 pub(crate) struct CodecState {
     pub(crate) own: SwimIdentity,
     pub(crate) members_max: usize,
+    pub(crate) allowed_networks: AllowedNetworks,
     /// Node ids that foca holds.
     pub(crate) known: BTreeSet<NodeId>,
     /// The highest foreign incarnation reported for our own id, and its address.
@@ -215,7 +216,7 @@ impl CodecState {
             self.note_own(peer);
             return true;
         }
-        if !peer.is_sound() {
+        if !peer.is_sound() || !self.allowed_networks.contains(peer.address) {
             return false;
         }
         if self.known.contains(&peer.id) {
@@ -495,6 +496,7 @@ mod tests {
         CodecState {
             own: peer(1, 5),
             members_max,
+            allowed_networks: AllowedNetworks::default(),
             known: BTreeSet::new(),
             foreign_incarnation: None,
             newest: BTreeMap::new(),
@@ -604,5 +606,17 @@ mod tests {
             error.contains("\"big\"") && error.contains("512"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn a_member_with_an_address_outside_the_allowed_networks_is_not_admitted() {
+        let mut shared = shared(10);
+        shared.allowed_networks = ["192.0.2.0/28".parse().unwrap()].into_iter().collect();
+        let at = |address: &str| SwimIdentity {
+            address: address.parse().unwrap(),
+            ..peer(2, 1)
+        };
+        assert!(shared.admit(&at("192.0.2.5:8301")));
+        assert!(!shared.admit(&at("192.0.2.99:8301")));
     }
 }

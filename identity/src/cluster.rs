@@ -1,6 +1,6 @@
 //! Initial key material of a cluster, written by `weft init`.
 //!
-//! Owns: one CA, a certificate per server, the gossip key, the first ACL tokens, and a configuration per server that uses
+//! Owns: one CA with its signers, a certificate per server, the gossip key, the first ACL tokens, and a configuration per server that uses
 //! them (with Consul's configuration keys).
 //! Never: replaces a file unless forced; prints a key; writes the CA's key anywhere but in the first directory, from
 //! where the operator moves it to a safe place.
@@ -15,6 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use weft_proto::ids::UnixMillis;
 
+use crate::cluster_ca::{create_server_signer, server_signer_files};
 use crate::enrolment;
 use crate::files::{self, FileError, PRIVATE_DIRECTORY, PRIVATE_FILE};
 use crate::pki::{self, CaRequest, CertKind, CertRequest, PemKeyPair, PkiError};
@@ -173,6 +174,7 @@ pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitE
     }
     let place = (&*request.datacenter, &*request.domain);
     let signer = enrolment::create_signer(place, days, &ca, (&plan.ca.0, &plan.ca.1), now)?;
+    let server_signer = create_server_signer(&ca, (&plan.ca.0, &plan.ca.1), now)?;
     files::create_directory(&request.directory, PRIVATE_DIRECTORY)?;
     pki::write_pair(&plan.ca, &ca)?;
     pki::write_pair(&plan.cli, &cli)?;
@@ -186,6 +188,7 @@ pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitE
         files::write(&seat.ca, ca.certificate.as_bytes(), files::PUBLIC_FILE)?;
         pki::write_pair(&seat.pair, pems)?;
         pki::write_pair(&seat.signer, &signer)?;
+        pki::write_pair(&server_signer_files(&seat.ca), &server_signer)?;
         let mut config = Secret::new(configuration(request, seat, &gossip_key));
         if let Some(tokens) = &tokens {
             config
@@ -299,6 +302,7 @@ impl InitFiles {
             self.cli.1.clone(),
         ];
         for seat in self.servers.iter().chain(&self.in_place) {
+            paths.extend(<[_; 2]>::from(server_signer_files(&seat.ca)));
             paths.extend([
                 seat.ca.clone(),
                 seat.pair.0.clone(),

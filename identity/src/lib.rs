@@ -12,6 +12,7 @@
 pub mod ca;
 pub mod certificate;
 pub mod cluster;
+pub mod cluster_ca;
 pub mod enrolment;
 pub mod files;
 mod handshake_signatures;

@@ -52,6 +52,13 @@ impl ServerKey {
         Self::at(&SecretFile::new(directory.join("server-key.pem"), sealing))
     }
 
+    /// As [`Self::load_or_create`], without writing; `None`: there is no usable key.
+    #[must_use]
+    pub fn existing(data_dir: &Path, sealing: &SealingKey) -> Option<Self> {
+        let file = SecretFile::new(data_dir.join("raft").join("server-key.pem"), sealing);
+        Self::from_pem(file.read().ok()??.reveal())
+    }
+
     /// Reads the key in `file`, or creates it (mode 0600, synced before it is used). The directory must exist.
     ///
     /// Errors: [`ServerKeyError`]; a damaged file is never replaced.

@@ -202,7 +202,7 @@ fn in_origin_form(request: Request<Bytes>) -> Result<Request<Full<Bytes>>, Strin
     let (mut head, body) = request.into_parts();
     let authority = head.uri.authority().map_or("", |host| host.as_str());
     let host = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
-    let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+    let path = weft_base::url::request_target(head.uri.path(), head.uri.query());
     head.uri = path
         .parse()
         .map_err(|error: http::uri::InvalidUri| error.to_string())?;

@@ -431,7 +431,19 @@ pub struct OutboundListener {
     pub http: Option<HttpSettings>,
 }
 
+/// Idle connections are closed after this time unless a setting says otherwise: Envoy's default for TCP.
+pub const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
+
 impl OutboundListener {
+    /// The idle timeout towards a proxy that has its own; zero: none. A default must not shorten the called side's setting.
+    pub(crate) fn stated_idle_timeout(&self) -> Duration {
+        if self.idle_timeout == IDLE_TIMEOUT {
+            Duration::ZERO
+        } else {
+            self.idle_timeout
+        }
+    }
+
     /// An upstream with `targets` in failover order, a connect timeout of 5 s, and no other limits.
     #[must_use]
     pub fn new(name: &str, bind: TcpOrUnixAddress, targets: Vec<UpstreamTarget>) -> Self {

@@ -14,6 +14,7 @@ mod compaction;
 mod config;
 #[cfg(test)]
 mod corpora;
+mod election_backoff;
 mod error;
 mod heartbeats;
 mod leadership;

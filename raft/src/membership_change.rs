@@ -74,15 +74,25 @@ impl RaftNode {
     ///
     /// Errors: [`ChangeError::Refused`] if `id` is not a member.
     pub async fn update_address(&self, id: RaftId, address: String) -> Result<(), ChangeError> {
-        let peer = Peer {
+        self.update(Peer {
             address,
             ..self.member(id)?.peer
-        };
-        self.change(
-            ChangeMembers::SetNodes(BTreeMap::from([(id, peer.into_node())])),
-            true,
-        )
+        })
         .await
+    }
+
+    /// As [`Self::update_address`], for its node name.
+    pub async fn rename(&self, id: RaftId, name: String) -> Result<(), ChangeError> {
+        self.update(Peer {
+            name,
+            ..self.member(id)?.peer
+        })
+        .await
+    }
+
+    async fn update(&self, peer: Peer) -> Result<(), ChangeError> {
+        let nodes = BTreeMap::from([(peer.id, peer.into_node())]);
+        self.change(ChangeMembers::SetNodes(nodes), true).await
     }
 
     /// Completes a joint change that was left half done because its leader failed or its timeout passed: afterwards

@@ -679,6 +679,7 @@ impl RaftNodeStartup {
             config.payload_max_bytes,
             metrics.clone(),
             clock.clone(),
+            transport.elections.clone(),
         );
         let factory = PeerLinkFactory(transport.clone());
         // Before openraft, which may vote at once.

@@ -3,7 +3,10 @@
 //! Owns: openraft's runtime.
 //! Never: starts a thread.
 
-use std::future::Future;
+use std::cell::Cell;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use openraft::rt::{AsyncRuntime, OptionalSend};
@@ -39,6 +42,39 @@ where
     }
 }
 
+thread_local! {
+    /// Whether the future that was just polled is a [`with_own_timeout`].
+    static HAS_OWN_TIMEOUT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Exempts `work` from the timeout in which openraft awaits it; it must have its own. openraft has no setting for the timeout
+/// of a vote: it is the shortest election timeout, in which a voter with a slow disk can never reply.
+pub(crate) async fn with_own_timeout<T>(work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    poll_fn(|cx| {
+        let polled = work.as_mut().poll(cx);
+        HAS_OWN_TIMEOUT.set(polled.is_pending());
+        polled
+    })
+    .await
+}
+
+/// tokio's timeout, except around [`with_own_timeout`].
+pub(crate) struct ExtensibleTimeout<F>(Pin<Box<tokio::time::Timeout<F>>>);
+
+impl<F: Future> Future for ExtensibleTimeout<F> {
+    type Output = Result<F::Output, tokio::time::error::Elapsed>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        HAS_OWN_TIMEOUT.set(false);
+        // tokio polls the future first, also after the deadline.
+        match (self.0.as_mut().poll(cx), HAS_OWN_TIMEOUT.take()) {
+            (Poll::Ready(Err(_)), true) => Poll::Pending,
+            (polled, _) => polled,
+        }
+    }
+}
+
 /// openraft's runtime: tokio, except for what a simulation has to control.
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(TokioRuntime);
@@ -49,7 +85,7 @@ impl AsyncRuntime for RaftRuntime {
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = ExtensibleTimeout<T>;
     type ThreadLocalRng = StdRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
     type Watch = <TokioRuntime as AsyncRuntime>::Watch;
@@ -76,14 +112,14 @@ impl AsyncRuntime for RaftRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        ExtensibleTimeout(Box::pin(TokioRuntime::timeout(duration, future)))
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        ExtensibleTimeout(Box::pin(TokioRuntime::timeout_at(deadline, future)))
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -107,5 +143,23 @@ impl AsyncRuntime for RaftRuntime {
         F: Future<Output = T>,
     {
         self.0.block_on(future)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_work_with_its_own_timeout_outlasts_that_of_openraft() {
+        let (limit, work) = (Duration::from_secs(1), || {
+            tokio::time::sleep(Duration::from_secs(2))
+        });
+        assert!(
+            RaftRuntime::timeout(limit, with_own_timeout(work()))
+                .await
+                .is_ok()
+        );
+        assert!(RaftRuntime::timeout(limit, work()).await.is_err());
     }
 }

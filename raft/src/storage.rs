@@ -13,6 +13,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
 use weft_proto::clock::Clock;
 
+use crate::election_backoff::ElectionBackoff;
 use crate::log::{LogEntry, LogError, LogStore};
 use crate::metrics::RaftMetrics;
 use crate::types::{
@@ -30,6 +31,7 @@ pub(crate) struct LogAdapter {
     read_max_bytes: usize,
     metrics: Arc<RaftMetrics>,
     clock: Arc<dyn Clock>,
+    elections: Arc<ElectionBackoff>,
 }
 
 impl LogAdapter {
@@ -38,8 +40,10 @@ impl LogAdapter {
         read_max_bytes: usize,
         metrics: Arc<RaftMetrics>,
         clock: Arc<dyn Clock>,
+        elections: Arc<ElectionBackoff>,
     ) -> Self {
         Self {
+            elections,
             store,
             read_max_bytes,
             metrics,
@@ -170,15 +174,17 @@ impl RaftLogStorage<Types> for LogAdapter {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
+        let begun = self.clock.monotonic();
         let (done, flushed) = oneshot::channel();
         // If the receiver is gone, openraft is shutting down and does not wait for the result.
         self.store.save_vote(
             encode_vote(vote),
             Box::new(move |result| drop(done.send(result))),
         )?;
-        flushed
-            .await
-            .map_err(|_| io::Error::other("the log store dropped a vote without an answer"))?
+        let saved = flushed.await;
+        self.elections
+            .record_vote(vote.committed, self.clock.monotonic().saturating_sub(begun));
+        saved.map_err(|_| io::Error::other("the log store dropped a vote without an answer"))?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

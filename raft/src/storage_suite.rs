@@ -80,7 +80,7 @@ impl StoreBuilder<Types, LogAdapter, StateMachineAdapter, tempfile::TempDir> for
             shared,
         )
         .unwrap();
-        let log = LogAdapter::new(store, 1024 * 1024, metrics, clock);
+        let log = LogAdapter::new(store, 1024 * 1024, metrics, clock, Arc::default());
         Ok((dir, log, machine))
     }
 }

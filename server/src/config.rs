@@ -16,6 +16,9 @@ use weft_proto::v1;
 
 use crate::subscribe::SubscribeLimits;
 
+/// Default of `failure_grace`. Gossip needs at least 2.1 s itself, so a member that was away for 5 s has time to announce its return.
+pub const FAILURE_GRACE: Duration = Duration::from_millis(4_500);
+
 /// Storage of the Raft log (`raft_logstore.backend`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RaftLogBackend {
@@ -126,6 +129,12 @@ pub struct ServerConfig {
     pub wal_segment_bytes: u64,
     /// Remove failed servers when the quorum allows it (`autopilot.cleanup_dead_servers`).
     pub cleanup_dead_servers: bool,
+    /// Time for which a member must count as failed in gossip before its node does in the catalog.
+    pub failure_grace: Duration,
+    /// Time after the upgrade of the last server at which it is finalized (`autopilot.upgrade_finalize_after`).
+    pub upgrade_finalize_after: Duration,
+    /// Agents of an earlier cluster keep their views until a snapshot is restored (`autopilot.await_restore`).
+    pub awaits_restore: bool,
     /// Access control.
     pub acl: ServerAclConfig,
     /// Whether the CA signs certificates for the ports of client agents (`auto_encrypt.allow_tls`).
@@ -166,6 +175,9 @@ pub(crate) fn for_tests() -> ServerConfig {
         min_quorum: 0,
         wal_segment_bytes: 1 << 20,
         cleanup_dead_servers: true,
+        failure_grace: FAILURE_GRACE,
+        upgrade_finalize_after: Duration::from_hours(168),
+        awaits_restore: false,
         auto_encrypt: false,
         acl: ServerAclConfig {
             enabled: false,

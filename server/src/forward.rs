@@ -74,6 +74,10 @@ impl Forwarder {
             .max_encoding_message_size(MESSAGE_MAX_BYTES)
     }
 
+    pub(crate) fn forget_channels(&self) {
+        self.channels.lock().clear();
+    }
+
     fn channel(&self, address: &str) -> Channel {
         let (transport, address) = (self.transport.clone(), address.to_owned());
         // The URI is only a placeholder: the connector dials `address` and does TLS itself.

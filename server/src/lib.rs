@@ -27,7 +27,6 @@ mod ca;
 mod canary_metrics;
 mod changes;
 mod check_limits;
-mod cluster_time;
 mod command_kinds;
 mod config;
 mod coordinates;
@@ -37,6 +36,7 @@ mod enrolment;
 mod error;
 mod forward;
 mod leader;
+mod member_calls;
 mod membership;
 mod metrics;
 mod observation;
@@ -58,15 +58,17 @@ mod state_machine;
 pub mod subscribe;
 #[cfg(test)]
 mod test_servers;
+mod time;
 mod token_permissions;
 mod token_secrets;
 mod transport;
+mod upgrade;
 mod write_batches;
 mod writes;
 
 pub use agents::AgentApi;
 pub use ca::{CaSettingsError, IntermediateRequest, check_ca_settings};
-pub use config::{BootstrapMode, RaftLogBackend, ServerAclConfig, ServerConfig};
+pub use config::{BootstrapMode, FAILURE_GRACE, RaftLogBackend, ServerAclConfig, ServerConfig};
 pub use enrolment::EnrolmentHandler;
 pub use error::{ReadFailure, ServerError, WriteFailure};
 pub use leader::AcmeTransport;
@@ -85,4 +87,5 @@ pub use transport::{
     AcceptedTls, DatacenterServers, MovableSocket, RpcTls, ServerPortConnection, ServerTransport,
 };
 pub use transport::{AgentCredential, REVOKED_REASON};
+pub use upgrade::UPGRADED_AT_FILE;
 pub use writes::RIGHTS_OUTDATED;

@@ -55,6 +55,9 @@ pub(crate) struct ServerMetrics {
     pub(crate) catalog_rows: Family<TableLabel, Gauge>,
     pub(crate) disk_available_bytes: Gauge,
     pub(crate) disk_reserve_bytes: Gauge,
+    pub(crate) cluster_version: Gauge,
+    pub(crate) clock_wrong: Gauge,
+    pub(crate) unfit_handovers: Counter,
     pub(crate) coordinates_refused: Counter,
     pub(crate) subscribe: crate::subscribe::SubscribeMetrics,
     pub(crate) observation: ObservationMetrics,
@@ -119,6 +122,21 @@ impl ServerMetrics {
             "weft_server_state_mismatch",
             "Replicas whose state differed from the others'",
             self.state_mismatch.clone(),
+        );
+        registry.register(
+            "weft_server_cluster_version",
+            "The version of the cluster, which rises when an upgrade is finalized",
+            self.cluster_version.clone(),
+        );
+        registry.register(
+            "weft_server_clock_wrong",
+            "1 while this server's clock disagrees with the majority of the voters",
+            self.clock_wrong.clone(),
+        );
+        registry.register(
+            "weft_server_unfit_handovers",
+            "Times that this server handed the leadership over because of its disk or its clock",
+            self.unfit_handovers.clone(),
         );
         registry.register(
             "weft_catalog_rows",
@@ -268,6 +286,7 @@ pub(crate) fn command_name(stamped: &v1::Stamped) -> &'static str {
         Some(Command::Coordinates(_)) => "coordinates",
         Some(Command::JoinToken(_)) => "join_token",
         Some(Command::RevokeNode(_)) => "revoke_node",
+        Some(Command::ClusterCa(_)) => "cluster_ca",
         Some(Command::MeshCa(_)) => "mesh_ca",
         Some(Command::Acl(_)) => "acl",
         Some(Command::Acme(_)) => "acme",

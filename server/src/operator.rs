@@ -109,6 +109,7 @@ impl RaftOperator {
                 raft.remove(id).await.map_err(change_error)?;
                 Ok(None)
             }
+            Op::FinalizeUpgrade(_) => self.server.finalize_upgrade().await.map(|()| None),
             Op::Status(v1::RaftStatus {}) => Ok(Some(self.raft_peers())),
         }
     }

@@ -21,7 +21,7 @@ use weft_proto::v1::stamped::Command;
 use crate::error::WriteFailure;
 use crate::server_core::ServerCore;
 
-/// A new leader raises the cluster version at once if all servers support it. A key that arrives before waits that long,
+/// The leader of a new cluster sets its version at once. A key that arrives before waits that long,
 /// instead of being written in clear text.
 const VERSION_WAIT: Duration = Duration::from_secs(2);
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);

@@ -14,9 +14,11 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{CatalogState, WatchHub};
 use weft_cluster::{
     AuditSink, ChangePage, ChangeQuery, ClusterObservations, ObservationDemands, PeeringOperator,
+    UpgradeStatus,
 };
 use weft_gossip::Gossip;
 use weft_identity::{Secret, ServerKey};
+use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
@@ -77,6 +79,55 @@ impl Server {
     pub fn cluster_time(&self) -> UnixMillis {
         let core = &self.parts.core;
         core.time.now(core.clock.monotonic(), core.clock.wall())
+    }
+
+    /// The machine's clock, or the time of the majority of the servers while it disagrees with them.
+    #[must_use]
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        self.parts.core.clock.clone()
+    }
+
+    /// Whether the machine's clock agrees with the majority; `None`: too few servers answer.
+    pub fn is_clock_right(&self) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(self.parts.core.is_clock_right())
+    }
+
+    /// See [`weft_cluster::ClusterOperator::upgrade`].
+    pub fn upgrade(&self, finalize: bool) -> BoxFuture<'_, Result<UpgradeStatus, ServerError>> {
+        Box::pin(async move {
+            let core = &self.parts.core;
+            if finalize {
+                // Also here, because a leader of an earlier version does not know the request.
+                crate::upgrade::require_all_upgraded(&core.upgrade_status().await)?;
+                self.operate(v1::operate_request::Op::FinalizeUpgrade(
+                    v1::FinalizeUpgrade {},
+                ))
+                .await?;
+                core.barrier()
+                    .await
+                    .map_err(|cause| ServerError::Unknown(cause.to_string()))?;
+            }
+            Ok(core.upgrade_status().await)
+        })
+    }
+
+    /// Seals a secret for all servers.
+    pub fn seal_secret(&self, purpose: &str, secret: &str) -> Result<String, ServerError> {
+        self.parts
+            .core
+            .seal_secret(purpose, secret)
+            .map_err(|cause| ServerError::Failed(cause.to_string()))
+    }
+
+    /// `None`: it is not sealed for this server.
+    #[must_use]
+    pub fn open_secret(&self, purpose: &str, sealed: &str) -> Option<Secret<String>> {
+        self.parts.core.open_secret(purpose, sealed)
+    }
+
+    /// Makes later calls to other servers use new connections. Running calls are not affected.
+    pub fn reconnect(&self) {
+        self.parts.core.forwarder.forget_channels();
     }
 
     /// The hub that notifies readers of changes.
@@ -434,7 +485,9 @@ impl Server {
             )
             .await;
         }
-        let _ = self.parts.core.stop.send(true);
+        self.parts.core.stop.send_replace(true);
+        // A write that has lost its response cannot be repeated at another server.
+        let _ = tokio::time::timeout(crate::agents::DRAIN, self.parts.core.serving.closed()).await;
         self.parts.core.raft.shutdown().await;
     }
 }

@@ -18,7 +18,6 @@ use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_raft::{Peer, RaftNode, RaftNodeStatus};
 
-use crate::cluster_time::ClusterTime;
 use crate::config::ServerConfig;
 use crate::disk_reserve::DiskReserve;
 use crate::forward::Forwarder;
@@ -26,6 +25,9 @@ use crate::metrics::ServerMetrics;
 use crate::read_index_rounds::ReadIndexRounds;
 use crate::state_machine::published::PublishedState;
 use crate::state_machine::state_hashes::StateHashes;
+use crate::time::agreed_clock::AgreedClock;
+use crate::time::cluster_time::ClusterTime;
+use crate::time::quorum_history::QuorumHistory;
 use crate::token_permissions::TokenPermissionReader;
 use crate::transport::ServerTransport;
 use crate::write_batches::WriteBatches;
@@ -41,7 +43,12 @@ pub(crate) struct ServerCore {
     pub(crate) raft: RaftNode,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) time: Arc<ClusterTime>,
+    /// `agreed_clock`, as a trait object.
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) agreed_clock: Arc<AgreedClock>,
+    pub(crate) quorum: Mutex<QuorumHistory>,
+    /// See [`Self::upgraded_millis`].
+    pub(crate) upgraded_at: OnceLock<u64>,
     /// When the role started, on the monotonic clock.
     pub(crate) started: Duration,
     pub(crate) transport: ServerTransport,
@@ -76,6 +83,8 @@ pub(crate) struct ServerCore {
     /// Why an essential task of the role ended.
     pub(crate) failed: watch::Sender<Option<String>>,
     pub(crate) stop: watch::Sender<bool>,
+    /// Has a receiver for everything that may still owe a response. The role stops after these.
+    pub(crate) serving: watch::Sender<()>,
 }
 
 impl ServerCore {
@@ -87,6 +96,13 @@ impl ServerCore {
     /// Raft's status on this server.
     pub(crate) fn status(&self) -> Arc<RaftNodeStatus> {
         self.raft.status()
+    }
+
+    /// The history up to this moment.
+    pub(crate) fn quorum_history(&self) -> QuorumHistory {
+        let mut history = self.quorum.lock();
+        history.observe(self.clock.monotonic(), self.status().leader.is_some());
+        *history
     }
 
     /// `host:port` of the leader's server port, if one is known.

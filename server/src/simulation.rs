@@ -3,6 +3,7 @@
 //! Owns: nothing; it combines the parts that a server uses for writes and reads.
 //! Never: takes part in a real server.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,27 +13,39 @@ use prost::Message;
 use weft_catalog::{Catalog, CatalogState, ReadTrace};
 use weft_gossip::GossipMember;
 use weft_proto::clock::Clock;
+use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 use weft_raft::simulation::SimulatedProcess;
-use weft_raft::{Peer, ProposeError, RaftId, RaftNode, SavedVote, StateMachine};
+use weft_raft::{Peer, ProposeError, RaftId, RaftNode, RaftNodeStatus, SavedVote, StateMachine};
 
 use crate::changes::RecentChanges;
-use crate::cluster_time::ClusterTime;
+use crate::config::FAILURE_GRACE;
 use crate::error::{ReadFailure, read_failure};
-use crate::leader::reconcile::{ClockReading, deregister_removed, reconcile_commands};
+use crate::leader::failure_grace::{FailureGrace, REVIEW_INTERVAL};
+use crate::leader::reconcile::{
+    ClockReading, UNSEEN_CRITICAL_AFTER, deregister_removed, reconcile_commands,
+};
+use crate::leader::sessions::SessionStep;
+use crate::leader::{fitness, sessions};
 use crate::metrics::ServerMetrics;
 use crate::read_index_rounds::{ReadIndexRounds, RunReadIndex};
 use crate::state_machine::fsm::CatalogStateMachine;
 use crate::state_machine::published::PublishedState;
 use crate::state_machine::state_hashes::StateHashes;
+use crate::time::agreed_clock::AgreedClock;
+use crate::time::cluster_time::ClusterTime;
+use crate::time::quorum_history::QuorumHistory;
+
+/// The default of `autopilot.max_trailing_logs`.
+const LAG_MAX: u64 = 250;
 
 /// One server's replica of the catalog.
 #[derive(Clone)]
 pub struct CatalogReplica {
     published: Arc<PublishedState>,
     time: Arc<ClusterTime>,
-    clock: Arc<dyn Clock>,
+    clock: Arc<AgreedClock>,
 }
 
 impl CatalogReplica {
@@ -43,7 +56,7 @@ impl CatalogReplica {
         let replica = Self {
             published: Arc::new(PublishedState::new(catalog.publish().0)),
             time: Arc::new(ClusterTime::default()),
-            clock: clock.clone(),
+            clock: Arc::new(AgreedClock::new(clock.clone())),
         };
         let machine = CatalogStateMachine::new(
             catalog,
@@ -70,27 +83,44 @@ impl CatalogReplica {
         state.read(&trace).kv_get(key).rows.cloned()
     }
 
-    /// Commands by which a leader makes the catalog agree with the gossip pool. `removed`: members that the pool has
-    /// dropped. `unseen_is_dead`: whether this server has led for long enough to know all members.
+    /// What this server would reply to `hello`, as far as its fitness is concerned.
     #[must_use]
-    pub fn reconciliation(
-        &self,
-        members: &[Arc<GossipMember>],
-        removed: &[Arc<GossipMember>],
-        datacenter: &str,
-        unseen_is_dead: bool,
-    ) -> Vec<Command> {
-        let (state, wall) = (self.state(), self.clock.wall());
-        let gone = deregister_removed(removed, members, &state);
-        if !gone.is_empty() {
-            // The other commands must be based on the state without these nodes.
-            return gone;
+    pub fn hello(&self) -> v1::HelloReply {
+        v1::HelloReply {
+            wall_millis: self.clock.own_wall().get(),
+            ..v1::HelloReply::default()
         }
-        let now = ClockReading {
-            wall,
-            cluster: self.time.now(self.clock.monotonic(), wall),
-        };
-        reconcile_commands(members, &state, datacenter, now, unseen_is_dead)
+    }
+
+    /// The time by which this server signs and expires.
+    #[must_use]
+    pub fn wall(&self) -> UnixMillis {
+        self.clock.wall()
+    }
+
+    /// Compares this server's clock with the replies of the other voters. Returns the one that has to take over, if any.
+    #[must_use]
+    pub fn compare_clocks(
+        &self,
+        status: &RaftNodeStatus,
+        hellos: &BTreeMap<RaftId, v1::HelloReply>,
+    ) -> Option<RaftId> {
+        let voters = status.members.iter().filter(|member| member.voter).count();
+        let times = hellos.values().map(|hello| UnixMillis(hello.wall_millis));
+        self.clock.record(
+            voters,
+            times.collect(),
+            self.time.known(self.clock.monotonic()),
+        );
+        let mut candidates = fitness::candidates(status, LAG_MAX)
+            .into_iter()
+            .map(|member| member.peer.id);
+        let fit = candidates.find(|id| {
+            hellos
+                .get(id)
+                .is_some_and(|hello| fitness::is_fit(hello, self.wall()))
+        });
+        fit.filter(|_| status.is_leader() && self.clock.is_wrong())
     }
 
     /// Stamps a command and proposes it on `raft`, the node of the same server.
@@ -111,6 +141,95 @@ impl CatalogReplica {
         let applied = raft.propose(Bytes::from(stamped.encode_to_vec())).await?;
         v1::Outcome::decode(applied.reply)
             .map_err(|cause| ProposeError::Unknown(format!("the reply cannot be read: {cause}")))
+    }
+}
+
+/// A server's decisions about nodes and sessions.
+pub struct ReplicaDuties {
+    replica: CatalogReplica,
+    quorum: QuorumHistory,
+    /// The term in which this server leads, and since when.
+    leadership: Option<(u64, Duration)>,
+    grace: FailureGrace,
+    timers_started_in: Option<u64>,
+}
+
+impl ReplicaDuties {
+    /// Pause between two calls of [`Self::perform`].
+    pub const INTERVAL: Duration = REVIEW_INTERVAL;
+
+    #[must_use]
+    pub fn new(replica: CatalogReplica) -> Self {
+        Self {
+            replica,
+            quorum: QuorumHistory::default(),
+            leadership: None,
+            grace: FailureGrace::new(FAILURE_GRACE),
+            timers_started_in: None,
+        }
+    }
+
+    /// One round, on any server. `removed`: members that the pool has dropped. A failed write is repeated in the next round.
+    pub async fn perform(
+        &mut self,
+        raft: &RaftNode,
+        (members, removed): (&[Arc<GossipMember>], &[Arc<GossipMember>]),
+        datacenter: &str,
+    ) {
+        let (replica, status) = (&self.replica, raft.status());
+        let (state, now, wall) = (replica.state(), replica.clock.monotonic(), replica.wall());
+        self.quorum.observe(now, status.leader.is_some());
+        if self
+            .leadership
+            .take_if(|(term, _)| *term != status.term)
+            .is_some()
+        {
+            (self.grace, self.timers_started_in) = (FailureGrace::new(FAILURE_GRACE), None);
+        }
+        if !status.is_leader() {
+            return;
+        }
+        let (_, since) = *self.leadership.get_or_insert((status.term, now));
+        let reading = ClockReading {
+            wall,
+            cluster: replica.time.now(now, wall),
+        };
+        let mut commands = deregister_removed(removed, members, &state);
+        // The other commands must be based on the state without these nodes.
+        if commands.is_empty() {
+            commands = reconcile_commands(
+                members,
+                &state,
+                datacenter,
+                reading,
+                now >= since + UNSEEN_CRITICAL_AFTER,
+            );
+            self.grace.review(now, self.quorum, &mut commands);
+        }
+        match sessions::next_step(self.timers_started_in, self.quorum) {
+            SessionStep::Wait => {}
+            SessionStep::ExpireDue => commands.extend(
+                sessions::due_sessions(&state, reading.cluster, status.term)
+                    .into_iter()
+                    .map(Command::SessionExpire),
+            ),
+            SessionStep::RestartTimers => {
+                let start = v1::LeaderStart {
+                    raft_id: status.id.to_string(),
+                    ..v1::LeaderStart::default()
+                };
+                if replica
+                    .propose(raft, Command::LeaderStart(start))
+                    .await
+                    .is_ok()
+                {
+                    self.timers_started_in = self.quorum.period();
+                }
+            }
+        }
+        for command in commands {
+            replica.propose(raft, command).await.ok();
+        }
     }
 }
 

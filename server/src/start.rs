@@ -26,7 +26,6 @@ use crate::access::AgentAccess;
 use crate::agents::{self, AgentEndpoint};
 use crate::ca::CertificateAuthority;
 use crate::changes::RecentChanges;
-use crate::cluster_time::ClusterTime;
 use crate::config::ServerConfig;
 use crate::coordinates::{self, PendingCoordinates};
 use crate::data_dir::{open_log, raft_dir, raft_id, snapshot_dir};
@@ -51,6 +50,8 @@ use crate::state_machine::fsm::CatalogStateMachine;
 use crate::state_machine::published::PublishedState;
 use crate::state_machine::state_hashes::StateHashes;
 use crate::subscribe::{self, SubscriptionDependencies, Subscriptions};
+use crate::time::agreed_clock::AgreedClock;
+use crate::time::cluster_time::ClusterTime;
 use crate::token_permissions::TokenPermissionReader;
 use crate::transport::AgentAdmission;
 use crate::transport::{MaxConns, RpcTls, ServerTransport, is_at};
@@ -84,6 +85,8 @@ impl Server {
                 recover::refuse_incomplete_recovery(&dir)?;
                 recover::peers_file::apply_peers_file(&dir, id, &store, &clock)?;
             }
+            let agreed_clock = Arc::new(AgreedClock::new(clock));
+            let clock: Arc<dyn Clock> = agreed_clock.clone();
             let metrics = Arc::new(ServerMetrics::default());
             let time = Arc::new(ClusterTime::default());
             let mut catalog = Catalog::new();
@@ -143,41 +146,54 @@ impl Server {
                 replication: Mutex::default(),
                 failed: watch::channel(None).0,
                 stop: watch::channel(false).0,
+                serving: watch::Sender::default(),
+                agreed_clock,
+                quorum: Mutex::default(),
+                upgraded_at: OnceLock::new(),
                 config,
             });
-            let health = Arc::<Mutex<ServerHealth>>::default();
-            let coordinates = Arc::new(PendingCoordinates::default());
-            let access = Arc::new(AgentAccess::new(core.clone()));
-            let observations = core.metrics.observation.clone();
-            let observations = Arc::new(ObservationStore::new(core.clock.clone(), observations));
-            let agents = AgentEndpoint::new(
-                core.clone(),
-                coordinates.clone(),
-                access.clone(),
-                observations.clone(),
-            );
-            let ca = Arc::new(CertificateAuthority::new(core.clone()));
-            let parts = ServerParts {
-                peerings: Arc::new(ServerPeerings::new(core.clone(), ca.clone())),
-                max_conns,
-                membership: Arc::new(Membership::new(core.clone())),
-                operator: Arc::new(RaftOperator::new(core.clone(), health.clone())),
-                agents: Arc::new(agents),
-                access,
-                coordinates,
-                enrolment: OnceLock::new(),
-                ca,
-                acme: Arc::default(),
-                observations: Arc::new(ObservationRounds::new(core.clone(), observations)),
-                changes,
-                core,
-            };
-            let server = Self {
-                parts: Arc::new(parts),
-            };
-            server.spawn(listener, health);
-            Ok(server)
+            Ok(Self::run_parts(core, listener, max_conns, changes))
         })
+    }
+
+    fn run_parts(
+        core: Arc<ServerCore>,
+        listener: TcpListener,
+        max_conns: Arc<MaxConns>,
+        changes: Arc<RecentChanges>,
+    ) -> Self {
+        let health = Arc::<Mutex<ServerHealth>>::default();
+        let coordinates = Arc::new(PendingCoordinates::default());
+        let access = Arc::new(AgentAccess::new(core.clone()));
+        let observations = core.metrics.observation.clone();
+        let observations = Arc::new(ObservationStore::new(core.clock.clone(), observations));
+        let agents = AgentEndpoint::new(
+            core.clone(),
+            coordinates.clone(),
+            access.clone(),
+            observations.clone(),
+        );
+        let ca = Arc::new(CertificateAuthority::new(core.clone()));
+        let parts = ServerParts {
+            peerings: Arc::new(ServerPeerings::new(core.clone(), ca.clone())),
+            max_conns,
+            membership: Arc::new(Membership::new(core.clone())),
+            operator: Arc::new(RaftOperator::new(core.clone(), health.clone())),
+            agents: Arc::new(agents),
+            access,
+            coordinates,
+            enrolment: OnceLock::new(),
+            ca,
+            acme: Arc::default(),
+            observations: Arc::new(ObservationRounds::new(core.clone(), observations)),
+            changes,
+            core,
+        };
+        let server = Self {
+            parts: Arc::new(parts),
+        };
+        server.spawn(listener, health);
+        server
     }
 
     fn spawn(&self, listener: TcpListener, health: Arc<Mutex<ServerHealth>>) {
@@ -219,13 +235,10 @@ impl Server {
             let enrolment = parts.enrolment.get().cloned();
             general.spawn(enrolment::serve(enrolment, stream));
         };
-        let mut stopped = core.stop.subscribe();
+        let stop = stopped(core);
         // Accepting connections, and connections between servers, run on Raft's runtime. Neither API load nor the
         // handshakes of client agents can delay a heartbeat.
         let accepting = async move {
-            let stop = async move {
-                let _ = stopped.wait_for(|stopped| *stopped).await;
-            };
             acceptor
                 .run(
                     move |stream| raft.serve(stream),
@@ -259,8 +272,10 @@ impl Server {
             .http2_keepalive_interval(Some(Duration::from_secs(20)))
             .http2_max_pending_accept_reset_streams(Some(agents::RESETS_AT_ONCE_MAX))
             .add_service(service)
-            .serve_with_incoming(ReceiverStream::new(rpc_rx));
+            .serve_with_incoming_shutdown(ReceiverStream::new(rpc_rx), stopped(core));
+        let serving = core.serving.subscribe();
         let rpc = async move {
+            let _serving = serving;
             if let Err(cause) = rpc.await {
                 tracing::error!(error = %cause, "the RPC service of the server port ended");
             }
@@ -273,6 +288,7 @@ impl Server {
         let duties = leader::run(core.clone(), ca, observations, acme, peerings, health);
         tokio::spawn(self.supervised("leader's duties", duties));
         tokio::spawn(self.supervised("housekeeping", housekeeping(core.clone())));
+        tokio::spawn(self.supervised("clock and quorum", watch_members(core.clone())));
         let peerings = parts.peerings.clone().run();
         tokio::spawn(self.supervised("peerings", peerings));
         let coordinates = coordinates::run(core.clone(), parts.coordinates.clone());
@@ -286,6 +302,7 @@ impl Server {
         let identity = subscribe::SubscribeServerInfo {
             node_name: core.config.node_name.clone(),
             datacenter: core.config.datacenter.clone(),
+            awaits_restore: core.config.awaits_restore,
         };
         Subscriptions::new(SubscriptionDependencies {
             identity,
@@ -325,6 +342,28 @@ impl Server {
     }
 }
 
+/// Resolves when the role begins to stop.
+fn stopped(core: &ServerCore) -> impl Future<Output = ()> + use<> {
+    let mut stop = core.stop.subscribe();
+    async move { drop(stop.wait_for(|stopped| *stopped).await) }
+}
+
+/// Followers do this too, so that they know both when they become the leader.
+async fn watch_members(core: Arc<ServerCore>) {
+    let mut status = core.raft.watch_status();
+    let outages = async {
+        core.quorum_history();
+        while status.changed().await.is_ok() {
+            core.quorum_history();
+        }
+    };
+    tokio::select! {
+        () = stopped(&core) => {}
+        () = outages => {}
+        () = crate::member_calls::watch_clock(core.clone()) => {}
+    }
+}
+
 /// Updates free disk space and table sizes once a second.
 async fn housekeeping(core: Arc<ServerCore>) {
     let mut stop = core.stop.subscribe();
@@ -341,6 +380,7 @@ async fn housekeeping(core: Arc<ServerCore>) {
             .set(bytes(core.disk.reserve_bytes()));
         let state = core.published.load();
         metrics.rows(&state.counts());
+        metrics.cluster_version.set(state.cluster_version().into());
         // Counting these rows takes longer, so it is only done after a change.
         if counted_acl_index.replace(state.acl_index()) != Some(state.acl_index()) {
             count_acl_rows(metrics, &state);

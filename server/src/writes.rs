@@ -123,12 +123,15 @@ impl ServerCore {
         }
         let mut priority = ProposalPriority::Ordinary;
         if let Some(command) = &stamped.command {
-            // Callers that send newer commands check the version first and refuse with a message of their own.
-            debug_assert!(
-                weft_catalog::required_cluster_version(command)
-                    <= self.state().cluster_version().max(1),
-                "a member may not support this command yet, and would stop"
-            );
+            // A member of an earlier version would stop at the entry, now or after a rollback.
+            if let Some(refusal) =
+                weft_catalog::version_refusal(self.state().cluster_version(), command)
+            {
+                return Ok(v1::Outcome {
+                    index: 0,
+                    result: Some(v1::outcome::Result::Refusal(refusal)),
+                });
+            }
             if !command_kinds::frees_space(command) {
                 self.disk.check().map_err(WriteFailure::DiskFull)?;
             }

@@ -159,6 +159,13 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
             OutputFormat::Table,
         ));
     }
+    // These hold few files, and would pass the limit on to a program that may not expect it.
+    if !matches!(
+        argv.get(1).map(String::as_str),
+        Some("lock" | "watch" | "run")
+    ) {
+        weft_base::file_limit::raise();
+    }
     if sidecar::is_called_envoy(&argv) {
         return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));
     }

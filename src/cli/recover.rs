@@ -234,7 +234,7 @@ fn read_survivor_reports(files: &[PathBuf]) -> Result<Vec<SurvivorLog>, CliFailu
                 file.display()
             ))
         };
-        let text = std::fs::read_to_string(file).map_err(|cause| wrong(cause.to_string()))?;
+        let text = weft_config::read_value(file).map_err(|cause| wrong(cause.to_string()))?;
         let report: Value =
             serde_json::from_str(&text).map_err(|cause| wrong(cause.to_string()))?;
         let number = |name: &str| report[name].as_u64();

@@ -34,6 +34,8 @@ PATIENCE_SECONDS = 100
 NOT_HERE = {
     "weft_acme_certificate_expires_seconds": "its gateways have no public certificates",
     "weft_tls_certificate_expires_seconds": "its agents use no TLS",
+    "weft_tls_ca_expires_seconds": "its agents use no TLS",
+    'weft_gateway_certificate_expires_seconds{source!~"the mesh certificate.*|acme-certificate.*"}': "its gateways were given no certificate",
     "weft_join_certificate_expires_seconds": "its agents joined without tokens",
     'weft_agent_leaves_made_total{result="failed"}': "its CA signs whatever is asked",
 }

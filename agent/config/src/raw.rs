@@ -209,6 +209,8 @@ raw! {
         max_trailing_logs: i64,
         min_quorum: i64,
         server_stabilization_time: String,
+        upgrade_finalize_after: String,
+        await_restore: bool,
     }
 }
 raw! {

@@ -444,6 +444,10 @@ pub struct AutopilotConfig {
     pub min_quorum: u32,
     /// How long a new server must be healthy before it becomes a voter. Default: 10 s.
     pub server_stabilization_time: Duration,
+    /// How long an upgraded cluster can return to the earlier version. Default: seven days.
+    pub upgrade_finalize_after: Duration,
+    /// Whether agents of an earlier cluster keep their views until a snapshot is restored. Default: false.
+    pub await_restore: bool,
 }
 
 /// Order in which recursors are queried.

@@ -1,6 +1,6 @@
 //! Checks of certificates and their validity.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use weft_base::shell_word;
 use weft_proto::clock::rfc3339;
@@ -23,7 +23,12 @@ const AGENT_MIN_SECONDS: f64 = 86_400.0;
 /// Part of its validity that a certificate file must have left, and an upper limit.
 const FILE_MIN_PART: i64 = 10;
 const FILE_MIN_DAYS: i64 = 30;
+/// Notice of the end of the CA of servers and agents, in days.
+const CLUSTER_CA_MIN_DAYS: i64 = 90;
 const SECONDS_PER_DAY: i64 = 86_400;
+
+const CERTIFICATE_EXPIRES: &str = "weft_tls_certificate_expires_seconds";
+const CA_EXPIRES: &str = "weft_tls_ca_expires_seconds";
 
 /// Checks of the root certificate, which all services share.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
@@ -71,6 +76,24 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         condition: "the agent's own certificate is renewed in time",
         hint: "find the reason with weft monitor (join.renewal); if it has expired, use weft join-token create",
         evaluate: agent,
+    },
+    DiagnosticCheck {
+        id: "ca.server_renewal",
+        condition: "the server can renew its own certificate",
+        hint: "once for the cluster, and not before an upgrade is final: weft tls ca signer, on the machine that has the CA's key",
+        evaluate: server_renewal,
+    },
+    DiagnosticCheck {
+        id: "ca.replacement",
+        condition: "no replacement of the CA of servers and agents is unfinished",
+        hint: "weft tls ca status names the next step",
+        evaluate: replacement,
+    },
+    DiagnosticCheck {
+        id: "ca.cluster",
+        condition: "the CA of servers and agents is valid for at least three months",
+        hint: "run weft tls ca create and weft tls ca replace in a new directory; connections are not interrupted",
+        evaluate: cluster_ca,
     },
     DiagnosticCheck {
         id: "ca.files",
@@ -223,28 +246,76 @@ fn agent(facts: &CheckFacts) -> CheckResult {
     Ok(remaining_validity(ends - now, AGENT_MIN_SECONDS))
 }
 
+/// The value of a metric for one TLS interface.
+fn of_interface(facts: &CheckFacts, metric: &str, interface: &str) -> Result<i64, CheckVerdict> {
+    Ok(facts.metric_with_labels(metric, |labels| labels["interface"] == interface)? as i64)
+}
+
+fn server_renewal(facts: &CheckFacts) -> CheckResult {
+    // As with the Helm chart: no renewal could last longer.
+    let [own, ca] = [CERTIFICATE_EXPIRES, CA_EXPIRES]
+        .map(|metric| of_interface(facts, metric, "internal_rpc").ok());
+    let ends_with_ca = own.zip(ca).is_some_and(|(own, ca)| own >= ca);
+    Ok(match facts.metric("weft_tls_server_can_renew")? {
+        0.0 if !ends_with_ca => CheckVerdict::warning(
+            "this server has no signer, and drops out when its certificate expires",
+        ),
+        _ => CheckVerdict::passed(),
+    })
+}
+
+fn replacement(facts: &CheckFacts) -> CheckResult {
+    Ok(match facts.metric("weft_tls_replaced_cas")? {
+        0.0 => CheckVerdict::passed(),
+        _ => CheckVerdict::warning("a replaced CA is still trusted"),
+    })
+}
+
+fn cluster_ca(facts: &CheckFacts) -> CheckResult {
+    let end = of_interface(facts, CA_EXPIRES, "internal_rpc")?;
+    let ends = rfc3339(UnixMillis(end.unsigned_abs() * 1_000));
+    Ok(match end - (facts.now.get() / 1_000).cast_signed() {
+        ..0 => CheckVerdict::failed(format!("the CA of servers and agents expired {ends}")),
+        left if left < CLUSTER_CA_MIN_DAYS * SECONDS_PER_DAY => {
+            CheckVerdict::warning(format!("the CA of servers and agents expires {ends}"))
+        }
+        _ => CheckVerdict::Passed(format!("until {ends}")),
+    })
+}
+
 /// Certificates and CAs of the agent's configuration. Automatically renewed ones have a short validity, so the minimum is
 /// a part of it.
 fn files(facts: &CheckFacts) -> CheckResult {
     let tls = &facts.response(SELF)?["DebugConfig"]["TLS"];
-    let listeners = ["InternalRPC", "HTTPS"].into_iter();
-    let paths = listeners
-        .flat_map(|listener| ["CertFile", "CAFile"].map(|name| field_text(&tls[listener], name)));
-    let paths: BTreeSet<String> = paths.filter(|path| !path.is_empty()).collect();
+    // By path: the end of what is in use. Servers keep renewed certificates and new CAs elsewhere.
+    let mut paths = BTreeMap::new();
+    for (listener, interface) in [
+        ("InternalRPC", "internal_rpc"),
+        ("HTTPS", "https"),
+        ("GRPC", "grpc"),
+    ] {
+        for (name, metric) in [("CertFile", CERTIFICATE_EXPIRES), ("CAFile", CA_EXPIRES)] {
+            let in_use: &mut Option<i64> =
+                paths.entry(field_text(&tls[listener], name)).or_default();
+            *in_use = in_use.or(of_interface(facts, metric, interface).ok());
+        }
+    }
+    paths.remove("");
     if paths.is_empty() {
         return Err(CheckVerdict::skipped("the agent has no certificate files"));
     }
     let tests = paths
         .into_iter()
-        .map(|path| (path.clone(), LocalTest::Certificate(path)));
+        .map(|(path, in_use)| ((path.clone(), in_use), LocalTest::Certificate(path)));
     let now = i64::try_from(facts.now.get() / 1_000).unwrap_or(i64::MAX);
     let (mut expired, mut ending) = (Vec::new(), Vec::new());
-    for (path, validity) in facts.test_all(tests)? {
+    for ((path, in_use), validity) in facts.test_all(tests)? {
         // A file that cannot be read here may be readable for the agent.
         let Ok(validity) = validity else { continue };
         let time = |name: &str| validity[name].as_i64().unwrap_or_default();
         let (begin, end) = (time("NotBefore"), time("NotAfter"));
-        let (left, days) = (end - now, (end - now).abs() / SECONDS_PER_DAY);
+        let left = in_use.map_or(end, |in_use| in_use.max(end)) - now;
+        let days = left.abs() / SECONDS_PER_DAY;
         if left < 0 {
             expired.push(format!("{path} expired {days} days ago"));
         } else if left < ((end - begin) / FILE_MIN_PART).min(FILE_MIN_DAYS * SECONDS_PER_DAY) {
@@ -291,9 +362,14 @@ fn gateways(facts: &CheckFacts) -> CheckResult {
             Some(name) => format!("weft acme renew {}", shell_word(name)),
             None => format!("put a new certificate into the {source}"),
         };
-        let problem = CheckProblem::new(text)
-            .with_remedy(remedy)
-            .about("entry", &source.replacen(' ', "/", 1));
+        let problem = CheckProblem::new(text).with_remedy(remedy);
+        let problem = match source.contains("File for ") {
+            true => problem.about(
+                "entry",
+                &format!("terminating-gateway/{}", field_text(proxy, "Service")),
+            ),
+            false => problem.about("entry", &source.replacen(' ', "/", 1)),
+        };
         (end < now + notice).then_some((end < now, problem))
     }))
 }

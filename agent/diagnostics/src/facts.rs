@@ -36,6 +36,7 @@ pub(crate) const OWN_FINDINGS: &str = "/v1/agent/findings";
 pub(crate) const ENTRIES: &str = "/v1/config/";
 pub(crate) const LEADER: &str = "/v1/status/leader";
 pub(crate) const SERVERS: &str = "/v1/operator/autopilot/state";
+pub(crate) const UPGRADE: &str = "/v1/operator/upgrade";
 pub(crate) const KEYRING: &str = "/v1/operator/keyring";
 pub(crate) const ROOTS: &str = "/v1/connect/ca/roots";
 pub(crate) const CA_PROVIDER: &str = "/v1/operator/ca/provider";

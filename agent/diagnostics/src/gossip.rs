@@ -12,6 +12,7 @@ use super::facts::{AgentCheck, CheckFacts, KEYRING, MEMBERS};
 use super::servers::program_version;
 use super::text::{field_text, rounded_duration};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use crate::facts::UPGRADE;
 use crate::verdict::{CheckProblem, pass_without};
 
 /// Maximum clock difference that certificates and sessions tolerate (reason `clock.skew`).
@@ -98,6 +99,12 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         condition: "every member has an address that others can reach",
         hint: "set advertise_addr on that machine",
         evaluate: addresses,
+    },
+    DiagnosticCheck {
+        id: "gossip.protections",
+        condition: "all agents enforce the protections in the config entries",
+        hint: "upgrade these agents; until then, their proxies get no new certificate",
+        evaluate: protections,
     },
 ];
 
@@ -268,6 +275,16 @@ fn old_keys(facts: &CheckFacts) -> CheckResult {
 }
 
 /// Servers with different versions have a check of their own.
+fn protections(facts: &CheckFacts) -> CheckResult {
+    let members = facts.response(UPGRADE)?["Members"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let ignoring = members.filter(|member| member["IgnoresProtections"] == true);
+    let problems = ignoring.map(|member| format!("the weft on {} is too old for an authorizer, a rate limit or a redirect of its proxies", field_text(member, "Node")));
+    pass_if_empty(problems.collect(), CheckVerdict::Failed)
+}
+
 fn versions(facts: &CheckFacts) -> CheckResult {
     let members = facts.rows(MEMBERS)?.into_iter();
     let alive = members.filter(|member| member["Status"] == 1);

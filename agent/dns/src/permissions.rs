@@ -45,6 +45,14 @@ impl<'a> DnsPermissions<'a> {
         }))
     }
 
+    /// These permissions for what is imported from `peer`; empty: for this cluster.
+    pub(crate) fn for_peer(self, peer: &str) -> Self {
+        Self(self.0.map(|token| ResolvedDnsToken {
+            is_imported: !peer.is_empty(),
+            ..token
+        }))
+    }
+
     /// `None`: everything is allowed.
     pub(crate) fn authorizer(&self) -> Option<&Arc<dyn Authorizer>> {
         self.0.as_ref().map(|token| &token.authorizer)

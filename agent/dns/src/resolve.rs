@@ -6,6 +6,7 @@
 mod cache;
 mod datacenters;
 mod destination;
+mod topic;
 mod zone;
 
 use std::net::IpAddr;
@@ -28,13 +29,14 @@ use weft_catalog::{CatalogState, ReadTrace};
 use weft_cluster::{CatalogView, CatalogViewState, DatacenterDirectory};
 use weft_proto::clock::Clock;
 
+use self::topic::topic_of;
 use super::alias;
 use super::answer::{ANSWERS_MAX, ResponseSections};
 use super::deps::DnsDeps;
 use super::lookup::LookupResult;
 use super::message::{self, DecodedPacket, DnsTransport, ResponseStyle};
 use super::metrics::{DnsMetrics, EmptyResponseCause};
-use super::name::{self, MeshLookup, QueriedName};
+use super::name::{self, QueriedName};
 use super::options::DnsOptions;
 use super::permissions::DnsPermissions;
 use super::recurse::{RecursionPermit, RecursorClient};
@@ -355,7 +357,8 @@ impl DnsResolver {
             }
             Err(None) => return self.servfail(&question, &compiled, EmptyResponseCause::NoView),
         };
-        let (reader, query_reader) = match self.permissions(&target, &state, client, &progress) {
+        let (reader, mut query_reader) = match self.permissions(&target, &state, client, &progress)
+        {
             Ok(permissions) => permissions,
             Err(token) => {
                 let missing = MissingData::Token(token);
@@ -366,7 +369,8 @@ impl DnsResolver {
         let (target, state, compiled, remote_query) = match remote {
             Ok(None) => (target, state, compiled, None),
             Ok(Some(remote)) => {
-                let target = target.without_datacenter();
+                let target = remote.name_there(target);
+                query_reader = query_reader.for_peer(&remote.query.peer);
                 (target, remote.state, remote.compiled, Some(remote.query))
             }
             Err(missing) => {
@@ -746,45 +750,6 @@ impl DnsResolver {
 async fn receive_view(catalog: &dyn CatalogView, topic: &ViewTopic) -> bool {
     catalog.wait(topic).await;
     matches!(catalog.read_topic(topic), CatalogViewState::Ready { .. })
-}
-
-/// The catalog view that can answer for a target; `None` if the catalog is not needed.
-fn topic_of(target: &QueriedName, qtype: RecordType, datacenter: &str) -> Option<ViewTopic> {
-    let is_local = |dc: &Option<String>| {
-        dc.as_deref()
-            .is_none_or(|dc| dc.eq_ignore_ascii_case(datacenter))
-    };
-    let apex = || ViewTopic::service("consul");
-    // SOA and NS queries for any name in a domain are answered with the records of the domain itself.
-    if matches!(qtype, RecordType::SOA | RecordType::NS)
-        && !matches!(target, QueriedName::Reverse(_) | QueriedName::Foreign)
-    {
-        return Some(apex());
-    }
-    Some(match target {
-        QueriedName::Apex => apex(),
-        QueriedName::Node { name, datacenter } if is_local(datacenter) => ViewTopic::node(name),
-        QueriedName::Service {
-            name, datacenter, ..
-        } if is_local(datacenter) => ViewTopic::service(name),
-        QueriedName::Query { name, datacenter } if is_local(datacenter) => ViewTopic::query(name),
-        QueriedName::Mesh {
-            name,
-            way,
-            datacenter,
-        } if is_local(datacenter) => match way {
-            MeshLookup::Connect => ViewTopic::connect(name),
-            MeshLookup::Ingress => ViewTopic::ingress(name),
-        },
-        QueriedName::Virtual { name, datacenter } if is_local(datacenter) => {
-            ViewTopic::connect(name)
-        }
-        QueriedName::Imported { peer, target } => {
-            ViewTopic::of_peer(peer, topic_of(target, qtype, datacenter)?)
-        }
-        QueriedName::Reverse(ip) => ViewTopic::Address(*ip),
-        _ => return None,
-    })
 }
 
 /// The token of a prepared query, if it has one. The query selects what that token may read.

@@ -487,6 +487,9 @@ fn query(facts: &DnsFacts<'_>, name: &str) -> Vec<ExplainStep> {
             query.name
         ))];
     }
+    if !query.peer.is_empty() {
+        return vec![TARGET.unknown(format!("{name} is answered with the instances of a peer"))];
+    }
     let service = facts.cluster.service_name(&query.service);
     let found = TARGET.ok(format!("the prepared query selects instances of {service}"));
     let selected = prepared_query::select(&reader, query);

@@ -33,3 +33,6 @@ pub use health::explain_health;
 pub use lock::{LockFacts, explain_lock};
 pub use outside::{OutsideTarget, explain_outside};
 pub use request::{explain_request, services_of_request};
+
+/// Stands for the path of a recorded request that the caller may not see. No real path looks like it.
+pub const HIDDEN_PATH: &str = "(hidden path)";

@@ -47,12 +47,17 @@ pub fn explain_request(cluster: &ClusterFacts<'_>, id: &str) -> Option<Explanati
     }
     let failed = requests.iter().rev().find(|one| has_failed(one.request));
     let request = requests.last()?.request;
+    // Without its path, only what holds for all requests can be said.
+    let (method, path) = match request.path.as_str() {
+        crate::HIDDEN_PATH => ("", ""),
+        path => (request.method.as_str(), path),
+    };
     let facts = CallFacts {
         cluster: *cluster,
         caller,
         destination,
-        method: &request.method,
-        path: &request.path,
+        method,
+        path,
         headers: &[],
     };
     steps.extend(request_steps(&facts, failed.copied()));

@@ -15,7 +15,9 @@ use crate::endpoints::agent::{
 };
 use crate::endpoints::config::{canary, config_entry, config_txn, discovery_chain};
 use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
-use crate::endpoints::operator::{autopilot, join_token, keyring, replicated_rows, revoke};
+use crate::endpoints::operator::{
+    autopilot, cluster_ca, join_token, keyring, replicated_rows, revoke, upgrade,
+};
 use crate::endpoints::ui::{internal_ui, observation, service_topology};
 use crate::endpoints::{
     acl, agent, catalog, coordinate, event, health, kv, openapi, operator, peered_services,
@@ -149,7 +151,7 @@ const JOIN_TOKEN_CREATE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Mesh, AclAccess::Read),
 ]);
 /// It deletes tokens and cuts services off, which needs both.
-const NODE_REVOKE: RequiredPermission = RequiredPermission::Named(&[
+const MEMBERSHIP_WRITE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Operator, AclAccess::Write),
     (AclResource::Acl, AclAccess::Write),
 ]);
@@ -477,15 +479,25 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Removes a Raft peer.", "api-docs/operator/raft#delete-raft-peer"),
     route(POST, "/v1/operator/raft/transfer-leader", OPERATOR_WRITE, &["id"], to!(operator::transfer_leader),
         "Hands leadership to another server.", "api-docs/operator/raft#transfer-raft-leadership"),
+    route(GET, "/v1/operator/upgrade", OPERATOR_READ, NONE, to!(upgrade::status),
+        "The version of the cluster, and that of each machine.", "weft"),
+    route(POST, "/v1/operator/upgrade/finalize", OPERATOR_WRITE, NONE, to!(upgrade::finalize),
+        "Raises the cluster's version to that of its servers, which ends the way back.", "weft"),
+    route(GET, "/v1/operator/tls/ca", OPERATOR_READ, NONE, to!(cluster_ca::status),
+        "The CA of servers and agents, and the machines that do not use it yet.", "weft"),
+    route(PUT, "/v1/operator/tls/ca", MEMBERSHIP_WRITE, NONE, to!(cluster_ca::set),
+        "Gives the servers a signer of that CA, or of one that replaces it.", "weft"),
+    route(POST, "/v1/operator/tls/ca/retire", MEMBERSHIP_WRITE, &["force"], to!(cluster_ca::retire),
+        "Ends the trust in the CAs that were replaced.", "weft"),
     route(PUT, "/v1/operator/join-token", JOIN_TOKEN_CREATE, NONE, to!(join_token::create),
         "Creates a join token, with which one node obtains its certificate.", "weft"),
     route(GET, "/v1/operator/join-tokens", OPERATOR_READ, READ, to!(join_token::list),
         "Lists the open join tokens, and those of the last day.", "weft"),
     route(DELETE, "/v1/operator/join-token/", OPERATOR_WRITE, NONE, to!(join_token::revoke),
         "Revokes a join token.", "weft"),
-    route(PUT, "/v1/operator/revoked/", NODE_REVOKE, NONE, to!(revoke::revoke),
+    route(PUT, "/v1/operator/revoked/", MEMBERSHIP_WRITE, NONE, to!(revoke::revoke),
         "Locks a machine out: ends its membership, certificate, tokens and leaf certificates.", "weft"),
-    route(DELETE, "/v1/operator/revoked/", NODE_REVOKE, NONE, to!(revoke::undo),
+    route(DELETE, "/v1/operator/revoked/", MEMBERSHIP_WRITE, NONE, to!(revoke::undo),
         "Admits the certificates of a revoked machine again.", "weft"),
     route(GET, "/v1/operator/revoked", OPERATOR_READ, READ, to!(revoke::list),
         "Lists the revoked machines.", "weft"),

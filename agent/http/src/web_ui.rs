@@ -87,8 +87,8 @@ impl HttpApi {
         };
         self.check_web_page(head, summary, source)?;
         self.check_not_blocked(path)?;
-        if head.method != Method::GET {
-            return Err(ApiError::method(&head.method, "GET"));
+        if !matches!(head.method, Method::GET | Method::HEAD) {
+            return Err(ApiError::method(&head.method, "GET,HEAD"));
         }
         let (name, content) = match &ui.dir {
             None => embedded(file),

@@ -42,6 +42,8 @@ pub struct LocalConfig {
     pub sync_interval: Duration,
     /// Seed of the random number generator that spreads check runs and syncs over time.
     pub seed: u64,
+    /// The machine has rebooted since the last start, so the saved results of checks say nothing.
+    pub has_rebooted: bool,
 }
 
 impl LocalConfig {
@@ -62,6 +64,7 @@ impl LocalConfig {
             bind: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             sync_interval: Duration::from_mins(1),
             seed: 0,
+            has_rebooted: false,
         }
     }
 }

@@ -32,6 +32,18 @@ pub(super) struct PersistedRegistrations {
     pub(super) lost: bool,
 }
 
+impl PersistedRegistrations {
+    /// Makes the checks critical until their next result, also those whose definition names another first status.
+    pub(super) fn forget_results(&mut self, store: &RegistrationStore) {
+        for (id, state) in &mut self.states {
+            state.status = CheckStatus::Critical;
+            "No result since the machine has rebooted".clone_into(&mut state.output);
+            // Not waited for, like every change of a saved status.
+            drop(store.remove(SavedObjectKind::State, id));
+        }
+    }
+}
+
 /// Status and output of a check when the agent stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SavedCheckState {

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use weft_acl::AccessControl;
 use weft_audit::AuditLog;
 use weft_client::views::CatalogViews;
-use weft_cluster::AuditSink;
+use weft_cluster::{AuditSink, member_tags};
 use weft_config::RuntimeConfig;
 use weft_config::runtime::BootstrapSetting;
 use weft_dns::{DnsDeps, DnsListen, DnsMetrics, DnsServer, HostnameLookup};
@@ -38,7 +38,7 @@ use crate::diagnosis::observation_reporter::{ObservationReporter, ReporterMetric
 use crate::diagnosis::own_facts::OwnFacts;
 use crate::diagnosis::probes::NodeProber;
 use crate::diagnosis::requested_findings::RequestedFindings;
-use crate::enrolment::server_certificate::{self, ServerCertificateRenewal};
+use crate::enrolment::server_certificate::ServerCertificateRenewal;
 use crate::enrolment::{self, EnrolmentService};
 use crate::hostnames::DnsHostnameResolver;
 use crate::node::{self};
@@ -61,7 +61,9 @@ use crate::watch::{WatchManager, WatchMetrics};
 use crate::{coordinate_reporter, envoy_ports, gossip_metrics, health_thread, join, proxy_process};
 
 use super::{RunningAgent, join_errors_text};
+use crate::reboot::NewBoot;
 use crate::role::agent_role::AgentBackends;
+use crate::server_identity::ServerIdentity;
 
 /// What every component is started with.
 struct AgentBase {
@@ -104,7 +106,9 @@ impl RunningAgent {
         let data_dir = node::lock_data_dir(config.data_dir.as_deref())?;
         let sealing = sealing_key(&config)?;
         let id = node::node_id(&config)?;
-        server_certificate::renew_before_start(&config, clock.wall());
+        if let Some(identity) = ServerIdentity::of(&config, &sealing) {
+            identity.renew_before_start(clock.wall());
+        }
         let automatic = AutomaticCertificate::open(&config, &sealing, clock.clone())?;
         let tls = ConfiguredTls::load(&config, &sealing, clock.clone())?;
         let seed = seed_of(&id, clock.as_ref());
@@ -230,28 +234,20 @@ async fn start_cluster_parts(
     )
     .await?;
     let audit = open_audit_log(config, clock)?;
-    let role = if config.server {
-        let mut settings = server_config(config, id, seed);
-        settings.join = join_addresses.known();
-        let server = start_server(config, settings, tls, sealing, clock.clone()).await?;
-        if let Some(audit) = &audit {
-            server.attach_audit(audit.clone());
-        }
-        let enrolment = EnrolmentService::new(config, tls, server.clone(), clock.clone());
-        AgentRole::Server(server, Arc::new(enrolment))
-    } else {
-        AgentRole::Client(client_role::create_client_role(
-            config,
-            id,
-            tls,
-            seed,
-            clock.clone(),
-        ))
-    };
-    let gossip = gossip_config(config, id, role.raft_id().as_deref(), sealing)?;
+    let role = start_role(base, join_addresses, audit.as_ref()).await?;
+    let boot = NewBoot::detect(config.data_dir.as_deref());
+    let has_rebooted = boot.as_ref().is_some_and(|boot| boot.is_reboot);
+    let mut gossip = gossip_config(config, id, role.raft_id().as_deref(), sealing)?;
+    if has_rebooted {
+        gossip
+            .core
+            .tags
+            .insert(member_tags::BOOTING.into(), "1".into());
+    }
     let gossip = Arc::new(health_thread::start_gossip(health, gossip, clock.clone()).await?);
     role.attach_gossip(&gossip, &config.datacenter);
-    let settings = local_config(config, tls, sealing, id, seed);
+    let mut settings = local_config(config, tls, sealing, id, seed);
+    settings.has_rebooted = has_rebooted;
     let local = LocalState::open(settings, clock.clone())?;
     local
         .replace_files(config.services.clone(), config.node_checks.clone())
@@ -264,7 +260,7 @@ async fn start_cluster_parts(
         )
     });
     let settings = access_settings(config, sealing);
-    let access = AccessControl::open(settings, backends.tokens.clone(), clock.clone());
+    let access = AccessControl::open(settings, backends.tokens.clone(), role.clock(clock));
 
     let stored_tokens = config
         .data_dir
@@ -282,6 +278,9 @@ async fn start_cluster_parts(
     role.attach_access(&access);
     local.probe_on(health.clone());
     let running = local.start(backends.backend.clone(), registration_tokens(&access));
+    if let Some(boot) = boot {
+        tokio::spawn(boot.complete(gossip.clone(), local.clone()));
+    }
     let events = UserEvents::new(local.clone());
     tokio::spawn(coordinate_reporter::report_coordinates(
         gossip.clone(),
@@ -322,6 +321,26 @@ async fn start_cluster_parts(
         running,
         storing,
     ))
+}
+
+async fn start_role(
+    base: &AgentBase,
+    join_addresses: &JoinAddresses,
+    audit: Option<&Arc<AuditLog>>,
+) -> anyhow::Result<AgentRole> {
+    let (config, tls, clock) = (&base.config, &base.tls, base.clock.clone());
+    if !config.server {
+        let role = client_role::create_client_role(config, &base.id, tls, base.seed, clock);
+        return Ok(AgentRole::Client(role));
+    }
+    let mut settings = server_config(config, &base.id, base.seed);
+    settings.join = join_addresses.known();
+    let server = start_server(config, settings, tls, &base.sealing, clock).await?;
+    if let Some(audit) = audit {
+        server.attach_audit(audit.clone());
+    }
+    let enrolment = EnrolmentService::new(config, tls, server.clone(), server.clock());
+    Ok(AgentRole::Server(server, Arc::new(enrolment)))
 }
 
 impl ClusterParts {
@@ -478,10 +497,10 @@ fn http_dependencies(
         access: access.clone(),
         audit: audit.clone().map(|log| log as Arc<dyn AuditSink>),
         login: match config.allow_open_http {
-            true => LoginVerifier::with_open_http(clock.clone()),
-            false => LoginVerifier::new(clock.clone()),
+            true => LoginVerifier::with_open_http(parts.role.clock(clock)),
+            false => LoginVerifier::new(parts.role.clock(clock)),
         },
-        clock: clock.clone(),
+        clock: parts.role.clock(clock),
         registry: registry.clone(),
         info: Arc::new(agent_info(config, id)),
     }
@@ -536,8 +555,6 @@ fn start_role_tasks(
     let AgentBase {
         config,
         clock,
-        sealing,
-        tls,
         registry,
         stop,
         ..
@@ -572,33 +589,9 @@ fn start_role_tasks(
     }
     if let AgentRole::Client(client) = role {
         tokio::spawn(client.clone().run(stop.clone()));
-        tokio::spawn(client_role::follow_cluster(
-            gossip.clone(),
-            local.clone(),
-            access.clone(),
-        ));
+        tokio::spawn(client_role::follow_cluster(gossip.clone(), local.clone()));
     }
-    if let (Some(server), Some(file)) = (role.server(), server_certificate::renewed_file(config)) {
-        let renewal = ServerCertificateRenewal {
-            file,
-            tls: tls.clone(),
-            server: server.clone(),
-            gossip: gossip.clone(),
-            clock: clock.clone(),
-        };
-        tokio::spawn(renewal.run(stop.clone()));
-    }
-    if let Some(renewal) = enrolment::CertificateRenewal::new(
-        config,
-        sealing,
-        tls,
-        (gossip, access),
-        clock.clone(),
-        base.seed,
-    ) {
-        renewal.register_metrics(&mut registry.lock());
-        tokio::spawn(renewal.run(stop.clone()));
-    }
+    start_certificate_tasks(base, parts);
     backends
         .views
         .clone()
@@ -611,6 +604,42 @@ fn start_role_tasks(
             };
             tokio::spawn(views.run(Arc::new(streams), stop.clone()))
         })
+}
+
+fn start_certificate_tasks(base: &AgentBase, parts: &ClusterParts) {
+    let Some(context) = base.tls.rpc_context() else {
+        return;
+    };
+    let (role, remote, stop) = (
+        parts.role.clone(),
+        parts.datacenters.remote.clone(),
+        &base.stop,
+    );
+    let pools = parts.datacenters.pool().into_iter().chain([&parts.gossip]);
+    let publishing =
+        enrolment::ca_tag::publish(context.clone(), pools.cloned().collect(), move || {
+            role.reconnect();
+            remote.reconnect();
+        });
+    tokio::spawn(stop.clone().run_until_cancelled_owned(publishing));
+    if let AgentRole::Server(_, enrolment) = &parts.role {
+        let renewal = ServerCertificateRenewal {
+            ca: enrolment.ca.clone(),
+            gossip: parts.gossip.clone(),
+        };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(renewal.run(context)));
+    }
+    if let Some(renewal) = enrolment::CertificateRenewal::new(
+        &base.config,
+        &base.sealing,
+        &base.tls,
+        (&parts.gossip, &parts.access),
+        base.clock.clone(),
+        base.seed,
+    ) {
+        renewal.register_metrics(&mut base.registry.lock());
+        tokio::spawn(renewal.run(stop.clone()));
+    }
 }
 
 /// Returns whether the LAN pool was joined, and why joining was given up.

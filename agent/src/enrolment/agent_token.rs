@@ -40,7 +40,7 @@ pub(super) async fn create(
         tracing::warn!(
             node.name = %request.node,
             reason = "acl.not_ready",
-            "a new agent gets no ACL token, because some servers do not support ACLs yet; upgrade them, then create one with `weft acl token create -node-identity`"
+            "a new agent gets no ACL token, because some servers do not support ACLs yet; upgrade them, run `weft operator upgrade finalize`, then create one with `weft acl token create -node-identity`"
         );
         return Ok(String::new());
     }

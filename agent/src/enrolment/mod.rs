@@ -5,6 +5,8 @@
 //! Never: validates a token; the replicated state does.
 
 mod agent_token;
+pub(crate) mod ca_tag;
+mod cluster_ca;
 mod first_certificate;
 mod renewal;
 pub(crate) mod server_certificate;

@@ -1,8 +1,9 @@
-//! Renews the certificate of an enrolled agent in time.
+//! Renews the certificate of an enrolled agent in time, and when the cluster's CA changes.
 //!
 //! Owns: the time of renewal, and keeping the old certificate until the new one is on disk.
 //! Never: creates a new key: an attacker with the old key could renew anyway.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
@@ -14,13 +15,14 @@ use tokio_util::sync::CancellationToken;
 use weft_acl::{AccessControl, TokenSlot};
 use weft_config::RuntimeConfig;
 use weft_gossip::Gossip;
+use weft_identity::cluster_ca::{certificates, issuer_among};
 use weft_identity::{SealingKey, TlsContext, files, pki};
 use weft_proto::clock::{Clock, rfc3339};
 use weft_proto::v1::{self, enrol_reply::Answer};
 
 use super::super::tls::ConfiguredTls;
-use super::IdentityFiles;
-use super::first_certificate::{read_certificate_facts, request_certificate};
+use super::first_certificate::request_certificate;
+use super::{IdentityFiles, ca_tag};
 use crate::role::server_discovery;
 
 /// Minimum pause between two attempts.
@@ -28,10 +30,14 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum pause between two attempts.
 const RETRY_PAUSE_MAX: Duration = Duration::from_mins(15);
 
+/// After a change of the CA, the renewals of all agents are spread over this time for each member.
+const SPREAD_MILLIS_PER_MEMBER: u64 = 10;
+
 /// Renews the certificate of an enrolled agent while it runs.
 pub(crate) struct CertificateRenewal {
     files: IdentityFiles,
     context: Arc<TlsContext>,
+    tls: ConfiguredTls,
     access: AccessControl,
     gossip: Arc<Gossip>,
     clock: Arc<dyn Clock>,
@@ -59,6 +65,7 @@ impl CertificateRenewal {
         Some(Self {
             files,
             context: tls.rpc_context()?,
+            tls: tls.clone(),
             gossip: gossip.clone(),
             access: access.clone(),
             clock,
@@ -79,19 +86,14 @@ impl CertificateRenewal {
 
     /// Runs until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut failures = 0;
-        loop {
-            let pause = self.pause();
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
-            }
-            if !self.time_until_renewal().is_zero() {
-                continue;
-            }
+        let (mut failures, mut followed) = (0, BTreeSet::new());
+        while let Some(tags) = stop
+            .run_until_cancelled(self.until_due(&mut followed))
+            .await
+        {
             match self.renew().await {
                 Ok(()) => {
-                    failures = 0;
+                    (failures, followed) = (0, tags);
                     tracing::info!(node.name = %self.node, "the agent's certificate was renewed");
                     if self.time_until_renewal().is_zero() {
                         // A new certificate can only be due if a clock is wrong; another one would not help.
@@ -117,7 +119,7 @@ impl CertificateRenewal {
 
     /// Start and end of the certificate's validity, in Unix seconds.
     fn validity(&self) -> Option<(i64, i64)> {
-        let facts = read_certificate_facts(&self.files.certificate)?;
+        let facts = self.context.own_certificate()?;
         self.expires.set(facts.not_after);
         Some((facts.not_before, facts.not_after))
     }
@@ -137,19 +139,53 @@ impl CertificateRenewal {
         u64::try_from(at.saturating_sub(now)).map_or(Duration::ZERO, Duration::from_secs)
     }
 
-    /// Time until the next check. At most ten minutes, because the clock may be set and the file may be replaced.
-    fn pause(&self) -> Duration {
-        self.time_until_renewal()
-            .clamp(Duration::from_millis(100), Duration::from_mins(10))
+    /// The tags about CAs of the live servers.
+    fn server_tags(&self) -> BTreeSet<String> {
+        let tags = server_discovery::live_servers(&self.gossip, &self.datacenter, |server, _| {
+            server.tags.get(ca_tag::TAG).cloned()
+        });
+        tags.into_iter().flatten().collect()
+    }
+
+    /// Waits until a renewal is due, or until the servers use other CAs than this agent and than in `followed`. Returns their tags.
+    async fn until_due(&self, followed: &mut BTreeSet<String>) -> BTreeSet<String> {
+        loop {
+            tokio::time::sleep(
+                self.time_until_renewal()
+                    .clamp(Duration::from_millis(100), ca_tag::CHECK_INTERVAL),
+            )
+            .await;
+            let tags = self.server_tags();
+            if self.time_until_renewal().is_zero() {
+                return tags;
+            }
+            if tags.is_subset(followed) {
+                continue;
+            }
+            if tags
+                .iter()
+                .any(|tag| !followed.contains(tag) && *tag != ca_tag::own_tag(&self.context))
+            {
+                let members = self.gossip.members().len().max(1) as u64;
+                tokio::time::sleep(Duration::from_millis(
+                    self.seed % members * SPREAD_MILLIS_PER_MEMBER,
+                ))
+                .await;
+                return tags;
+            }
+            *followed = tags;
+        }
     }
 
     fn retry_pause(&self, failures: u32) -> Duration {
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         let left = self.validity().map_or(0, |(_, to)| to.saturating_sub(now));
-        again(
+        let longest = again(
             Duration::from_secs(u64::try_from(left).unwrap_or_default()),
             failures,
-        )
+        );
+        // The first failures may be those of a moment, and an operator may be waiting for a new CA.
+        longest.min(again(Duration::ZERO, failures))
     }
 
     async fn renew(&self) -> anyhow::Result<()> {
@@ -169,7 +205,10 @@ impl CertificateRenewal {
         let mut why = "no server is known".to_owned();
         for server in self.servers() {
             match request_certificate(&server, &self.context, &request).await {
-                Ok(Answer::Enrolled(enrolled)) => return self.keep(&enrolled),
+                Ok(Answer::Enrolled(enrolled)) => match self.keep(&enrolled) {
+                    Ok(()) => return Ok(()),
+                    Err(cause) => why = format!("{server}: {cause:#}"),
+                },
                 Ok(Answer::Refused(refused)) => {
                     why = format!("{server}: {} ({})", refused.message, refused.reason);
                 }
@@ -177,18 +216,25 @@ impl CertificateRenewal {
             }
         }
         bail!(
-            "{why}; once the certificate has expired, this machine needs a new token (`weft join-token create`)"
+            "{why}; if the certificate has expired or the CA was replaced meanwhile, this machine needs a new token (`weft join-token create`)"
         )
     }
 
     fn keep(&self, enrolled: &v1::Enrolled) -> anyhow::Result<()> {
+        let (chain, roots) = (
+            certificates([&enrolled.certificate_chain]),
+            certificates([&enrolled.ca]),
+        );
+        // The files would otherwise prevent the next start.
+        issuer_among(&chain, &roots, Some(self.clock.wall()))
+            .context("the new certificate is not valid by this machine's clock")?;
         files::write(&self.files.ca, enrolled.ca.as_bytes(), 0o600)?;
         files::write(
             &self.files.certificate,
             enrolled.certificate_chain.as_bytes(),
             0o600,
         )?;
-        self.context.reload(self.clock.wall())?;
+        self.tls.refresh()?;
         self.validity();
         Ok(())
     }

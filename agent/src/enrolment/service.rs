@@ -6,10 +6,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::Context;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -20,6 +21,7 @@ use tokio::sync::Semaphore;
 use weft_cluster::{JoinTicket, OperatorError};
 use weft_config::RuntimeConfig;
 use weft_gossip::{Gossip, GossipMember, GossipMemberStatus};
+use weft_identity::cluster_ca::{certificates, issuer_among};
 use weft_identity::enrolment::{self, AgentCertificateSigner, IssuedAgentCertificate, JoinToken};
 use weft_identity::{CertificateFields, TlsContext, pki};
 use weft_proto::clock::Clock;
@@ -29,7 +31,7 @@ use weft_raft::RaftStream;
 use weft_server::{EnrolmentHandler, Server, WriteFailure};
 
 use super::super::tls::ConfiguredTls;
-use super::server_certificate;
+use super::cluster_ca::ClusterCaManager;
 use super::{agent_token, wire};
 use crate::role::server_discovery;
 
@@ -39,12 +41,13 @@ const REQUESTS_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 32;
 const OTHER_AGENTS_MAX: usize = 5;
 
-/// Reason id if a server asks for its renewal here, and the CA's key is elsewhere.
+/// Reason id if a server asks for its renewal here, and this one cannot sign.
 const NO_CA_KEY: &str = "join.no_ca_key";
 
 /// The enrolment service of a server.
 #[derive(Clone)]
 pub(crate) struct EnrolmentService {
+    pub(crate) ca: ClusterCaManager,
     context: Option<Arc<TlsContext>>,
     signer: Option<(PathBuf, PathBuf)>,
     lifetime: Duration,
@@ -89,6 +92,7 @@ impl EnrolmentService {
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {
+            ca: ClusterCaManager::new(server.clone(), tls.clone()),
             context: tls.rpc_context(),
             signer: config.enrolment.signer.clone(),
             lifetime: config.enrolment.certificate_ttl,
@@ -134,13 +138,12 @@ impl EnrolmentService {
         expires_millis: u64,
     ) -> Result<JoinTicket, OperatorError> {
         let invalid = |why: String| OperatorError::Invalid(why);
-        let (Some(context), Some(signer)) = (&self.context, &self.signer) else {
+        let (Some(context), Some(signer)) = (&self.context, self.signer()) else {
             return Err(invalid(
                 "this server cannot issue certificates: it needs tls.internal_rpc with ca_file, and join_tokens.cert_file and key_file; `weft init` writes all of them".into(),
             ));
         };
-        AgentCertificateSigner::load((&signer.0, &signer.1), self.clock.wall())
-            .map_err(|cause| OperatorError::Failed(cause.to_string()))?;
+        signer.map_err(|cause| OperatorError::Failed(cause.to_string()))?;
         enrolment::agent_certificate_name(node, self.datacenter_and_domain()).map_err(|_| {
             invalid(format!(
                 "{node:?} cannot be the name of a node with a certificate: letters, digits, - and _ in parts of at most 63, with dots between"
@@ -271,6 +274,14 @@ impl EnrolmentService {
             );
             return Err(EnrolmentRefusal::new("join.datacenter", text));
         }
+        if let Ok(Some(false)) =
+            tokio::time::timeout(self.limit / 4, self.server.is_clock_right()).await
+        {
+            return Err(EnrolmentRefusal::new(
+                "join.later",
+                "this server's clock disagrees with the other servers",
+            ));
+        }
         if !request.server_proof.is_empty() {
             return self.renew_server(&request, facts);
         }
@@ -297,6 +308,9 @@ impl EnrolmentService {
                 acl_token = agent_token::create(&self.server, &request, now).await?;
             }
         }
+        // This server may be a moment behind the others, and the agent would go back to an earlier CA. Without a leader,
+        // the files decide.
+        let _ = tokio::time::timeout(self.limit / 2, self.ca.follow_record()).await;
         self.enrolled(&request, acl_token)
     }
 
@@ -346,11 +360,12 @@ impl EnrolmentService {
                 "renewal requires the current certificate of a server that is a member of this cluster",
             ));
         };
-        let ca_file = self
-            .context
-            .as_ref()
-            .and_then(|context| context.settings().ca_file);
-        let signed = server_certificate::sign(ca_file.as_deref(), old, key, self.clock.wall());
+        let identity = self
+            .ca
+            .tls
+            .server_identity()
+            .context("this server has no data_dir");
+        let signed = identity.and_then(|identity| identity.sign(old, key, self.clock.wall()));
         let certificate_chain =
             signed.map_err(|cause| EnrolmentRefusal::new(NO_CA_KEY, format!("{cause:#}")))?;
         Ok(v1::Enrolled {
@@ -361,24 +376,50 @@ impl EnrolmentService {
 
     fn sign(&self, request: &v1::EnrolRequest) -> Result<IssuedAgentCertificate, EnrolmentRefusal> {
         let failed = |cause: String| EnrolmentRefusal::new("join.no_signer", cause);
-        let Some(signer) = &self.signer else {
+        let Some(signer) = self.signer() else {
             return Err(failed(
                 "this server cannot issue certificates: join_tokens.cert_file and key_file are not set".into(),
             ));
         };
-        // Read for each request: requests are rare, and a new signer takes effect immediately.
+        let signer = signer.map_err(|cause| failed(cause.to_string()))?;
+        let signed = signer.sign(
+            &request.node,
+            self.datacenter_and_domain(),
+            &request.public_key,
+            self.lifetime,
+            self.clock.wall(),
+        );
+        let signed = signed.map_err(|cause| failed(cause.to_string()))?;
+        let roots = self
+            .context
+            .as_ref()
+            .map(|context| context.roots())
+            .unwrap_or_default();
+        if issuer_among(&certificates([&signed.chain]), &roots, None).is_none() {
+            return Err(failed(
+                "this server's signer is of a CA that it does not trust: run `weft tls ca signer`"
+                    .into(),
+            ));
+        }
+        Ok(signed)
+    }
+
+    /// Read for each request: requests are rare, and a new signer takes effect immediately.
+    fn signer(&self) -> Option<anyhow::Result<AgentCertificateSigner>> {
         let now = self.clock.wall();
-        AgentCertificateSigner::load((&signer.0, &signer.1), now)
-            .and_then(|signer| {
-                signer.sign(
-                    &request.node,
-                    self.datacenter_and_domain(),
-                    &request.public_key,
-                    self.lifetime,
-                    now,
-                )
-            })
-            .map_err(|cause| failed(cause.to_string()))
+        if let Some(pair) = self
+            .ca
+            .tls
+            .server_identity()
+            .and_then(|identity| identity.cluster_signer())
+        {
+            let named = Path::new("of the cluster's signer");
+            return Some(
+                pair.and_then(|pair| Ok(AgentCertificateSigner::new(pair, (named, named), now)?)),
+            );
+        }
+        let (certificate, key) = self.signer.as_ref()?;
+        Some(AgentCertificateSigner::load((certificate, key), now).map_err(Into::into))
     }
 
     async fn redeem(&self, request: &v1::EnrolRequest) -> Result<(), EnrolmentRefusal> {

@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 use weft_acl::AccessControl;
 use weft_base::Backoff;
-use weft_catalog::{ReadTrace, required_cluster_version};
+use weft_catalog::{FINALIZE_HINT, ReadTrace, required_cluster_version};
 use weft_config::RuntimeConfig;
 use weft_proto::clock::Clock;
 use weft_proto::v1::outcome;
@@ -267,7 +267,9 @@ impl PrimaryFollower {
     /// Writes a change. Returns the text of a refusal.
     async fn write(&self, command: Command) -> Result<Option<String>, String> {
         if self.server.state().cluster_version().max(1) < required_cluster_version(&command) {
-            return Err("all servers of this datacenter must run this version first".to_owned());
+            return Err(format!(
+                "this datacenter is at an earlier cluster version: {FINALIZE_HINT}"
+            ));
         }
         let _writing = self.writing.lock().await;
         tokio::time::sleep(WRITE_PAUSE).await;

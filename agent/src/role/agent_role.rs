@@ -16,6 +16,7 @@ use weft_cluster::{
 };
 use weft_gossip::Gossip;
 use weft_http::InProcessApi;
+use weft_proto::clock::Clock;
 use weft_server::Server;
 
 use super::client_role::{ClientBackend, ClientObservations, ClientRole};
@@ -24,6 +25,7 @@ use super::server_discovery;
 use crate::enrolment::EnrolmentService;
 
 /// Whether this agent runs a server or forwards to servers.
+#[derive(Clone)]
 pub(crate) enum AgentRole {
     /// Replicates the state.
     Server(Server, Arc<EnrolmentService>),
@@ -78,12 +80,14 @@ impl AgentRole {
                 }
             }
             Self::Client(role) => {
+                let views = views();
                 let remote = Arc::new(ClientBackend {
+                    views: views.clone(),
                     client: role.client.clone(),
                     node: node.to_owned(),
                     acl_enabled,
                 });
-                let views = views();
+
                 let observations = ClientObservations::new(role.client.clone(), views.clone());
                 AgentBackends {
                     backend: remote.clone(),
@@ -105,6 +109,19 @@ impl AgentRole {
         match self {
             Self::Server(server, _) => Some(server),
             Self::Client(_) => None,
+        }
+    }
+
+    /// The clock for decisions about others, such as whether a token has expired: see [`Server::clock`].
+    pub(crate) fn clock(&self, own: &Arc<dyn Clock>) -> Arc<dyn Clock> {
+        self.server().map_or_else(|| own.clone(), Server::clock)
+    }
+
+    /// Makes later calls to servers use new connections.
+    pub(crate) fn reconnect(&self) {
+        match self {
+            Self::Server(server, _) => server.reconnect(),
+            Self::Client(role) => role.client.reconnect(),
         }
     }
 

@@ -177,12 +177,11 @@ async fn update_servers(gossip: Arc<Gossip>, client: ServerClient, datacenter: S
 }
 
 /// Registers this node's services again whenever it has followed new servers into another cluster, until gossip ends.
-pub(crate) async fn follow_cluster(gossip: Arc<Gossip>, local: LocalState, access: AccessControl) {
+pub(crate) async fn follow_cluster(gossip: Arc<Gossip>, local: LocalState) {
     let (mut events, mut known) = (gossip.events(), gossip.local());
     while events.next().await.is_some() {
         let own = gossip.local();
         if own.is_foreign_to(known.cluster()) {
-            access.clear_cache();
             local.compare_after_restore();
         }
         known = own;
@@ -195,6 +194,7 @@ pub(crate) struct ClientBackend {
     pub(crate) client: ServerClient,
     /// Name of this node.
     pub(crate) node: String,
+    pub(crate) views: CatalogViews,
     pub(crate) acl_enabled: bool,
 }
 
@@ -258,7 +258,12 @@ impl TokenDirectory for ClientBackend {
         secret_hash: &[u8],
     ) -> Result<Option<v1::AclResolvedToken>, ReadError> {
         let resolved = self.client.resolve_token(secret_hash).await;
-        resolved.map_err(|error| ReadError::Unreachable(error.to_string()))
+        let reply = resolved.map_err(|error| ReadError::Unreachable(error.to_string()))?;
+        // The permissions that this agent knows stay in force for as long as its views do.
+        if reply.token.is_none() && self.views.are_foreign_to(&reply.unrestored_cluster_id) {
+            return Err(ReadError::Unreachable("the servers are a new cluster that does not know it, and no snapshot was restored yet".into()));
+        }
+        Ok(reply.token)
     }
 
     fn acl_index(&self) -> Option<u64> {

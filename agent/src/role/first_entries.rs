@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use weft_catalog::config_entry::ParsedConfigEntry;
-use weft_catalog::required_cluster_version;
+use weft_catalog::{FINALIZE_HINT, required_cluster_version};
 use weft_identity::Secret;
 use weft_proto::v1::stamped::Command;
 use weft_proto::v1::{ConfigEntry, ConfigEntryCommand, ConfigEntryVerb, outcome};
@@ -77,7 +77,9 @@ async fn create(server: &Server, entry: &ConfigEntry) -> Result<(), String> {
         entry: Some(entry.clone()),
     });
     if server.state().cluster_version().max(1) < required_cluster_version(&command) {
-        return Err("all servers must run this version first".to_owned());
+        return Err(format!(
+            "this datacenter is at an earlier cluster version: {FINALIZE_HINT}"
+        ));
     }
     let written = server.write(command).await.map_err(|why| why.to_string())?;
     match written.result {

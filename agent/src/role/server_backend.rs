@@ -12,11 +12,11 @@ use std::time::Duration;
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{CatalogState, WatchHub};
 use weft_cluster::{
-    Backend, ChangePage, ChangeQuery, ClusterObservations, ClusterObserver, ClusterOperator,
-    JoinTicket, KeyringAction, KeyringReport, MemberDiagnosis, NodeFollowGuard, ObservationDemands,
-    ObservationSink, OperatorError, PoolMember, PoolMembership, ReadConsistency, ReadError,
-    SerfMemberStatus, SnapshotSource, SnapshotStream, StateFreshness, TokenDirectory,
-    UserEventError, WriteError,
+    Backend, ChangePage, ChangeQuery, ClusterCaChange, ClusterCaStatus, ClusterObservations,
+    ClusterObserver, ClusterOperator, JoinTicket, KeyringAction, KeyringReport, MemberDiagnosis,
+    NodeFollowGuard, ObservationDemands, ObservationSink, OperatorError, PoolMember,
+    PoolMembership, ReadConsistency, ReadError, SerfMemberStatus, SnapshotSource, SnapshotStream,
+    StateFreshness, TokenDirectory, UpgradeStatus, UserEventError, WriteError,
 };
 use weft_cluster::{CatalogView, CatalogViewState, RelayBody};
 use weft_gossip::{Gossip, GossipError, KeyAction};
@@ -339,6 +339,18 @@ impl ClusterOperator for ServerBackend {
 
     fn join_ticket(&self, node: &str, expires_millis: u64) -> Result<JoinTicket, OperatorError> {
         self.enrolment.ticket(node, expires_millis)
+    }
+
+    async fn upgrade(&self, finalize: bool) -> Result<UpgradeStatus, OperatorError> {
+        self.server.upgrade(finalize).await.map_err(operator_failed)
+    }
+
+    async fn cluster_ca(
+        &self,
+        change: Option<ClusterCaChange>,
+        members: &[PoolMember],
+    ) -> Result<ClusterCaStatus, OperatorError> {
+        self.enrolment.ca.handle(change, members).await
     }
 
     fn stats(&self) -> BTreeMap<String, BTreeMap<String, String>> {

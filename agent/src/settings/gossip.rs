@@ -87,7 +87,7 @@ fn complete(
     gossip.core.reconnect_timeout = settings.reconnect_timeout;
     gossip.core.coordinates = settings.coordinates;
     let networks = settings.allowed_networks.iter();
-    gossip.allowed_networks = networks
+    gossip.core.allowed_networks = networks
         .map(|(address, prefix)| weft_gossip::IpNet::new(*address, *prefix))
         .collect::<Result<_, _>>()?;
     gossip.verify_incoming = settings.verify_incoming;

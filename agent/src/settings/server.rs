@@ -48,6 +48,15 @@ pub(crate) fn server_config(config: &RuntimeConfig, id: &str, seed: u64) -> Serv
         min_quorum: config.autopilot.min_quorum,
         wal_segment_bytes: config.raft.segment_size_bytes,
         cleanup_dead_servers: config.autopilot.cleanup_dead_servers,
+        // Operators who have made gossip faster want fast failovers, too.
+        failure_grace: weft_server::FAILURE_GRACE.min(
+            config
+                .gossip
+                .probe_interval
+                .saturating_mul(config.gossip.suspicion_mult.saturating_mul(2)),
+        ),
+        upgrade_finalize_after: config.autopilot.upgrade_finalize_after,
+        awaits_restore: config.autopilot.await_restore,
         acl: server_acl(config),
         auto_encrypt: config.tls.auto_encrypt == weft_config::runtime::AutoEncryptRole::Server,
         seed,

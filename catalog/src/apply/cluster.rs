@@ -184,3 +184,17 @@ pub(crate) fn autopilot(
     change.bump_table(TableTopic::Operator);
     Ok(applied(true))
 }
+
+/// Replaces the record of the cluster's CA, if its modify index is the one in `wanted`.
+pub(crate) fn ca(change: &mut StateChange<'_>, wanted: &v1::ClusterCa) -> CatalogCommandResult {
+    let current = change.state.cluster_ca().map_or(0, |ca| ca.modify_index);
+    if wanted.modify_index != current {
+        return Ok(applied(false));
+    }
+    change.state.cluster_ca = Some(Arc::new(v1::ClusterCa {
+        modify_index: change.index,
+        ..wanted.clone()
+    }));
+    change.bump_table(TableTopic::Operator);
+    Ok(applied(true))
+}

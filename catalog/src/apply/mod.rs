@@ -42,9 +42,9 @@ use crate::topics::TouchedTopics;
 
 pub use version::{
     ACL_MIN_VERSION, CA_PROVIDERS_MIN_VERSION, CANARY_MIN_VERSION, CLUSTER_VERSION_MAX,
-    NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
+    FINALIZE_HINT, NODE_REPLACEMENT_MIN_VERSION, PEERING_MIN_VERSION, RECOVERY_KEY_MIN_VERSION,
     REVOCATION_MIN_VERSION, SEALED_KEYS_MIN_VERSION, TOKEN_SECRETS_MIN_VERSION,
-    required_cluster_version,
+    required_cluster_version, version_refusal,
 };
 
 /// Number of recent state hashes that a replica keeps for comparison with the leader's.
@@ -313,6 +313,7 @@ impl Catalog {
             Command::JoinToken(command) => join_token::command(&mut change, now, command),
             Command::MeshCa(command) => mesh_ca::command(&mut change, command),
             Command::Acl(command) => acl::command(&mut change, now, command),
+            Command::ClusterCa(command) => cluster::ca(&mut change, command),
             Command::Acme(command) => acme::command(&mut change, command),
             Command::Peering(command) => peering::command(&mut change, now, command),
         }

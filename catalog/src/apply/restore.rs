@@ -7,6 +7,7 @@ use sha2::{Digest as _, Sha256};
 use weft_proto::ids::{LogIndex, UnixMillis};
 use weft_proto::v1;
 
+use super::version::{CLUSTER_CA_MIN_VERSION, FINALIZE_HINT};
 use crate::apply::{ACL_MIN_VERSION, PEERING_MIN_VERSION, session};
 use crate::refusal::{CatalogCommandResult, applied, conflict, invalid, unit};
 use crate::rows::StateChange;
@@ -139,25 +140,43 @@ pub(crate) fn commit(
     if restored.acl_index() > 0 && change.state.cluster_version() < ACL_MIN_VERSION {
         return Err(invalid(
             "restore.acl",
-            "the snapshot contains tokens and policies, which not all servers support yet, state unchanged: upgrade all servers, then restore it again",
+            format!(
+                "the snapshot contains tokens and policies, which not all servers support yet, state unchanged: {FINALIZE_HINT}"
+            ),
         ));
     }
     if !restored.peerings.is_unused() && change.state.cluster_version() < PEERING_MIN_VERSION {
         return Err(invalid(
             "restore.peerings",
-            "the snapshot contains peered clusters, which not all servers support yet, state unchanged: upgrade all servers, then restore it again",
+            format!(
+                "the snapshot contains peered clusters, which not all servers support yet, state unchanged: {FINALIZE_HINT}"
+            ),
         ));
     }
     let has_recovery_key = restored
         .mesh_ca
         .values()
         .any(|ca| !ca.recovery_key.is_empty());
-    if (has_recovery_key || !restored.revoked_nodes.is_empty())
-        && change.state.cluster_version() < super::RECOVERY_KEY_MIN_VERSION
-    {
+    let trace = crate::ReadTrace::off();
+    let has_peer_query = restored
+        .read(&trace)
+        .prepared_queries()
+        .rows
+        .iter()
+        .any(|query| !query.peer.is_empty());
+    let required = if restored.cluster_ca.is_some() || has_peer_query {
+        CLUSTER_CA_MIN_VERSION
+    } else if has_recovery_key || !restored.revoked_nodes.is_empty() {
+        super::RECOVERY_KEY_MIN_VERSION
+    } else {
+        0
+    };
+    if change.state.cluster_version() < required {
         return Err(invalid(
             "restore.version",
-            "the snapshot is of a later version than some servers, state unchanged: upgrade all servers, then restore it again",
+            format!(
+                "the snapshot is of a later version than some servers, state unchanged: {FINALIZE_HINT}"
+            ),
         ));
     }
     install(change, log_index, restored, command.takes_ca);
@@ -222,6 +241,7 @@ fn install(
     if !ours.mesh_ca.is_empty() && !takes_ca {
         restored.mesh_ca = ours.mesh_ca.clone();
     }
+    restored.cluster_ca = ours.cluster_ca.clone().or(restored.cluster_ca.take());
     // A machine that was locked out since stays so.
     for (name, row) in ours.revoked_nodes.iter() {
         restored.revoked_nodes.insert(name.clone(), row.clone());

@@ -2,12 +2,13 @@
 //!
 //! Owns: the highest version that this build supports, and the version of each command. A server stops at a command
 //! that it does not support, so a command is only proposed once every member can apply it.
-//! Never: changes the version; the leader does, once all members support the new one.
+//! Never: changes the version; the leader does, when an upgrade is finalized.
 
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
 use crate::config_entry::Kind;
+use crate::refusal::conflict;
 
 /// Highest cluster version that this build supports.
 ///
@@ -15,12 +16,18 @@ use crate::config_entry::Kind;
 /// cluster time, and registrations that replace a node. Version 3 adds access control. Version 4 adds canaries,
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
 /// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
-/// intentions, and Vault as the CA. To add a command: raise this number, set the command's version in [`required_cluster_version`],
-/// and make its callers refuse while `CatalogState::cluster_version` is lower.
+/// intentions, and Vault as the CA. Version 6 adds the cluster's CA, and prepared queries for a peer.
+/// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
 /// decodes the entry, and its state would differ from the others'.
-pub const CLUSTER_VERSION_MAX: u32 = 5;
+pub const CLUSTER_VERSION_MAX: u32 = 6;
+
+/// The remedy in every refusal of what needs a higher cluster version.
+pub const FINALIZE_HINT: &str = "upgrade all servers, then run `weft operator upgrade finalize`";
+
+/// Lowest cluster version with a record of the cluster's CA.
+pub(super) const CLUSTER_CA_MIN_VERSION: u32 = 6;
 
 /// Whether this entry only advances cluster time, instead of announcing a new leader. It then has no Raft id, and
 /// advances cluster time by a period that no server has counted; running deadlines move with it. In version 1 every
@@ -117,6 +124,11 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::Acl(command) if has_token_fields_of_version_5(command) => {
             TOKEN_SECRETS_MIN_VERSION
         }
+        Command::PreparedQuery(command)
+            if command.query.iter().any(|query| !query.peer.is_empty()) =>
+        {
+            6
+        }
         Command::RevokeNode(_) => REVOCATION_MIN_VERSION,
         Command::Intention(_) | Command::ConfigEntries(_) => 5,
         Command::JoinToken(command) if names_services(command) => 5,
@@ -147,7 +159,18 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::Acl(_) => ACL_MIN_VERSION,
         Command::Acme(_) => ACME_MIN_VERSION,
         Command::Peering(_) => PEERING_MIN_VERSION,
+        Command::ClusterCa(_) => CLUSTER_CA_MIN_VERSION,
     }
+}
+
+/// Why a cluster of this version cannot take the command; `None`: it can.
+#[must_use]
+pub fn version_refusal(cluster_version: u32, command: &Command) -> Option<v1::Refusal> {
+    let required = required_cluster_version(command);
+    (required > cluster_version.max(1)).then(|| {
+        let text = format!("this change needs cluster version {required}, and the cluster is at {cluster_version}: {FINALIZE_HINT}");
+        conflict("upgrade.not_ready", text)
+    })
 }
 
 /// Lowest cluster version in which the mesh's CA can be Vault, or have another key than one on P-256.

@@ -10,6 +10,7 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 use weft_proto::json::JsonWriter;
+use weft_proto::json::decode::whole_float;
 
 use super::ConfigEntryError;
 
@@ -350,7 +351,7 @@ impl ConfigField for bool {
     ) -> Result<Self, ConfigEntryError> {
         match value {
             Value::Bool(flag) => Ok(*flag),
-            Value::Number(number) => Ok(number.as_i64() != Some(0)),
+            Value::Number(number) => Ok(number.as_f64() != Some(0.0)),
             Value::String(text) => match text.as_str() {
                 "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
                 "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -374,12 +375,15 @@ impl ConfigField for bool {
 
 pub(super) fn integer(value: &Value, path: &FieldPath<'_>) -> Result<i64, ConfigEntryError> {
     match value {
-        Value::Number(number) => number.as_i64().ok_or_else(|| {
-            bad_value(
-                path,
-                format_args!("{number} is not a whole number in range"),
-            )
-        }),
+        Value::Number(number) => number
+            .as_i64()
+            .or_else(|| whole_float(value))
+            .ok_or_else(|| {
+                bad_value(
+                    path,
+                    format_args!("{number} is not a whole number in range"),
+                )
+            }),
         Value::String(text) if text.is_empty() => Ok(0),
         Value::String(text) => text
             .parse()
@@ -660,5 +664,16 @@ mod tests {
         assert_eq!(nearest("mesh-gateway", &keys), Some("MeshGateway"));
         assert_eq!(nearest("external_sni_name", &keys), None);
         assert_eq!(nearest("colour", &keys), None);
+    }
+
+    #[test]
+    fn a_whole_number_may_have_a_decimal_point() {
+        let limit = |number: f64| {
+            crate::config_entry::ParsedConfigEntry::parse(
+                &serde_json::json!({"Kind": "service-defaults", "Name": "db", "MaxInboundConnections": number}),
+            )
+        };
+        assert!(limit(8080.0).unwrap().json().contains(":8080"));
+        assert!(limit(8080.5).is_err());
     }
 }

@@ -134,7 +134,10 @@ pub fn route_status(
         let gateway = gateways
             .find(|(entry, _)| is_gateway(parent) && entry.name.eq_ignore_ascii_case(&parent.name));
         let (reason, message) = match (gateway, &refusal) {
-            (None, _) => ("GatewayNotFound", "there is no such api-gateway".to_owned()),
+            (None, _) => (
+                "GatewayNotFound",
+                format!("there is no api-gateway {:?}", parent.name),
+            ),
             (Some(_), Some(_)) => ("FailedToBind", "the route is not accepted".to_owned()),
             (Some((entry, body)), None) => {
                 match check_parent(entry, body, route, &parent.section_name) {

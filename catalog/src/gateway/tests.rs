@@ -380,6 +380,12 @@ fn the_status_of_an_unserved_route_has_the_reason() {
     elsewhere["Hostnames"] = json!(["a.example"]);
     let mut nowhere = route("http-route", "r", "", "web");
     nowhere["Parents"] = json!([{"Name": "none"}, {"Name": "Edge"}]);
+    let status = route_status(&entry(&nowhere), &gateways, &TestFacts);
+    assert!(
+        status[1].message.contains("\"none\""),
+        "{}",
+        status[1].message
+    );
     let mut empty = route("http-route", "r", "", "web");
     empty["Rules"] = json!([]);
     for (route, expected) in [

@@ -182,6 +182,7 @@ fn each_text(
 ) -> Result<(), PreparedQueryError> {
     visit("Service", &mut query.service)?;
     visit("Near", &mut query.near)?;
+    visit("Peer", &mut query.peer)?;
     for (field, texts) in [
         ("IgnoreCheckIDs", &mut query.ignore_check_ids),
         ("Tags", &mut query.tags),

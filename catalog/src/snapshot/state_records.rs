@@ -78,6 +78,7 @@ impl CatalogState {
                     .values()
                     .map(|row| SnapshotRecord::JoinToken(v1::JoinToken::clone(row))),
             )
+            .chain(self.cluster_ca().cloned().map(SnapshotRecord::ClusterCa))
             .chain(
                 self.revoked_nodes
                     .values()

@@ -68,6 +68,30 @@ pub fn run(args: AclArgs) -> CliResult {
 
 /// The text of an argument, of the file after `@`, or of standard input for `-`.
 fn text_argument(what: &str, argument: &str) -> Result<String, CliFailure> {
-    String::from_utf8(read_value_argument(argument)?)
-        .map_err(|_| CliFailure::usage(format!("{what} is not UTF-8 text")))
+    let text = weft_config::read_text_from(read_value_argument(argument)?.as_slice())
+        .map_err(|error| CliFailure::usage(format!("cannot read {what}: {error}")))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_may_be_saved_as_windows_does_it() {
+        let (file, text) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            "\u{feff}acl = \"read\"",
+        );
+        for bytes in [
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.as_bytes().to_vec(),
+        ] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(
+                text_argument("rules", &format!("@{}", file.path().display())).unwrap(),
+                "acl = \"read\""
+            );
+        }
+    }
 }

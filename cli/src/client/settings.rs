@@ -193,7 +193,8 @@ fn token(
 
 fn read_token(file: &Path) -> Result<String, CliFailure> {
     let text = if file == Path::new("-") {
-        std::io::read_to_string(std::io::stdin().lock())
+        weft_config::read_text_from(std::io::stdin().lock())
+            .map(|text| text.trim_start_matches('\u{feff}').to_owned())
     } else {
         weft_config::read_value(file)
     };

@@ -63,7 +63,7 @@ impl LiveRequest {
                 .hint("applications call the port of an upstream without TLS; the proxy adds it"));
         }
         let authority = uri.authority().ok_or_else(|| refuse("no host"))?;
-        let target = uri.path_and_query().map_or("/", |target| target.as_str());
+        let target = &weft_base::url::request_target(uri.path(), uri.query());
         // A password is not part of the `Host` header.
         let host = authority.as_str().rsplit('@').next().unwrap_or_default();
         let headers = headers.iter().filter_map(|header| header.split_once(':'));

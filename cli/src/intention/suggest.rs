@@ -35,11 +35,24 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
     if args.egress {
         return suggest_egress(&client, args, &seen).await;
     }
-    let calls = seen["Calls"].as_array().into_iter().flatten();
-    let mut calls: Vec<SeenCalls> = calls.filter_map(SeenCalls::read).collect();
-    if let Some(destination) = &args.destination {
-        calls.retain(|calls| calls.destination.eq_ignore_ascii_case(destination));
+    let rows = seen["Calls"].as_array().into_iter().flatten();
+    let rows = rows.filter(|row| {
+        args.destination
+            .iter()
+            .all(|wanted| output::field_text(row, "Destination").eq_ignore_ascii_case(wanted))
+    });
+    // Without the paths, the suggestion would allow all of them.
+    if let Some(row) = rows
+        .clone()
+        .find(|row| args.l7 && row["PathsHidden"] == true)
+    {
+        let text = format!(
+            "-l7 needs the paths of requests, and so a token with service:write on {}",
+            row["Destination"]
+        );
+        return Err(CliFailure::new(CliExit::Negative, text));
     }
+    let calls: Vec<SeenCalls> = rows.filter_map(SeenCalls::read).collect();
     let stored = client.get("/v1/config/service-intentions", &[]).await?;
     let stored = stored.as_array().map(Vec::as_slice).unwrap_or_default();
     let suggestion = suggestion::suggest(&calls, stored, args.l7)

@@ -173,6 +173,16 @@ struct ViewSessionTasks {
 }
 
 impl CatalogViews {
+    /// Whether there are views, and they are from another cluster than this one. An empty id is not known.
+    #[must_use]
+    pub fn are_foreign_to(&self, cluster_id: &str) -> bool {
+        let own = self.inner.contact.frontier().0;
+        !self.inner.table.read().is_empty()
+            && !own.is_empty()
+            && !cluster_id.is_empty()
+            && own != cluster_id
+    }
+
     /// Loads stored views from disk. No server is contacted before [`CatalogViews::run`].
     #[must_use]
     pub fn open(config: ViewsConfig, clock: Arc<dyn Clock>) -> Self {

@@ -49,6 +49,8 @@ const TIDY_EVERY: Duration = Duration::from_secs(1);
 const UNREADABLE_PAUSE_MILLIS: u64 = 5_000;
 /// Reason id of a view that the agent's token does not allow.
 const DENIED: &str = "subscribe.denied";
+/// Reason id of new servers that have no data yet.
+const AWAITING_RESTORE: &str = "subscribe.awaiting_restore";
 
 /// Keeps a stream to a server open until `stop`.
 pub(super) async fn run(
@@ -88,6 +90,9 @@ pub(super) async fn run(
             }
             ViewSessionEnd::Refused(refused) => {
                 inner.metrics.refused.inc();
+                if refused.reason == AWAITING_RESTORE {
+                    log_no_server(&inner, &refused.message);
+                }
                 let later =
                     Duration::from_millis(refused.retry_after_millis).min(BACKOFF.max() * 12);
                 tracing::debug!(reason = refused.reason, message = refused.message, retry_after = ?later, "a server refused to serve this agent's views");

@@ -250,6 +250,7 @@ impl GossipCore {
         let shared = Arc::new(Mutex::new(CodecState {
             own: own.clone(),
             members_max: config.members_max,
+            allowed_networks: config.allowed_networks.clone(),
             known: BTreeSet::new(),
             foreign_incarnation: None,
             newest: BTreeMap::new(),
@@ -474,6 +475,16 @@ impl GossipCore {
             self.settle();
         }
         Ok(())
+    }
+
+    /// Sets or removes one tag.
+    pub fn set_tag(&mut self, now: Duration, name: &str, value: Option<String>) {
+        let mut tags = self.tags.clone();
+        tags.remove(name);
+        tags.extend(value.map(|value| (name.to_owned(), value)));
+        if let Err(error) = self.set_tags(now, tags) {
+            tracing::error!(reason = error.reason(), %error, tag = name, "cannot publish a tag");
+        }
     }
 
     /// Begins a graceful leave: gossips the leave notice, then SWIM's leave message, then emits [`GossipAction::LeaveDone`].

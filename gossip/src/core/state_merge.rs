@@ -115,6 +115,11 @@ impl GossipCore {
         if sender.peer == *self.swim.identity() {
             return Err(GossipError::Ourselves { peer: from });
         }
+        if !self.config.allowed_networks.contains(sender.peer.address) {
+            return Err(GossipError::Network {
+                peer: sender.peer.address,
+            });
+        }
         if self.phase == MembershipPhase::Left {
             return Ok(());
         }

@@ -12,7 +12,7 @@ use weft_proto::clock::Clock;
 
 use super::clock_skew::{self, ClockSkewTable};
 use super::{DriverCommand, PublishedPool, duplicate_id, exchange, resolve};
-use crate::config::{DATAGRAM_MAX_BYTES, GossipDriverConfig};
+use crate::config::{AllowedNetworks, DATAGRAM_MAX_BYTES, GossipDriverConfig};
 use crate::core::TcpProbe;
 use crate::core::{GossipAction, GossipCore};
 use crate::error::GossipError;
@@ -66,7 +66,7 @@ pub(super) fn spawn(
         known_path: config.known_path.clone(),
         rejoin_after_leave: config.rejoin_after_leave,
         port: config.core.advertise.port(),
-        allowed_networks: config.allowed_networks.clone(),
+        allowed_networks: config.core.allowed_networks.clone(),
         incoming_permits: Arc::new(Semaphore::new(INCOMING_EXCHANGES_MAX)),
         outgoing_permits: Arc::new(Semaphore::new(OUTGOING_EXCHANGES_MAX)),
         seed_names: Vec::new(),
@@ -93,7 +93,7 @@ struct GossipEventLoop {
     known_path: Option<PathBuf>,
     rejoin_after_leave: bool,
     port: u16,
-    allowed_networks: Vec<ipnet::IpNet>,
+    allowed_networks: AllowedNetworks,
     incoming_permits: Arc<Semaphore>,
     outgoing_permits: Arc<Semaphore>,
     seed_names: Vec<String>,
@@ -220,6 +220,7 @@ impl GossipEventLoop {
             DriverCommand::SetCluster { cluster, replaces } => {
                 self.core.set_cluster(now, &cluster, &replaces)
             }
+            DriverCommand::SetTag { name, value } => self.core.set_tag(now, name, value),
             DriverCommand::AcceptClusterOf(peer) => self.core.accept_cluster_of(peer),
             DriverCommand::TcpAck(probe) => self.tcp_ack(now, &probe),
             DriverCommand::ForceLeave { name, prune, reply } => {
@@ -264,9 +265,8 @@ impl GossipEventLoop {
 
     fn admits(&mut self, from: SocketAddr) -> bool {
         const REASON: &str = "gossip.network";
-        let (networks, address) = (&self.allowed_networks, from.ip().to_canonical());
-        let is_allowed =
-            networks.is_empty() || networks.iter().any(|network| network.contains(&address));
+        let address = from.ip().to_canonical();
+        let is_allowed = self.allowed_networks.contains(from);
         if !is_allowed
             && self
                 .datagram_warnings

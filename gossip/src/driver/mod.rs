@@ -63,6 +63,10 @@ enum DriverCommand {
         tags: MemberTags,
         reply: oneshot::Sender<Result<(), GossipError>>,
     },
+    SetTag {
+        name: &'static str,
+        value: Option<String>,
+    },
     SetCluster {
         cluster: String,
         replaces: String,
@@ -419,6 +423,15 @@ impl Gossip {
     pub async fn set_tags(&self, tags: MemberTags) -> Result<(), GossipError> {
         self.ask(|reply| DriverCommand::SetTags { tags, reply })
             .await?
+    }
+
+    /// Sets or removes one tag, and keeps the others.
+    pub async fn set_tag(&self, name: &'static str, value: Option<String>) {
+        // If the task has ended, this node is in no pool.
+        let _ = self
+            .commands
+            .send(DriverCommand::SetTag { name, value })
+            .await;
     }
 
     /// Marks a failed member as left on all nodes; `prune` also removes it from the list.

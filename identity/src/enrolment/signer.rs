@@ -48,7 +48,7 @@ pub enum SignerError {
     Pair(#[from] PkiError),
     /// The signer's certificate has expired.
     #[error(
-        "join_tokens.cert_file: the signer's certificate has expired; make another with `weft tls ca signer`"
+        "join_tokens.cert_file: the signer's certificate has expired; make another with `weft tls ca signer`, or `weft tls ca replace` if the CA ends too"
     )]
     Expired,
     /// The agent's public key cannot be parsed.
@@ -70,7 +70,15 @@ impl AgentCertificateSigner {
     ///
     /// Errors: [`SignerError::Pair`], [`SignerError::Expired`].
     pub fn load(files: (&Path, &Path), now: UnixMillis) -> Result<Self, SignerError> {
-        let pems = pki::read_pair(files)?;
+        Self::new(pki::read_pair(files)?, files, now)
+    }
+
+    /// As [`Self::load`]; `files` are only for error texts.
+    pub fn new(
+        pems: PemKeyPair,
+        files: (&Path, &Path),
+        now: UnixMillis,
+    ) -> Result<Self, SignerError> {
         let issuer = pki::issuer(&pems, files)?;
         let facts = CertificateDer::from_pem_slice(pems.certificate.as_bytes())
             .ok()
@@ -143,17 +151,18 @@ impl AgentCertificateSigner {
     }
 }
 
-/// Signs a server's certificate again with the CA in `files`: the same names and lifetime, from `now` on. `public_key`:
+/// Signs a server's certificate again with `signer`: the same names and lifetime, from `now` on. `public_key`:
 /// DER of its `SubjectPublicKeyInfo`. Returns PEM.
 ///
 /// Errors: [`SignerError::Pair`], [`SignerError::PublicKey`].
 pub fn renew_server_certificate(
     old: &CertificateFields,
     public_key: &[u8],
-    files: (&Path, &Path),
+    signer: &PemKeyPair,
     now: UnixMillis,
 ) -> Result<String, SignerError> {
-    let issuer = pki::issuer(&pki::read_pair(files)?, files)?;
+    let named = Path::new("of the signer");
+    let issuer = pki::issuer(signer, (named, named))?;
     let key = SubjectPublicKeyInfo::from_der(public_key).map_err(|_| SignerError::PublicKey)?;
     let lifetime =
         Duration::from_secs(old.not_after.abs_diff(old.not_before)).saturating_sub(pki::BACKDATED);

@@ -17,6 +17,7 @@ use super::TrustedClients;
 use super::verify::server_verifier;
 use super::{LoadedTls, TlsError, TlsMinVersion, TlsSettings};
 use crate::certificate::CertificateFields;
+use crate::cluster_ca::{is_same_ca, issuer_among};
 use crate::files::{self, FileError};
 use crate::secret_file::{SecretFile, SecretFileError};
 use crate::server_pair::certified_key;
@@ -63,6 +64,10 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
         }
         None => None,
     };
+    let own_chain = certified
+        .as_ref()
+        .map(|key| key.cert.clone())
+        .unwrap_or_default();
     let client = Arc::new(client_side(&material, &provider, roots, certified)?);
     Ok(LoadedTls {
         material,
@@ -70,6 +75,8 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
         server_without_client_auth: guests,
         client,
         own_certificate: own,
+        issuer: issuer_among(&own_chain, &root_certificates, None).cloned(),
+        own_chain,
         roots: root_certificates,
     })
 }
@@ -202,10 +209,21 @@ fn roots(material: &TlsSettings, now: i64) -> Result<Option<LoadedRoots>, TlsErr
         return Ok(None);
     }
     let mut store = RootCertStore::empty();
-    let mut taken = Vec::new();
+    let mut taken = material.added_roots.clone();
+    taken
+        .retain(|root| CertificateFields::read(root).is_some_and(|fields| now <= fields.not_after));
+    store.add_parsable_certificates(taken.iter().cloned());
     let mut expired = None;
     for (key, file) in files {
         for certificate in certificates(key, &file)? {
+            if taken.contains(&certificate)
+                || material
+                    .retired_roots
+                    .iter()
+                    .any(|retired| is_same_ca(retired, &certificate))
+            {
+                continue;
+            }
             match check_validity(key, &file, &certificate, now) {
                 Ok(()) => {}
                 Err(error) => {

@@ -12,13 +12,14 @@ mod verify;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use weft_proto::ids::UnixMillis;
 
@@ -28,6 +29,7 @@ pub use trusted::{TrustedClients, TrustedServers};
 pub use verify::grpc_client_config;
 
 use crate::certificate::{CertificateFields, server_name};
+use crate::cluster_ca::{DerCertificate, is_same_ca, issuer_among};
 use crate::files::FileError;
 use crate::sealing::SealingKey;
 
@@ -62,6 +64,10 @@ pub struct TlsSettings {
     pub ca_file: Option<PathBuf>,
     /// Directory with CA certificates (`*.pem`, `*.crt`).
     pub ca_path: Option<PathBuf>,
+    /// CAs that are trusted besides those in the files.
+    pub added_roots: Vec<DerCertificate>,
+    /// CAs that are not trusted, even if the files have them.
+    pub retired_roots: Vec<DerCertificate>,
     /// PEM file with this node's certificate, followed by intermediates.
     pub cert_file: Option<PathBuf>,
     /// PEM file with the private key of `cert_file`.
@@ -155,15 +161,26 @@ struct LoadedTls {
     server_without_client_auth: Option<Arc<ServerConfig>>,
     client: Arc<ClientConfig>,
     own_certificate: Option<CertificateFields>,
+    own_chain: Vec<DerCertificate>,
+    issuer: Option<DerCertificate>,
     roots: Vec<rustls_pki_types::CertificateDer<'static>>,
 }
 
-/// TLS for one interface (RPC, HTTPS, gRPC). Reloading does not affect open connections.
+/// TLS for one interface (RPC, HTTPS, gRPC). Reloading does not close open connections.
 #[derive(Debug)]
 pub struct TlsContext {
     loaded: ArcSwap<LoadedTls>,
     /// Held during a reload, so that reloads do not overlap.
     reloading: Mutex<()>,
+    peers: Mutex<Vec<ConnectedPeer>>,
+}
+
+/// See [`TlsContext::until_distrusted`].
+#[derive(Debug)]
+struct ConnectedPeer {
+    chain: Vec<DerCertificate>,
+    verified_at: UnixMillis,
+    trusted: oneshot::Sender<()>,
 }
 
 impl TlsContext {
@@ -174,6 +191,7 @@ impl TlsContext {
         Ok(Self {
             loaded: ArcSwap::from_pointee(load::load(material, now)?),
             reloading: Mutex::new(()),
+            peers: Mutex::default(),
         })
     }
 
@@ -186,7 +204,7 @@ impl TlsContext {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let material = self.loaded.load().material.clone();
-        self.loaded.store(Arc::new(load::load(material, now)?));
+        self.install(load::load(material, now)?);
         Ok(())
     }
 
@@ -198,8 +216,79 @@ impl TlsContext {
             .reloading
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        self.loaded.store(Arc::new(load::load(material, now)?));
+        self.install(load::load(material, now)?);
         Ok(())
+    }
+
+    fn install(&self, new: LoadedTls) {
+        let roots = new.roots.clone();
+        let old = self.loaded.swap(Arc::new(new));
+        if old.roots.iter().any(|root| !roots.contains(root)) {
+            let mut peers = std::mem::take(&mut *self.peers());
+            // Without the lock, which each handshake needs.
+            peers
+                .retain(|peer| issuer_among(&peer.chain, &roots, Some(peer.verified_at)).is_some());
+            self.peers().append(&mut peers);
+        }
+    }
+
+    fn peers(&self) -> MutexGuard<'_, Vec<ConnectedPeer>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Resolves when a reload removes the CA of a peer that has just presented `chain`. `roots_before`: [`Self::roots`] before
+    /// its handshake, which a reload may have overtaken.
+    pub fn until_distrusted(
+        &self,
+        chain: &[DerCertificate],
+        roots_before: &[DerCertificate],
+        now: UnixMillis,
+    ) -> oneshot::Receiver<()> {
+        let (trusted, distrusted) = oneshot::channel();
+        let mut peers = self.peers();
+        peers.retain(|peer| !peer.trusted.is_closed());
+        let roots = &self.loaded.load().roots;
+        if roots == roots_before || issuer_among(chain, roots, Some(now)).is_some() {
+            peers.push(ConnectedPeer {
+                chain: chain.to_vec(),
+                verified_at: now,
+                trusted,
+            });
+        }
+        distrusted
+    }
+
+    /// This node's certificate, then its intermediates.
+    #[must_use]
+    pub fn own_chain(&self) -> Vec<DerCertificate> {
+        self.loaded.load().own_chain.clone()
+    }
+
+    /// The trusted CA that has issued this node's certificate.
+    #[must_use]
+    pub fn issuer(&self) -> Option<DerCertificate> {
+        self.loaded.load().issuer.clone()
+    }
+
+    /// When the first CA above this node's certificate expires, or the last trusted one if that is earlier. Unix time.
+    #[must_use]
+    pub fn ca_expires(&self) -> Option<i64> {
+        let loaded = self.loaded.load();
+        let end = |der| CertificateFields::read(der).map(|fields| fields.not_after);
+        let is_needed = |root: &&DerCertificate| {
+            loaded
+                .issuer
+                .as_ref()
+                .is_none_or(|issuer| is_same_ca(issuer, root))
+        };
+        let of_roots = loaded.roots.iter().filter(is_needed).filter_map(end).max();
+        loaded
+            .own_chain
+            .iter()
+            .skip(1)
+            .filter_map(end)
+            .chain(of_roots)
+            .min()
     }
 
     /// The current settings.

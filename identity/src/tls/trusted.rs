@@ -34,7 +34,7 @@ impl TrustedServers {
     }
 
     /// Verifies all but the name.
-    pub(super) fn verify_chain(
+    pub(crate) fn verify_chain(
         &self,
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

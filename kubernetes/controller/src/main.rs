@@ -48,6 +48,7 @@ enum KubernetesCommand {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let command = KubernetesCommand::parse();
+    weft_base::file_limit::raise();
     tracing_subscriber::fmt()
         .with_ansi(false)
         .with_env_filter(EnvFilter::try_from_env("WEFT_LOG").unwrap_or_else(|_| "info".into()))

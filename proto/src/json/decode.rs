@@ -263,7 +263,8 @@ pub fn rows(value: &Value) -> Result<Vec<JsonObject<'_>>, DecodeError> {
 }
 
 /// Clients with only one type of number write `8080.0`.
-fn whole_float(value: &Value) -> Option<i64> {
+#[must_use]
+pub fn whole_float(value: &Value) -> Option<i64> {
     let float = value.as_f64()?;
     (float.fract() == 0.0 && float.abs() < 9e15).then_some(float as i64)
 }

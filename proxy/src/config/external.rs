@@ -11,6 +11,7 @@ use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 
 use crate::balance::EndpointBalancer;
+use crate::http::route::RequestHashPolicy;
 
 /// A service outside the mesh, or what a mesh gateway calls.
 #[derive(Debug)]
@@ -21,6 +22,8 @@ pub struct ExternalService {
     pub ports: Vec<SocketAddr>,
     /// Chooses an instance.
     pub balancer: EndpointBalancer,
+    /// Parts of a request that are hashed to choose an instance.
+    pub hash: Vec<RequestHashPolicy>,
     /// Host names of the instances that are registered with one.
     pub hostnames: BTreeMap<SocketAddr, Arc<str>>,
     /// `None`: bytes are forwarded as they arrive.

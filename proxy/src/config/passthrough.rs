@@ -131,6 +131,7 @@ impl PassthroughRoute {
                 gateway: gateway.into(),
                 ports: Vec::new(),
                 balancer: EndpointBalancer::new(endpoints.collect(), policy, outlier),
+                hash: Vec::new(),
                 hostnames: BTreeMap::new(),
                 tls: None,
                 rewrites_host: false,

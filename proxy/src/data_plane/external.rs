@@ -46,6 +46,7 @@ impl DataPlane {
             gateway: plan.gateway.clone(),
             ports: plan.ports.clone(),
             balancer: EndpointBalancer::new(instances, plan.policy, OutlierDetection::default()),
+            hash: plan.hash.clone(),
             hostnames: hostnames(plan),
             tls,
             rewrites_host: plan.rewrites_host,

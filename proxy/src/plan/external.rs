@@ -12,6 +12,7 @@ use weft_identity::Secret;
 use super::upstream::POLICIES;
 use crate::balance::BalancingPolicy;
 use crate::control::{self, socket};
+use crate::http::route::RequestHashPolicy;
 use crate::plan::{ProxySnapshot, ServicePlan};
 
 /// A service outside the mesh that a terminating gateway of this node is linked to.
@@ -29,6 +30,8 @@ pub struct ExternalServicePlan {
     /// The subset that the instances are, which callers name in the server name; empty: they are all instances.
     pub subset: String,
     pub policy: BalancingPolicy,
+    /// Parts of a request that are hashed to choose an instance.
+    pub hash: Vec<RequestHashPolicy>,
 }
 
 /// An instance of a service outside the mesh.
@@ -75,6 +78,7 @@ impl From<&ExternalServicePlan> for control::ExternalServiceMessage {
             tls: plan.tls.as_ref().map(control::ExternalTlsMessage::from),
             rewrites_host: plan.rewrites_host,
             subset: plan.subset.clone(),
+            hash: plan.hash.iter().map(Into::into).collect(),
             policy: policy.map_or("", |(word, _)| word).to_owned(),
         }
     }
@@ -100,6 +104,7 @@ impl TryFrom<control::ExternalServiceMessage> for ExternalServicePlan {
             tls: message.tls.map(ExternalTlsPlan::from),
             rewrites_host: message.rewrites_host,
             subset: message.subset,
+            hash: message.hash.into_iter().map(Into::into).collect(),
             policy: policy.map(|(_, policy)| *policy).unwrap_or_default(),
         })
     }

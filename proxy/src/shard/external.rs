@@ -51,7 +51,8 @@ impl ProxyShard {
         let mut last = None;
         for _ in 0..TRIES {
             let picked = next.take();
-            let picked = picked.or_else(|| self.picker.pick_instance((name, external), &tried));
+            let picked =
+                picked.or_else(|| self.picker.pick_instance((name, external), &tried, None));
             let Some(instance) = picked else { break };
             let address = instance.address;
             tried.push(instance.key());

@@ -253,8 +253,8 @@ impl ProxyShard {
             &caller,
             IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
         );
-        // The called side enforces the idle timeout.
-        let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), Duration::ZERO);
+        let relay =
+            OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.stated_idle_timeout());
         self.connections.watch_call(from, Some(outbound), relay);
         let outcome = ConnectionRelay::new(local, application, relay_handle).await;
         // From the called side's point of view, sent and received are reversed.

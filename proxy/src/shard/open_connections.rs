@@ -70,8 +70,8 @@ pub(super) enum OutgoingHandle {
     Relay(Weak<RelayHandle>, Duration),
     /// An HTTP connection; the task that reads its requests enforces the idle timeout.
     Requests(Weak<RelayHandle>),
-    /// A stream of a tunnel; the other side enforces the idle timeout.
-    Stream(Tunnel, u32),
+    /// A stream of a tunnel, and its idle timeout.
+    Stream(Tunnel, u32, Duration),
 }
 
 impl OutgoingConnection {
@@ -93,7 +93,8 @@ impl OutgoingConnection {
     fn check_timeouts(&self, now: u32) -> bool {
         let is_late = self.absence.has_lasted(now);
         match &self.what {
-            OutgoingHandle::Stream(tunnel, stream) => {
+            OutgoingHandle::Stream(tunnel, stream, idle_max) => {
+                tunnel.end_stream_if_idle(*stream, seconds(*idle_max));
                 if is_late {
                     tunnel.expire_stream(*stream);
                 }

@@ -124,7 +124,8 @@ impl ProxyShard {
         match connection {
             UpstreamConnection::Tunnel(tunnel) => match tunnel.open(local) {
                 Ok(mut stream) => {
-                    let carried = OutgoingHandle::Stream(tunnel, stream.id());
+                    let carried =
+                        OutgoingHandle::Stream(tunnel, stream.id(), outbound.stated_idle_timeout());
                     self.connections
                         .watch_call(service, Some(outbound), carried);
                     let outcome = (&mut stream).await;

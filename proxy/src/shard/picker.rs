@@ -57,6 +57,7 @@ impl EndpointPicker {
         &self,
         (name, external): (&Arc<str>, &ExternalService),
         tried: &[EndpointKey],
+        hash: Option<u64>,
     ) -> Option<Endpoint> {
         let (now, balancer) = (self.context.clock.monotonic(), &external.balancer);
         let mut cursors = self.cursors.borrow_mut();
@@ -65,7 +66,7 @@ impl EndpointPicker {
             cursor,
             tried,
             now,
-            None,
+            hash,
             &mut *self.context.rng.borrow_mut(),
         );
         picked.or_else(|| balancer.last_resort(tried)).cloned()

@@ -354,6 +354,18 @@ impl Tunnel {
         self.state.borrow().streams.contains_key(&id)
     }
 
+    /// Resets the stream if it has been idle for `idle_seconds` (0: never).
+    pub fn end_stream_if_idle(&self, id: u32, idle_seconds: u32) {
+        let mut state = self.state.borrow_mut();
+        let idle = state
+            .streams
+            .get(&id)
+            .map(|slot| state.tick.get().saturating_sub(slot.touched));
+        if idle_seconds > 0 && idle >= Some(idle_seconds) {
+            state.reset(id, ResetReason::Idle);
+        }
+    }
+
     /// Ends the tunnel and all its streams.
     pub fn end(&self, reason: ResetReason) {
         self.reset_streams(reason);

@@ -31,8 +31,9 @@ use super::conn::{HelloParameters, RaftConnection};
 use super::convert;
 use super::{RaftDialer, snapshot_transfer};
 use crate::config::RaftNodeConfig;
+use crate::election_backoff::{ElectionBackoff, VOTE_TIMEOUT};
 use crate::peer::{Peer, RaftId, RaftServerData};
-use crate::runtime::spawn;
+use crate::runtime::{spawn, with_own_timeout};
 use crate::snapshot::SnapshotContent;
 use crate::types::{RaftVote, SnapshotMeta, Types, corrupt};
 use crate::wire::frame::Kind;
@@ -84,6 +85,7 @@ pub(crate) struct PeerTransport {
     sent_commit: AtomicU64,
     /// Whether this server has had all committed entries since its start, as a leader confirmed.
     has_caught_up: AtomicBool,
+    pub(crate) elections: Arc<ElectionBackoff>,
 }
 
 impl PeerTransport {
@@ -102,6 +104,7 @@ impl PeerTransport {
             expedite_until: AtomicU64::new(0),
             sent_commit: AtomicU64::new(0),
             has_caught_up: AtomicBool::new(false),
+            elections: Arc::default(),
         })
     }
 
@@ -372,8 +375,12 @@ impl PeerLink {
     }
 
     async fn call_on(&self, mut conn: RaftConnection, request: Kind) -> io::Result<Kind> {
+        let limit = match request {
+            Kind::Vote(_) => self.transport.time_limit.max(VOTE_TIMEOUT),
+            _ => self.transport.time_limit,
+        };
         conn.push(request);
-        let answer = timeout(self.transport.time_limit, conn.call())
+        let answer = timeout(limit, conn.call())
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         self.transport.give_back(self.peer.id, conn);
@@ -445,7 +452,7 @@ impl NetVote<Types> for PeerLink {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        self.stand(&request, false).await
+        with_own_timeout(self.stand(&request, false)).await
     }
 
     async fn pre_vote(
@@ -453,6 +460,11 @@ impl NetVote<Types> for PeerLink {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
+        if !self.transport.elections.may_stand() {
+            return Err(unreachable(io::Error::other(
+                "the last election may still succeed",
+            )));
+        }
         self.stand(&request, true).await
     }
 }

@@ -70,6 +70,10 @@ impl AgentAccess {
             return Ok(Some(token));
         }
         self.catch_up().await?;
+        // In a new cluster, the leader is there a moment before its first tokens.
+        if !self.server.state().acl_initialized() {
+            crate::leader::wait_for_first_tokens(&self.server).await;
+        }
         Ok(tokens.resolve(secret_hash))
     }
 

@@ -57,7 +57,7 @@ pub(crate) const RESETS_AT_ONCE_MAX: usize = 4_096;
 /// Idle time after which an agent with open calls is pinged, and time for its reply before the connection is closed.
 const PING_AFTER: Duration = Duration::from_secs(20);
 /// Time for running calls to finish when the server role stops.
-const DRAIN: Duration = Duration::from_secs(3);
+pub(crate) const DRAIN: Duration = Duration::from_secs(3);
 const MESSAGE_MAX_BYTES: usize = 16 << 20;
 /// Maximum header size of a request. The HTTP API's own limit is lower and refuses with a reason id.
 const HEAD_MAX_BYTES: u32 = 1 << 20;
@@ -126,6 +126,7 @@ pub(crate) async fn serve(
     let from = stream.from();
     tracing::debug!(peer.addr = %from, node.name = %greeting.node_name, "a client agent connected");
     let _open = endpoint.server.metrics.agent_connected();
+    let _serving = endpoint.server.serving.subscribe();
     let mut stopped = endpoint.server.stop.subscribe();
     let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
     let grpc = AgentsServer::new(AgentRpcService {
@@ -342,7 +343,12 @@ impl v1::agents_server::Agents for AgentRpcService {
         let hash = request.into_inner().secret_hash;
         let token = self.endpoint.access.resolve_token(&hash).await;
         let token = token.map_err(read_failed)?;
-        Ok(tonic::Response::new(v1::ResolveTokenReply { token }))
+        let state = self.endpoint.server.state();
+        let id = Some(state.cluster_id()).filter(|_| state.restore_epoch() == 0);
+        Ok(tonic::Response::new(v1::ResolveTokenReply {
+            token,
+            unrestored_cluster_id: id.unwrap_or_default().to_owned(),
+        }))
     }
 
     /// Needs no token: reports are only shown, and an agent can report for no other node than that of its connection.

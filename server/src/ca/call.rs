@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use weft_catalog::ReadTrace;
+use weft_catalog::protection::ENFORCES_ALL_VERSION;
+use weft_cluster::member_tags;
 use weft_identity::Secret;
 use weft_identity::ca::{
     Authority, AuthorityError, SpiffeId, WantedLeaf, cut_off_time, private_key_id, root_facts,
@@ -65,7 +67,7 @@ impl CertificateAuthority {
         });
         // For client agents, the server that they called has compared the clocks already.
         if matches!(op, Op::Sign(sign) if sign.caller == self.server.config.node_name) {
-            let now = self.now().get();
+            let now = self.server.agreed_clock.own_wall().get();
             request
                 .metadata_mut()
                 .insert(CLOCK_METADATA_KEY, now.into());
@@ -133,6 +135,10 @@ impl CertificateAuthority {
         if self.server.raft.status().role != RaftRole::Leader {
             return not_leader();
         }
+        let needs_clock = !matches!(op, Op::Report(_) | Op::CertificateKey(_) | Op::CutOff(_));
+        if needs_clock && let Some(refusal) = self.clock_refusal().await {
+            return refusal;
+        }
         let answer = match op {
             Op::Configure(_)
             | Op::Rotate(_)
@@ -181,7 +187,61 @@ impl CertificateAuthority {
         }
     }
 
+    /// The reply while this leader's clock is not known to be right. Callers wait for its successor.
+    async fn clock_refusal(&self) -> Option<v1::CaReply> {
+        let is_right = self.server.is_clock_right().await;
+        let mut reply = (is_right != Some(true)).then(not_leader)?;
+        if let (Some(false), Some(Reply::Refusal(refusal))) = (is_right, &mut reply.result) {
+            let node = &self.server.config.node_name;
+            refusal.message = format!(
+                "the clock of the leader {node} disagrees with the other servers, so it signs nothing; set that clock"
+            );
+        }
+        Some(reply)
+    }
+
+    /// Refuses the certificate of a proxy that would ignore a protection: it has come after the entry, or was downgraded.
+    fn require_enforcement(&self, sign: &v1::CaSign) -> Result<(), CaError> {
+        let members = self
+            .server
+            .gossip
+            .load_full()
+            .map(|gossip| gossip.members())
+            .unwrap_or_default();
+        let Some(member) = members.iter().find(|member| member.name == sign.caller) else {
+            return Ok(());
+        };
+        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let version = member_tags::supported_version(&member.tags);
+        if version >= ENFORCES_ALL_VERSION {
+            return Ok(());
+        }
+        let mut proxies = state.read(&trace).node_services(&member.name).rows;
+        proxies.retain(|proxy| !proxy.kind.is_empty() && state.represents(proxy, &sign.service));
+        // The request can overtake the registration, and the kind of the proxy is unknown until then.
+        let assumed = ["connect-proxy", "api-gateway", "ingress-gateway"].map(|kind| v1::Service {
+            kind: kind.into(),
+            name: sign.service.clone(),
+            ..v1::Service::default()
+        });
+        let mut proxies = proxies
+            .iter()
+            .map(|proxy| &***proxy)
+            .chain(assumed.iter().filter(|_| proxies.is_empty()));
+        match proxies.find_map(|proxy| state.ignored_protections(proxy, version).pop()) {
+            Some(protection) => Err(temporary_error(
+                "config.not_enforced",
+                format!(
+                    "the weft on {} would ignore {protection}: upgrade it",
+                    member.name
+                ),
+            )),
+            None => Ok(()),
+        }
+    }
+
     async fn sign(&self, sign: &v1::CaSign) -> Result<v1::CaLeaf, CaError> {
+        self.require_enforcement(sign)?;
         let config = CaConfig::from_stored(&self.row().ok_or_else(|| self.no_row())?.config_json);
         let permit = self.signing_permit(&config)?;
         let public_key = requested_key(&sign.csr)?;

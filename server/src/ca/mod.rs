@@ -33,7 +33,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use weft_catalog::required_cluster_version;
+use weft_catalog::{FINALIZE_HINT, required_cluster_version};
 use weft_identity::Secret;
 use weft_identity::ServerKey;
 use weft_identity::ca::{RootCertificateInfo, TrustDomain, root_facts, seal};
@@ -303,7 +303,10 @@ fn expiry_warning_threshold(days_left: u64, lifetime_days: u64) -> u64 {
 }
 
 async fn check_ca(ca: &CertificateAuthority) -> Result<(), CaError> {
-    if ca.server.own_key.get().is_none() || ca.server.state().cluster_id().is_empty() {
+    if ca.server.own_key.get().is_none()
+        || ca.server.state().cluster_id().is_empty()
+        || ca.server.is_clock_right().await != Some(true)
+    {
         return Ok(());
     }
     check_row(ca).await?;
@@ -579,7 +582,7 @@ async fn replace_row(
     };
     let command = Command::MeshCa(command);
     if ca.server.state().cluster_version().max(1) < required_cluster_version(&command) {
-        let text = "all servers of this datacenter must run this version first";
+        let text = format!("this datacenter is at an earlier cluster version: {FINALIZE_HINT}");
         return Err(temporary_error("ca.not_ready", text));
     }
     let outcome = ca.server.propose(command).await;

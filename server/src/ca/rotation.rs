@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_catalog::{CA_PROVIDERS_MIN_VERSION, is_own_root};
+use weft_catalog::{CA_PROVIDERS_MIN_VERSION, FINALIZE_HINT, is_own_root};
 use weft_identity::Secret;
 use weft_identity::ca::{
     Authority, AuthorityError, RootKeyKind, RootPems, TrustDomain, root_facts, split_certificates,
@@ -128,7 +128,7 @@ impl CertificateAuthority {
             true => Ok(()),
             false => Err(temporary_error(
                 "ca.not_ready",
-                "all servers of this datacenter must run this version first",
+                format!("this datacenter is at an earlier cluster version: {FINALIZE_HINT}"),
             )),
         }
     }

@@ -30,6 +30,7 @@ pub(super) fn describe(change: &RecordedChange) -> CatalogChange {
         kind: change.content.kind(),
         name: change.content.name(),
         node: described.node,
+        is_node_check: described.is_node_check,
         accessor: change.accessor.to_string(),
         summary: described.summary,
         before: described.before,
@@ -40,6 +41,7 @@ pub(super) fn describe(change: &RecordedChange) -> CatalogChange {
 #[derive(Default)]
 struct ChangeText {
     node: String,
+    is_node_check: bool,
     summary: String,
     /// JSON; empty if there is no record, or if it is not shown.
     before: String,
@@ -68,6 +70,10 @@ fn describe_record(change: &RecordChange) -> ChangeText {
             let check = after.as_ref().or(before.as_ref());
             ChangeText {
                 node: check.map(|check| check.node.clone()).unwrap_or_default(),
+                is_node_check: before
+                    .iter()
+                    .chain(after)
+                    .all(|check| check.service_id.is_empty()),
                 summary: check_summary(before.as_deref(), after.as_deref()),
                 ..versions(before.as_deref(), after.as_deref(), records::check)
             }

@@ -44,6 +44,13 @@ pub(crate) fn has_first_tokens(server: &ServerCore) -> bool {
     now >= waits_since + FIRST_TOKENS_WAIT
 }
 
+/// Waits until [`has_first_tokens`].
+pub(crate) async fn wait_for_first_tokens(server: &ServerCore) {
+    while !has_first_tokens(server) {
+        tokio::time::sleep(RETRY_INTERVAL / 10).await;
+    }
+}
+
 /// Initializes the ACL tables, once for this leader and once after each restore.
 async fn create_first_tokens(server: &ServerCore) {
     if !server.config.acl.enabled {

@@ -1,6 +1,6 @@
-//! Agreement of the replicas: identical states, and a cluster version that all servers support.
+//! Agreement of the replicas: identical states.
 //!
-//! Owns: requesting state hashes and versions from the members, and acting on the replies.
+//! Owns: requesting state hashes from the members, and acting on the replies.
 //! Never: assumes that the leader's own state is right; the hash of a quorum is.
 
 use std::collections::BTreeMap;
@@ -8,28 +8,22 @@ use std::future::ready;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
-use weft_catalog::{CLUSTER_VERSION_MAX, HASH_FORM};
+use weft_catalog::HASH_FORM;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 use weft_raft::{RaftId, RaftMember};
 
 use crate::forward::ServerRpcClient;
-use crate::membership::supported_version;
+use crate::member_calls::call_members;
 use crate::server_core::ServerCore;
 
 const COMPARE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Applied entries after which the states are compared early.
 const COMPARE_AFTER_ENTRIES: u64 = 16_384;
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-
-pub(super) async fn run(server: &ServerCore) {
-    tokio::join!(compare_states(server), raise_version(server));
-}
 
 /// Compares the states if anything changed: after an interval, or after many entries.
-async fn compare_states(server: &ServerCore) {
+pub(super) async fn run(server: &ServerCore) {
     let every = server.config.compare_states_interval;
     // The previous leader may not have compared its last changes.
     let mut last = (server.clock.monotonic(), 0);
@@ -157,60 +151,6 @@ fn compare_hashes(
         Some(_) => StateVerdict::LeaderDiverged,
         None => StateVerdict::Unknown,
     }
-}
-
-/// Raises the cluster version to the lowest one that all members support, once all of them have answered.
-async fn raise_version(server: &ServerCore) {
-    loop {
-        let now = server.state().cluster_version();
-        let status = server.raft.status();
-        let others: Vec<_> = status.other_members().collect();
-        let mut pause = COMPARE_CHECK_INTERVAL * 10;
-        if now < CLUSTER_VERSION_MAX {
-            let datacenter = server.config.datacenter.clone();
-            let hello = async move |mut client: ServerRpcClient| {
-                client
-                    .hello(v1::HelloRequest {
-                        datacenter,
-                        ..v1::HelloRequest::default()
-                    })
-                    .await
-            };
-            let hellos: BTreeMap<_, _> = call_members(server, &others, hello).collect().await;
-            let theirs = hellos
-                .values()
-                .map(|hello| supported_version(hello.cluster_version_max));
-            let lowest = theirs.chain([CLUSTER_VERSION_MAX]).min().unwrap_or(now);
-            if hellos.len() < others.len() {
-                // The missing server may only be starting.
-                pause = COMPARE_CHECK_INTERVAL;
-            }
-            if hellos.len() == others.len() && lowest > now {
-                let command = Command::ClusterVersion(v1::ClusterVersion { version: lowest });
-                if super::propose(server, "agreement", command).await.is_some() {
-                    tracing::info!(cluster.version = lowest, "cluster version raised");
-                }
-            }
-        }
-        tokio::time::sleep(pause).await;
-    }
-}
-
-/// Makes one call to each of `members` and returns the replies as they arrive. Members that do not answer are left out.
-pub(super) fn call_members<T>(
-    server: &ServerCore,
-    members: &[&RaftMember],
-    call: impl AsyncFnOnce(ServerRpcClient) -> Result<tonic::Response<T>, tonic::Status> + Clone,
-) -> impl Stream<Item = (RaftId, T)> {
-    let calls = members.iter().map(|member| {
-        let (call, address) = (call.clone(), server.transport.address_of(&member.peer));
-        let id = member.peer.id;
-        async move {
-            let answer = server.forwarder.call(&address, CALL_TIMEOUT, call).await;
-            Some((id, answer.ok()?))
-        }
-    });
-    calls.collect::<FuturesUnordered<_>>().filter_map(ready)
 }
 
 #[cfg(test)]

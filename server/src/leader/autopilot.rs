@@ -27,6 +27,7 @@ enum MembershipChange {
     CompleteJointChange,
     Promote(RaftId),
     Remove(RaftId),
+    Rename(RaftId, String),
 }
 
 pub(super) async fn run(server: &ServerCore, health: &Mutex<ServerHealth>) {
@@ -64,6 +65,7 @@ pub(super) async fn run(server: &ServerCore, health: &Mutex<ServerHealth>) {
             MembershipChange::CompleteJointChange => server.raft.settle_membership().await,
             MembershipChange::Promote(id) => server.raft.promote(id).await,
             MembershipChange::Remove(id) => server.raft.remove(id).await,
+            MembershipChange::Rename(id, ref name) => server.raft.rename(id, name.clone()).await,
         };
         match done {
             Ok(()) => tracing::info!(change = ?change, "membership changed by autopilot"),
@@ -97,7 +99,7 @@ fn track_stability(
     }
 }
 
-/// Chooses at most one change: an unfinished change first, then learners, then servers that left, then dead servers.
+/// Chooses at most one change: an unfinished change first, then learners, servers that left, new names, dead servers.
 fn next_membership_change(
     status: &RaftNodeStatus,
     pool: &[PoolServer],
@@ -122,6 +124,15 @@ fn next_membership_change(
         .find(|m| in_pool(m).is_some_and(|s| s.left))
     {
         return Some(MembershipChange::Remove(gone.peer.id));
+    }
+    if let Some(renamed) = members
+        .iter()
+        .find_map(|m| in_pool(m).filter(|s| s.alive && s.name != m.peer.name))
+    {
+        return Some(MembershipChange::Rename(
+            renamed.raft_id,
+            renamed.name.clone(),
+        ));
     }
     if !config.cleanup_dead_servers {
         return None;
@@ -174,6 +185,7 @@ mod tests {
         let member = |n| RaftMember {
             peer: weft_raft::Peer {
                 id: id(n),
+                name: format!("s{n}"),
                 ..Default::default()
             },
             voter: true,
@@ -282,5 +294,15 @@ mod tests {
             member.last_contact.get_or_insert(silence);
         }
         status
+    }
+
+    #[test]
+    fn a_server_gets_the_name_that_it_has_in_gossip() {
+        let mut status = voters(3, &[]);
+        status.members[1].peer.name = "before".into();
+        assert_eq!(
+            decided(&status, &[], 0),
+            Some(MembershipChange::Rename(id(2), "s2".into()))
+        );
     }
 }

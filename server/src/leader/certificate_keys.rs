@@ -1,4 +1,4 @@
-//! Keys in config entries that are not sealed for all servers: those that an earlier version or an old
+//! Keys in config entries and of the cluster's signer that are not sealed for all servers: those that an earlier version or an old
 //! archive has brought, and all of them after a server has joined or left.
 //!
 //! Owns: when such an entry is written again.
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::{ReadTrace, SEALED_KEYS_MIN_VERSION};
+use weft_identity::cluster_ca::SIGNER_KEY_PURPOSE;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
@@ -26,8 +27,24 @@ pub(super) async fn run(server: &ServerCore) {
             // Entries that were written have a newer index, and are checked in the next round.
             checked = seal_all(server).await.then_some(at);
         }
+        if let Some(ca) = resealed_cluster_ca(server) {
+            super::propose(server, "certificate_keys", Command::ClusterCa(ca)).await;
+        }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// The record of the cluster's CA with its signer's key sealed for all servers; `None`: nothing changes.
+fn resealed_cluster_ca(server: &ServerCore) -> Option<v1::ClusterCa> {
+    let state = server.state();
+    let ca = state
+        .cluster_ca()
+        .filter(|ca| !ca.sealed_key.is_empty() && !server.is_sealed_for_all(&ca.sealed_key))?;
+    let key = server.open_secret(SIGNER_KEY_PURPOSE, &ca.sealed_key)?;
+    Some(v1::ClusterCa {
+        sealed_key: server.seal_secret(SIGNER_KEY_PURPOSE, key.reveal()).ok()?,
+        ..ca.clone()
+    })
 }
 
 /// The catalog index of the last change of these entries.

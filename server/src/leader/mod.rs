@@ -10,11 +10,13 @@ mod agreement;
 mod autopilot;
 mod canary;
 mod certificate_keys;
+pub(crate) mod failure_grace;
+pub(crate) mod fitness;
 mod health;
 mod node_proposals;
 mod real_time;
 pub(crate) mod reconcile;
-mod sessions;
+pub(crate) mod sessions;
 mod tombstones;
 
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use crate::ca::CertificateAuthority;
 use crate::observation_rounds::ObservationRounds;
 use crate::peering::{self, ServerPeerings};
 use crate::server_core::ServerCore;
-pub(crate) use acl_tokens::has_first_tokens;
+pub(crate) use acl_tokens::{has_first_tokens, wait_for_first_tokens};
 pub(crate) use acme::AcmeClient;
 pub use acme::AcmeTransport;
 pub(crate) use health::ServerHealth;
@@ -83,8 +85,14 @@ async fn duties(
     peerings: &Arc<ServerPeerings>,
     health: &Mutex<ServerHealth>,
 ) {
+    if server.state().cluster_id().is_empty() {
+        // Cluster time begins with the first entry, at the time of the majority.
+        server.is_clock_right().await;
+    }
     propose_leader_start(server).await;
     tokio::join!(
+        fitness::run(server),
+        crate::upgrade::run(server),
         reconcile::run(server),
         sessions::run(server),
         real_time::run(server),

@@ -6,21 +6,17 @@
 //! Source: docs/adr/0028-cluster-time-never-runs-fast.md.
 
 use std::cmp::Reverse;
-use std::future::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use prost::Message;
-use tonic::Response;
-use weft_proto::clock::from_http_date;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 use weft_raft::ProposalPriority;
 
-use super::agreement::call_members;
-use crate::forward::ServerRpcClient;
+use crate::member_calls::greet_members;
 use crate::server_core::ServerCore;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,21 +71,9 @@ async fn caught_up(server: &ServerCore) -> bool {
 async fn quorum_time(server: &ServerCore) -> Option<UnixMillis> {
     let status = server.raft.status();
     let others: Vec<_> = status.other_members().filter(|it| it.voter).collect();
-    let datacenter = server.config.datacenter.clone();
-    let date = async move |mut client: ServerRpcClient| {
-        let request = v1::HelloRequest {
-            datacenter,
-            ..v1::HelloRequest::default()
-        };
-        // Every HTTP response has this header, also from older versions.
-        client.hello(request).await.map(|answer| {
-            let date = answer.metadata().get("date");
-            let date = date.and_then(|date| date.to_str().ok());
-            Response::new(date.and_then(from_http_date))
-        })
-    };
-    let other_times: Vec<_> = call_members(server, &others, date)
-        .filter_map(|(_, time)| ready(time))
+    let hellos = greet_members(server, &others);
+    let other_times = hellos
+        .map(|(_, hello)| UnixMillis(hello.wall_millis))
         .collect()
         .await;
     let voters = others.len() + 1;

@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::{CatalogState, NODE_REPLACEMENT_MIN_VERSION, ReadTrace};
+use weft_cluster::member_tags;
 use weft_gossip::{GossipMember, GossipMemberStatus};
 use weft_proto::compact_map::CompactMap;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
+use super::failure_grace::{FailureGrace, REVIEW_INTERVAL};
 use super::node_proposals::propose_all;
 use crate::membership::tags;
 use crate::server_core::ServerCore;
@@ -28,7 +30,7 @@ const PAUSE_PER_MEMBER: Duration = Duration::from_micros(20);
 /// clock.
 const REPLACEMENT_NOTICED_WITHIN: Duration = Duration::from_mins(10);
 /// Time after a change of leader after which nodes missing from the gossip pool become critical.
-const UNSEEN_CRITICAL_AFTER: Duration = Duration::from_secs(30);
+pub(crate) const UNSEEN_CRITICAL_AFTER: Duration = Duration::from_secs(30);
 
 const SERF_CHECK_ID: &str = "serfHealth";
 const SERF_CHECK_NAME: &str = "Serf Health Status";
@@ -44,6 +46,9 @@ pub(super) async fn run(server: &ServerCore) {
             None => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     };
+    // Scripts wait for a healthy node, and then use their token.
+    super::wait_for_first_tokens(server).await;
+    let mut grace = FailureGrace::new(server.config.failure_grace);
     let mut events = gossip.events();
     loop {
         let unseen_is_dead =
@@ -58,15 +63,22 @@ pub(super) async fn run(server: &ServerCore) {
         let commands = deregister_removed(&removed, &members, &server.state());
         let are_deregistered = propose_all(server, commands).await;
         // Reads the state again: it must not mark nodes critical that have just been removed.
-        let commands = reconcile_commands(
+        let mut commands = reconcile_commands(
             &members,
             &server.state(),
             &server.config.datacenter,
             now,
             unseen_is_dead,
         );
+        grace.review(
+            server.clock.monotonic(),
+            server.quorum_history(),
+            &mut commands,
+        );
         let is_done = propose_all(server, commands).await && are_deregistered;
-        let pause = if is_done {
+        let pause = if is_done && grace.is_waiting() {
+            REVIEW_INTERVAL
+        } else if is_done {
             until_next(
                 server.clock.monotonic().saturating_sub(began),
                 unseen_is_dead,
@@ -124,6 +136,13 @@ pub(crate) fn reconcile_commands(
             commands.extend(replace_node(member, state, datacenter, now));
         }
         let command = match member.status {
+            // The results of its checks in the catalog are from before its reboot.
+            GossipMemberStatus::Alive
+                if member.tags.contains_key(member_tags::BOOTING)
+                    && serf_status(state, &member.name).is_some() =>
+            {
+                None
+            }
             GossipMemberStatus::Alive => register_alive(member, state, datacenter),
             GossipMemberStatus::Failed => mark_failed(&member.name, state),
             GossipMemberStatus::Left => deregister_left(member, state),
@@ -213,7 +232,10 @@ fn register_alive(
         .rows
         .filter(|node| node.id.is_empty() || node.id.eq_ignore_ascii_case(&member.id));
     let node_agrees = known.is_some_and(|n| {
-        n.id == member.id && n.name == member.name && n.address == member.address.to_string()
+        n.id == member.id
+            && n.name == member.name
+            && n.address == member.address.to_string()
+            && n.datacenter == datacenter
     });
     let service = server_service(member);
     let service_agrees = service.as_ref().is_none_or(|wanted| {

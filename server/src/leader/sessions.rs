@@ -4,15 +4,18 @@
 //! ([`weft_catalog::SessionDeadline`]). Each new leader first restarts all of them, because clients could not renew
 //! their sessions during the election.
 //!
-//! Owns: checking deadlines in cluster time, and restarting all timers after this leader was paused.
+//! Owns: checking deadlines in cluster time, and restarting all timers after this leader was paused or without a quorum.
 //! Never: ends a session by itself; apply checks the renewal epoch again.
 
 use std::time::Duration;
 
+use weft_catalog::CatalogState;
+use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
 use crate::server_core::ServerCore;
+use crate::time::quorum_history::QuorumHistory;
 
 const TICK: Duration = Duration::from_millis(250);
 /// A longer gap between ticks means that this process was paused and could not receive renewals.
@@ -22,7 +25,26 @@ const EXPIRY_TIME_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of expiries per tick; the rest follows in the next one.
 const EXPIRIES_PER_TICK_MAX: usize = 256;
 
+/// What the leader does about sessions in one tick.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum SessionStep {
+    /// Without a quorum, no holder can renew.
+    Wait,
+    RestartTimers,
+    ExpireDue,
+}
+
+/// `started_in`: the [`QuorumHistory::period`] in which the timers last started over.
+pub(crate) fn next_step(started_in: Option<u64>, quorum: QuorumHistory) -> SessionStep {
+    match quorum.period() {
+        None => SessionStep::Wait,
+        period if period == started_in => SessionStep::ExpireDue,
+        Some(_) => SessionStep::RestartTimers,
+    }
+}
+
 pub(super) async fn run(server: &ServerCore) {
+    let mut started_in = server.quorum_history().period();
     loop {
         // Measures the sleep only: a burst of expiries takes time without being a pause.
         let before = server.clock.monotonic();
@@ -30,29 +52,43 @@ pub(super) async fn run(server: &ServerCore) {
         let gap = server.clock.monotonic().saturating_sub(before);
         if gap > PAUSE_DETECTED_AFTER {
             tracing::warn!(gap = ?gap, "this leader was paused; session timers start over");
-            super::propose_leader_start(server).await;
+            server.quorum.lock().record_outage(before + gap, gap);
         }
-        expire_due(server).await;
+        let quorum = server.quorum_history();
+        match next_step(started_in, quorum) {
+            SessionStep::Wait => {}
+            SessionStep::RestartTimers => {
+                super::propose_leader_start(server).await;
+                started_in = quorum.period();
+            }
+            SessionStep::ExpireDue => expire_due(server).await,
+        }
     }
+}
+
+/// The commands that end the sessions which are due at the cluster time `now`.
+pub(crate) fn due_sessions(
+    state: &CatalogState,
+    now: UnixMillis,
+    term: u64,
+) -> Vec<v1::SessionExpire> {
+    let due = state
+        .session_deadlines()
+        .take_while(|due| due.deadline <= now);
+    due.take(EXPIRIES_PER_TICK_MAX)
+        .map(|due| v1::SessionExpire {
+            id: due.id,
+            renewal_epoch: due.renewal_epoch,
+            term,
+        })
+        .collect()
 }
 
 async fn expire_due(server: &ServerCore) {
     let cluster_now = server
         .time
         .now(server.clock.monotonic(), server.clock.wall());
-    let term = server.raft.status().term;
-    let state = server.published.load();
-    let due: Vec<_> = state
-        .session_deadlines()
-        .take_while(|due| due.deadline <= cluster_now)
-        .take(EXPIRIES_PER_TICK_MAX)
-        .map(|due| v1::SessionExpire {
-            id: due.id,
-            renewal_epoch: due.renewal_epoch,
-            term,
-        })
-        .collect();
-    drop(state);
+    let due = due_sessions(&server.state(), cluster_now, server.raft.status().term);
     let began = server.clock.monotonic();
     for expire in due {
         // A session that was due before a stall may have been renewed during it: check again in the next tick.

@@ -38,6 +38,9 @@ impl Membership {
             rpc_address: server.config.rpc_advertise.to_string(),
             cluster_version_max: weft_catalog::CLUSTER_VERSION_MAX,
             recoveries: state.recoveries(),
+            wall_millis: server.agreed_clock.own_wall().get(),
+            disk_is_full: server.disk.check().is_err(),
+            upgraded_millis: server.upgraded_millis(),
             member: status
                 .members
                 .iter()

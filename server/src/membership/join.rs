@@ -90,6 +90,12 @@ impl Membership {
         let server = &self.server;
         // One at a time: if two new servers have the same name, the second request must find the first server.
         let _one = self.admitting.lock().await;
+        if server.state().is_revoked(&request.node_name, None) {
+            return Err(ServerError::Invalid(format!(
+                "join.revoked: the machine {:?} was revoked",
+                request.node_name
+            )));
+        }
         let id: RaftId = request
             .raft_id
             .parse()

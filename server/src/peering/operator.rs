@@ -39,7 +39,7 @@ const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of a call to a peer's server, or to another server of this cluster.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_CA: &str = "the mesh has no certificate authority yet; retry in a moment";
-const OLD_SERVERS: &str = "some servers have a version without peering, or the cluster has just started: upgrade all servers, or retry";
+const OLD_SERVERS: &str = "some servers have a version without peering, or the cluster has just started: upgrade all servers and run `weft operator upgrade finalize`, or retry";
 
 impl From<PeeringWriteError> for PeeringError {
     fn from(why: PeeringWriteError) -> Self {

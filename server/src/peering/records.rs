@@ -30,7 +30,10 @@ pub(super) enum PeeringWriteError {
     /// The state does not accept the change; a retry cannot succeed.
     #[error("{0}")]
     Refused(String),
-    #[error("some servers have a version without peering: upgrade all servers")]
+    #[error(
+        "some servers have a version without peering: {}",
+        weft_catalog::FINALIZE_HINT
+    )]
     OldServers,
     #[error(transparent)]
     NotWritten(#[from] WriteFailure),

@@ -21,7 +21,6 @@ use weft_raft::{OfflineServer, OfflineSurvey, Peer, RaftId, RaftStartError, Surv
 pub use member_check::{MemberPresence, identify_members};
 
 use crate::changes::RecentChanges;
-use crate::cluster_time::ClusterTime;
 use crate::config::ServerConfig;
 use crate::data_dir;
 use crate::error::ServerError;
@@ -29,6 +28,7 @@ use crate::metrics::ServerMetrics;
 use crate::state_machine::fsm::CatalogStateMachine;
 use crate::state_machine::published::PublishedState;
 use crate::state_machine::state_hashes::StateHashes;
+use crate::time::cluster_time::ClusterTime;
 
 /// Exists while a recovery is in progress; the server refuses to start then.
 const INTENT_FILE: &str = "recover.json";

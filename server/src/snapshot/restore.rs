@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_catalog::{CatalogState, RECOVERY_KEY_MIN_VERSION, ReadTrace};
+use weft_catalog::{CatalogState, FINALIZE_HINT, RECOVERY_KEY_MIN_VERSION, ReadTrace};
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
@@ -88,8 +88,10 @@ async fn restore_archive(
         return Err(ServerError::Invalid(why));
     }
     if secrets.takes_ca && !server.reaches_version(RECOVERY_KEY_MIN_VERSION).await {
-        let text = "restore.version: the snapshot has the CA of another mesh, and some servers are too old to take it over; nothing was restored: upgrade all servers, then restore it again";
-        return Err(ServerError::Invalid(text.to_owned()));
+        let text = format!(
+            "restore.version: the snapshot has the CA of another mesh, and some servers are too old to take it over; nothing was restored: {FINALIZE_HINT}"
+        );
+        return Err(ServerError::Invalid(text));
     }
     let (cluster, agents) = (
         archived.state().cluster_id().to_owned(),

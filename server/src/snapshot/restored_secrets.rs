@@ -79,23 +79,33 @@ impl RestoredSecrets {
                 ));
             }
         }
+        if ours.cluster_ca().is_none()
+            && archive
+                .cluster_ca()
+                .is_some_and(|ca| text_is_lost(&ca.sealed_key))
+        {
+            lost.push("The key that signs the certificates of servers and agents is lost: run `weft tls ca signer`.".to_owned());
+        }
         if text_is_lost(archive.acl_secrets_key()) {
             lost.push(
                 "The secrets of tokens stay valid, but can no longer be read back.".to_owned(),
             );
         }
+        // Peers learn of a new root only over a connection that they trust.
+        let has_new_root = ca.is_some_and(|ca| {
+            takes_ca
+                && ca.provider != "vault"
+                && ca.roots.iter().any(|root| keys_are_lost(&root.keys))
+        });
         if own.peerings().rows.is_empty() {
-            let peerings = theirs
-                .peerings()
-                .rows
-                .into_iter()
-                .filter(|peering| text_is_lost(&peering.sealed_secret));
-            lost.extend(peerings.map(|peering| {
-                format!(
-                    "The secret of the peering {} is lost: establish it again with a new token.",
-                    peering.name
-                )
-            }));
+            for peering in theirs.peerings().rows {
+                let name = &peering.name;
+                if text_is_lost(&peering.sealed_secret) {
+                    lost.push(format!("The secret of the peering {name} is lost: establish it again with a new token."));
+                } else if has_new_root {
+                    lost.push(format!("The peer {name} does not know the new root: establish the peering again with a new token."));
+                }
+            }
         }
         let recovery_key = ca.map(|ca| ca.recovery_key.clone()).unwrap_or_default();
         let mut tokens = own.acl_tokens().rows;

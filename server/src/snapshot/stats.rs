@@ -126,6 +126,7 @@ const fn kind(record: &SnapshotRecord) -> &'static str {
         SnapshotRecord::Coordinate(_) => "CoordinateBatchUpdate",
         SnapshotRecord::JoinToken(_) => "JoinToken",
         SnapshotRecord::RevokedNode(_) => "RevokedNode",
+        SnapshotRecord::ClusterCa(_) => "ClusterCA",
         SnapshotRecord::MeshCa(_) => "ConnectCA",
         SnapshotRecord::AclToken(_) => "ACLToken",
         SnapshotRecord::AclPolicy(_) => "ACLPolicy",

@@ -15,12 +15,12 @@ use weft_proto::v1;
 use weft_raft::{CommittedEntry, FatalError, FrozenState, StateMachine};
 
 use crate::changes::RecentChanges;
-use crate::cluster_time::ClusterTime;
 use crate::metrics::ServerMetrics;
 use crate::state_machine::fast_apply;
 use crate::state_machine::parallel_restore;
 use crate::state_machine::published::PublishedState;
 use crate::state_machine::state_hashes::StateHashes;
+use crate::time::cluster_time::ClusterTime;
 
 /// Applies committed entries to the catalog and publishes the result.
 pub(crate) struct CatalogStateMachine {

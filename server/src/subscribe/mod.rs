@@ -94,6 +94,8 @@ pub struct SubscribeServerInfo {
     pub node_name: String,
     /// Agents of other datacenters are refused.
     pub datacenter: String,
+    /// Agents with the views of another cluster are refused until a snapshot is restored.
+    pub awaits_restore: bool,
 }
 
 /// What the view streams need of the server.

@@ -232,11 +232,26 @@ impl SubscriberStream {
             let message = format!("cannot confirm that the agent's token is unknown: {why}");
             return Err(Some(refused("subscribe.behind", message, CATCH_UP_TIMEOUT)));
         }
+        let state = shared.published.load();
+        // New servers that do not know the agent's token have nothing to give it, and would only empty its views.
+        let is_new_cluster = !open.cluster_id.is_empty()
+            && open.cluster_id != state.cluster_id()
+            && state.restore_epoch() == 0;
+        if is_new_cluster
+            && (shared.identity.awaits_restore
+                || shared.tokens.permissions(&open.token).is_unknown())
+        {
+            let message = "these servers are a new cluster: restore a snapshot, or give this agent a token of theirs".to_owned();
+            return Err(Some(refused(
+                "subscribe.awaiting_restore",
+                message,
+                Duration::from_secs(1),
+            )));
+        }
         tracing::debug!(
             node.name = open.node_name,
             "opened a view stream of an agent"
         );
-        let state = self.permit.shared.published.load();
         self.pending
             .push_back(reply(Reply::Opened(v1::SubscribeOpened {
                 cluster_id: state.cluster_id().to_owned(),

@@ -102,6 +102,7 @@ impl World {
         let (stop, stopping) = watch::channel(false);
         let metrics = SubscribeMetrics::default();
         let identity = SubscribeServerInfo {
+            awaits_restore: false,
             node_name: "s1".into(),
             datacenter: "dc1".into(),
         };

@@ -3,6 +3,7 @@
 //! Owns: which faults there are, how long they last, and their counts.
 
 use std::ops::AddAssign;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -29,6 +30,10 @@ pub struct FaultCounts {
     pub member_changes: u64,
     /// Agents that crashed.
     pub agent_crashes: u64,
+    /// Disks that were slow for a while.
+    pub slow_disks: u64,
+    /// Wall clocks that were wrong for a while.
+    pub wrong_clocks: u64,
 }
 
 impl FaultCounts {
@@ -41,6 +46,8 @@ impl FaultCounts {
             + self.partitions
             + self.member_changes
             + self.agent_crashes
+            + self.slow_disks
+            + self.wrong_clocks
     }
 }
 
@@ -52,6 +59,8 @@ impl AddAssign for FaultCounts {
         self.partitions += other.partitions;
         self.member_changes += other.member_changes;
         self.agent_crashes += other.agent_crashes;
+        self.slow_disks += other.slow_disks;
+        self.wrong_clocks += other.wrong_clocks;
     }
 }
 
@@ -65,10 +74,13 @@ impl ClusterRun {
         if self.network.server(number).is_none() {
             return self.start(number).await;
         }
-        match self.rng.random_range(0..10) {
+        let time = self.fault_time();
+        match self.rng.random_range(0..12) {
             0..2 => self.stop(number, false),
             2..4 => self.stop(number, true),
-            4..6 => self.pause(number),
+            4..6 => self.pause(number, time),
+            6 => self.slow_disk(number, time),
+            7 => self.wrong_clock(number, time),
             _ => self.cut_links(number),
         }
         Ok(())
@@ -100,7 +112,7 @@ impl ClusterRun {
         Duration::from_millis(self.rng.random_range(50..FAULT_MILLIS_MAX))
     }
 
-    fn stop(&mut self, number: u64, loses_power: bool) {
+    pub(super) fn stop(&mut self, number: u64, loses_power: bool) {
         let Some(server) = self.network.disconnect(number, loses_power) else {
             return;
         };
@@ -119,17 +131,39 @@ impl ClusterRun {
             .record("stop", &[number, u64::from(loses_power)]);
     }
 
-    fn pause(&mut self, number: u64) {
-        let (time, seed) = (self.fault_time(), self.rng.random());
+    pub(super) fn slow_disk(&mut self, number: u64, time: Duration) {
+        let delay = self.disks[&number].sync_delay.clone();
+        delay.store(self.rng.random_range(100..=600), Ordering::Relaxed);
+        self.after(time, move || delay.store(0, Ordering::Relaxed));
+        self.report.faults.slow_disks += 1;
+    }
+
+    /// Between two minutes and 16 years, in either direction.
+    pub(super) fn wrong_clock(&mut self, number: u64, time: Duration) {
+        let error = self.disks[&number].clock_error.clone();
+        let millis = 120_000_i64 << self.rng.random_range(0..23);
+        error.store(
+            if self.rng.random() { millis } else { -millis },
+            Ordering::Relaxed,
+        );
+        self.after(time, move || error.store(0, Ordering::Relaxed));
+        self.report.faults.wrong_clocks += 1;
+    }
+
+    fn after(&mut self, time: Duration, end: impl FnOnce() + Send + 'static) {
+        self.scheduler.process(self.rng.random()).spawn(async move {
+            sleep(time).await;
+            end();
+        });
+    }
+
+    pub(super) fn pause(&mut self, number: u64, time: Duration) {
         let Some(server) = self.network.server(number) else {
             return;
         };
         server.process.pause();
         self.gossip.pause(number, time);
-        self.scheduler.process(seed).spawn(async move {
-            sleep(time).await;
-            server.process.resume();
-        });
+        self.after(time, move || server.process.resume());
         self.report.faults.pauses += 1;
         self.network.record("pause", &[number]);
     }

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,13 +47,16 @@ impl SimulatedLog {
     }
 
     /// Makes queued changes durable for as long as the server runs. `seed` determines how long each sync takes.
-    pub(super) async fn write_back(self: Arc<Self>, seed: u64) {
+    pub(super) async fn write_back(self: Arc<Self>, seed: u64, delay_millis: Arc<AtomicU64>) {
         let mut rng = StdRng::seed_from_u64(seed);
         loop {
             self.queued.notified().await;
             loop {
                 let micros = rng.random_range(SYNC_MICROS.0..SYNC_MICROS.1);
-                sleep(Duration::from_micros(micros)).await;
+                sleep(Duration::from_micros(
+                    micros + 1_000 * delay_millis.load(Ordering::Relaxed),
+                ))
+                .await;
                 self.wal.write_queued();
                 if timeout(IDLE_AFTER, self.queued.notified()).await.is_err() {
                     break;

@@ -51,7 +51,7 @@ enum MembershipStep {
 }
 
 /// The leader and its status, unless another server knows a higher term.
-fn leader_status(network: &SimulatedNetwork) -> Option<(u64, Arc<RaftNodeStatus>)> {
+pub(super) fn leader_status(network: &SimulatedNetwork) -> Option<(u64, Arc<RaftNodeStatus>)> {
     let servers = network.servers().into_iter();
     let statuses = servers.map(|(number, server)| (number, server.raft.status()));
     let newest = statuses.max_by_key(|(_, status)| (status.term, status.is_leader()));

@@ -12,6 +12,7 @@ mod locks;
 mod log;
 mod members;
 mod network;
+mod outages;
 mod run;
 mod seeds;
 mod server;
@@ -19,5 +20,6 @@ mod stream;
 mod workload;
 
 pub use faults::FaultCounts;
+pub use outages::{Outage, survive};
 pub use run::{ClusterReport, run};
 pub use seeds::run_seeds;

@@ -13,7 +13,7 @@ use weft_chaos::checker::{KeyVerdict, check_key};
 use weft_chaos::history::{KvOperation, KvOutcome, KvRequest};
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
-use weft_raft::simulation::SimulatedScheduler;
+use weft_raft::simulation::{SimulatedProcess, SimulatedScheduler};
 
 use super::agents::{AGENTS_FROM, ServiceAgent};
 use super::client::{CLIENTS_FROM, ClusterClient};
@@ -62,6 +62,17 @@ pub struct ClusterReport {
 /// # Errors
 /// What was wrong.
 pub fn run(seed: u64, time: Duration) -> Result<ClusterReport, String> {
+    simulate(seed, |world| world.run(time))
+}
+
+/// Runs a scenario in a new world.
+pub(super) fn simulate<T: Send + 'static, F>(
+    seed: u64,
+    scenario: impl FnOnce(ClusterRun) -> F,
+) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>> + Send + 'static,
+{
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -84,7 +95,7 @@ pub fn run(seed: u64, time: Duration) -> Result<ClusterReport, String> {
             begun: Instant::now(),
             report: ClusterReport::default(),
         };
-        let running = scheduler.process(seed).spawn(world.run(time));
+        let running = scheduler.process(seed).spawn(scenario(world));
         let result = running.await.unwrap_or_else(|end| Err(end.to_string()));
         network.close();
         result
@@ -102,18 +113,24 @@ pub(super) struct ClusterRun {
     pub(super) wanted: WantedServers,
     /// Number of the next new server.
     pub(super) next_server: u64,
-    begun: Instant,
+    pub(super) begun: Instant,
     pub(super) report: ClusterReport,
 }
 
 impl ClusterRun {
-    async fn run(mut self, time: Duration) -> Result<ClusterReport, String> {
+    /// Starts all machines. Returns the process for the clients.
+    pub(super) async fn boot(&mut self) -> Result<SimulatedProcess, String> {
         let process = self.scheduler.process(self.rng.random());
         process.spawn(self.gossip.clone().run());
         self.form_cluster().await?;
         for number in 0..self.agents.len() {
             self.start_agent(number).await?;
         }
+        Ok(process)
+    }
+
+    async fn run(mut self, time: Duration) -> Result<ClusterReport, String> {
+        let process = self.boot().await?;
         let end = Instant::now() + time;
         let (begun, mut users, mut lockers) = (self.begun, Vec::new(), Vec::new());
         for number in 0..CLIENTS {
@@ -158,7 +175,7 @@ impl ClusterRun {
         Ok(self.report)
     }
 
-    fn client(&mut self, machine: u64) -> ClusterClient {
+    pub(super) fn client(&mut self, machine: u64) -> ClusterClient {
         ClusterClient::new(self.network.clone(), machine, self.rng.random())
     }
 
@@ -220,7 +237,7 @@ impl ClusterRun {
 
     /// Waits until the wanted servers are the only members, all of them vote, and all have the same state. The gossip
     /// pool and the agents must agree with that state.
-    async fn agree(&mut self) -> Result<(), String> {
+    pub(super) async fn agree(&mut self) -> Result<(), String> {
         let end = Instant::now() + AGREEMENT_LIMIT;
         loop {
             let servers = self.network.servers();

@@ -2,7 +2,9 @@
 //!
 //! Owns: how they are connected with the simulated disk, clock and network.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +15,7 @@ use weft_proto::ids::UnixMillis;
 use weft_raft::log::disk::fault::FaultDisk;
 use weft_raft::simulation::SimulatedProcess;
 use weft_raft::{Peer, RaftId, RaftNode, RaftNodeConfig, SimulatedSnapshot};
-use weft_server::simulation::{CatalogReplica, ReadIndexSender, ReplicaReads};
+use weft_server::simulation::{CatalogReplica, ReadIndexSender, ReplicaDuties, ReplicaReads};
 
 use super::gossip::GossipPool;
 use super::log::SimulatedLog;
@@ -31,16 +33,17 @@ const READ_INDEX_LIMIT: Duration = Duration::from_secs(1);
 const SNAPSHOT_ENTRIES: u64 = 400;
 const TRAILING_ENTRIES: u64 = 256;
 
-/// How often a leader compares the catalog with the gossip pool.
-const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after which a new leader knows all members, as in a real server.
-const MEMBERS_KNOWN_AFTER: Duration = Duration::from_secs(30);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What remains of a server when its process ends.
 #[derive(Clone, Default)]
 pub(super) struct ServerDisk {
     pub(super) log: FaultDisk,
     pub(super) snapshot: SimulatedSnapshot,
+    /// Added to each sync, in milliseconds.
+    pub(super) sync_delay: Arc<AtomicU64>,
+    /// Error of the machine's wall clock, in milliseconds.
+    pub(super) clock_error: Arc<AtomicI64>,
 }
 
 /// A running server. Clones refer to the same process.
@@ -90,12 +93,15 @@ impl SimulatedServer {
         begun: Instant,
         seed: u64,
     ) -> Result<Self, String> {
-        let clock: Arc<dyn Clock> = Arc::new(SimulatedClock::start(begun));
+        let clock: Arc<dyn Clock> = Arc::new(SimulatedClock {
+            error: disk.clock_error.clone(),
+            ..SimulatedClock::start(begun)
+        });
         let server = process.clone();
         let starting = process.spawn(async move {
             let log = SimulatedLog::open(disk.log, clock.clone());
             let log = Arc::new(log.map_err(|cause| cause.to_string())?);
-            server.spawn(log.clone().write_back(seed));
+            server.spawn(log.clone().write_back(seed, disk.sync_delay));
             let mut config = RaftNodeConfig::new(peer(number).id, DATACENTER);
             config.snapshot_entries = SNAPSHOT_ENTRIES;
             config.snapshot_interval = Duration::ZERO;
@@ -105,7 +111,7 @@ impl SimulatedServer {
             let snapshot = disk.snapshot;
             let raft = RaftNode::start_simulated(config, log, snapshot, machine, dialer, clock);
             let raft = raft.await.map_err(|cause| cause.to_string())?;
-            let ask_leader = read_index_sender(number, network);
+            let ask_leader = read_index_sender(number, network.clone());
             let reads = ReplicaReads::new(raft.clone(), server.clone(), ask_leader);
             let started = Self {
                 process: server,
@@ -113,7 +119,10 @@ impl SimulatedServer {
                 catalog,
                 reads: Arc::new(reads),
             };
-            let duty = reconcile_catalog(number, started.clone(), gossip);
+            started
+                .process
+                .spawn(watch_clock(number, started.clone(), network));
+            let duty = perform_duties(number, started.clone(), gossip);
             started.process.spawn(duty);
             Ok::<_, String>(started)
         });
@@ -141,24 +150,32 @@ fn read_index_sender(from: u64, network: SimulatedNetwork) -> ReadIndexSender {
     })
 }
 
-/// While this server leads: writes the nodes of the gossip pool, and whether they are alive, to the catalog.
-async fn reconcile_catalog(number: u64, server: SimulatedServer, gossip: GossipPool) {
-    let mut led_for = Duration::ZERO;
+/// While this server leads: writes to the catalog which nodes are alive, and ends sessions.
+async fn perform_duties(number: u64, server: SimulatedServer, gossip: GossipPool) {
+    let mut duties = ReplicaDuties::new(server.catalog.clone());
     loop {
-        sleep(RECONCILE_INTERVAL).await;
-        if !server.raft.status().is_leader() {
-            led_for = Duration::ZERO;
-            continue;
-        }
-        led_for += RECONCILE_INTERVAL;
+        sleep(ReplicaDuties::INTERVAL).await;
         let (members, removed) = gossip.members(number);
-        let knows_all = led_for >= MEMBERS_KNOWN_AFTER;
-        let commands = server
-            .catalog
-            .reconciliation(&members, &removed, DATACENTER, knows_all);
-        for command in commands {
-            // A failed write is repeated in the next round.
-            server.catalog.propose(&server.raft, command).await.ok();
+        duties
+            .perform(&server.raft, (&members, &removed), DATACENTER)
+            .await;
+    }
+}
+
+/// Compares the clocks of the voters, and gives up the leadership if this one is wrong.
+async fn watch_clock(number: u64, server: SimulatedServer, network: SimulatedNetwork) {
+    loop {
+        sleep(CLOCK_INTERVAL).await;
+        let (status, mut hellos) = (server.raft.status(), BTreeMap::new());
+        for voter in status.other_members().filter(|member| member.voter) {
+            let link = (number, number_of(&voter.peer).unwrap_or_default());
+            let hello = network.call(link, CLOCK_INTERVAL, |other| async move {
+                other.catalog.hello()
+            });
+            hellos.extend(hello.await.map(|hello| (voter.peer.id, hello)));
+        }
+        if let Some(successor) = server.catalog.compare_clocks(&status, &hellos) {
+            server.raft.transfer_leader(Some(successor)).await.ok();
         }
     }
 }
@@ -166,6 +183,7 @@ async fn reconcile_catalog(number: u64, server: SimulatedServer, gossip: GossipP
 /// The clocks of one machine.
 pub(super) struct SimulatedClock {
     booted: Instant,
+    error: Arc<AtomicI64>,
     begun: Instant,
 }
 
@@ -173,7 +191,11 @@ impl SimulatedClock {
     /// The clocks of a process that starts now. `begun`: start of the simulation.
     pub(super) fn start(begun: Instant) -> Self {
         let booted = Instant::now();
-        Self { booted, begun }
+        Self {
+            booted,
+            begun,
+            error: Arc::default(),
+        }
     }
 }
 
@@ -184,6 +206,10 @@ impl Clock for SimulatedClock {
 
     fn wall(&self) -> UnixMillis {
         let passed = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        UnixMillis(WALL_START_MILLIS.saturating_add(passed))
+        UnixMillis(
+            WALL_START_MILLIS
+                .saturating_add(passed)
+                .saturating_add_signed(self.error.load(Ordering::Relaxed)),
+        )
     }
 }

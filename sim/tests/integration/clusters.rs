@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use weft_sim::cluster::{FaultCounts, run, run_seeds};
+use weft_sim::cluster::{FaultCounts, Outage, run, run_seeds, survive};
 
 const TIME: Duration = Duration::from_secs(10);
 
@@ -40,4 +40,25 @@ fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
     for seed in 0..2 {
         assert_eq!(run(seed, TIME), results[&seed], "seed {seed}");
     }
+}
+
+#[test]
+fn living_holders_keep_their_locks_and_a_healthy_majority_takes_writes() {
+    let mut failures = Vec::new();
+    for outage in Outage::ALL {
+        let mut times = Vec::new();
+        for seed in 0..u64::from(weft_harness::times(3, 40)) {
+            match survive(outage, seed) {
+                Ok(took) => times.push(took),
+                Err(why) => failures.push(format!("{outage:?} with seed {seed}: {why}")),
+            }
+        }
+        times.sort();
+        let median = times.get(times.len() / 2);
+        println!("{outage:?}: median {median:?}, longest {:?}", times.last());
+        if outage == Outage::LeaderDies {
+            assert!(median < Some(&Duration::from_secs(1)), "{times:?}");
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

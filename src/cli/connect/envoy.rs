@@ -235,7 +235,8 @@ async fn agent_address(
     let file = args.grpc_ca_file.clone();
     let file = file.or_else(|| variable("GRPC_CACERT").map(PathBuf::from));
     let read = |path: PathBuf| {
-        std::fs::read_to_string(&path)
+        weft_config::read_value(&path)
+            .map(|pem| pem + "\n")
             .map_err(|error| CliFailure::usage(format!("cannot read {}: {error}", path.display())))
     };
     let mut files: Vec<PathBuf> = file.into_iter().collect();

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft_harness::{Api, World, acl};
+use weft_harness::mesh::{proxy, register};
+use weft_harness::{Api, World, acl, output_text};
 
 /// In every hidden value, and in no request.
 const SECRET_VALUE: &str = "classified";
@@ -332,6 +333,66 @@ fn no_response_depends_on_what_a_token_may_not_read() {
         "\n{}",
         leaks.into_values().collect::<Vec<_>>().join("\n")
     );
+}
+
+/// The test above has only idle things that are hidden as a whole. Here a token sees a node or a service, and not all that
+/// happens there.
+#[test]
+fn no_response_has_the_hidden_part_of_something_visible() {
+    let w = World::servers(1).start();
+    let api = w.at(1);
+    // A service with the name of its node, as on a machine that runs only that.
+    for status in ["passing", "critical"] {
+        let check = json!({"CheckID": "up", "Name": "up", "ServiceID": "front", "Status": status, "Output": SECRET_VALUE});
+        put(
+            &api,
+            "/v1/catalog/register",
+            &json!({"Node": "front", "Address": "10.1.0.1", "Service": {"Service": "front"}, "Check": check}),
+        );
+    }
+    api.write_entry(&json!({"Kind": "service-defaults", "Name": "alpha", "Protocol": "http"}));
+    let permission = json!({"Action": "allow", "HTTP": {"PathPrefix": "/allowed"}});
+    api.write_entry(&json!({"Kind": "service-intentions", "Name": "alpha", "Sources": [{"Name": "web", "Permissions": [permission]}]}));
+    let upstream = format!("{}:9191", w.address(1));
+    let [alpha, web] =
+        [9090, 8080].map(|unused| format!("{}:{unused}", w.address(1)).parse().unwrap());
+    register(&api, alpha, &proxy("alpha", 21_000, alpha, &[]));
+    register(
+        &api,
+        web,
+        &proxy("web", 21_001, web, &[("alpha", &upstream)]),
+    );
+    let (owner, mut requests) = (api.as_service("alpha"), requests());
+    for path in ["allowed", "denied"].map(|first| format!("/{first}/{SECRET_VALUE}")) {
+        requests.push(w.until("the owner to see the failed request", || {
+            Api::new(&upstream).get(&path).ok()?;
+            let seen = owner.try_json("/v1/internal/ui/refusals")?;
+            let row = seen["Refusals"]
+                .as_array()?
+                .iter()
+                .find(|row| row["Path"] == path && row["Outbound"] == false)?;
+            Some(format!(
+                "/v1/agent/explain/request/{}",
+                row["RequestID"].as_str()?
+            ))
+        }));
+    }
+    let reader = api.with_rules(r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } service "front" { policy = "deny" }"#);
+    w.until("a suggestion without the paths to be refused", || {
+        let output = output_text(&w.cli_with(1, reader.token(), &["intention", "suggest", "-l7"]));
+        output.contains("service:write").then_some(())
+    });
+    requests.retain(|request| !request.contains(HIDDEN_ID));
+    let probes: Vec<_> = requests
+        .into_iter()
+        .map(|request| (reader.clone(), request))
+        .collect();
+    let leaks = probes
+        .iter()
+        .zip(observe_all(&probes))
+        .filter(|(_, lines)| lines.concat().contains(SECRET_VALUE));
+    let leaks: Vec<_> = leaks.map(|((_, request), _)| request).collect();
+    assert!(leaks.is_empty(), "{leaks:#?}");
 }
 
 #[test]

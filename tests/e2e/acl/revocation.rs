@@ -144,8 +144,13 @@ fn servers_renew_their_certificates_with_the_key_that_one_of_them_has() {
         );
         std::fs::write(
             &file,
-            weft_identity::enrolment::renew_server_certificate(&facts, &key, (&ca, &ca_key), now)
-                .unwrap(),
+            weft_identity::enrolment::renew_server_certificate(
+                &facts,
+                &key,
+                &weft_identity::pki::read_pair((&ca, &ca_key)).unwrap(),
+                now,
+            )
+            .unwrap(),
         )
         .unwrap();
         assert!(w.cli(n, &["reload"]).status.success());

@@ -341,3 +341,19 @@ fn secrets_can_be_read_back_until_the_configuration_forbids_it() {
     });
     w.at(1).with_token(&token.secret).get(&path).unwrap().ok();
 }
+
+#[test]
+fn the_first_token_works_as_soon_as_the_node_is_healthy() {
+    for _ in 0..10 {
+        let mut w = World::dev()
+            .with(r#"-hcl=acl { enabled = true, tokens { initial_management = "first" } }"#);
+        w.launch(1);
+        let api = w.at(1).with_token("first");
+        w.until("the node to pass", || {
+            api.get(&format!("/v1/health/node/{}", w.node(1)))
+                .ok()
+                .filter(|reply| reply.text().contains("passing"))
+        });
+        api.get("/v1/acl/tokens").unwrap().ok();
+    }
+}

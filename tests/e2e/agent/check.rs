@@ -21,7 +21,7 @@ fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
 }
 
 /// Checks without anything to examine on a client agent in a cluster on one machine, without ACLs and encryption.
-const SKIPPED_ON_CLIENTS: [&str; 24] = [
+const SKIPPED_ON_CLIENTS: [&str; 27] = [
     "agent.loopback_services",
     "servers.disk",
     "servers.same_state",
@@ -35,6 +35,9 @@ const SKIPPED_ON_CLIENTS: [&str; 24] = [
     "gossip.addresses",
     "acme.certificates",
     "ca.agent",
+    "ca.server_renewal",
+    "ca.replacement",
+    "ca.cluster",
     "ca.files",
     "acl.default_policy",
     "acl.anonymous",

@@ -17,6 +17,26 @@ const NOT_RUN: &[(&str, &str)] = &[
         "weft proxy run",
         "does not end by itself; the tests of containers and pods",
     ),
+    (
+        "weft tls ca status",
+        "needs a cluster with a CA; cluster_ca.rs",
+    ),
+    (
+        "weft tls ca signer",
+        "needs a cluster with a CA; cluster_ca.rs",
+    ),
+    (
+        "weft tls ca replace",
+        "needs a cluster with a CA; cluster_ca.rs",
+    ),
+    (
+        "weft tls ca retire",
+        "needs a cluster with a CA; cluster_ca.rs",
+    ),
+    (
+        "weft tls ca create && weft tls ca replace",
+        "needs a cluster with a CA; cluster_ca.rs",
+    ),
     ("weft tap", "does not end by itself; the guide"),
     ("weft changes -kind=check -follow", "does not end by itself"),
     (

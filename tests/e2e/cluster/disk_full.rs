@@ -67,6 +67,42 @@ fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
 
 #[test]
 #[ignore = "needs root, to mount a disk"]
+fn a_leader_with_a_nearly_full_disk_gives_way() {
+    let mut w = World::servers(3);
+    let disk = SmallDisk::mount(&w.path("disk"), 512 * MIB);
+    let dir = disk.at.clone();
+    w.keep_data_in(1, &dir.join("s1"));
+    let guarded = Guarded {
+        world: w.start(),
+        _disk: disk,
+    };
+    let w = &guarded.world;
+    if w.leader() != 1 {
+        let servers = w.raft_servers(1);
+        let id = &servers
+            .iter()
+            .find(|server| server["Node"] == "s1")
+            .unwrap()["ID"];
+        w.at(1)
+            .request(
+                "POST",
+                &format!(
+                    "/v1/operator/raft/transfer-leader?id={}",
+                    id.as_str().unwrap()
+                ),
+                b"",
+            )
+            .unwrap()
+            .ok();
+    }
+    w.confirmed_leader(&[1]);
+    fill(&dir, &dir.join("ballast"), 3);
+    w.at(w.confirmed_leader(&[2, 3])).kv_put("color", "red");
+    assert!(w.log(1).contains("raft.leader_unfit"));
+}
+
+#[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_server_waits_for_room_for_its_next_log_segment() {
     let mut w = World::servers(1).with("-hcl=raft_logstore { wal { segment_size_mb = 1 } }");
     let disk = SmallDisk::mount(&w.path("disk"), 64 * MIB);

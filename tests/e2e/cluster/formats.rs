@@ -92,6 +92,61 @@ fn data_directories_open_whole() {
     }
 }
 
+/// A server with the data of format 5.
+fn upgraded_server() -> World {
+    let mut w = World::plain(1);
+    let (dir, format) = (
+        w.path("wal"),
+        formats().into_iter().find(|path| path.ends_with("v5")),
+    );
+    unpack(&format.unwrap().join("wal.tar.gz"), &dir);
+    w.keep_data_in(1, &dir);
+    w
+}
+
+#[test]
+fn an_upgraded_cluster_keeps_its_version_until_it_is_finalized() {
+    let mut w = upgraded_server().start();
+    let at = w.at(1);
+    let status = || at.try_json("/v1/operator/upgrade").unwrap();
+    let query = json!({"Name": "far", "Service": {"Service": "db", "Peer": "east"}}).to_string();
+    let write_new_field = || at.request("POST", "/v1/query", query.as_bytes()).unwrap();
+    let before = status();
+    assert!(
+        before["ClusterVersion"] == 5 && before["FinalizeAt"].is_string(),
+        "{before}"
+    );
+    w.stop(1);
+    w.restart(1);
+    assert_eq!(status(), before, "a restart does not prolong the wait");
+    let refusal = write_new_field().text();
+    assert!(
+        refusal.contains("weft operator upgrade finalize"),
+        "{refusal}"
+    );
+    let shown = output_text(&w.cli(1, &["operator", "upgrade", "status"]));
+    assert!(
+        shown.contains("can still go back") && shown.contains("s1"),
+        "{shown}"
+    );
+
+    let finalized = w.cli(1, &["operator", "upgrade", "finalize"]);
+    assert!(finalized.status.success(), "{}", output_text(&finalized));
+    assert_eq!(status()["Finalized"], true);
+    write_new_field().ok();
+}
+
+#[test]
+fn new_clusters_and_those_whose_wait_is_over_get_the_newest_version() {
+    let waited = upgraded_server().with(r#"-hcl=autopilot { upgrade_finalize_after = "1s" }"#);
+    for w in [waited.start(), World::plain(1).start()] {
+        w.until("the newest version", || {
+            let status = w.at(1).try_json("/v1/operator/upgrade")?;
+            (status["ClusterVersion"] == status["Members"][0]["Version"]).then_some(())
+        });
+    }
+}
+
 #[test]
 fn snapshots_restore_whole() {
     for format in formats() {

@@ -1,6 +1,7 @@
 //! Servers: replication, membership, faults, backups.
 
 mod chaos;
+mod cluster_ca;
 mod coordinates;
 mod copied_data;
 mod crashes;
@@ -17,6 +18,7 @@ mod joining;
 mod locks;
 mod machines;
 mod membership;
+mod outages;
 mod recover;
 mod replication;
 mod sessions;

@@ -168,6 +168,7 @@ fn a_restore_without_the_recovery_key_is_refused_until_the_loss_is_accepted() {
             .map(drop)
     });
     std::thread::sleep(Duration::from_secs(1));
+    run(&old, 1, &["peering", "generate-token", "-name=east"]);
     run(&old, 1, &["snapshot", "save", &backup]);
     let (domain, root) = root_of(&old.at(1));
 
@@ -184,6 +185,7 @@ fn a_restore_without_the_recovery_key_is_refused_until_the_loss_is_accepted() {
     let restored = output_text(&new.cli(1, &["snapshot", "restore", "-without-keys", &backup]));
     assert!(
         restored.contains("a new root signs")
+            && restored.contains("establish the peering again")
             && restored.contains("tokens of this cluster no longer work")
             && restored.contains("Restored snapshot"),
         "{restored}"

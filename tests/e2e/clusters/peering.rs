@@ -213,3 +213,58 @@ fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
         (state_of(&west, "east")? == "ACTIVE").then_some(())
     });
 }
+
+#[test]
+fn a_prepared_query_finds_the_instances_of_a_peer() {
+    let (east, west) = (cluster("east").start(), cluster("west").start());
+    register(&east.at(11), "orders", 1001);
+    peer(&east, &west);
+    import_orders(&east, &west, 1001);
+    for (name, service) in [
+        ("direct", json!({"Service": "orders", "Peer": "east"})),
+        ("unknown", json!({"Service": "orders", "Peer": "north"})),
+        (
+            "second",
+            json!({"Service": "orders", "Failover": {"Targets": [{"Peer": "north"}, {"Peer": "east"}]}}),
+        ),
+    ] {
+        west.at(11)
+            .request(
+                "POST",
+                "/v1/query",
+                json!({"Name": name, "Service": service})
+                    .to_string()
+                    .as_bytes(),
+            )
+            .unwrap()
+            .ok();
+    }
+    let shop = west.at(11).as_service("shop");
+    let port = |api: &Api, name| {
+        api.try_json(&format!("/v1/query/{name}/execute")).unwrap()["Nodes"][0]["Service"]["Port"]
+            .as_u64()
+    };
+    let expect = |name, expected: Option<u64>| {
+        west.until(&format!("{name} to find {expected:?}"), || {
+            let answer = dns::udp(
+                &west.address(11),
+                &format!("{name}.query.consul"),
+                SRV,
+                EDNS,
+            )
+            .answers
+            .pop();
+            let by_dns = answer.and_then(|record| record.rsplit(' ').nth(1)?.parse().ok());
+            (port(&shop, name) == expected && by_dns == expected).then_some(())
+        })
+    };
+    expect("second", Some(1001));
+    register(&west.at(11), "orders", 2002);
+    expect("second", Some(2002));
+    expect("direct", Some(1001));
+    expect("unknown", None);
+    let only_own = west
+        .at(11)
+        .with_rules(r#"service "orders" { policy = "read" } node_prefix "" { policy = "read" }"#);
+    assert_eq!(port(&only_own, "direct"), None);
+}

@@ -122,3 +122,24 @@ fn tokens_of_the_primary_datacenter_are_valid_without_token_replication() {
         (status(&user, "/v1/kv/none") == 403).then_some(())
     });
 }
+
+#[test]
+fn a_local_token_is_anonymous_in_another_datacenter() {
+    let first = acl::denying(1).start();
+    let second = secondary(&first, true);
+    second.until("the primary datacenter", || {
+        second.at(1).try_json("/v1/catalog/nodes?dc=dc1")
+    });
+    let local = acl::create(
+        &second.at(1),
+        &json!({"Local": true, "ServiceIdentities": [{"ServiceName": "web"}]}),
+    )
+    .secret;
+    for (header, parameter) in [(local.as_str(), ""), ("", local.as_str())] {
+        let reply = second
+            .at(1)
+            .with_token(header)
+            .get(&format!("/v1/catalog/services?token={parameter}&dc=dc1"));
+        assert_eq!(reply.unwrap().ok().json(), json!({}));
+    }
+}

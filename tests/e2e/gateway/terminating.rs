@@ -169,6 +169,12 @@ fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
     w.until("the bank to answer web", || {
         answers(&format!("{BANK} nobody"))
     });
+    for metric in [
+        "weft_gateway_certificate_expires_seconds",
+        "weft_tls_ca_expires_seconds",
+    ] {
+        w.until(metric, || at.metric(metric).filter(|end| *end > 1e9));
+    }
     w.until("the gateway to refuse batch", || {
         let answer = batch.get("/accounts").ok()?;
         assert_ne!(answer.status, 200, "an intention denies it");
@@ -261,4 +267,38 @@ fn a_subset_selects_among_the_instances_behind_the_gateway() {
             answers.iter().eq(expected).then_some(())
         });
     }
+}
+
+#[test]
+fn a_hash_keeps_each_user_at_one_instance_behind_the_gateway() {
+    let w = World::servers(1).clients(1).start();
+    let (at, address) = (w.at(11), w.address(11));
+    let _instances = [("one", 9_001), ("two", 9_002)].map(|(node, port)| {
+let instance = json!({"Node": node, "Address": address, "Service": {"Service": "ledger", "Port": port}});
+at.put("/v1/catalog/register", instance.to_string()).unwrap().ok();
+Application::start(node, &format!("{address}:{port}"))
+});
+    at.write_entry(&json!({"Kind": "service-defaults", "Name": "ledger", "Protocol": "http"}));
+    let balancer = json!({"Policy": "ring_hash", "HashPolicies": [{"Field": "header", "FieldValue": "x-user"}]});
+    at.write_entry(
+        &json!({"Kind": "service-resolver", "Name": "ledger", "LoadBalancer": balancer}),
+    );
+    link(&at, &json!([{"Name": "ledger"}]));
+    register_gateway(&at, &address, "ledger");
+    intend(&at, "web", "ledger", "allow");
+    let web = Api::new(&register_caller(&w, 1, "web", 1, "ledger"));
+    w.until("a response", || {
+        web.get("/").ok().filter(|reply| reply.status == 200)
+    });
+    let instances = || {
+        Vec::from_iter((0..40).map(|user| {
+            web.get_with("/", &format!("x-user: {user}"))
+                .unwrap()
+                .ok()
+                .text()
+        }))
+    };
+    let first = instances();
+    assert_eq!(BTreeSet::from_iter(&first).len(), 2);
+    assert_eq!(instances(), first);
 }

@@ -107,3 +107,31 @@ fn other_programs_see_the_chain_that_proxies_follow_and_near_instances_come_firs
     let topology = topology.unwrap().ok().json();
     assert_eq!(topology["Upstreams"][0]["Name"], "db", "{topology}");
 }
+
+#[test]
+fn the_idle_timeout_of_an_upstream_holds_in_a_tunnel_and_on_one_machine() {
+    let w = World::servers(1).clients(1).start();
+    let db = Application::start("db", &format!("{}:5432", w.address(1)));
+    intend(&w.at(1), "web", "db", "allow");
+    register(
+        &w.at(1),
+        db.address(),
+        &proxy("db", 21_000, db.address(), &[]),
+    );
+    let calls = [1, 11].map(|n| {
+        let (upstream, unused) = (
+            format!("{}:9191", w.address(n)),
+            format!("{}:8080", w.address(n)).parse().unwrap(),
+        );
+        let mut sidecar = proxy("web", 21_001, unused, &[("db", &upstream)]);
+        sidecar["Proxy"]["Upstreams"][0]["Config"] = json!({"idle_timeout_ms": 2_000});
+        register(&w.at(n), unused, &sidecar);
+        w.until("an answer", || {
+            let mut call = Call::open(&upstream).ok()?;
+            call.ask("hello").ok().map(|_| call)
+        })
+    });
+    for mut call in calls {
+        call.ended().unwrap();
+    }
+}

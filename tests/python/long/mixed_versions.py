@@ -1,4 +1,5 @@
 """Replaces a cluster of the last release by this version, one machine after the other, while all of it is used.
+All machines then go back to the release and forward again, before the upgrade is finalized.
 
     python3 -m tests.python.long.mixed_versions WEFT RELEASED   the programs of this version and of the last release
 
@@ -35,7 +36,8 @@ READ_REMOTE = "weft kv get -datacenter=dc2 color"
 # What the last release lacks, each with a part of the reason for which it is refused: keys of `server_settings`, and
 # commands. Remove what a release has.
 NEW_SETTINGS: dict[str, str] = {}
-NEW_COMMANDS: dict[str, str] = {}
+NEW_COMMANDS = {"weft tls ca retire": "weft operator upgrade finalize"}
+FINALIZE = "weft operator upgrade finalize"
 # Checks that warn while versions differ.
 VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
 
@@ -72,6 +74,9 @@ class Upgrade:
                 await self.install(client, self.weft)
         await self.add_client("c4", self.released, "an old client agent joins new servers")
         await self.install(self.clients[-1], self.weft)
+        await self.go_back_and_forward()
+        await self.succeed(self.clients[0], FINALIZE)
+        await self.verify("the upgrade is finalized")
         for machine in self.machines:
             self.report.check(f"{machine.node} finds one version", await machine.problems(*VERSION_CHECKS), [])
         await self.finish_new_features()
@@ -108,6 +113,18 @@ class Upgrade:
             await self.install(server, self.weft)
             if server is not order[-1]:
                 await self.refuse_new_features(server)
+
+    async def go_back_and_forward(self):
+        """Every machine runs this version. The release reads all that it has written, a snapshot included."""
+        await self.refuse_new_features(self.servers[0])
+        await self.succeed(self.servers[0], f"weft snapshot save -verify {self.folder}/upgraded.snap")
+        for machine in reversed(self.machines):
+            await self.install(machine, self.released)
+        await self.succeed(self.servers[0], f"weft snapshot inspect {self.folder}/upgraded.snap")
+        for machine in self.machines:
+            await self.install(machine, self.weft)
+            if machine is self.servers[0]:
+                await self.refuse(machine, FINALIZE, "s2 supports only version")
 
     async def lead(self, server):
         """Makes a server the leader."""
@@ -154,10 +171,9 @@ class Upgrade:
             await self.refuse(self.servers[0], f"weft validate {file} 2>&1 | grep -v valid!; false", reason)
 
     async def refuse_new_features(self, server):
-        """Until all servers are new: at a new server, at a new client agent, and at old machines."""
-        for machine in (server, self.clients[-1]):
-            for command, reason in NEW_COMMANDS.items():
-                await self.refuse(machine, command, reason)
+        """Until the upgrade is finalized."""
+        for command, reason in NEW_COMMANDS.items():
+            await self.refuse(server, command, reason)
 
     async def refuse(self, machine, command, reason):
         code, output = await machine.run(command)
@@ -199,8 +215,8 @@ class Upgrade:
             await server.install(self.released, {})
         except RuntimeError as error:
             refusal = str(error)
-        is_clear = not refusal or re.search(r"the cluster (to|is at) version \d+, this b", refusal)
-        self.report.check("the release refuses a newer state, if there is one", "" if is_clear else refusal, "")
+        is_clear = re.search(r"the cluster (to|is at) version \d+, this b", refusal)
+        self.report.check("the release refuses a newer state", "" if is_clear else refusal or "it has started", "")
         await self.install(server, self.weft)
 
 

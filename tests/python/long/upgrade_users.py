@@ -2,6 +2,8 @@
 
 import asyncio
 import base64
+import contextlib
+import itertools
 import json
 import socket
 import struct
@@ -11,7 +13,7 @@ from ..harness.applications import request, send
 from .upgrade_machines import CLIENTS, DENIED_PORT, UPSTREAM_PORT
 
 CALL_SECONDS_MAX = 10
-CALL_INTERVAL = 0.02
+CALL_INTERVAL, WRITE_INTERVAL = 0.02, 0.1
 # Within the time that a request may take, also if it first waits for a leader.
 BLOCKING_QUERY = "wait=1s"
 STEP_KEY, LOCK_KEY = "/kv/upgrade-step", "/kv/upgrade-lock"
@@ -35,6 +37,7 @@ class Use:
         # Responses to calls, and the newest value that blocking queries have returned, by node.
         self.calls, self.values = {}, {}
         self.session = None
+        self.acknowledged = set()
 
     async def begin(self, server):
         """Writes the configuration of the mesh, and takes a lock."""
@@ -52,6 +55,16 @@ class Use:
         if machine.node in CLIENTS:
             await until_async(lambda: call(machine, UPSTREAM_PORT), lambda status: status == 200, SOON)
             self.tasks[machine.node, "call"] = asyncio.create_task(self.call_all_the_time(machine))
+            self.tasks[machine.node, "write"] = asyncio.create_task(self.write_all_the_time(machine))
+
+    async def write_all_the_time(self, machine):
+        """A write may fail while its agent or a server of the release stops, but none that is acknowledged may be lost."""
+        for number in itertools.count():
+            key = f"stream/{machine.node}-{number}"
+            with contextlib.suppress(OSError, RuntimeError):
+                if await machine.put(f"/kv/{key}") is True:
+                    self.acknowledged.add(key)
+            await asyncio.sleep(WRITE_INTERVAL)
 
     async def query(self, machine):
         """Waits for each change of a key. An agent that is being replaced may end a query."""
@@ -95,6 +108,9 @@ class Use:
             check(f"{client.node} may not call a service without an intention", await call(client, DENIED_PORT), 403)
             went_on = await last_result_async(lambda c=client: self.has_called(c, calls), seconds=SOON)
             check(f"calls from {client.node} go on", went_on, True)
+        acknowledged = set(self.acknowledged)
+        lost = acknowledged - set(await machines[0].get("/kv/stream/?keys") or [])
+        check(f"none of {len(acknowledged)} acknowledged writes is lost", (bool(acknowledged), lost), (True, set()))
         check("no call and no blocking query has failed", self.failures, [])
         self.failures = []
 

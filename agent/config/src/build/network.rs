@@ -190,7 +190,18 @@ impl ConfigBuilder<'_> {
         if let Some(address) = self.single_address("bind_addr", settings.bind_addr) {
             return address;
         }
-        if settings.bind_addr.is_none() && !settings.bind_all_interfaces {
+        // Other machines call the advertised address, so something has to listen there.
+        let mut advertised = settings
+            .advertise
+            .into_iter()
+            .flatten()
+            .filter(|text| !text.is_empty());
+        let is_advertised = advertised.any(|text| {
+            !text
+                .parse()
+                .is_ok_and(|address: IpAddr| address.is_loopback())
+        });
+        if settings.bind_addr.is_none() && !settings.bind_all_interfaces && !is_advertised {
             let message = "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only";
             self.problem(
                 ProblemCode::Advice,

@@ -94,6 +94,12 @@ impl ConfigBuilder<'_> {
                 0,
             ),
             min_quorum: self.count_u32("autopilot.min_quorum", raw.min_quorum, 0, 0..=99),
+            await_restore: raw.await_restore.unwrap_or(false),
+            upgrade_finalize_after: self.duration(
+                "autopilot.upgrade_finalize_after",
+                raw.upgrade_finalize_after.as_deref(),
+                "168h",
+            ),
             server_stabilization_time: self.duration(
                 "autopilot.server_stabilization_time",
                 raw.server_stabilization_time.as_deref(),

@@ -353,7 +353,7 @@ fn judge_url(url: &str) -> Result<(), DefinitionError> {
             format!("invalid HTTP check URL {url:?}: {why}"),
         ))
     };
-    let Ok(uri) = url.parse::<http::Uri>() else {
+    let Ok(uri) = weft_base::url::with_host(url).parse::<http::Uri>() else {
         return refuse("it does not parse as a URL");
     };
     match (uri.scheme_str(), uri.host()) {

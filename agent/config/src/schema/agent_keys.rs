@@ -367,6 +367,7 @@ const AUTO_ENCRYPT: &[SchemaKey] = &[
 ];
 
 const AUTOPILOT: &[SchemaKey] = &[
+    key("await_restore", Bool),
     key("cleanup_dead_servers", Bool),
     silent("disable_upgrade_migration", Bool),
     key("last_contact_threshold", Duration),
@@ -374,6 +375,7 @@ const AUTOPILOT: &[SchemaKey] = &[
     key("min_quorum", Int),
     silent("redundancy_zone_tag", Text),
     key("server_stabilization_time", Duration),
+    key("upgrade_finalize_after", Duration),
     silent("upgrade_version_tag", Text),
 ];
 

@@ -69,6 +69,11 @@ fn loopback_is_open_the_network_is_not() {
     const KEY: &str = "encrypt = \"pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=\"\n";
     const TLS: &str = "tls { defaults { ca_file = \"a\" cert_file = \"b\" key_file = \"c\" verify_incoming = true verify_outgoing = true } }\n";
     check_exposure("server = true", &[]);
+    check_exposure("advertise_addr = \"127.0.0.1\"", &[]);
+    check_exposure(
+        "advertise_addr = \"10.0.0.7\"",
+        &["exposure.gossip", "exposure.rpc"],
+    );
     check_exposure("server = true bind_addr = \"127.0.0.3\"", &[]);
     check_exposure("bind_addr = \"::1\"", &[]);
     check_exposure(

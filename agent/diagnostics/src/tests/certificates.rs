@@ -45,6 +45,15 @@ pub(super) const FAULTS: &[Fault] = &[
             1_780_272_060,
         );
     }),
+    (&["ca.server_renewal"], |facts| {
+        measured(facts, "weft_tls_server_can_renew", 0)
+    }),
+    (&["ca.replacement"], |facts| {
+        measured(facts, "weft_tls_replaced_cas", 1)
+    }),
+    (&["ca.cluster"], |facts| {
+        measured(facts, "weft_tls_ca_expires_seconds", 1_781_000_000)
+    }),
     (&["ca.files"], |facts| {
         let tests = facts.tests.iter_mut();
         let mut files = tests.filter(|(test, _)| matches!(test, LocalTest::Certificate(_)));

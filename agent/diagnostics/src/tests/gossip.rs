@@ -6,6 +6,9 @@ use super::{Fault, at, counted, measured, refused_lately};
 use crate::facts;
 
 pub(super) const FAULTS: &[Fault] = &[
+    (&["gossip.protections"], |facts| {
+        at(facts, facts::UPGRADE)["Members"][0]["IgnoresProtections"] = true.into();
+    }),
     (&["gossip.failed"], |facts| {
         at(facts, facts::MEMBERS)[1]["Status"] = 4.into();
     }),

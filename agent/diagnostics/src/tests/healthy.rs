@@ -124,6 +124,8 @@ fn metrics() -> Value {
         ("weft_http_blocking_queries", 3),
         ("weft_join_certificate_expires_seconds", 1_781_000_000),
         ("weft_process_signs_of_life_missed_total", 0),
+        ("weft_tls_server_can_renew", 1),
+        ("weft_tls_replaced_cas", 0),
         ("weft_proxy_access_log_lost_total", 0),
         ("weft_proxy_process_not_replaced_total", 0),
         ("weft_proxy_process_restarts_total", 0),
@@ -143,7 +145,8 @@ fn metrics() -> Value {
     let samples = ["log_write", "commit"].map(|what| {
         json!({"Name": format!("weft_raft_{what}_duration_seconds"), "Count": 1_000, "Sum": 5})
     });
-    let gauges = [&gauges[..], &refused[..], &[tombstones][..]].concat();
+    let ca = json!({"Name": "weft_tls_ca_expires_seconds", "Labels": {"interface": "internal_rpc"}, "Value": 1_900_000_000});
+    let gauges = [&gauges[..], &refused[..], &[tombstones, ca][..]].concat();
     json!({"Gauges": gauges, "Counters": [], "Samples": samples})
 }
 
@@ -200,6 +203,10 @@ fn of_catalog() -> Vec<(&'static str, Value)> {
         (facts::CRITICAL_CHECKS, json!([])),
         (facts::CHECK_CHANGES, json!({"Changes": []})),
         (facts::SESSIONS, json!([])),
+        (
+            facts::UPGRADE,
+            json!({"Members": [{"Node": "c1", "IgnoresProtections": false}]}),
+        ),
         (
             facts::CA_PROVIDER,
             json!({"Provider": "vault", "Reason": "", "Problem": ""}),

@@ -9,7 +9,9 @@ use hickory_proto::rr::RecordType;
 use weft_catalog::prepared_query::{render, select};
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{CatalogState, ReadTrace};
-use weft_cluster::query_failover::{FAILOVER_AGE_MAX, failover_datacenters, instances_topic};
+use weft_cluster::query_failover::{
+    FAILOVER_AGE_MAX, QueryPlace, failover_places, instances_topic,
+};
 use weft_cluster::{CatalogView, CatalogViewState};
 use weft_proto::v1::PreparedQuery;
 
@@ -27,12 +29,26 @@ pub(super) struct RemoteView {
     pub(super) is_optional: bool,
 }
 
-/// A prepared query that another datacenter answers.
+/// A prepared query that another datacenter answers, or the peer that it names.
 pub(super) struct RemoteExecution {
     pub(super) query: PreparedQuery,
     pub(super) state: Arc<CatalogState>,
     /// The settings for names of that datacenter.
     pub(super) compiled: Arc<CompiledOptions>,
+}
+
+impl RemoteExecution {
+    /// The queried name as one of the catalog that answers.
+    pub(super) fn name_there(&self, name: QueriedName) -> QueriedName {
+        let name = name.without_datacenter();
+        match self.query.peer.as_str() {
+            "" => name,
+            peer => QueriedName::Imported {
+                peer: peer.to_owned(),
+                target: Box::new(name),
+            },
+        }
+    }
 }
 
 impl CompiledOptions {
@@ -120,7 +136,7 @@ impl DnsResolver {
         })
     }
 
-    /// Finds the datacenter that answers a prepared query without instances here. `Ok(None)`: the query has instances,
+    /// Finds the datacenter or peer that answers a prepared query without instances here. `Ok(None)`: the query has instances,
     /// or no other datacenter has. The error is a view to wait for.
     pub(super) fn fail_over(
         &self,
@@ -130,21 +146,63 @@ impl DnsResolver {
         reader: &DnsPermissions<'_>,
         progress: &QueryProgress,
     ) -> Result<Option<RemoteExecution>, MissingData> {
-        let (QueriedName::Query { name, .. }, None, Some(directory)) =
-            (target, &compiled.remote, &self.datacenters)
-        else {
+        let QueriedName::Query { name, .. } = target else {
             return Ok(None);
         };
         let trace = ReadTrace::off();
         let stored = state.read(&trace).find_prepared_query(name);
-        let stored = stored.filter(|query| query.failover.is_some());
+        let stored = stored.filter(|query| query.failover.is_some() || !query.peer.is_empty());
         let query = stored.and_then(|query| render(query, name, &self.expressions).ok());
-        let Some(query) = query.filter(|query| !has_instances(state, query, reader)) else {
+        let Some(mut query) =
+            query.filter(|query| !query.peer.is_empty() || !has_instances(state, query, reader))
+        else {
             return Ok(None);
         };
+        let own_peer = Some(std::mem::take(&mut query.peer)).filter(|peer| !peer.is_empty());
+        let directory = self.datacenters.as_ref();
+        let mut places = Vec::from_iter(own_peer.clone().map(QueryPlace::Peer));
+        if compiled.remote.is_none() {
+            places.extend(failover_places(
+                &query,
+                &directory.and_then(|all| all.names()).unwrap_or_default(),
+            ));
+        }
         let topic = instances_topic(&query);
-        for datacenter in failover_datacenters(&query, &directory.names().unwrap_or_default()) {
-            let Some(catalog) = directory.catalog(&datacenter) else {
+        let at_peer = |peer: String| {
+            let topic = ViewTopic::of_peer(&peer, topic.clone());
+            match compiled
+                .remote
+                .as_ref()
+                .unwrap_or(&self.view)
+                .read_topic(&topic)
+            {
+                CatalogViewState::Ready { state, .. } => Ok(RemoteExecution {
+                    query: PreparedQuery {
+                        peer,
+                        ..query.clone()
+                    },
+                    state,
+                    compiled: compiled.clone(),
+                }),
+                CatalogViewState::Unknown => Err(compiled.missing_view(topic)),
+            }
+        };
+        for place in places {
+            let datacenter = match place {
+                QueryPlace::Datacenter(name) => name,
+                QueryPlace::Peer(peer) => {
+                    let found = at_peer(peer)?;
+                    if has_instances(
+                        &found.state,
+                        &query,
+                        &reader.clone().for_peer(&found.query.peer),
+                    ) {
+                        return Ok(Some(found));
+                    }
+                    continue;
+                }
+            };
+            let Some(catalog) = directory.and_then(|all| all.catalog(&datacenter)) else {
                 continue;
             };
             match catalog.read_topic(&topic) {
@@ -171,7 +229,8 @@ impl DnsResolver {
                 _ => {}
             }
         }
-        Ok(None)
+        // A service of the same name in this cluster is another one.
+        own_peer.map(at_peer).transpose()
     }
 }
 

@@ -298,13 +298,20 @@ pub(super) fn observed_denial(
         true => case.destination.name.as_str(),
         false => request.destination.as_str(),
     };
+    let is_hidden = request.path == crate::HIDDEN_PATH;
+    if is_hidden && decision(case, service, None).reason == "intention.l7" {
+        let text = format!(
+            "the proxy of {service} denied a request; its path is shown to a token that may write one of the two services"
+        );
+        return Some(INTENTION.failed(text).because(&request.reason));
+    }
     let attributes = RequestAttributes {
         method: super::non_empty(&request.method, "GET"),
         path: super::non_empty(&request.path, "/"),
         query: "",
         field: &|_: &str| Vec::new(),
     };
-    let decision = match is_probe {
+    let decision = match is_probe || is_hidden {
         true => decision(case, service, None),
         false => decision(case, service, Some(&attributes)),
     };

@@ -214,9 +214,19 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
             }
             Some(rendered(call, query, name).map(|mut query| {
                 query.connect |= mesh;
-                let mut rows = select(reader, &query);
-                rows.retain(|row| own.may_see(call, row));
-                order(call, &query, state, &mut rows);
+                let imported = (!query.peer.is_empty()).then(|| reader.imported(&query.peer));
+                let trace = ReadTrace::off();
+                let mut rows = match &imported {
+                    Some(imported) => select(&imported.read(&trace), &query),
+                    None => select(reader, &query),
+                };
+                rows.retain(|row| own.may_see(call, &query, row));
+                order(
+                    call,
+                    &query,
+                    imported.as_deref().unwrap_or(state),
+                    &mut rows,
+                );
                 rows.truncate(limit);
                 let here = (call.api.deps.info.datacenter.as_str(), 0);
                 let reply = executed(&query, &rows, here);
@@ -258,7 +268,18 @@ impl QueryToken {
         Ok(Self { secret, authorizer })
     }
 
-    fn may_see(&self, call: &ApiCall, row: &InstanceHealth<'_>) -> bool {
+    fn may_see(&self, call: &ApiCall, query: &PreparedQuery, row: &InstanceHealth<'_>) -> bool {
+        if !query.peer.is_empty() {
+            let reads = |resource| match &self.authorizer {
+                Some(own) => own.reads_imported(resource),
+                None => call.guard.authorizer().reads_imported(resource),
+            };
+            let is_visible = reads(AclResource::Service) && reads(AclResource::Node);
+            if !is_visible {
+                call.guard.count_hidden();
+            }
+            return is_visible;
+        }
         let (service, node) = (row.service.name.as_bytes(), row.node.name.as_bytes());
         let Some(authorizer) = &self.authorizer else {
             return call.guard.may_read(AclResource::Service, service)
@@ -358,17 +379,22 @@ fn executed(
             json.key("Service").string(&query.service);
             json.key("Nodes").list(rows, |json, row| {
                 json.object(|json| {
-                    records::node(json.key("Node"), row.node);
-                    records::service(json.key("Service"), row.service);
-                    json.key("Checks")
-                        .list(&row.checks, |json, check| records::check(json, check));
+                    records::node_of(json.key("Node"), row.node, &query.peer);
+                    records::service_of(json.key("Service"), row.service, &query.peer);
+                    json.key("Checks").list(&row.checks, |json, check| {
+                        records::check_of(json, check, &query.peer)
+                    });
                 });
             });
             json.key("DNS")
                 .object(|json| json.key("TTL").string(&query.dns_ttl));
-            json.key("Datacenter").string(datacenter);
+            json.key("Datacenter").string(if query.peer.is_empty() {
+                datacenter
+            } else {
+                ""
+            });
             json.key("Failovers").number(failovers);
-            json.key("PeerName").string("");
+            json.key("PeerName").string(&query.peer);
         });
     });
     match empty_result_reason(query).filter(|_| rows.is_empty()) {
@@ -460,6 +486,9 @@ fn write_service(json: &mut JsonWriter, query: &PreparedQuery) {
         }
     }
     json.key("Connect").boolean(query.connect);
+    if !query.peer.is_empty() {
+        json.key("Peer").string(&query.peer);
+    }
 }
 
 /// Writes an empty list as `null`, like Go does with a nil slice.
@@ -516,6 +545,10 @@ fn parse(body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
         regexp: template.text("Regexp")?,
         remove_empty_tags: template.flag("RemoveEmptyTags")?,
     };
+    if !service.text("SamenessGroup")?.is_empty() {
+        let text = "Invalid prepared query: weft has no sameness groups; name the peers in Failover.Targets";
+        return Err(ApiError::internal("query.failover", text));
+    }
     Ok(PreparedQuery {
         id: body.text("ID")?,
         name: body.text("Name")?,
@@ -530,6 +563,7 @@ fn parse(body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
         only_passing: service.flag("OnlyPassing")?,
         ignore_check_ids: service.texts("IgnoreCheckIDs")?,
         near: service.text("Near")?,
+        peer: service.text("Peer")?,
         tags: service.texts("Tags")?,
         node_meta: service.text_map("NodeMeta")?,
         service_meta: service.text_map("ServiceMeta")?,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use serde_json::Value;
+use weft_catalog::acl::ANONYMOUS_SECRET;
 use weft_client::ServerClient;
 use weft_cluster::{RelayBody, RelayCall, RelayTimeout, RequestRelay as _};
 use weft_proto::json::JsonObject;
@@ -18,6 +19,7 @@ use super::error::ApiError;
 use super::query::QueryString;
 use super::reply::ApiReply;
 use crate::api::HttpApi;
+use crate::auth::request_token::{TOKEN, sent_token};
 
 impl HttpApi {
     /// The datacenter for which a request is, if it is another one. Endpoints under `/v1/agent/` are about this agent
@@ -41,7 +43,7 @@ impl HttpApi {
     pub(crate) async fn forward_to_datacenter(
         self: &Arc<Self>,
         datacenter: &str,
-        request: (Parts, RelayBody),
+        mut request: (Parts, RelayBody),
         query: &QueryString,
         origin: (Option<IpAddr>, Option<&str>),
     ) -> Result<ApiReply, ApiError> {
@@ -49,8 +51,37 @@ impl HttpApi {
             return self.forward_to_server(relay, request, query, origin).await;
         }
         let relay = self.datacenter_relay(datacenter)?;
+        self.remove_local_token(&mut request.0, query, origin.1.is_some())
+            .await;
         let answer = self.forward_to_server(&relay, request, query, origin).await;
         self.count_remote_call(datacenter, answer)
+    }
+
+    /// Makes a request with a local token anonymous, as Consul does: no other datacenter knows the token, or should see it.
+    /// `is_complete`: a default token has been added already.
+    async fn remove_local_token(&self, head: &mut Parts, query: &QueryString, is_complete: bool) {
+        let sent = sent_token(query, &head.headers);
+        let default = self
+            .default_token()
+            .filter(|_| sent.is_empty() && !is_complete);
+        let resolved = self
+            .deps
+            .access
+            .authorizer(default.as_deref().unwrap_or(sent))
+            .await;
+        if !resolved.is_ok_and(|caller| caller.token().is_some_and(|token| token.local)) {
+            return;
+        }
+        head.headers.remove(http::header::AUTHORIZATION);
+        head.headers
+            .insert(TOKEN, http::HeaderValue::from_static(ANONYMOUS_SECRET));
+        let parameters = head.uri.query().unwrap_or_default().split('&');
+        let kept: Vec<_> = parameters
+            .filter(|pair| !pair.starts_with("token="))
+            .collect();
+        if let Ok(uri) = format!("{}?{}", head.uri.path(), kept.join("&")).parse() {
+            head.uri = uri;
+        }
     }
 
     fn datacenter_relay(&self, datacenter: &str) -> Result<ServerClient, ApiError> {
@@ -109,6 +140,9 @@ impl ApiCall {
             .api
             .forwarded_head(self.head.clone(), &self.query, origin);
         head.headers.remove(http::header::CONTENT_LENGTH);
+        self.api
+            .remove_local_token(&mut head, &self.query, true)
+            .await;
         let call = RelayCall {
             head,
             body: RelayBody::Whole(body.to_string().into()),

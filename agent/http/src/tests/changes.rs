@@ -16,6 +16,7 @@ use super::world::World;
 
 fn change(index: u64, kind: ChangedKind, name: &str, node: &str) -> Arc<CatalogChange> {
     Arc::new(CatalogChange {
+        is_node_check: name == node,
         index,
         at_millis: index * 1_000,
         kind,

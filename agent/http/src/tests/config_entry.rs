@@ -499,3 +499,34 @@ async fn a_proxy_is_merged_with_its_entries() {
     assert_eq!(bad.status, 400);
     world.stop().await;
 }
+
+#[tokio::test]
+async fn a_protection_that_an_older_agent_would_ignore_is_refused_with_its_name() {
+    // Its member `n1` has the gossip tags of version 4.
+    let world = World::start().await;
+    let sidecar = json!({"Service": "db-proxy", "Kind": "connect-proxy", "Port": 21_000, "Proxy": {"DestinationServiceName": "db"}});
+    let registration = json!({"Node": "n1", "Address": "10.0.0.1", "Service": sidecar});
+    let protect = |service| {
+        let config = json!({"HttpService": {"Target": {"URI": "127.0.0.1:9000"}}});
+        let extension = json!({"Name": "builtin/ext-authz", "Arguments": {"Config": config}});
+        json!({"Kind": "service-defaults", "Name": service, "Protocol": "http", "EnvoyExtensions": [extension]}).to_string()
+    };
+    assert_eq!(
+        world
+            .ask("PUT /v1/catalog/register", &registration.to_string())
+            .await
+            .status,
+        200
+    );
+    let refused = world.ask("PUT /v1/config", &protect("db")).await.text();
+    assert!(refused.contains("first upgrade n1"), "{refused}");
+    assert_eq!(
+        world.get("/v1/config/service-defaults/db").await.status,
+        404
+    );
+    assert_eq!(
+        world.ask("PUT /v1/config", &protect("web")).await.status,
+        200
+    );
+    world.stop().await;
+}

@@ -249,6 +249,7 @@ async fn proxies_that_lag_behind_come_first() {
         ..report("n2")
     }]);
     let change = weft_cluster::CatalogChange {
+        is_node_check: false,
         index: 9,
         at_millis: 4_000,
         kind: weft_cluster::ChangedKind::ConfigEntry,

@@ -81,7 +81,8 @@ async fn the_page_is_at_every_address_below_the_content_path() {
         assert_eq!(world.get(path).await.text(), page.text(), "{path}");
     }
     let refused = world.ask("POST /ui/", "").await;
-    assert_eq!((refused.status, refused.header("Allow")), (405, "GET"));
+    assert_eq!((refused.status, refused.header("Allow")), (405, "GET,HEAD"));
+    assert_eq!(world.ask("HEAD /ui/", "").await.status, 200);
     assert_eq!(world.get("/v1/nothing").await.status, 404);
     world.stop().await;
 }

@@ -109,8 +109,7 @@ async fn fetch(
     reach: &CheckConnector,
 ) -> Result<HttpCheckResponse, String> {
     let began = tokio::time::Instant::now();
-    let uri: Uri = check
-        .url
+    let uri: Uri = weft_base::url::with_host(&check.url)
         .parse()
         .map_err(|error| format!("invalid URL: {error}"))?;
     let first_host = uri.host().unwrap_or_default().to_owned();
@@ -237,7 +236,7 @@ fn request(
     if !hop.body.is_empty() && !headers.contains_key(CONTENT_TYPE) {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
-    let path = hop.uri.path_and_query().map_or("/", |path| path.as_str());
+    let path = weft_base::url::request_target(hop.uri.path(), hop.uri.query());
     let mut request = Request::new(Full::new(hop.body.clone()));
     *request.method_mut() = hop.method.clone();
     *request.uri_mut() = path.parse().map_err(|_| format!("invalid path {path:?}"))?;

@@ -62,7 +62,10 @@ impl LocalState {
         let mut store = None;
         if let Some(root) = &config.data_dir {
             let (opened, found) = RegistrationStore::open(root, persisted::id_of, &config.sealing)?;
-            let saved = persisted::read(root, &opened, found, clock.wall());
+            let mut saved = persisted::read(root, &opened, found, clock.wall());
+            if config.has_rebooted {
+                saved.forget_results(&opened);
+            }
             if saved.lost {
                 let failed = |cause| OpenError::Io {
                     path: root.clone(),

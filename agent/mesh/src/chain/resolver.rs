@@ -646,7 +646,7 @@ pub(crate) fn policy(balancer: &LoadBalancer) -> Option<BalancingPolicy> {
     }
 }
 
-fn hashed(policy: &HashPolicy) -> RequestHashPolicy {
+pub(crate) fn hashed(policy: &HashPolicy) -> RequestHashPolicy {
     let name = policy.field_value.clone();
     let part = match policy.field.as_str() {
         "header" => HashedPart::Header(name),

@@ -21,7 +21,8 @@ use weft_identity::ca::TrustDomain;
 use weft_proto::v1;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::{
-    DestinationIntentions, HttpSettings, PlaintextPolicy, TcpOrUnixAddress, UnderscoreHeaders,
+    DestinationIntentions, HttpSettings, IDLE_TIMEOUT, PlaintextPolicy, TcpOrUnixAddress,
+    UnderscoreHeaders,
 };
 use weft_proxy::filter::rate::RateLimitPlan;
 use weft_proxy::plan::{
@@ -45,8 +46,7 @@ use crate::problem::{ProblemSeverity, ProxyProblem};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a caller's TLS handshake (`handshake_timeout_ms`).
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Idle connections are closed after this time (`tcp_idle_timeout_ms`): Envoy's default for TCP.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
+
 /// Timeout for an application's response to begin (`local_request_timeout_ms`): Envoy's default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Default limit of concurrent connections to a service (`max_inbound_connections`) and to an upstream

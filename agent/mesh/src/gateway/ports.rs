@@ -18,7 +18,7 @@ use weft_catalog::gateway::bind::GatewayFacts as _;
 use weft_catalog::gateway::{BoundHost, BoundLimits, BoundListener, BoundService, BoundTls};
 use weft_identity::CertificateFields;
 use weft_proxy::balance::OutlierDetection;
-use weft_proxy::config::{HttpSettings, TcpOrUnixAddress};
+use weft_proxy::config::{HttpSettings, IDLE_TIMEOUT, TcpOrUnixAddress};
 use weft_proxy::plan::gateway::{
     GatewayCertificatePlan, GatewayHostPlan, GatewayListenerPlan, GatewayPortPlan, GatewayTlsPlan,
 };
@@ -32,7 +32,7 @@ use super::settings::GatewaySettings;
 use crate::chain::entries::is_http;
 use crate::chain::resolver::DiscoveryChain;
 use crate::compile::proxy;
-use crate::compile::proxy::{CONNECTIONS_MAX, IDLE_TIMEOUT, NodeContext, OpaqueSettings};
+use crate::compile::proxy::{CONNECTIONS_MAX, NodeContext, OpaqueSettings};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
 /// An upstream without a listener: its requests arrive at the gateway's ports.

@@ -22,6 +22,7 @@ use weft_catalog::mesh::default_port;
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1;
 use weft_proxy::balance::BalancingPolicy;
+use weft_proxy::http::route::RequestHashPolicy;
 use weft_proxy::plan::external::{
     ClientCertificatePlan, ExternalInstancePlan, ExternalServicePlan, ExternalTlsPlan,
 };
@@ -80,6 +81,7 @@ pub(crate) struct LinkInputs<'a> {
     pub(crate) subset: Option<(&'a str, &'a ServiceSubset)>,
     /// How the gateway chooses an instance.
     pub(crate) policy: BalancingPolicy,
+    pub(crate) hash: &'a [RequestHashPolicy],
     /// The plan in force; `None`: there is none.
     pub(crate) before: Option<&'a ExternalServicePlan>,
 }
@@ -215,6 +217,7 @@ impl TerminatingGatewayCompiler {
             rewrites_host: !known.link.disable_auto_host_rewrite,
             subset: known.subset.map_or("", |(name, _)| name).to_owned(),
             policy: known.policy,
+            hash: known.hash.to_vec(),
         })
     }
 

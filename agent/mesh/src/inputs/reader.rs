@@ -249,6 +249,13 @@ impl CatalogInputReader {
     pub(crate) fn merged_gateway(&self, gateway: &v1::Service) -> v1::Service {
         let proxy = serde_json::from_str(&gateway.proxy_json);
         let mut proxy: Map<String, Value> = proxy.unwrap_or_default();
+        let registered = proxy
+            .get("MeshGateway")
+            .and_then(|gateways| gateways["Mode"].as_str());
+        let mode = registered
+            .filter(|mode| !mode.is_empty())
+            .map(str::to_owned)
+            .or_else(|| self.gateway_mode(Kind::ServiceDefaults, &gateway.name));
         let name = json!(gateway.name);
         proxy.insert("DestinationServiceName".to_owned(), name);
         let merged = self.merged(&v1::Service {
@@ -256,8 +263,16 @@ impl CatalogInputReader {
             proxy_json: Value::Object(proxy).to_string(),
             ..gateway.clone()
         });
+        // Not the mode of proxy-defaults: that of each called service has precedence over it.
+        let mut proxy: Map<String, Value> =
+            serde_json::from_str(&merged.proxy_json).unwrap_or_default();
+        proxy.insert(
+            "MeshGateway".to_owned(),
+            json!({"Mode": mode.unwrap_or_default()}),
+        );
         v1::Service {
             kind: gateway.kind.clone(),
+            proxy_json: Value::Object(proxy).to_string(),
             ..merged
         }
     }

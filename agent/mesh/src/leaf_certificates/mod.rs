@@ -408,8 +408,8 @@ impl LeafCertificates {
             .due
             .get_or_insert_with(|| renewal_at(&leaf, inner.rng.lock().random()));
         let cut_off = ca.and_then(|ca| cut_off_millis(&leaf, ca));
-        if cut_off.is_some() {
-            // Other proxies refuse the certificate already.
+        if cut_off.is_some() || leaf.not_before > now as i64 {
+            // Other proxies refuse the certificate already, unless it is this clock that is wrong: then the CA refuses.
             plan.due = Some(planned.min(now));
         } else if let Some(ca) = ca
             && let Some(sooner) = early_renewal_at(
@@ -622,11 +622,11 @@ impl LeafCertificatesInner {
         self.metrics.not_renewed.set(count(not_renewed.count()));
     }
 
-    /// Rejects a certificate that has already expired by this machine's clock: the next one would be no better. Servers
+    /// Rejects a certificate that is not valid by this machine's clock: the next one would be no better. Servers
     /// refuse to sign for such a clock, but earlier versions do not.
     fn check_clock(&self, signed: &v1::CaLeaf) -> Result<(), LeafError> {
         let now = self.clock.wall();
-        if signed.not_after > seconds_now(&*self.clock) as i64 {
+        if (signed.not_before..signed.not_after).contains(&(seconds_now(&*self.clock) as i64)) {
             return Ok(());
         }
         let signed_at = signed.not_before.saturating_add(BACKDATED_SECONDS);
@@ -635,9 +635,8 @@ impl LeafCertificatesInner {
         Err(LeafError::Refused {
             status: 500,
             reason: refusals::CLOCK_REASON.to_owned(),
-            text: why.unwrap_or_else(|| {
-                "the leaf certificate had already expired when it arrived".to_owned()
-            }),
+            text: why
+                .unwrap_or_else(|| "the leaf certificate was not valid when it arrived".to_owned()),
         })
     }
 

@@ -137,6 +137,7 @@ fn with_a_sealing_key_a_copy_of_the_files_reveals_nothing() {
 struct TestClock {
     monotonic: AtomicU64,
     wall_ahead: AtomicU64,
+    wall_behind: AtomicU64,
 }
 
 const NOW: u64 = 1_800_000_000_000;
@@ -147,6 +148,7 @@ impl TestClock {
         Arc::new(Self {
             monotonic: AtomicU64::new(0),
             wall_ahead: AtomicU64::new(millis),
+            wall_behind: AtomicU64::new(0),
         })
     }
 }
@@ -157,7 +159,10 @@ impl Clock for TestClock {
     }
     fn wall(&self) -> UnixMillis {
         let passed = self.monotonic.load(Ordering::Relaxed);
-        UnixMillis(NOW + passed + self.wall_ahead.load(Ordering::Relaxed))
+        UnixMillis(
+            NOW + passed + self.wall_ahead.load(Ordering::Relaxed)
+                - self.wall_behind.load(Ordering::Relaxed),
+        )
     }
 }
 
@@ -286,6 +291,18 @@ async fn a_clock_that_is_days_ahead_does_not_use_up_the_ca() {
     let (leaf, _) = leaves.get("web", 0, Duration::ZERO).await.unwrap();
     assert_eq!(server.0.load(Ordering::Relaxed), request_count + 1);
     assert!(leaf.not_after > i64::try_from(NOW / 1_000).unwrap());
+}
+
+#[tokio::test]
+async fn a_leaf_that_is_not_yet_valid_is_not_taken() {
+    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    clock.wall_behind.store(TEN_DAYS, Ordering::Relaxed);
+    let leaves = LeafCertificates {
+        inner: Arc::new(leaves(&server, &clock)),
+    };
+    let why = leaves.get("web", 0, Duration::ZERO).await.unwrap_err();
+    assert_eq!(why.reason(), "ca.csr.clock");
+    assert!(leaves.last("web").is_none());
 }
 
 #[tokio::test]

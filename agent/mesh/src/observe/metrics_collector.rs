@@ -83,6 +83,23 @@ impl Collector for MeshCollector {
         if status.is_empty() {
             return Ok(());
         }
+        let help =
+            "When a certificate or CA of a gateway expires, in Unix time, by gateway and source";
+        let mut family = encoder.encode_descriptor(
+            "weft_gateway_certificate_expires_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for proxy in status.iter() {
+            for certificate in &proxy.certificates {
+                let labels = [("gateway", &proxy.id), ("source", &certificate.source)]
+                    .map(|(name, value)| (name, value.replace(['"', '\\', '\n'], "_")));
+                family
+                    .encode_family(&labels)?
+                    .encode_gauge(&certificate.not_after)?;
+            }
+        }
         traffic.encode(&mut encoder)
     }
 }

@@ -213,24 +213,63 @@ fn terminating_gateway(
         leaf_serial: first.map_or_else(String::new, |(_, leaf)| leaf.serial.clone()),
         leaf_not_after: first.map_or(0, |(not_after, _)| *not_after),
         upstreams: services.collect(),
+        certificates: plans
+            .iter()
+            .flat_map(|plan| served_certificates(plan))
+            .collect(),
         ..ProxyStatus::default()
     }
 }
 
+/// The certificates of a gateway, and the CAs with which it verifies others. Of a list of CAs, the last to expire counts.
 fn served_certificates(plan: &weft_proxy::plan::ServicePlan) -> Vec<v1::ServedCertificate> {
+    let mut by_source = BTreeMap::new();
     let listeners = plan.gateway_ports.iter().flat_map(|port| &port.listeners);
-    let all = listeners
-        .filter_map(|listener| listener.tls.as_ref())
-        .flat_map(|tls| &tls.certificates);
-    let by_source: BTreeMap<_, _> = all.map(|one| (&one.source, &one.chain)).collect();
-    let served = by_source.into_iter().filter_map(|(source, chain)| {
-        let fields = CertificateFields::read_pem(chain.as_bytes())?;
-        Some(v1::ServedCertificate {
-            source: source.clone(),
-            not_before: fields.not_before,
-            not_after: fields.not_after,
-        })
-    });
+    for tls in listeners.filter_map(|listener| listener.tls.as_ref()) {
+        by_source.extend(
+            tls.client_authority
+                .iter()
+                .map(|one| (one.source.clone(), (&*one.chain, usize::MAX))),
+        );
+        by_source.extend(
+            tls.certificates
+                .iter()
+                .map(|one| (one.source.clone(), (&*one.chain, 1))),
+        );
+    }
+    let external = plan
+        .inbound
+        .as_ref()
+        .and_then(|inbound| inbound.external.as_ref());
+    if let Some(tls) = external
+        .filter(|external| external.subset.is_empty())
+        .and_then(|external| external.tls.as_ref())
+    {
+        by_source.insert(
+            format!("CAFile for {}", plan.name),
+            (&*tls.authorities, usize::MAX),
+        );
+        by_source.extend(
+            tls.certificate
+                .iter()
+                .map(|one| (format!("CertFile for {}", plan.name), (&*one.chain, 1))),
+        );
+    }
+    let served = by_source
+        .into_iter()
+        .filter_map(|(source, (pem, counted))| {
+            let all = weft_identity::cluster_ca::certificates([pem]);
+            let fields = all
+                .iter()
+                .take(counted)
+                .filter_map(CertificateFields::read)
+                .max_by_key(|fields| fields.not_after)?;
+            Some(v1::ServedCertificate {
+                source,
+                not_before: fields.not_before,
+                not_after: fields.not_after,
+            })
+        });
     served.collect()
 }
 

@@ -16,11 +16,12 @@ use weft_local::LocalService;
 use weft_proto::v1;
 use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
+use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
 use weft_proxy::plan::ServicePlan;
 use weft_proxy::plan::external::ExternalServicePlan;
 
 use super::{MeshReconciler, inherited_plan};
-use crate::chain::resolver::policy;
+use crate::chain::resolver::{hashed, policy};
 use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
 use crate::compile::settings;
 use crate::gateway::{self, LinkInputs, TerminatingGateway, TerminatingGatewayCompiler};
@@ -150,7 +151,7 @@ impl MeshReconciler {
             Some(ConfigEntryBody::Resolver(resolver)) => Some(&**resolver),
             _ => None,
         };
-        let policy = gateway_policy(&link.name, resolver, problems);
+        let (policy, hash) = gateway_policy(&link.name, resolver, problems);
         let subsets = resolver.into_iter().flat_map(|resolver| &resolver.subsets);
         let subsets = subsets.map(|(name, subset)| Some((name.as_str(), subset)));
         let plans = [None].into_iter().chain(subsets).filter_map(|subset| {
@@ -166,6 +167,7 @@ impl MeshReconciler {
                 is_http: inbound.http.is_some(),
                 subset,
                 policy,
+                hash: &hash,
                 before: was.and_then(|was| external(was)),
             };
             let external =
@@ -238,19 +240,24 @@ fn gateway_policy(
     service: &str,
     resolver: Option<&ServiceResolver>,
     problems: &mut Vec<ProxyProblem>,
-) -> BalancingPolicy {
-    let balancer = resolver.and_then(|resolver| resolver.load_balancer.as_ref());
-    match balancer.and_then(policy).unwrap_or_default() {
-        BalancingPolicy::Hash => {
+) -> (BalancingPolicy, Vec<RequestHashPolicy>) {
+    let Some(balancer) = resolver.and_then(|resolver| resolver.load_balancer.as_ref()) else {
+        return Default::default();
+    };
+    let mut hash: Vec<_> = balancer.hash_policies.iter().map(hashed).collect();
+    for on in &mut hash {
+        // The caller's proxy generates the cookie, and a second one would replace it.
+        if let HashedPart::Cookie { name, made } = &mut on.part
+            && made.take().is_some()
+        {
             let what = format!(
-                "{service}: the hash of its service-resolver selects a gateway, but the gateway selects the instance by load"
+                "{service}: the request that is given the cookie {name} may reach another instance than those that follow"
             );
             problems.push(ProxyProblem {
                 severity: ProblemSeverity::Warning,
                 ..ProxyProblem::new("egress.hash", what)
             });
-            BalancingPolicy::default()
         }
-        other => other,
     }
+    (policy(balancer).unwrap_or_default(), hash)
 }

@@ -97,6 +97,7 @@ pub(super) fn inbound_routes(plan: &InboundPlan, cluster: &str) -> Vec<Route> {
         if let (Some(Action::Route(action)), Some(external)) = (&mut route.action, &plan.external) {
             action.host_rewrite_specifier =
                 boolean(external.rewrites_host).map(HostRewriteSpecifier::AutoHostRewrite);
+            action.hash_policy = external.hash.iter().map(hash_policy).collect();
         }
         route.request_headers_to_remove.push(PEER_CALLER.to_owned());
         route

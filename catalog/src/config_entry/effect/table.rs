@@ -501,6 +501,6 @@ fn is_other(value: &Value, known: &[&str]) -> bool {
 fn number(value: &Value) -> Option<u64> {
     match value {
         Value::String(text) => text.parse().ok(),
-        value => value.as_u64(),
+        value => u64::try_from(weft_proto::json::decode::whole_float(value)?).ok(),
     }
 }

@@ -56,6 +56,7 @@ pub(super) fn gateway_port() -> GatewayPortPlan {
 
 pub(super) fn external_service() -> ExternalServicePlan {
     ExternalServicePlan {
+        hash: Vec::new(),
         gateway: "out".into(),
         ports: vec!["10.0.0.9:8443".parse().unwrap()],
         instances: vec![ExternalInstancePlan {
@@ -91,6 +92,7 @@ fn a_process_that_verifies_no_clients_has_no_certificate_for_them() {
 fn subset_and_policy_of_an_external_service_arrive() {
     let sent = ExternalServicePlan {
         subset: "v2".to_owned(),
+        hash: super::plan_parts::hashes(),
         policy: crate::balance::BalancingPolicy::RoundRobin,
         tls: None,
         ..external_service()

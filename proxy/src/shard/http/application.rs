@@ -23,6 +23,7 @@ use crate::http::forward::{self, HeaderOverrides};
 use crate::http::http2;
 use crate::http::http2::Http2Connection;
 use crate::http::parsed_heads::ForwardedResponse;
+use crate::http::route::hash_request;
 use crate::relay::RelayStream;
 use crate::shard::external::tls_key;
 use crate::shard::inbound::dial;
@@ -65,6 +66,7 @@ impl ProxyShard {
         service: &MeshService,
         inbound: &InboundListener,
         address: &TcpOrUnixAddress,
+        (request, caller): (&ParsedRequest, Option<SocketAddr>),
         needs_new: bool,
     ) -> Result<(PooledConnection, Option<CalledInstance>), RefusalCause> {
         let (limit, uses_http2) = (
@@ -78,7 +80,14 @@ impl ProxyShard {
             ));
         };
         let called = (&service.name, external);
-        let first = self.picker.pick_instance(called, &[]);
+        let hash = request.with_view(|seen| {
+            let (source, rng) = (
+                caller.map(|address| address.ip()),
+                &mut *self.context.rng.borrow_mut(),
+            );
+            hash_request(&external.hash, seen, source, &mut Vec::new(), rng)
+        });
+        let first = self.picker.pick_instance(called, &[], hash);
         if let Some(first) = &first {
             let instance = CalledInstance::new(external, first.address, first.state.begin());
             if let Some(open) = self

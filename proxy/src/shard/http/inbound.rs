@@ -461,8 +461,9 @@ impl ProxyShard {
         let (set, removed) = call.header_changes(inbound, &traced, &tokens);
         let mut attempts = ConnectionAttempts::default();
         loop {
+            let from = (request, call.caller.address);
             let connecting =
-                self.connect_application(service, inbound, address, attempts.needs_new);
+                self.connect_application(service, inbound, address, from, attempts.needs_new);
             let (mut application, instance) = match connecting.await {
                 Ok(found) => found,
                 Err(cause) => {

@@ -56,6 +56,7 @@ fn linked(
     let id = format!("out/{name}");
     let (subset, name) = name.split_once('.').unwrap_or(("", name));
     let external = ExternalServicePlan {
+        hash: Vec::new(),
         gateway: "out".into(),
         ports: vec![port],
         instances: vec![ExternalInstancePlan {

@@ -1,6 +1,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use weft_catalog::CLUSTER_VERSION_MAX;
 
 use super::*;
 use crate::config::{BootstrapMode, ServerConfig};

@@ -45,11 +45,11 @@ pub(super) fn require_writable(call: &ApiCall) -> Result<(), ApiError> {
     let own = membership.local();
     let blocking = servers_to_upgrade(&membership.members(), own.tags.get(BUILD));
     let text = if blocking.is_empty() {
-        "The ACL system is not ready: the servers have just been upgraded; retry in a few seconds"
+        "The ACL system is not ready: run `weft operator upgrade finalize`; in a new cluster, retry in a few seconds"
             .to_owned()
     } else {
         format!(
-            "The ACL system is not ready: all servers must run this version first ({})",
+            "The ACL system is not ready: all servers must run this version first ({}); then run `weft operator upgrade finalize`",
             blocking.join(", ")
         )
     };

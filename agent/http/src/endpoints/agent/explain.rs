@@ -18,6 +18,7 @@ use weft_explain::{
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
+use crate::endpoints::ui::observation::visibility::hide_paths;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -398,7 +399,8 @@ async fn observe_until(
             findings: true,
             ..request.clone()
         };
-        let seen = observer.observe(request).await.reply;
+        let mut seen = observer.observe(request).await.reply;
+        hide_paths(call, &mut seen);
         if is_complete(&seen) || deps.clock.monotonic() >= until {
             return seen;
         }

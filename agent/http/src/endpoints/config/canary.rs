@@ -14,7 +14,7 @@ use weft_catalog::canary::{
     CanaryRequest, CanaryTraffic, CanaryWait, change_canary, next_action, p99, plan_canary,
 };
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
-use weft_catalog::{CANARY_MIN_VERSION, CatalogState, ReadTrace};
+use weft_catalog::{CANARY_MIN_VERSION, CatalogState, FINALIZE_HINT, ReadTrace};
 use weft_cluster::ReadConsistency;
 use weft_proto::duration;
 use weft_proto::json::JsonWriter;
@@ -55,7 +55,7 @@ pub(crate) async fn start(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let state = fresh_state(&call).await?;
     if state.cluster_version() < CANARY_MIN_VERSION {
-        let text = "a server of an older version does not know canaries: upgrade all servers first";
+        let text = format!("the cluster is at a version without canaries: {FINALIZE_HINT}");
         return Err(ApiError::new(
             StatusCode::CONFLICT,
             "canary.servers_outdated",

@@ -13,14 +13,15 @@ use weft_catalog::config_entry::{
     BOUND_API_GATEWAY, CONFIG_ENTRY_BYTES_MAX, ConfigEntryError, ConfigEntryKindError, Kind,
     ParsedConfigEntry,
 };
-use weft_catalog::gateway;
 use weft_catalog::intention::DefaultPolicy;
 use weft_catalog::{CatalogState, ReadTrace, required_cluster_version};
+use weft_catalog::{FINALIZE_HINT, gateway};
 use weft_proto::json::{JsonWriter, decode};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::config_plan::{self, PlannedChange};
 use super::proxy_wait::{ConcernedProxies, ProxyWait};
+use crate::endpoints::operator::upgrade::require_enforcement;
 use crate::endpoints::ui::service_links::destinations;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
@@ -92,6 +93,7 @@ pub(super) fn authorized_entry(
         .check_at(call.api.deps.clock.wall())
         .map_err(refused)?;
     authorize_destinations(call, &entry)?;
+    require_enforcement(call, &entry)?;
     Ok((entry, expired))
 }
 
@@ -225,7 +227,7 @@ pub(super) fn check_cluster_version(call: &ApiCall, command: &Command) -> Result
     if required_cluster_version(command) <= state.cluster_version().max(1) {
         return Ok(());
     }
-    let text = "the servers cannot store this kind of config entry yet: all of them must run this version of weft first; after an upgrade, retry in a few seconds";
+    let text = format!("the servers cannot store this kind of config entry yet: {FINALIZE_HINT}");
     Err(ApiError::internal("config.not_ready", text))
 }
 

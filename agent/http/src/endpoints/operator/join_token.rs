@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use weft_catalog::JOIN_TOKEN_TTL_MILLIS_MAX;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::required_cluster_version;
+use weft_catalog::{FINALIZE_HINT, JOIN_TOKEN_TTL_MILLIS_MAX};
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::{self, UnixMillis};
@@ -69,7 +69,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if required_cluster_version(&command) > deps.backend.state().cluster_version().max(1) {
         return Err(ApiError::internal(
             "join_token.not_ready",
-            "all servers must run this version of weft before a join token can name services",
+            format!("a join token cannot name services yet: {FINALIZE_HINT}"),
         ));
     }
     call.write(command).await?;

@@ -5,10 +5,12 @@
 //! Source: Consul HTTP API, "Operator".
 
 pub(crate) mod autopilot;
+pub(crate) mod cluster_ca;
 pub(crate) mod join_token;
 pub(crate) mod keyring;
 pub(crate) mod replicated_rows;
 pub(crate) mod revoke;
+pub(crate) mod upgrade;
 
 use std::time::Duration;
 

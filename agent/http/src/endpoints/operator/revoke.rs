@@ -4,7 +4,7 @@
 //! Never: refuses a connection or a renewal; the servers do, by the record that the first step writes.
 
 use weft_catalog::acl::{AclAccess, AclResource};
-use weft_catalog::{CatalogState, REVOCATION_MIN_VERSION, ReadTrace};
+use weft_catalog::{CatalogState, FINALIZE_HINT, REVOCATION_MIN_VERSION, ReadTrace};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
@@ -99,7 +99,7 @@ fn requested_node(call: &ApiCall) -> Result<String, ApiError> {
     if call.api.deps.backend.state().cluster_version() < REVOCATION_MIN_VERSION {
         return Err(ApiError::internal(
             "revoke.not_ready",
-            "Machines can be revoked once all servers run this version",
+            format!("Machines cannot be revoked yet: {FINALIZE_HINT}"),
         ));
     }
     call.required_name("Missing node name")
@@ -114,7 +114,7 @@ fn check_is_client_agent(call: &ApiCall, state: &CatalogState, node: &str) -> Re
             .any(|server| server.node.name.eq_ignore_ascii_case(node))
     {
         let text = format!(
-            "{node} is a server, whose disk has the keys of the whole cluster. Revoking it would not lock it out: replace the CA and all certificates, as \"Add a machine with a join token\" in the guide describes"
+            "{node} is a server, whose disk has the keys of the whole cluster. Revoking it would not lock it out: run `weft tls ca replace`, as \"Set up TLS\" in the guide describes"
         );
         return Err(ApiError::bad_request("revoke.server", text));
     }

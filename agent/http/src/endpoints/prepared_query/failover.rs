@@ -1,7 +1,7 @@
-//! Executes a prepared query in other datacenters if it finds no instance here.
+//! Executes a prepared query in other datacenters and peers if it finds no instance here.
 //!
 //! Owns: trying one datacenter after the other.
-//! Never: chooses their order; [`failover_datacenters`] does.
+//! Never: chooses their order; [`failover_places`] does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use rand::seq::SliceRandom as _;
 use weft_catalog::prepared_query::select;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_client::datacenters::RemoteDatacenters;
-use weft_cluster::query_failover::{failover_datacenters, instances_topic};
+use weft_cluster::query_failover::{QueryPlace, failover_places, instances_topic};
 use weft_proto::v1::PreparedQuery;
 
 use super::{QueryToken, executed};
@@ -30,16 +30,32 @@ pub(super) async fn fail_over(
     limit: usize,
     local: ApiReply,
 ) -> ApiReply {
-    let Some(datacenters) = &call.api.deps.datacenters else {
-        return local;
-    };
+    let datacenters = call.api.deps.datacenters.as_ref();
+    let known = datacenters
+        .map(RemoteDatacenters::names)
+        .unwrap_or_default();
     let mut last = None;
-    let order = failover_datacenters(query, &datacenters.names());
-    for (name, tried) in order.iter().zip(1..) {
-        let state = instances_in(datacenters, name, query).await;
-        let state = state.unwrap_or_default();
-        let origin = (name.as_str(), tried);
-        let (reply, is_empty) = execute_there(call, query, token, limit, &state, origin);
+    for (place, tried) in failover_places(query, &known).into_iter().zip(1..) {
+        let (state, datacenter, peer) = match place {
+            QueryPlace::Peer(peer) => (
+                call.api.deps.backend.state().imported(&peer),
+                String::new(),
+                peer,
+            ),
+            QueryPlace::Datacenter(name) => (
+                instances_in(datacenters, &name, query)
+                    .await
+                    .unwrap_or_default(),
+                name,
+                String::new(),
+            ),
+        };
+        let query = PreparedQuery {
+            peer,
+            ..query.clone()
+        };
+        let (reply, is_empty) =
+            execute_there(call, &query, token, limit, &state, (&datacenter, tried));
         last = Some(reply);
         if !is_empty {
             break;
@@ -55,11 +71,11 @@ pub(super) async fn fail_over(
 
 /// The instances of a datacenter; `None` if it cannot be reached.
 async fn instances_in(
-    datacenters: &RemoteDatacenters,
+    datacenters: Option<&RemoteDatacenters>,
     name: &str,
     query: &PreparedQuery,
 ) -> Option<Arc<CatalogState>> {
-    let (views, topic) = (datacenters.views(name)?, instances_topic(query));
+    let (views, topic) = (datacenters?.views(name)?, instances_topic(query));
     let known = views.wait(&topic, views.first_wait()).await;
     let current = match known {
         Ok(_) => views.sync(CONFIRMATION).await,
@@ -83,7 +99,7 @@ fn execute_there(
 ) -> (ApiReply, bool) {
     let trace = ReadTrace::off();
     let mut rows = select(&state.read(&trace), query);
-    rows.retain(|row| token.may_see(call, row));
+    rows.retain(|row| token.may_see(call, query, row));
     rows.shuffle(&mut *call.api.rng.lock());
     rows.truncate(limit);
     (executed(query, &rows, origin), rows.is_empty())

@@ -66,6 +66,7 @@ async fn a_gateway_leads_to_the_services_outside_the_mesh_that_it_is_linked_to()
     let compile = || {
         let lines = links.iter().map(|link| {
             let known = LinkInputs {
+                hash: &[],
                 gateway: &gateway,
                 link,
                 is_http: true,

@@ -432,16 +432,22 @@ impl CatalogInputReader {
             remote,
             default_mode,
         } = &mut known.gateways;
-        // The entries of this cluster say nothing about the service of a peer.
-        if matches!(place, ClusterPlace::Datacenter(_)) && modes.contains(&None) {
-            let Some((_, entry)) = self.entry(Kind::ServiceDefaults, &target.service) else {
+        if *place != ClusterPlace::Local && modes.contains(&None) {
+            // The entries of this cluster say nothing about the service of a peer.
+            let called = match place {
+                ClusterPlace::Datacenter(_) => {
+                    self.gateway_mode(Kind::ServiceDefaults, &target.service)
+                }
+                _ => Some(String::new()),
+            };
+            let Some((called, global)) =
+                called.zip(self.gateway_mode(Kind::ProxyDefaults, "global"))
+            else {
                 return false;
             };
-            if let Some(ConfigEntryBody::ServiceDefaults(defaults)) =
-                entry.as_deref().map(|entry| &entry.body)
-            {
-                *default_mode = GatewayMode::parse(&defaults.mesh_gateway.mode).unwrap_or_default();
-            }
+            *default_mode = GatewayMode::parse(&called)
+                .or_else(|| GatewayMode::parse(&global))
+                .unwrap_or_default();
         }
         let modes: Vec<_> = modes
             .iter()
@@ -460,6 +466,16 @@ impl CatalogInputReader {
         let is_known = found.is_some();
         *remote = found.unwrap_or_default();
         is_known
+    }
+
+    /// `MeshGateway.Mode` of a config entry; empty: it has none; `None`: the entry is not known yet.
+    pub(super) fn gateway_mode(&self, kind: Kind, name: &str) -> Option<String> {
+        let (_, entry) = self.entry(kind, name)?;
+        Some(match entry.as_deref().map(|entry| &entry.body) {
+            Some(ConfigEntryBody::ServiceDefaults(defaults)) => defaults.mesh_gateway.mode.clone(),
+            Some(ConfigEntryBody::ProxyDefaults(defaults)) => defaults.mesh_gateway.mode.clone(),
+            _ => String::new(),
+        })
     }
 
     /// Addresses of the healthy mesh gateways of a cluster, as callers in the local one reach them; `None`: not known yet.

@@ -302,13 +302,21 @@ fn the_called_service_sets_the_mode_of_mesh_gateways_in_datacenters_but_not_in_p
     west.write(
         &json!({"Kind": "service-defaults", "Name": "db", "MeshGateway": {"Mode": "local"}}),
     );
+    west.write(
+        &json!({"Kind": "proxy-defaults", "Name": "global", "MeshGateway": {"Mode": "remote"}}),
+    );
     let inputs = input_reader(&mut west.catalog, "n1");
+    let gateway = inputs.merged_gateway(&v1::Service {
+        name: "edge".to_owned(),
+        ..v1::Service::default()
+    });
+    assert!(!gateway.proxy_json.contains("remote"), "{gateway:?}");
     for (place, expected) in [
         (
             ClusterPlace::Datacenter("dc2".to_owned()),
             GatewayMode::Local,
         ),
-        (ClusterPlace::Peer("east".to_owned()), GatewayMode::Direct),
+        (ClusterPlace::Peer("east".to_owned()), GatewayMode::Remote),
     ] {
         let target = DiscoveryTarget {
             service: "db".to_owned(),

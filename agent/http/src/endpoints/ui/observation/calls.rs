@@ -12,6 +12,7 @@ use weft_catalog::intention::{CallingService, DefaultPolicy};
 use weft_proto::v1;
 
 use super::traffic_counts::{STEP_SECONDS, STEPS_MAX, TrafficWindow, calls};
+use super::visibility::may_tap;
 use super::{ExpectedNodes, number, observe, outside_calls, service_name};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -103,6 +104,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
                                 });
                             },
                         );
+                        if !may_tap(&call, [source, destination]) {
+                            json.key("PathsHidden").boolean(true);
+                        }
                         json.key("Allowed").boolean(decision.rows.allowed);
                         json.key("Reason").string(decision.rows.reason);
                     });

@@ -86,10 +86,9 @@ fn may_see(call: &ApiCall, change: &CatalogChange) -> bool {
         ChangedKind::Service => {
             may_read(AclResource::Service, name) && may_read(AclResource::Node, node)
         }
-        // A check without a service has the name of its node.
         ChangedKind::Check => {
             may_read(AclResource::Node, node)
-                && (name == node || may_read(AclResource::Service, name))
+                && (change.is_node_check || may_read(AclResource::Service, name))
         }
         ChangedKind::Node => may_read(AclResource::Node, name),
         // As for `/v1/status/leader`, no permission is needed.

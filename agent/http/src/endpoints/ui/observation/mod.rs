@@ -20,7 +20,7 @@ mod reports;
 pub(crate) mod tap;
 pub(crate) mod traffic;
 mod traffic_counts;
-mod visibility;
+pub(crate) mod visibility;
 
 use std::borrow::Cow;
 

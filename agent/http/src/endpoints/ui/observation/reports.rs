@@ -14,6 +14,7 @@ use weft_cluster::{ClusterObserver, SerfMemberStatus};
 use weft_proto::json::JsonWriter;
 use weft_proto::v1;
 
+use super::visibility::hide_paths;
 use super::{HIDDEN, node_name};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -64,7 +65,8 @@ pub(crate) async fn observe(
     let expected = expected_nodes(call, expected);
     let give_up_at = api.observed.note_request(api.deps.clock.monotonic());
     loop {
-        let found = observer.observe(request.clone()).await;
+        let mut found = observer.observe(request.clone()).await;
+        hide_paths(call, &mut found.reply);
         let has_reported = |node: &str| {
             let mut reports = found.reply.reports.iter();
             reports.any(|report| {

@@ -4,6 +4,8 @@
 //! Never: knows a rule; [`RouteAuthorization`](crate::auth::authorization::RouteAuthorization) decides.
 
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_explain::HIDDEN_PATH;
+use weft_proto::v1;
 
 use crate::request::call::ApiCall;
 
@@ -45,4 +47,38 @@ pub(crate) fn may_see_call(call: &ApiCall, source: &str, destination: &str) -> b
         call.guard.count_hidden();
     }
     may_see
+}
+
+/// Whether the caller could tap the calls between these services.
+pub(super) fn may_tap(call: &ApiCall, ends: [&str; 2]) -> bool {
+    let token = call.guard.authorizer();
+    let writes = |resource, name: &str| {
+        token
+            .allows(resource, name.as_bytes(), AclAccess::Write)
+            .allowed
+    };
+    writes(AclResource::Operator, "")
+        || ends
+            .iter()
+            .any(|name| !name.is_empty() && writes(AclResource::Service, name))
+}
+
+/// Removes the paths of requests that the caller may not tap: a path can contain a secret, such as the code of a link
+/// that resets a password.
+pub(crate) fn hide_paths(call: &ApiCall, reply: &mut v1::ObserveReply) {
+    for report in &mut reply.reports {
+        for request in report.refusals.iter_mut().chain(&mut report.tapped) {
+            if request.path.len() > 1 && !may_tap(call, [&request.source, &request.destination]) {
+                let path = std::mem::replace(&mut request.path, HIDDEN_PATH.to_owned());
+                for text in request.trail.iter_mut().chain([&mut request.detail]) {
+                    *text = text.replace(&path, HIDDEN_PATH);
+                }
+            }
+        }
+        for calls in &mut report.calls {
+            if !may_tap(call, [&calls.source, &calls.destination]) {
+                calls.paths.clear();
+            }
+        }
+    }
 }

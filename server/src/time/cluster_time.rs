@@ -44,6 +44,11 @@ impl ClusterTime {
         }
     }
 
+    /// Cluster time at `monotonic`; `None` before the cluster's first entry.
+    pub(crate) fn known(&self, monotonic: Duration) -> Option<UnixMillis> {
+        self.anchor.lock().map(|anchor| anchor.now(monotonic))
+    }
+
     /// Cluster time at `monotonic`. Starts at `first` if no entry was ever applied.
     pub(crate) fn now(&self, monotonic: Duration, first: UnixMillis) -> UnixMillis {
         let mut anchor = self.anchor.lock();

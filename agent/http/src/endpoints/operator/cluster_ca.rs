@@ -1,0 +1,106 @@
+//! `/v1/operator/tls/ca*`: the CA of servers and agents. Not in Consul.
+//!
+//! Owns: requests and responses.
+//! Never: sees the key of a root; the command line makes the signer.
+
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_cluster::{ClusterCaChange, PoolMember, SerfMemberStatus};
+use weft_proto::clock::rfc3339;
+use weft_proto::json::decode::JsonObject;
+
+use super::upgrade::{is_server, may_read_node};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
+    answer(&call, None).await
+}
+
+pub(crate) async fn set(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    require_writable(&call)?;
+    let body = call.json().await?;
+    let body = JsonObject::root(&body)?;
+    let change = ClusterCaChange::SetSigner {
+        root: body.text("RootCert")?,
+        signer: body.text("SignerCert")?,
+        key: body.text("PrivateKey")?,
+        may_replace: body.flag("Replace")?,
+        force: body.flag("Force")?,
+    };
+    answer(&call, Some(change)).await
+}
+
+pub(crate) async fn retire(call: ApiCall) -> Result<ApiReply, ApiError> {
+    require_writable(&call)?;
+    let force = matches!(call.query.get("force"), Some("" | "true" | "1"));
+    answer(&call, Some(ClusterCaChange::Retire { force })).await
+}
+
+/// The owner of the CA can add a server, and so gets every right.
+fn require_writable(call: &ApiCall) -> Result<(), ApiError> {
+    call.guard
+        .require(AclResource::Operator, b"", AclAccess::Write)?;
+    call.guard
+        .require(AclResource::Acl, b"", AclAccess::Write)?;
+    let command = weft_proto::v1::stamped::Command::ClusterCa(Default::default());
+    let version = call.api.deps.backend.state().cluster_version();
+    weft_catalog::version_refusal(version, &command).map_or(Ok(()), |refusal| Err(refusal.into()))
+}
+
+async fn answer(call: &ApiCall, change: Option<ClusterCaChange>) -> Result<ApiReply, ApiError> {
+    call.barrier(weft_cluster::ReadConsistency::Default).await?;
+    let deps = &call.api.deps;
+    let of_others = deps.wan.iter().flat_map(|wan| wan.members());
+    let mut members = deps.membership.members();
+    members.extend(of_others.filter(|member| member.tags.get("dc") != Some(&deps.info.datacenter)));
+    // A client agent leaves whenever its machine shuts down, and may well come back.
+    let is_gone = |member: &PoolMember| {
+        (member.status == SerfMemberStatus::Left && is_server(member))
+            || deps.backend.state().is_revoked(&member.name, None)
+    };
+    members.retain(|member| !is_gone(member));
+    for member in members
+        .iter_mut()
+        .filter(|member| !may_read_node(call, &member.name))
+    {
+        "hidden".clone_into(&mut member.name);
+    }
+    let status = deps.operator.cluster_ca(change, &members).await?;
+    let reply = ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Roots").list(&status.roots, |json, root| {
+                json.object(|json| {
+                    json.key("ID").string(&root.id);
+                    json.key("Name").string(&root.name);
+                    json.key("NotAfter").string(&rfc3339(root.expires));
+                });
+            });
+            json.key("HasSigner").boolean(status.has_signer);
+            json.key("NotTrusting").strings(&status.not_trusting);
+            json.key("NotRenewed").strings(&status.not_renewed);
+            json.key("Obstacles").object(|json| {
+                let named = members.iter().filter(|member| {
+                    may_read_node(call, &member.name)
+                        && status.not_renewed.binary_search(&member.name).is_ok()
+                });
+                for (member, obstacle) in
+                    named.filter_map(|member| Some((member, obstacle(member)?)))
+                {
+                    json.dynamic_key(&member.name).string(obstacle);
+                }
+            });
+        });
+    });
+    Ok(reply)
+}
+
+/// Why a member will not follow a replacement by itself.
+fn obstacle(member: &PoolMember) -> Option<&'static str> {
+    match member.status {
+        SerfMemberStatus::Left => Some("has left"),
+        SerfMemberStatus::Failed => Some("has failed"),
+        _ => (!member.tags.contains_key(weft_cluster::member_tags::VERSION))
+            .then_some("needs an upgrade"),
+    }
+}

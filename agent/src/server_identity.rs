@@ -1,0 +1,230 @@
+//! What a server keeps in `data_dir/identity`, because the directory of its configuration is usually read-only: its renewed
+//! certificate, and a copy of the cluster's record of its CAs, which it needs before it can reach the cluster.
+//!
+//! Owns: these files, when they take the place of the configured ones, and which key signs a renewal.
+//! Never: changes the names in a certificate or its key, or calls a server.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use prost::Message;
+use weft_config::RuntimeConfig;
+use weft_config::runtime::TlsOptions;
+use weft_identity::cluster_ca::{
+    self, DerCertificate, SIGNER_KEY_PURPOSE, certificates, issuer_among,
+};
+use weft_identity::pki::{self, PemKeyPair};
+use weft_identity::{
+    CertificateFields, SealedText, SealingKey, Secret, ServerKey, TlsSettings, enrolment, files,
+};
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1::ClusterCa;
+
+pub(crate) struct ServerIdentity {
+    data_dir: PathBuf,
+    /// Settings of the server port.
+    options: TlsOptions,
+    cert_file: PathBuf,
+    sealing: SealingKey,
+}
+
+impl ServerIdentity {
+    /// `None`: this is no server with a certificate and a data directory.
+    pub(crate) fn of(config: &RuntimeConfig, sealing: &SealingKey) -> Option<Self> {
+        Some(Self {
+            data_dir: config.data_dir.clone().filter(|_| config.server)?,
+            cert_file: config.tls.internal_rpc.cert_file.clone()?,
+            options: config.tls.internal_rpc.clone(),
+            sealing: sealing.clone(),
+        })
+    }
+
+    /// Puts the renewed certificate and the cluster's CAs in the place of the server port's, on any interface.
+    pub(crate) fn apply(&self, settings: &mut TlsSettings) {
+        settings.cert_file = settings
+            .cert_file
+            .as_deref()
+            .map(|file| self.newest_file(file));
+        let shares_ca = (&settings.ca_file, &settings.ca_path)
+            == (&self.options.ca_file, &self.options.ca_path);
+        if let Some(record) = self.record().filter(|_| shares_ca) {
+            settings.added_roots = cluster_ca::trusted_roots(&record);
+            settings.retired_roots = certificates(&record.retired_roots);
+        }
+    }
+
+    /// See [`cluster_ca::is_record_of`].
+    pub(crate) fn is_own(&self, record: &ClusterCa) -> bool {
+        cluster_ca::is_record_of(record, &read_certificates(&self.cert_file))
+    }
+
+    pub(crate) fn record(&self) -> Option<ClusterCa> {
+        let bytes = std::fs::read(self.file("cluster-ca")).ok()?;
+        ClusterCa::decode(&bytes[..])
+            .ok()
+            .filter(|record| self.is_own(record))
+    }
+
+    pub(crate) fn store_record(&self, record: &ClusterCa) -> anyhow::Result<()> {
+        self.store("cluster-ca", &record.encode_to_vec())
+    }
+
+    pub(crate) fn store_certificate(&self, chain: &str) -> anyhow::Result<()> {
+        self.store("server.pem", chain.as_bytes())
+    }
+
+    /// The signer in the cluster's record. If there is one, the signers in files are no longer used.
+    pub(crate) fn cluster_signer(&self) -> Option<anyhow::Result<PemKeyPair>> {
+        let record = self.record().filter(|record| !record.signer.is_empty())?;
+        let both = SealedText::parse(&record.sealed_key)
+            .zip(ServerKey::existing(&self.data_dir, &self.sealing));
+        let key = both.and_then(|(sealed, key)| sealed.open(&key, SIGNER_KEY_PURPOSE).ok());
+        let pair = key.map(|key| PemKeyPair {
+            certificate: record.signer,
+            key,
+        });
+        Some(pair.context("the signer's key is not sealed for this server yet"))
+    }
+
+    /// Signs a server's certificate again, and returns its chain.
+    pub(crate) fn sign(
+        &self,
+        old: &CertificateFields,
+        public_key: &[u8],
+        now: UnixMillis,
+    ) -> anyhow::Result<String> {
+        if let Some(signer) = self.cluster_signer() {
+            let roots = cluster_ca::trusted_roots(&self.record().unwrap_or_default());
+            return verified_renewal((old, public_key), &signer?, &roots, now);
+        }
+        let ca_file = self
+            .options
+            .ca_file
+            .as_deref()
+            .context("tls.internal_rpc has no ca_file")?;
+        let with = |(certificate, key): (PathBuf, PathBuf)| {
+            let signer = pki::read_pair((&certificate, &key))?;
+            verified_renewal((old, public_key), &signer, &read_certificates(ca_file), now)
+        };
+        let stem = ca_file.file_stem().unwrap_or_default().to_string_lossy();
+        let root = (
+            ca_file.to_owned(),
+            ca_file.with_file_name(format!("{stem}-key.pem")),
+        );
+        with(root).or_else(|_| with(cluster_ca::server_signer_files(ca_file)))
+    }
+
+    /// As [`Self::sign`], for this server.
+    pub(crate) fn sign_own(&self, now: UnixMillis) -> anyhow::Result<String> {
+        self.sign(&self.certificate()?, &self.public_key()?, now)
+    }
+
+    /// Whether the certificate is not valid now, or is not of the cluster's signer.
+    pub(crate) fn must_renew(&self, now: UnixMillis) -> bool {
+        let (chain, seconds) = (
+            read_certificates(&self.newest_file(&self.cert_file)),
+            (now.get() / 1_000).cast_signed(),
+        );
+        let signer = certificates(self.record().map(|record| record.signer));
+        self.certificate().is_ok_and(|own| {
+            !(own.not_before..own.not_after).contains(&seconds) || !chain.ends_with(&signer)
+        })
+    }
+
+    /// A new certificate in place of one that would prevent the start; `None`: there is no need, or no signer.
+    pub(crate) fn renewal_for_start(&self, now: UnixMillis) -> Option<String> {
+        self.must_renew(now).then(|| self.sign_own(now).ok())?
+    }
+
+    pub(crate) fn renew_before_start(&self, now: UnixMillis) {
+        // If it fails, loading the certificate says what is wrong with it.
+        if self
+            .renewal_for_start(now)
+            .is_some_and(|chain| self.store_certificate(&chain).is_ok())
+        {
+            tracing::info!("this server's certificate was no longer valid, and was renewed");
+        }
+    }
+
+    pub(crate) fn certificate(&self) -> anyhow::Result<CertificateFields> {
+        read_fields(&self.newest_file(&self.cert_file)).context("cert_file cannot be read")
+    }
+
+    pub(crate) fn public_key(&self) -> anyhow::Result<Vec<u8>> {
+        let file = self
+            .options
+            .key_file
+            .as_deref()
+            .context("there is no key_file")?;
+        let pem = Secret::new(files::read(file)?);
+        let key = std::str::from_utf8(pem.reveal())
+            .ok()
+            .and_then(pki::public_key);
+        key.with_context(|| {
+            format!(
+                "{} has no key that weft can use for a renewal",
+                file.display()
+            )
+        })
+    }
+
+    /// The file with the renewal of the certificate in `configured`, or else that one.
+    fn newest_file(&self, configured: &Path) -> PathBuf {
+        let renewed = self.file("server.pem");
+        let is_renewal = read_fields(&renewed)
+            .zip(read_fields(configured))
+            .is_some_and(|(new, old)| {
+                // The clock that has made the configured one may have been a little ahead.
+                let is_newer = new.not_after + pki::BACKDATED.as_secs().cast_signed()
+                    >= old.not_after
+                    && (new.not_after > old.not_after || self.record().is_some());
+                (new.key_hash, new.dns_names, new.addresses)
+                    == (old.key_hash, old.dns_names, old.addresses)
+                    && is_newer
+            });
+        if is_renewal {
+            renewed
+        } else {
+            configured.to_owned()
+        }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.data_dir.join("identity").join(name)
+    }
+
+    fn store(&self, name: &str, content: &[u8]) -> anyhow::Result<()> {
+        files::create_directory(&self.data_dir.join("identity"), 0o700)?;
+        Ok(files::write(&self.file(name), content, 0o600)?)
+    }
+}
+
+/// The chain of a renewed certificate with this public key, if one of `roots` accepts it.
+pub(crate) fn verified_renewal(
+    (old, public_key): (&CertificateFields, &[u8]),
+    signer: &PemKeyPair,
+    roots: &[DerCertificate],
+    now: UnixMillis,
+) -> anyhow::Result<String> {
+    let mut chain = certificates([
+        &enrolment::renew_server_certificate(old, public_key, signer, now)?,
+        &signer.certificate,
+    ]);
+    chain.retain(|certificate| !roots.contains(certificate));
+    let root = issuer_among(&chain, roots, Some(now)).and_then(CertificateFields::read);
+    let root = root.filter(|root| {
+        (root.not_before..root.not_after).contains(&(now.get() / 1_000).cast_signed())
+    });
+    root.context(
+        "the signer is of another CA, is not valid now, or may not sign the names of this server",
+    )?;
+    Ok(pki::certificates_pem(&chain))
+}
+
+fn read_certificates(file: &Path) -> Vec<DerCertificate> {
+    certificates(std::fs::read(file))
+}
+
+fn read_fields(file: &Path) -> Option<CertificateFields> {
+    CertificateFields::read(read_certificates(file).first()?)
+}

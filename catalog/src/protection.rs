@@ -1,0 +1,190 @@
+//! Settings of config entries that protect a service, and that proxies of earlier versions would ignore.
+//!
+//! Owns: which settings these are, which proxies they are for, and the version that first enforced each. Every new setting
+//! that refuses requests belongs here.
+//! Never: knows which version a machine runs.
+
+use weft_proto::v1;
+
+use crate::config_entry::api_gateway::HttpFilters;
+use crate::config_entry::authorization::{EXTENSION, SIDECARS};
+use crate::config_entry::service::EnvoyExtension;
+use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
+use crate::{CatalogState, ReadTrace, keys, mesh};
+
+/// Agents that support this cluster version enforce all protections.
+pub const ENFORCES_ALL_VERSION: u32 = 5;
+const KINDS: [Kind; 3] = [Kind::ServiceDefaults, Kind::ProxyDefaults, Kind::HttpRoute];
+
+/// A setting, and the cluster version of the first agents that enforce it.
+type Protection = (&'static str, u32);
+
+impl CatalogState {
+    /// A protection in `entry` that `proxy` would ignore on an agent of `version`, as "SETTING of KIND NAME".
+    #[must_use]
+    pub fn ignored_protection(
+        &self,
+        entry: &ParsedConfigEntry,
+        proxy: &v1::Service,
+        version: u32,
+    ) -> Option<String> {
+        let mut protections = self.protections(entry, proxy).into_iter();
+        let (setting, _) = protections.find(|(_, since)| version < *since)?;
+        Some(format!("{setting} of {} {}", entry.kind, entry.name))
+    }
+
+    /// As [`Self::ignored_protection`], for all stored entries.
+    #[must_use]
+    pub fn ignored_protections(&self, proxy: &v1::Service, version: u32) -> Vec<String> {
+        if version >= ENFORCES_ALL_VERSION {
+            return Vec::new();
+        }
+        let trace = ReadTrace::off();
+        let entries = KINDS
+            .into_iter()
+            .flat_map(|kind| self.read(&trace).config_entries(kind).rows);
+        entries
+            .filter_map(|entry| self.ignored_protection(entry, proxy, version))
+            .collect()
+    }
+
+    fn protections(&self, entry: &ParsedConfigEntry, proxy: &v1::Service) -> Vec<Protection> {
+        match &entry.body {
+            ConfigEntryBody::ProxyDefaults(body) => of_extensions(&body.envoy_extensions, proxy),
+            ConfigEntryBody::ServiceDefaults(body) if self.represents(proxy, &entry.name) => {
+                of_extensions(&body.envoy_extensions, proxy)
+            }
+            ConfigEntryBody::HttpRoute(route)
+                if proxy.kind == Kind::ApiGateway.as_str()
+                    && route
+                        .parents
+                        .iter()
+                        .any(|parent| parent.name.eq_ignore_ascii_case(&proxy.name)) =>
+            {
+                let filters = route.rules.iter().flat_map(|rule| {
+                    let of_services = rule.services.iter().map(|service| &service.filters);
+                    of_services.chain([&rule.filters])
+                });
+                filters.flat_map(of_filters).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether the proxy or gateway takes the requests of this service, with its certificate.
+    #[must_use]
+    pub fn represents(&self, proxy: &v1::Service, service: &str) -> bool {
+        if proxy.kind != Kind::TerminatingGateway.as_str() {
+            let destination = mesh::destination(proxy);
+            return destination
+                .as_ref()
+                .unwrap_or(&proxy.name)
+                .eq_ignore_ascii_case(service);
+        }
+        let trace = ReadTrace::off();
+        let entry = self
+            .read(&trace)
+            .config_entry(Kind::TerminatingGateway, &proxy.name)
+            .rows;
+        let linked = entry
+            .map(|entry| mesh::linked_services(entry))
+            .unwrap_or_default();
+        ["*", service]
+            .iter()
+            .any(|name| linked.contains(&keys::name(name)))
+    }
+}
+
+fn of_extensions(extensions: &[EnvoyExtension], proxy: &v1::Service) -> Vec<Protection> {
+    // A terminating gateway takes the place of its services' sidecars.
+    let is_terminating = proxy.kind == Kind::TerminatingGateway.as_str();
+    let kind = if is_terminating {
+        SIDECARS
+    } else {
+        &proxy.kind
+    };
+    let authorizers = extensions
+        .iter()
+        .filter_map(|extension| extension.authorization()?.ok());
+    authorizers
+        .filter(|arguments| arguments.proxy_type == kind)
+        .map(|_| (EXTENSION, 5))
+        .collect()
+}
+
+fn of_filters(filters: &HttpFilters) -> impl Iterator<Item = Protection> {
+    [
+        filters.authorizer.is_some().then_some(("ExtAuthz", 5)),
+        (!filters.rate_limits.is_empty()).then_some(("RateLimits", 5)),
+        // Usually the one that keeps clients off plain HTTP.
+        filters.redirect.is_some().then_some(("RequestRedirect", 5)),
+    ]
+    .into_iter()
+    .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_protection_concerns_the_proxies_that_it_is_for_and_only_older_ones() {
+        let proxy = |kind: &str, name: &str| v1::Service {
+            kind: kind.into(),
+            name: name.into(),
+            proxy_json: json!({"DestinationServiceName": name}).to_string(),
+            ..v1::Service::default()
+        };
+        let proxies = [
+            proxy(SIDECARS, "db"),
+            proxy(SIDECARS, "web"),
+            proxy("api-gateway", "edge"),
+            proxy("", "db"),
+        ];
+        let authorizer = json!({"HttpService": {"Target": {"URI": "127.0.0.1:9000"}}});
+        let extensions = json!([{"Name": EXTENSION, "Arguments": {"Config": authorizer}}]);
+        let route = |parent, filters| {
+            json!({"Kind": "http-route", "Name": "r", "Parents": [{"Name": parent}],
+            "Rules": [{"Filters": filters, "Services": [{"Name": "db"}]}]})
+        };
+        for (entry, expected) in [
+            (
+                json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http", "EnvoyExtensions": extensions}),
+                "db",
+            ),
+            (
+                json!({"Kind": "proxy-defaults", "Name": "global", "EnvoyExtensions": extensions}),
+                "db web",
+            ),
+            (
+                json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"}),
+                "",
+            ),
+            (route("edge", json!({"ExtAuthz": authorizer})), "edge"),
+            (
+                route("edge", json!({"RateLimits": [{"RequestsPerMinute": 5}]})),
+                "edge",
+            ),
+            (route("other", json!({"ExtAuthz": authorizer})), ""),
+            (route("edge", json!({})), ""),
+        ] {
+            let (parsed, state) = (
+                ParsedConfigEntry::parse(&entry).unwrap(),
+                CatalogState::default(),
+            );
+            let ignoring = |version| {
+                let ignoring = proxies
+                    .iter()
+                    .filter(|proxy| state.ignored_protection(&parsed, proxy, version).is_some());
+                ignoring
+                    .map(|proxy| &*proxy.name)
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            };
+            assert_eq!(ignoring(4), expected, "{entry}");
+            assert_eq!(ignoring(ENFORCES_ALL_VERSION), "", "{entry}");
+        }
+    }
+}

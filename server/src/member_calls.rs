@@ -1,0 +1,131 @@
+//! Calls to all other members at once, and the comparison of their clocks.
+//!
+//! Owns: the timeout of these calls, and how often clocks are compared.
+//! Never: takes silence for an answer.
+
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt};
+use weft_proto::clock::{from_http_date, rfc3339};
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+use weft_raft::{RaftId, RaftMember};
+
+use crate::forward::ServerRpcClient;
+use crate::server_core::ServerCore;
+use crate::time::agreed_clock::clocks_agree;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause between two comparisons while this server's clock agrees with the others, and while that is in doubt.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
+const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Makes one call to each of `members` and returns the replies as they arrive. Members that do not answer are left out.
+pub(crate) fn call_members<T>(
+    server: &ServerCore,
+    members: &[&RaftMember],
+    call: impl AsyncFnOnce(ServerRpcClient) -> Result<tonic::Response<T>, tonic::Status> + Clone,
+) -> impl Stream<Item = (RaftId, T)> {
+    let calls = members.iter().map(|member| {
+        let (call, address) = (call.clone(), server.transport.address_of(&member.peer));
+        let id = member.peer.id;
+        async move {
+            let answer = server.forwarder.call(&address, CALL_TIMEOUT, call).await;
+            Some((id, answer.ok()?))
+        }
+    });
+    calls.collect::<FuturesUnordered<_>>().filter_map(ready)
+}
+
+/// As [`call_members`], with `hello`.
+pub(crate) fn greet_members(
+    server: &ServerCore,
+    members: &[&RaftMember],
+) -> impl Stream<Item = (RaftId, v1::HelloReply)> {
+    let request = v1::HelloRequest {
+        datacenter: server.config.datacenter.clone(),
+        ..v1::HelloRequest::default()
+    };
+    call_members(server, members, async move |mut client: ServerRpcClient| {
+        let mut reply = client.hello(request).await?;
+        if reply.get_ref().wall_millis == 0 {
+            // Earlier versions show their clock only in this header.
+            let date = reply
+                .metadata()
+                .get("date")
+                .and_then(|date| from_http_date(date.to_str().ok()?));
+            reply.get_mut().wall_millis = date
+                .ok_or_else(|| tonic::Status::data_loss("no date"))?
+                .get();
+        }
+        Ok(reply)
+    })
+}
+
+impl ServerCore {
+    /// Whether this server's clock agrees with the majority; `None`: too few voters answer.
+    pub(crate) async fn is_clock_right(&self) -> Option<bool> {
+        // The others may have jumped too, as when all machines resume.
+        let age = if self.agreed_clock.is_wrong() {
+            Duration::ZERO
+        } else {
+            Duration::MAX
+        };
+        self.compare_clocks(age)
+            .await
+            .then(|| !self.agreed_clock.is_wrong())
+    }
+
+    /// Reads the clocks of the voters, unless that was done within `age`. Returns whether those of a quorum are known.
+    async fn compare_clocks(&self, age: Duration) -> bool {
+        let (status, clock) = (self.raft.status(), &self.agreed_clock);
+        let voters = status.members.iter().filter(|member| member.voter).count();
+        if clock.is_compared(voters, age) {
+            return true;
+        }
+        let others: Vec<_> = status
+            .other_members()
+            .filter(|member| member.voter)
+            .collect();
+        let mut replies = pin!(greet_members(self, &others));
+        let (mut times, mut agreeing) = (Vec::new(), 0);
+        // Once a majority agrees, no other reply changes the result, and a dead server would take seconds.
+        while agreeing < others.len().div_ceil(2)
+            && let Some((_, hello)) = replies.next().await
+        {
+            let time = UnixMillis(hello.wall_millis);
+            agreeing += usize::from(clocks_agree(time, clock.own_wall()));
+            times.push(time);
+        }
+        clock.record(voters, times, self.time.known(self.clock.monotonic()));
+        clock.is_compared(voters, Duration::MAX)
+    }
+}
+
+/// Keeps comparing the clocks, and reports when this server's is wrong.
+pub(crate) async fn watch_clock(server: Arc<ServerCore>) {
+    let (clock, mut was_wrong) = (&server.agreed_clock, false);
+    loop {
+        let age = if clock.is_wrong() {
+            Duration::ZERO
+        } else {
+            COMPARE_INTERVAL
+        };
+        server.compare_clocks(age).await;
+        let is_wrong = clock.is_wrong();
+        server.metrics.clock_wrong.set(is_wrong.into());
+        match (std::mem::replace(&mut was_wrong, is_wrong), is_wrong) {
+            (false, true) => {
+                let (own, majority) = (rfc3339(clock.own_wall()), rfc3339(server.clock.wall()));
+                tracing::error!(reason = "clock.skew", clock.own = %own, clock.majority = %majority, "this server's clock disagrees with the majority; set it");
+            }
+            (true, false) => tracing::info!("this server's clock is no longer known to be wrong"),
+            _ => {}
+        }
+        tokio::time::sleep(DOUBT_INTERVAL).await;
+    }
+}

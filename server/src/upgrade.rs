@@ -1,0 +1,225 @@
+//! Upgrades: the cluster keeps its version, and with it the way back, until the upgrade is finalized (ADR 61).
+//!
+//! Owns: since when this server has waited for that, what prevents it, and the entry that raises the version.
+//! Never: writes anything to the log before: the earlier version has to read all of it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt;
+use weft_catalog::CLUSTER_VERSION_MAX;
+use weft_cluster::UpgradeStatus;
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+use weft_proto::v1::stamped::Command;
+
+use crate::error::{ServerError, WriteFailure};
+use crate::member_calls::greet_members;
+use crate::membership::supported_version;
+use crate::server_core::ServerCore;
+
+/// File in the data directory with the time of the upgrade, in Unix milliseconds. Whatever locks the directory removes the
+/// file if another version has run since.
+pub const UPGRADED_AT_FILE: &str = "upgraded-at";
+/// Pause between two checks by the leader of a new cluster, and by that of an upgraded one.
+const NEW_CLUSTER_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Each member's name and reply.
+type MemberVersions = Vec<(String, Option<v1::HelloReply>)>;
+
+impl ServerCore {
+    /// Since when this server has supported more than the cluster's version, in Unix milliseconds; 0: it does not.
+    pub(crate) fn upgraded_millis(&self) -> u64 {
+        if !(1..CLUSTER_VERSION_MAX).contains(&self.state().cluster_version()) {
+            return 0;
+        }
+        *self.upgraded_at.get_or_init(|| {
+            let file = self
+                .config
+                .data_dir
+                .as_ref()
+                .map(|dir| dir.join(UPGRADED_AT_FILE));
+            let stored = file
+                .as_ref()
+                .and_then(|file| std::fs::read_to_string(file).ok());
+            stored
+                .and_then(|text| text.parse().ok())
+                .unwrap_or_else(|| {
+                    // A clock that is behind must not shorten the wait.
+                    let now = self.clock.wall().max(self.state().cluster_time()).get();
+                    // Without the file, the wait begins again at the next start.
+                    let _ = file.map(|file| {
+                        weft_base::durable_file::write_unsynced(&file, now.to_string().as_bytes())
+                    });
+                    now
+                })
+        })
+    }
+
+    pub(crate) async fn upgrade_status(&self) -> UpgradeStatus {
+        let version = self.state().cluster_version();
+        // No calls in the usual case, because a dead server would delay the answer.
+        let members = if version < CLUSTER_VERSION_MAX {
+            self.member_versions().await
+        } else {
+            Vec::new()
+        };
+        status_of(version, &members, self.config.upgrade_finalize_after)
+    }
+
+    /// On the leader: ends the upgrade now.
+    pub(crate) async fn finalize_upgrade(&self) -> Result<(), ServerError> {
+        let status = self.upgrade_status().await;
+        require_all_upgraded(&status)?;
+        self.raise_version(status.target_version).await
+    }
+
+    async fn member_versions(&self) -> MemberVersions {
+        let status = self.raft.status();
+        let others: Vec<_> = status.other_members().collect();
+        let mut hellos: BTreeMap<_, _> = greet_members(self, &others).collect().await;
+        let own = v1::HelloReply {
+            cluster_version_max: CLUSTER_VERSION_MAX,
+            upgraded_millis: self.upgraded_millis(),
+            ..v1::HelloReply::default()
+        };
+        hellos.insert(status.id, own);
+        status
+            .members
+            .iter()
+            .map(|member| (member.peer.name.clone(), hellos.remove(&member.peer.id)))
+            .collect()
+    }
+
+    async fn raise_version(&self, version: u32) -> Result<(), ServerError> {
+        if version <= self.state().cluster_version() {
+            return Ok(());
+        }
+        let raised = self
+            .propose(Command::ClusterVersion(v1::ClusterVersion { version }))
+            .await;
+        raised.map_err(|failure| match failure {
+            WriteFailure::NoLeader => ServerError::NoLeader,
+            WriteFailure::Unknown(why) => ServerError::Unknown(why),
+            other => ServerError::Failed(other.to_string()),
+        })?;
+        tracing::info!(cluster.version = version, "cluster version raised");
+        Ok(())
+    }
+}
+
+/// Leader duty: gives a new cluster the highest version that all members support, and finalizes an upgrade whose time is up.
+pub(crate) async fn run(server: &ServerCore) {
+    let mut announced = None;
+    while server.state().cluster_version() < CLUSTER_VERSION_MAX {
+        let (version, members) = (
+            server.state().cluster_version(),
+            server.member_versions().await,
+        );
+        let status = status_of(version, &members, server.config.upgrade_finalize_after);
+        let is_due = status
+            .finalize_at
+            .is_some_and(|at| at <= server.clock.wall());
+        if version == 0 || (is_due && server.is_clock_right().await == Some(true)) {
+            let lowest = members
+                .iter()
+                .map(|(_, hello)| hello.as_ref().map_or(0, version_of))
+                .min();
+            if let Err(cause) = server.raise_version(lowest.unwrap_or_default()).await {
+                tracing::warn!(error = %cause, "the cluster version was not raised");
+            }
+        } else if let Some(at) = status
+            .finalize_at
+            .filter(|at| announced.replace(*at) != Some(*at))
+        {
+            tracing::info!(cluster.version = version, until = %weft_proto::clock::rfc3339(at), "all servers are upgraded; the cluster keeps its version until then, or until `weft operator upgrade finalize`");
+        }
+        tokio::time::sleep(if version == 0 {
+            NEW_CLUSTER_INTERVAL
+        } else {
+            CHECK_INTERVAL
+        })
+        .await;
+    }
+}
+
+pub(crate) fn require_all_upgraded(status: &UpgradeStatus) -> Result<(), ServerError> {
+    if status.waiting_for.is_empty() {
+        return Ok(());
+    }
+    Err(ServerError::Invalid(format!(
+        "the upgrade cannot be finalized: {}. Upgrade and start these servers, or remove them with `weft operator raft remove-peer`",
+        status.waiting_for.join(", ")
+    )))
+}
+
+fn version_of(hello: &v1::HelloReply) -> u32 {
+    supported_version(hello.cluster_version_max)
+}
+
+fn status_of(cluster_version: u32, members: &MemberVersions, wait: Duration) -> UpgradeStatus {
+    let hellos = members.iter().filter_map(|(_, hello)| hello.as_ref());
+    let target_version = hellos
+        .clone()
+        .map(version_of)
+        .fold(cluster_version, u32::max);
+    let obstacles =
+        members
+            .iter()
+            .filter_map(|(name, hello)| match hello.as_ref().map(version_of) {
+                None => Some(format!("{name} does not respond")),
+                Some(version) => (version < target_version)
+                    .then(|| format!("{name} supports only version {version}")),
+            });
+    let waiting_for: Vec<_> = obstacles.collect();
+    let times = hellos.map(|hello| hello.upgraded_millis);
+    let is_complete = waiting_for.is_empty() && times.clone().all(|time| time > 0);
+    let wait = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+    UpgradeStatus {
+        cluster_version,
+        target_version,
+        waiting_for,
+        finalize_at: times
+            .max()
+            .filter(|_| is_complete)
+            .map(|last| UnixMillis(last.saturating_add(wait))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(second: Option<(u32, u64)>) -> UpgradeStatus {
+        let hello = |(cluster_version_max, upgraded_millis)| v1::HelloReply {
+            cluster_version_max,
+            upgraded_millis,
+            ..v1::HelloReply::default()
+        };
+        let members = vec![
+            ("s1".into(), Some(hello((6, 100)))),
+            ("s2".into(), second.map(hello)),
+        ];
+        status_of(5, &members, Duration::from_secs(1))
+    }
+
+    #[test]
+    fn the_wait_begins_with_the_upgrade_of_the_last_server() {
+        assert_eq!(status(Some((6, 300))).finalize_at, Some(UnixMillis(1_300)));
+        assert_eq!(status(Some((6, 0))).finalize_at, None);
+        for (second, why) in [
+            (Some((5, 0)), "s2 supports only version 5"),
+            (None, "s2 does not respond"),
+        ] {
+            let status = status(second);
+            assert_eq!((status.target_version, status.finalize_at), (6, None));
+            assert!(
+                require_all_upgraded(&status)
+                    .unwrap_err()
+                    .to_string()
+                    .contains(why)
+            );
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The CA of servers and agents changes while the cluster runs, and its key stays with the operator.
+
+use std::path::Path;
+
+use weft_harness::{World, output_text};
+
+use super::outages::while_writing;
+
+const CAN_RENEW: &str = "weft_tls_server_can_renew";
+
+/// The output of `weft tls ca` in a folder; an error if the command fails.
+fn tls_ca(w: &World, folder: &Path, arguments: &[&str]) -> Result<String, String> {
+    std::fs::create_dir_all(folder).unwrap();
+    let mut command = w.cli_command(1, w.token(), &[&["tls", "ca"], arguments].concat());
+    let output = command.current_dir(folder).output().unwrap();
+    if output.status.success() {
+        Ok(output_text(&output))
+    } else {
+        Err(output_text(&output))
+    }
+}
+
+#[test]
+fn one_command_lets_the_servers_of_an_earlier_set_up_renew() {
+    let w = World::servers(3).start();
+    for n in w.names() {
+        assert_eq!(w.at(n).metric(CAN_RENEW), Some(1.0));
+        std::fs::remove_file(w.config_dir(n).join("server-signer-key.pem")).unwrap();
+    }
+    w.until("the finding", || {
+        output_text(&w.cli(1, &["check"]))
+            .contains("weft tls ca signer")
+            .then_some(())
+    });
+    let other = w.path("other-ca");
+    tls_ca(&w, &other, &["create"]).unwrap();
+    let refusal = tls_ca(&w, &other, &["signer"]).unwrap_err();
+    assert!(refusal.contains("not the CA of this cluster"), "{refusal}");
+
+    tls_ca(&w, w.files().folder(), &["signer"]).unwrap();
+    for n in w.names() {
+        w.until("the signer", || {
+            (w.at(n).metric(CAN_RENEW) == Some(1.0)).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_new_ca_fails_no_write_and_admits_new_and_restarted_machines() {
+    let mut w = World::servers(3).clients(1).start();
+    let folder = w.path("new-ca");
+    tls_ca(&w, &folder, &["create"]).unwrap();
+    while_writing(&w.at(11), || {
+        tls_ca(&w, &folder, &["replace", "-timeout=60s"]).unwrap();
+        assert!(
+            tls_ca(&w, &folder, &["status"])
+                .unwrap()
+                .contains("Next: weft tls ca retire")
+        );
+        tls_ca(&w, &folder, &["retire"]).unwrap();
+        wait_for_one_root(&w);
+    });
+    for n in w.names() {
+        w.kill(n);
+    }
+    for n in w.names() {
+        w.launch(n);
+    }
+    w.settle();
+    w.add_client(12);
+    w.restart(12);
+    w.at(12).kv_put("color", "red");
+}
+
+#[test]
+fn a_new_ca_locks_a_lost_server_out() {
+    let mut w = World::servers(3).start();
+    let folder = w.path("new-ca");
+    tls_ca(&w, &folder, &["create"]).unwrap();
+    w.kill(3);
+    w.wait_failed(3);
+    w.settle();
+    assert!(w.cli(1, &["force-leave", "s3"]).status.success());
+    w.until("it to be no server", || {
+        (w.raft_servers(1).len() == 2 && w.cli(1, &["revoke", "s3"]).status.success()).then_some(())
+    });
+    w.launch(3);
+    w.until("its return to be refused", || {
+        w.log(3).contains("revoked").then_some(())
+    });
+    assert_eq!(w.raft_servers(1).len(), 2);
+    w.kill(3);
+    tls_ca(&w, &folder, &["replace", "-timeout=60s"]).unwrap();
+    tls_ca(&w, &folder, &["retire"]).unwrap();
+    wait_for_one_root(&w);
+    w.at(1).kv_put("secret", "42");
+
+    // The thief can get the new CA's certificate, which is public.
+    let trusted = w.config_dir(3).join("consul-agent-ca.pem");
+    let both =
+        [&trusted, &folder.join("consul-agent-ca.pem")].map(|file| std::fs::read(file).unwrap());
+    std::fs::write(trusted, both.concat()).unwrap();
+    let known = w.log(1).len();
+    w.launch(3);
+    w.wait_serving(3);
+    w.until("its certificate to be refused", || {
+        w.log(1)[known..]
+            .contains("not signed by a CA")
+            .then_some(())
+    });
+    assert_ne!(w.at(3).get("/v1/kv/secret?stale").unwrap().status, 200);
+    w.at(2).kv_put("secret", "43");
+}
+
+#[test]
+fn a_replacement_waits_for_a_machine_that_is_off_and_refuses_mistakes() {
+    let mut w = World::servers(1).clients(1).start();
+    let folder = w.path("new-ca");
+    tls_ca(&w, &folder, &["create"]).unwrap();
+    w.stop(11);
+    for (folder, arguments, expected) in [
+        (&*folder, &["retire"][..], "no replaced CA"),
+        (&folder, &["replace", "-timeout=1s"], "c11 (has left)"),
+        (&folder, &["retire", "-force"], "first complete"),
+        (w.files().folder(), &["replace"], "is moving to"),
+    ] {
+        let refusal = tls_ca(&w, folder, arguments).unwrap_err();
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+    w.restart(11);
+    tls_ca(&w, &folder, &["replace", "-timeout=60s"]).unwrap();
+    tls_ca(&w, &folder, &["retire"]).unwrap();
+    wait_for_one_root(&w);
+    w.at(11).kv_put("color", "red");
+}
+
+/// Waits until each running machine trusts only the CA of its own certificate.
+fn wait_for_one_root(w: &World) {
+    for n in w.running() {
+        w.until("the replaced CA to be distrusted", || {
+            let own = w.at(n).try_json("/v1/agent/self")?;
+            let (issuer, trusted) = own["Member"]["Tags"]["ca"].as_str()?.split_once(':')?;
+            (issuer == trusted).then_some(())
+        });
+    }
+}
