@@ -431,7 +431,7 @@ pub struct OutboundListener {
     pub http: Option<HttpSettings>,
 }
 
-/// Idle connections are closed after this time unless a setting says otherwise: Envoy's default for TCP.
+/// Default time after which idle connections are closed, as in Envoy for TCP.
 pub const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
 impl OutboundListener {

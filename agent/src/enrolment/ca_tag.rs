@@ -16,7 +16,7 @@ use weft_identity::{CertificateFields, TlsContext};
 pub(super) const TAG: &str = "ca";
 /// Only the newest roots fit: all tags together have 512 bytes.
 const ROOTS_MAX: usize = 6;
-/// Pause between two looks at certificates and tags. A reload or a clock that is set wakes nobody.
+/// Interval at which certificates and tags are polled: a reload or a change of the clock wakes no task.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The CA of a member's certificate; empty: it has none. `None`: it does not say.
