@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     prost_build::Config::new()
         .extern_path(".weft.v1", "::weft_proto::v1")
         .btree_map(["."])
+        .type_attribute(".weft.proxy.SpanExport", "#[derive(Eq)]")
         .bytes([".weft.proxy.ApplyRequest.memo"])
         .compile_fds(descriptors)?;
     Ok(())

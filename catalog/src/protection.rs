@@ -6,18 +6,26 @@
 
 use weft_proto::v1;
 
-use crate::config_entry::api_gateway::HttpFilters;
+use crate::config_entry::api_gateway::{ConfigEntryReference, HttpFilters};
 use crate::config_entry::authorization::{EXTENSION, SIDECARS};
 use crate::config_entry::service::EnvoyExtension;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::{CatalogState, ReadTrace, keys, mesh};
 
 /// Agents that support this cluster version enforce all protections.
-pub const ENFORCES_ALL_VERSION: u32 = 5;
-const KINDS: [Kind; 3] = [Kind::ServiceDefaults, Kind::ProxyDefaults, Kind::HttpRoute];
+pub const ENFORCES_ALL_VERSION: u32 = 6;
+const KINDS: [Kind; 5] = [
+    Kind::ServiceDefaults,
+    Kind::ProxyDefaults,
+    Kind::HttpRoute,
+    Kind::TcpRoute,
+    Kind::ApiGateway,
+];
 
 /// A setting, and the cluster version of the first agents that enforce it.
 type Protection = (&'static str, u32);
+
+const CLIENT_NETWORKS: Protection = ("AllowedClientNetworks", 6);
 
 impl CatalogState {
     /// A protection in `entry` that `proxy` would ignore on an agent of `version`, as "SETTING of KIND NAME".
@@ -49,18 +57,30 @@ impl CatalogState {
     }
 
     fn protections(&self, entry: &ParsedConfigEntry, proxy: &v1::Service) -> Vec<Protection> {
+        let is_gateway = |name: &str| {
+            proxy.kind == Kind::ApiGateway.as_str() && name.eq_ignore_ascii_case(&proxy.name)
+        };
+        let is_parent = |parents: &[ConfigEntryReference]| {
+            parents.iter().any(|parent| is_gateway(&parent.name))
+        };
         match &entry.body {
             ConfigEntryBody::ProxyDefaults(body) => of_extensions(&body.envoy_extensions, proxy),
             ConfigEntryBody::ServiceDefaults(body) if self.represents(proxy, &entry.name) => {
                 of_extensions(&body.envoy_extensions, proxy)
             }
-            ConfigEntryBody::HttpRoute(route)
-                if proxy.kind == Kind::ApiGateway.as_str()
-                    && route
-                        .parents
-                        .iter()
-                        .any(|parent| parent.name.eq_ignore_ascii_case(&proxy.name)) =>
-            {
+            ConfigEntryBody::ApiGateway(gateway) if is_gateway(&entry.name) => {
+                let lists = gateway
+                    .listeners
+                    .iter()
+                    .flat_map(|listener| &listener.client_networks);
+                lists.map(|_| CLIENT_NETWORKS).collect()
+            }
+            ConfigEntryBody::TcpRoute(route) if is_parent(&route.parents) => route
+                .client_networks
+                .iter()
+                .map(|_| CLIENT_NETWORKS)
+                .collect(),
+            ConfigEntryBody::HttpRoute(route) if is_parent(&route.parents) => {
                 let filters = route.rules.iter().flat_map(|rule| {
                     let of_services = rule.services.iter().map(|service| &service.filters);
                     of_services.chain([&rule.filters])
@@ -115,6 +135,7 @@ fn of_extensions(extensions: &[EnvoyExtension], proxy: &v1::Service) -> Vec<Prot
 fn of_filters(filters: &HttpFilters) -> impl Iterator<Item = Protection> {
     [
         filters.authorizer.is_some().then_some(("ExtAuthz", 5)),
+        filters.client_networks.is_some().then_some(CLIENT_NETWORKS),
         (!filters.rate_limits.is_empty()).then_some(("RateLimits", 5)),
         // Usually the one that keeps clients off plain HTTP.
         filters.redirect.is_some().then_some(("RequestRedirect", 5)),
@@ -169,6 +190,18 @@ mod tests {
             ),
             (route("other", json!({"ExtAuthz": authorizer})), ""),
             (route("edge", json!({})), ""),
+            (
+                route("edge", json!({"AllowedClientNetworks": ["10.0.0.0/8"]})),
+                "edge",
+            ),
+            (
+                json!({"Kind": "tcp-route", "Name": "r", "Parents": [{"Name": "edge"}], "AllowedClientNetworks": ["::1"]}),
+                "edge",
+            ),
+            (
+                json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "a", "Port": 1, "Protocol": "tcp", "AllowedClientNetworks": ["::1"]}]}),
+                "edge",
+            ),
         ] {
             let (parsed, state) = (
                 ParsedConfigEntry::parse(&entry).unwrap(),

@@ -130,6 +130,7 @@ AGENTS = dashboard("agents", "agents", [DATACENTER, variable("instance", "Machin
 
 # Each call is counted by both proxies. The caller's knows the calls that arrived nowhere, too.
 CALLS = f'{HERE}, direction="outbound", source=~"$source", destination=~"$destination"'
+CALLED = f'{HERE}, destination=~"$destination"'
 PAIR = "sum by (source, destination)"
 
 
@@ -175,6 +176,20 @@ def pairs():
     return found
 
 
+def mutual_tls_share() -> str:
+    def share(metric: str) -> str:
+        total, proven = (f'sum by (destination) (rate(weft_proxy_{metric}_total{{{CALLED}, direction="inbound", source!="(exposed)"{more}}}[$__rate_interval]))'
+                         for more in ("", ', source!="(unproven)"'))
+        return f"({proven} or 0 * {total}) / ({total} > 0)"
+
+    return f"{share('requests')} or {share('connections_opened')}"
+
+
+def propagation_time() -> str:
+    buckets = f"weft_proxy_propagation_seconds_bucket{{{HERE}}}"
+    return " >= 0 or ".join(f"histogram_quantile(0.99, sum by (le) ({counts}))" for counts in (f"rate({buckets}[$__rate_interval])", buckets))
+
+
 MESH = dashboard("mesh", "mesh", [
     DATACENTER,
     variable("source", "From", f'weft_proxy_connections_opened_total{{{HERE}}}'),
@@ -183,7 +198,7 @@ MESH = dashboard("mesh", "mesh", [
     pairs(),
     lines("Requests", "reqps", query(f'sum by (destination) (rate(weft_proxy_requests_total{{{CALLS}}}[$__rate_interval]))', "{{destination}}")),
     lines("Requests that fail", "percentunit", query(failed(PAIR), "{{source}} to {{destination}}"),
-          says="Answered by 5xx, or not at all."),
+          says="Answered by 5xx or a server error of gRPC, or not at all."),
     lines("Time of a request", "s", query(quicker(0.99, "sum by (destination, le)"), "{{destination}}"),
           says="99 % are quicker, from the first byte until the answer is over."),
     lines("Refused by proxies", "cps", query(f'sum by (source, destination, reason) (rate(weft_proxy_refusals_total{{{HERE}, source=~"$source", destination=~"$destination"}}[$__rate_interval]))', "{{source}} to {{destination}}: {{reason}}"),
@@ -191,7 +206,17 @@ MESH = dashboard("mesh", "mesh", [
     lines("Asked again", "reqps", query(f'{PAIR} (rate(weft_proxy_retries_total{{{CALLS}}}[$__rate_interval]))', "{{source}} to {{destination}}"),
           says="Requests that a service-router has tried once more."),
     lines("Bytes", "Bps", query(f'sum by (destination) (rate(weft_proxy_request_bytes_total{{{CALLS}}}[$__rate_interval]) + rate(weft_proxy_response_bytes_total{{{CALLS}}}[$__rate_interval]))', "{{destination}}"),
-          says="Both ways, counted when a connection is over."),
+          says="In both directions, also on open connections."),
+    lines("Calls with mutual TLS", "percentunit", query(mutual_tls_share(), "{{destination}}"),
+          says="Share of the requests to a service, or of its connections with TCP. It is below 100 % only in permissive mode."),
+    lines("Ejected instances", "short", query(f'sum by (destination) (increase(weft_proxy_ejections_total{{{CALLED}}}[$__rate_interval]))', "{{destination}}"),
+          says="Ejections by passive health checks. Each calling machine counts its own."),
+    lines("Failovers", "cps", query(f'{PAIR} (rate(weft_proxy_failovers_total{{{CALLS}}}[$__rate_interval]))', "{{source}} to {{destination}}"),
+          says="Requests and connections that went to a failover target or a more distant zone."),
+    lines("Time from a write to the proxies", "s", query(propagation_time(), "99th percentile"),
+          says="While nothing changes, it covers all writes since the agents started."),
+    lines("CPU of proxies", "percentunit", query(f'rate(weft_proxy_cpu_seconds_total{{{HERE}}}[$__rate_interval])', "{{instance}}"), says="Share of one core."),
+    lines("Memory of proxies", "bytes", query(f'weft_proxy_resident_memory_bytes{{{HERE}}}', "{{instance}}")),
 ])
 
 CERTIFICATES = dashboard("certificates", "certificates", [DATACENTER], [

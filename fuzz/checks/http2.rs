@@ -59,6 +59,7 @@ async fn requests_in(frames: &[u8]) -> usize {
     let serving = http2::serve(
         near,
         weft_proxy::config::HttpSettings::default(),
+        http2::PeerDistance::Unknown,
         open,
         std::future::pending(),
     );
@@ -107,7 +108,9 @@ async fn is_one_request(mut stream: Http2RequestStream) -> bool {
 
 async fn responses_in(frames: &[u8]) -> usize {
     let (mut application, near) = tokio::io::duplex(PIPE_BYTES);
-    let connection = Http2Connection::new(near).await.expect("an open pipe");
+    let connection = Http2Connection::new(near, http2::PeerDistance::Unknown)
+        .await
+        .expect("an open pipe");
     let mut stream = connection.connection();
     let request = stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     request.expect("an open connection");

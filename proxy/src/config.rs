@@ -115,6 +115,8 @@ pub struct MeshService {
     pub log: Option<Arc<AccessLog>>,
     /// Tracing; `None`: disabled.
     pub tracer: Option<Arc<RequestTracer>>,
+    /// Longest outage of the network that connections in tunnels survive; zero: the default.
+    pub outage_timeout: Duration,
 }
 
 impl MeshService {
@@ -296,6 +298,8 @@ pub struct HttpSettings {
     pub hides_caller: bool,
     /// Time for a response to begin; zero: unlimited.
     pub timeout: Duration,
+    /// Whether `timeout` is only the default, which gives way to that of a route and does not apply to gRPC.
+    pub is_timeout_default: bool,
     /// Whether the called application expects HTTP/2 (protocol `http2` or `grpc`). Callers may use either version.
     pub uses_http2: bool,
     /// Maximum size of a request's head in bytes, without what proxies add; 0: 60 KiB.
@@ -490,6 +494,14 @@ pub struct UpstreamBranch {
 }
 
 impl UpstreamBranch {
+    /// Whether one of the branch's targets is not the preferred one.
+    #[must_use]
+    pub fn is_failover(&self, target: &UpstreamTarget) -> bool {
+        self.targets
+            .first()
+            .is_some_and(|first| !std::ptr::eq(first, target))
+    }
+
     /// Whether the service can be reached only through terminating gateways.
     #[must_use]
     pub fn is_outside_mesh(&self) -> bool {
@@ -572,6 +584,7 @@ impl From<HttpSettings> for control::HttpMessage {
     fn from(http: HttpSettings) -> Self {
         Self {
             timeout_nanos: nanos(http.timeout),
+            is_timeout_default: http.is_timeout_default,
             escaped_slashes: match http.paths.escaped_slashes {
                 EscapedSlashes::Keep => 0,
                 EscapedSlashes::Reject => 1,
@@ -596,6 +609,7 @@ impl From<control::HttpMessage> for HttpSettings {
     fn from(message: control::HttpMessage) -> Self {
         Self {
             timeout: Duration::from_nanos(message.timeout_nanos),
+            is_timeout_default: message.is_timeout_default,
             paths: PathNormalization {
                 escaped_slashes: match message.escaped_slashes {
                     0 => EscapedSlashes::Keep,

@@ -17,7 +17,7 @@ pub(crate) use self::generated::control_request::Kind as ControlRequestKind;
 pub(crate) use self::generated::*;
 
 #[expect(unreachable_pub, clippy::large_enum_variant, reason = "generated code")]
-mod generated {
+pub(crate) mod generated {
     include!(concat!(env!("OUT_DIR"), "/weft.proxy.rs"));
 }
 

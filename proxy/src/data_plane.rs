@@ -418,6 +418,7 @@ impl DataPlane {
                 .log
                 .as_ref()
                 .map(|log| Arc::new(AccessLog::new(log, self.outbox.clone()))),
+            outage_timeout: plan.outage_timeout,
             tracer: plan.tracing.as_ref().map(|tracing| {
                 Arc::new(RequestTracer::new(tracing, &plan.name, self.outbox.clone()))
             }),

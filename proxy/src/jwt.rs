@@ -16,6 +16,7 @@ pub(crate) mod test_key;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -41,8 +42,12 @@ pub struct RequestTokenVerifier {
 pub struct VerifiedTokens {
     /// Headers for the application: name and value.
     pub set: Vec<(String, String)>,
-    /// Names of headers that the application does not receive.
+    /// Names of headers that have served their purpose, such as those with tokens. The application does not receive them.
     pub removed: Vec<String>,
+    /// Names of headers whose values from the client nothing may use: neither the application, nor filters and logs.
+    pub distrusted: Vec<String>,
+    /// Replaces the query, with its question mark; `None`: it stays.
+    pub query: Option<String>,
     /// The claims of the first token.
     pub claims: Option<Arc<Value>>,
     /// Headers that an authorization service adds to the response.
@@ -134,6 +139,25 @@ impl fmt::Debug for RequestTokenVerifier {
 }
 
 impl VerifiedTokens {
+    /// Names of the client's headers that are not forwarded.
+    pub fn withheld(&self) -> impl Iterator<Item = &str> {
+        self.removed
+            .iter()
+            .chain(&self.distrusted)
+            .map(String::as_str)
+    }
+
+    /// Path and query, with the query that was authorized.
+    #[must_use]
+    pub fn target<'a>(&self, target: &'a str) -> Cow<'a, str> {
+        match &self.query {
+            None => target.into(),
+            Some(query) => [target.split('?').next().unwrap_or_default(), query]
+                .concat()
+                .into(),
+        }
+    }
+
     /// Sets a header, unless another token has set it already.
     fn set(&mut self, name: &str, value: String) {
         let mut known = self.set.iter();

@@ -14,6 +14,7 @@
 
 pub mod app_socket;
 pub mod balance;
+pub mod byte_counter;
 pub mod cluster_label;
 mod concurrency;
 pub mod config;
@@ -27,6 +28,7 @@ pub mod jwt;
 pub mod observe;
 pub mod plan;
 pub mod process;
+mod receive_window;
 pub mod relay;
 mod rendezvous;
 mod scratch;

@@ -12,8 +12,10 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::io::InspectReader;
 
 use crate::app_socket::AppSocket;
+use crate::byte_counter::ByteCounter;
 use crate::http::parsed_heads::ParsedHeads;
 use crate::scratch;
 use crate::tunnel::{ConnectionOutcome, ShardClock, StreamPipe};
@@ -57,6 +59,12 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> RelayStream for crate::tls::DirectTlsSt
 impl RelayStream for StreamPipe {
     // Dropping the pipe resets the stream.
     fn abort(&self) {}
+}
+
+impl<Io: RelayStream, F: FnMut(&[u8])> RelayStream for InspectReader<Io, F> {
+    fn abort(&self) {
+        self.get_ref().abort();
+    }
 }
 
 /// Handle of a relay: when it last transferred bytes, and how to stop it.
@@ -123,6 +131,7 @@ pub struct ConnectionRelay<A, B> {
     b: B,
     out: RelayDirection,
     back: RelayDirection,
+    counter: ByteCounter,
     relay_handle: Rc<RelayHandle>,
 }
 
@@ -138,12 +147,13 @@ struct RelayDirection {
 
 impl<A: RelayStream, B: RelayStream> ConnectionRelay<A, B> {
     /// A relay between `a`, whose bytes count as sent, and `b`.
-    pub fn new(a: A, b: B, relay_handle: Rc<RelayHandle>) -> Self {
+    pub fn new(a: A, b: B, relay_handle: Rc<RelayHandle>, counter: ByteCounter) -> Self {
         Self {
             a,
             b,
             out: RelayDirection::default(),
             back: RelayDirection::default(),
+            counter,
             relay_handle,
         }
     }
@@ -177,6 +187,8 @@ impl<A: RelayStream, B: RelayStream> Future for ConnectionRelay<A, B> {
         let out = this.out.carry(&mut this.a, &mut this.b, cx);
         let back = this.back.carry(&mut this.b, &mut this.a, cx);
         if (this.out.bytes, this.back.bytes) != moved {
+            this.counter
+                .add_local(this.out.bytes - moved.0, this.back.bytes - moved.1);
             this.relay_handle.touched.set(this.relay_handle.tick.get());
         }
         match (out, back) {
@@ -279,8 +291,12 @@ mod tests {
     ) {
         let ((one, a), (b, other)) = (pair().await, pair().await);
         let relay_handle = RelayHandle::new(Rc::new(Cell::new(0)));
-        let relay =
-            ConnectionRelay::new(AppSocket::from(a), AppSocket::from(b), relay_handle.clone());
+        let relay = ConnectionRelay::new(
+            AppSocket::from(a),
+            AppSocket::from(b),
+            relay_handle.clone(),
+            ByteCounter::default(),
+        );
         (one, other, relay_handle, spawn_local(relay))
     }
 

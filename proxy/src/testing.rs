@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::LocalSet;
 use weft_identity::ca::{
@@ -88,4 +89,28 @@ impl TestMesh {
             key: request.key,
         }
     }
+}
+
+/// The ends of a link without a limit of its rate, on which bytes take `delay` in each direction.
+pub(crate) fn long_link(delay: Duration) -> (DuplexStream, DuplexStream) {
+    let [(one, near), (other, far)] = [(); 2].map(|()| tokio::io::duplex(1 << 20));
+    let (near, far) = (tokio::io::split(near), tokio::io::split(far));
+    for (mut from, mut to) in [(near.0, far.1), (far.0, near.1)] {
+        let (sent, mut under_way) = tokio::sync::mpsc::channel(1 << 16);
+        tokio::spawn(async move {
+            let mut bytes = vec![0; 1 << 16];
+            while let Ok(count @ 1..) = from.read(&mut bytes).await {
+                let _ = sent
+                    .send((tokio::time::Instant::now() + delay, bytes[..count].to_vec()))
+                    .await;
+            }
+        });
+        tokio::spawn(async move {
+            while let Some((due, bytes)) = under_way.recv().await {
+                tokio::time::sleep_until(due).await;
+                let _ = to.write_all(&bytes).await;
+            }
+        });
+    }
+    (one, other)
 }

@@ -104,6 +104,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         evaluate: |facts| {
             for_each_proxy(facts, CheckVerdict::Warning, |proxy| {
                 let reasons = proxy["TurnedAway"].as_array()?.iter();
+                // That is the purpose of `AllowedClientNetworks`, and it also meets the agent's own test of the port.
+                let reasons = reasons.filter(|one| one["Reason"] != "gateway.client_network");
                 let reasons = reasons.map(|one| {
                     format!(
                         "refused {} callers: {}",

@@ -115,7 +115,9 @@ fn failures_of<'a>(facts: &'a CheckFacts, call: &'a Value) -> impl Iterator<Item
         .and_then(|answer| answer["Refusals"].as_array());
     let is_usual = |row: &Value| {
         row["Audited"] == true
-            || (row["Progress"] == "first_byte" && row["Reason"] == "proxy.client_gone")
+            || (row["Progress"] == "first_byte"
+                && row["Reason"] == "proxy.client_gone"
+                && row["Status"] != 504)
     };
     rows.into_iter().flatten().filter(move |row| {
         row["Source"] == call["Source"]

@@ -14,7 +14,7 @@ pub fn failure_cause(request: &v1::ObservedRequest) -> String {
         weft_proto::duration::format(Duration::from_millis(request.took_micros / 100_000 * 100));
     let summary = match (reason, request.progress.as_str()) {
         ("", _) if status >= 500 => {
-            return format!("the application answered with status {status}");
+            return format!("the application answered with {}", status_text(request));
         }
         ("", _) => return String::new(),
         ("proxy.client_gone", "sent") if request.outbound => {
@@ -62,6 +62,14 @@ pub fn failure_cause(request: &v1::ObservedRequest) -> String {
             format!("{summary}: {detail}")
         }
         detail => detail.to_owned(),
+    }
+}
+
+/// The status with which an application has answered. For gRPC, the detail has it.
+pub(crate) fn status_text(request: &v1::ObservedRequest) -> String {
+    match request.reason.is_empty() && !request.detail.is_empty() {
+        true => request.detail.clone(),
+        false => format!("status {}", request.status),
     }
 }
 

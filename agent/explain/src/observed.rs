@@ -302,6 +302,11 @@ impl<'a> ObservedTraffic<'a> {
 }
 
 impl ObservedFailure<'_> {
+    /// Whether the client has left a gRPC call at its deadline, rather than cancelled it.
+    pub(crate) fn is_past_deadline(&self) -> bool {
+        self.request.reason == CLIENT_GONE && self.request.status == 504
+    }
+
     pub(crate) const fn ended_millis(&self) -> u64 {
         self.request.began_millis + self.request.took_micros / 1_000
     }

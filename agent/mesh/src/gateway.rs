@@ -245,6 +245,7 @@ impl GatewayCompiler {
         }
         let log = access_log::plan(service, &mut problems);
         let tracing = traces::plan(service, &mut problems);
+        let outage_timeout = OpaqueSettings(&settings.config).outage_timeout(&mut problems);
 
         let wanted = reader.wanted_keys();
         let needs_leaf_since = needs_leaf_since.max(Some(wanted.since).filter(|at| *at > 0));
@@ -274,6 +275,7 @@ impl GatewayCompiler {
                 gateway_rates,
                 log,
                 tracing,
+                outage_timeout,
                 ..ServicePlan::default()
             },
             problems,

@@ -41,4 +41,12 @@ impl ProxyProblem {
             severity: ProblemSeverity::Critical,
         }
     }
+
+    /// A value that is replaced by another one.
+    pub(super) fn unusable_setting(detail: impl Into<String>) -> Self {
+        Self {
+            severity: ProblemSeverity::Warning,
+            ..Self::new("proxy.setting", detail)
+        }
+    }
 }

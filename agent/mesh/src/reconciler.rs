@@ -26,7 +26,7 @@ use weft_local::{LocalService, LocalState};
 use weft_outbound::{AddressPolicy, HttpProviderClient};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
-use weft_proxy::data_plane::{DataPlane, SnapshotFault};
+use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::plan::ServicePlan;
 use weft_proxy::process::InheritedState;
 
@@ -46,8 +46,8 @@ use crate::inputs::pending_data::PendingData;
 use crate::inputs::pod_addresses::{self, CallerPlace};
 use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
 use crate::observe::{access_log, history, status};
-use crate::runtime::proxy_process::{ProcessConfig, ProxyProcessManager, SnapshotMetadata};
-use crate::runtime::proxy_runtime::ProxyRuntime;
+use crate::runtime::proxy_process::SnapshotMetadata;
+use crate::runtime::proxy_runtime::{ProxyRuntime, start_runtime};
 use crate::runtime::registration_fingerprint;
 use crate::token_keys::keys::KeyFetcher;
 
@@ -77,7 +77,13 @@ pub(super) async fn run(
     let _ = state.control.started_at.set(deps.clock.monotonic());
     let _ = state.control.clock.set(deps.clock.clone());
     let woken = Arc::new(Notify::new());
-    let runtime = start_runtime(&state, &config, &deps.clock, &woken).await;
+    let runtime = start_runtime(
+        (&state.process_metrics, &state.records.queue),
+        &config,
+        &deps.clock,
+        &woken,
+    )
+    .await;
     let mut reconciler = MeshReconciler::new(state.clone(), config, deps, runtime, woken.clone());
     let catalog = reconciler.inputs.catalog.progress();
     let _ = state.control.catalog.set(catalog.clone());
@@ -122,12 +128,13 @@ pub(super) async fn run(
         let waiting = async {
             tokio::select! {
                 () = state.requests.changed.notified() => {}
-                () = watch => {}
+                () = watch => return catalog.last_change_age(),
                 () = woken.notified() => {}
                 // The agent holds the sender for as long as it runs.
                 _ = registrations.changed() => {}
                 () = tokio::time::sleep(rest) => {}
             }
+            None
         };
         tokio::pin!(waiting);
         loop {
@@ -141,7 +148,10 @@ pub(super) async fn run(
                     let _ = writing.await;
                     return;
                 }
-                () = &mut waiting => break,
+                age = &mut waiting => {
+                    reconciler.change = age.map(|age| (reconciler.clock.monotonic(), age));
+                    break;
+                }
                 Some(answer) = telemetry_requests.recv() => {
                     reconciler.fetch_telemetry().await;
                     // The caller may have given up.
@@ -154,33 +164,6 @@ pub(super) async fn run(
         }
         tokio::time::sleep(BATCH_DELAY).await;
     }
-}
-
-/// Prepares the runtime of the proxies: a separate process, or threads of this agent.
-async fn start_runtime(
-    state: &NodeMeshState,
-    config: &MeshConfig,
-    clock: &Arc<dyn Clock>,
-    woken: &Arc<Notify>,
-) -> ProxyRuntime {
-    let manager = |process: &ProcessConfig| {
-        ProxyProcessManager::new(
-            process.clone(),
-            clock.clone(),
-            woken.clone(),
-            state.process_metrics.clone(),
-            state.records.queue.clone(),
-        )
-    };
-    if let Some(process) = &config.process {
-        return ProxyRuntime::SeparateProcess(Box::new(manager(process)));
-    }
-    if let Some(process) = &config.previous_process {
-        // That process would still occupy the ports.
-        manager(process).end().await;
-    }
-    let plane = DataPlane::new(clock.clone(), config.seed);
-    ProxyRuntime::InProcess(Box::new(plane.with_line_queue(state.records.queue.clone())))
 }
 
 /// State of the reconciliation loop.
@@ -199,6 +182,8 @@ struct MeshReconciler {
     clock: Arc<dyn Clock>,
     topics: ReadTopics,
     topics_moved: bool,
+    /// When the change of the catalog arrived that this round is for, and its age then.
+    change: Option<(Duration, Duration)>,
     applied: Option<(CompiledMesh, Vec<SnapshotFault>)>,
     /// Proxies whose plans were made by an earlier agent, with the fingerprints of their registrations. Such a plan may
     /// be newer than this agent's data, so it stays in force until a server has confirmed that data.
@@ -243,6 +228,7 @@ impl MeshReconciler {
             clock: deps.clock,
             topics: ReadTopics::default(),
             topics_moved: false,
+            change: None,
             warming: PendingData::default(),
             applied: None,
             inherited: BTreeMap::new(),
@@ -395,6 +381,11 @@ impl MeshReconciler {
         observed.process.store(self.runtime.process().map(Arc::new));
         let took = self.clock.monotonic().saturating_sub(began);
         state.apply_metrics.record(took, &faults);
+        if let Some((arrived, age)) = self.change.take() {
+            state
+                .apply_metrics
+                .record_propagation(age + (began + took).saturating_sub(arrived));
+        }
         self.log_new_problems(&faults, &made.problems);
         let before = observed.status.load_full();
         let status = status::proxy_statuses(&made, &faults, &before);

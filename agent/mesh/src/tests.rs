@@ -640,6 +640,14 @@ fn unsupported_settings_are_reported() {
             "proxy.envoy_setting",
         ),
         (json!({"Config": {"no_such": 1}}), "proxy.setting"),
+        (
+            json!({"Config": {"outage_timeout_ms": "30s"}}),
+            "proxy.setting",
+        ),
+        (
+            json!({"Config": {"tracing_endpoint": "http://user:password@collector"}}),
+            "proxy.setting",
+        ),
     ] {
         assert_eq!(compiled(&json!([]), &proxy), [INBOUND, problem], "{proxy}");
     }

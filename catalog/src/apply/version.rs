@@ -16,7 +16,8 @@ use crate::refusal::conflict;
 /// cluster time, and registrations that replace a node. Version 3 adds access control. Version 4 adds canaries,
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
 /// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
-/// intentions, and Vault as the CA. Version 6 adds the cluster's CA, and prepared queries for a peer.
+/// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer, and
+/// allowed client networks.
 /// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
@@ -115,6 +116,8 @@ fn names_services(command: &v1::JoinTokenCommand) -> bool {
 pub fn required_cluster_version(command: &Command) -> u32 {
     match command {
         Command::LeaderStart(start) if only_advances_time(start) => 2,
+        Command::ConfigEntry(command) if names_client_networks(command) => 6,
+        Command::ConfigEntries(batch) if batch.changes.iter().any(names_client_networks) => 6,
         Command::ConfigEntry(command) if is_canary(command) => CANARY_MIN_VERSION,
         Command::ConfigEntry(command) if names_acme_profile(command) => 5,
         Command::ConfigEntry(command) if is_about_acme(command) => ACME_MIN_VERSION,
@@ -189,6 +192,13 @@ const INTERMEDIATE_MIN_VERSION: u32 = 4;
 fn has_intermediate(command: &v1::MeshCaCommand) -> bool {
     let mut roots = command.wanted.iter().flat_map(|wanted| &wanted.roots);
     roots.any(|root| !root.intermediate.is_empty())
+}
+
+fn names_client_networks(command: &v1::ConfigEntryCommand) -> bool {
+    command
+        .entry
+        .iter()
+        .any(|entry| entry.json.contains("\"AllowedClientNetworks\":["))
 }
 
 fn names_acme_profile(command: &v1::ConfigEntryCommand) -> bool {

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::v1;
 
 use super::ConfigEntryError;
-use super::api_gateway::HIDDEN;
 use super::form::{ComputedField, form};
+use super::gateway_certificate::HIDDEN;
 
 /// Maximum number of `acme-certificate` entries.
 pub const ACME_CERTIFICATES_MAX: usize = 1_024;

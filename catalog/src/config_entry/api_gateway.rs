@@ -1,7 +1,6 @@
-//! `api-gateway`, its routes and its certificates.
+//! `api-gateway` and its routes.
 //!
-//! Owns: the fields and rules of `api-gateway`, `http-route`, `tcp-route`, `inline-certificate` and
-//! `file-system-certificate`.
+//! Owns: the fields and rules of `api-gateway`, `http-route` and `tcp-route`.
 //! Never: binds a route to a gateway; [`crate::gateway`] does.
 //! Source: Consul docs, "API gateway" and its routes.
 
@@ -9,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::authorization::ExtAuthz;
 use super::filters::{
-    CompressionFilter, CorsPolicy, RateLimitFilter, RedirectFilter, check_count, check_new_host,
-    check_new_path, refuse,
+    CompressionFilter, CorsPolicy, RateLimitFilter, RedirectFilter, check_count, check_networks,
+    check_new_host, check_new_path, refuse,
 };
 use super::form::{ComputedField, form};
 use super::gateway::{IngressTls, SdsCertificate, check_hostname, check_ingress_tls};
@@ -23,8 +22,6 @@ use super::routing::RouteMirror;
 use super::service::PassiveHealthCheck;
 use super::{ConfigEntryError, one_of, regex};
 
-/// Shown instead of a private key in responses.
-pub(crate) const HIDDEN: &str = "hidden: weft keeps private keys to itself";
 /// Maximum number of host names of a route times its matches: each pair becomes a rule of the gateway.
 const ROUTE_RULES_MAX: usize = 10_000;
 /// Protocol of a listener that forwards TLS connections by their server name, without opening them.
@@ -93,6 +90,7 @@ form! {
         protocol: String = "Protocol" always,
         max_request_headers_kb: Option<u32> = "MaxRequestHeadersKB",
         tls: ApiTls = "TLS" always,
+        client_networks: Option<Vec<String>> = "AllowedClientNetworks",
         /// For routes without a requirement of their own.
         default: Option<ListenerPolicy> = "Default",
         /// In place of the routes' own requirements.
@@ -242,6 +240,7 @@ impl ApiListener {
         if self.protocol == "tcp" && self.hosts() != "*" {
             return refuse("a tcp listener cannot tell hosts apart: leave Hostname out".to_owned());
         }
+        check_networks(&place, self.client_networks.as_deref())?;
         let tls = &self.tls;
         if self.protocol == PASSTHROUGH
             && (*tls != ApiTls::default()
@@ -373,6 +372,7 @@ form! {
         mirrors: Vec<RouteMirror> = "RequestMirrors",
         rate_limits: Vec<RateLimitFilter> = "RateLimits",
         authorizer: Option<ExtAuthz> = "ExtAuthz",
+        client_networks: Option<Vec<String>> = "AllowedClientNetworks",
     }
 }
 
@@ -576,7 +576,7 @@ impl HttpRule {
             if self.services.len() > 1 && service.has_filters_of_rules() {
                 return refuse(
                     &place,
-                    "requests are distributed after CORS, RequestRedirect, RequestMirrors, RateLimits, ExtAuthz and Compression: set them for the rule",
+                    "requests are distributed after AllowedClientNetworks, CORS, RequestRedirect, RequestMirrors, RateLimits, ExtAuthz and Compression: set them for the rule",
                 );
             }
             check_limits(&format!("{place} Limits"), service.limits.as_ref())?;
@@ -609,6 +609,7 @@ impl HttpService {
         own.cors.is_some()
             || own.redirect.is_some()
             || own.authorizer.is_some()
+            || own.client_networks.is_some()
             || !own.mirrors.is_empty()
             || !own.rate_limits.is_empty()
             || self.response_filters.compression.is_some()
@@ -617,6 +618,7 @@ impl HttpService {
 
 fn check_filters(place: &str, filters: &HttpFilters) -> Result<(), ConfigEntryError> {
     check_jwt(&format!("{place} JWT"), filters.jwt.as_ref())?;
+    check_networks(place, filters.client_networks.as_deref())?;
     if let Some(rewrite) = &filters.url_rewrite {
         let place = format!("{place} URLRewrite");
         let has_other = !rewrite.full_path.is_empty() || !rewrite.hostname.is_empty();
@@ -690,6 +692,7 @@ form! {
         services: Vec<TcpService> = "Services" always,
         /// Server names, for listeners with the protocol `tls`.
         hostnames: Vec<String> = "Hostnames",
+        client_networks: Option<Vec<String>> = "AllowedClientNetworks",
         status: ComputedField = "Status",
         meta: BTreeMap<String, String> = "Meta",
     }
@@ -711,6 +714,7 @@ impl TcpRoute {
     pub(crate) fn validate(&self) -> Result<(), ConfigEntryError> {
         check_parents(&self.parents)?;
         check_count("Hostnames", self.hostnames.len())?;
+        check_networks("tcp-route", self.client_networks.as_deref())?;
         for hostname in &self.hostnames {
             check_hostname("host", hostname)?;
         }
@@ -725,66 +729,5 @@ impl TcpRoute {
         self.services
             .iter()
             .try_for_each(|service| check_limits("Services[0].Limits", service.limits.as_ref()))
-    }
-}
-
-form! {
-    /// The config entries `inline-certificate` and `file-system-certificate`.
-    GatewayCertificate {
-        certificate: String = "Certificate" always,
-        private_key: String = "PrivateKey" always,
-        meta: BTreeMap<String, String> = "Meta",
-    }
-}
-
-impl GatewayCertificate {
-    /// The entry as shown in responses: without the private key.
-    pub(crate) fn without_key(&self) -> Self {
-        Self {
-            private_key: HIDDEN.to_owned(),
-            ..self.clone()
-        }
-    }
-
-    pub(crate) fn validate_inline(&self) -> Result<(), ConfigEntryError> {
-        if self.private_key == HIDDEN {
-            return Err(ConfigEntryError::invalid(
-                "PrivateKey is what weft shows in place of a key: put the key itself there",
-            ));
-        }
-        for (name, text, label) in [
-            ("Certificate", &self.certificate, "CERTIFICATE-----"),
-            ("PrivateKey", &self.private_key, "PRIVATE KEY-----"),
-        ] {
-            let header = text
-                .lines()
-                .any(|line| line.starts_with("-----BEGIN ") && line.trim_end().ends_with(label));
-            if !header {
-                return Err(ConfigEntryError::invalid(format!(
-                    "failed to parse {name} PEM: no line \"-----BEGIN … {label}\""
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// `PrivateKey` may be missing: the certificates of authorities, for `FrontendTLS`, need none.
-    pub(crate) fn validate_files(&self) -> Result<(), ConfigEntryError> {
-        if self.certificate.is_empty() {
-            return Err(ConfigEntryError::invalid(
-                "Certificate is required: a path on the gateway's host",
-            ));
-        }
-        for (name, path) in [
-            ("Certificate", &self.certificate),
-            ("PrivateKey", &self.private_key),
-        ] {
-            if path.contains("-----BEGIN") {
-                return Err(ConfigEntryError::invalid(format!(
-                    "{name} is the path of a file: use inline-certificate for PEM text"
-                )));
-            }
-        }
-        Ok(())
     }
 }

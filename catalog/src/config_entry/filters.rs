@@ -4,12 +4,18 @@
 //! Never: applies one to a request; the proxy does.
 //! Source: Kubernetes Gateway API, `HTTPRouteFilter`; the Fetch standard, "CORS protocol".
 
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
 use super::authorization::ExtAuthz;
 use super::form::{form, part_from_json, part_to_json};
 use super::{ConfigEntryError, one_of};
 
 /// Maximum number of items in one list of a filter. Proxies go through them for each request.
 pub(super) const ITEMS_MAX: usize = 64;
+/// Maximum number of networks in `AllowedClientNetworks`. Delivery networks publish some hundred.
+const NETWORKS_MAX: usize = 1_024;
 
 form! {
     /// The filters of one route, as proxies get them.
@@ -27,6 +33,8 @@ form! {
         instances: u32 = "Instances",
         /// All of them must allow a request.
         authorizers: Vec<ExtAuthz> = "ExtAuthz",
+        /// Lists of networks. The client's address must be in each of them.
+        client_networks: Vec<Vec<String>> = "AllowedClientNetworks",
         compression: Option<CompressionFilter> = "Compression",
     }
 }
@@ -245,6 +253,40 @@ pub(super) fn check_new_host(place: &str, host: &str) -> Result<(), ConfigEntryE
     match host.is_empty() || is_valid {
         true => Ok(()),
         false => refuse(place, &format!("{host:?} is not a host name")),
+    }
+}
+
+/// Parses a network such as `10.0.0.0/8`, or a single address.
+#[must_use]
+pub fn parse_network(text: &str) -> Option<IpNet> {
+    text.parse()
+        .ok()
+        .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
+pub(super) fn check_networks(
+    place: &str,
+    networks: Option<&[String]>,
+) -> Result<(), ConfigEntryError> {
+    let Some(networks) = networks else {
+        return Ok(());
+    };
+    let place = format!("{place} AllowedClientNetworks");
+    // An empty list could mean all clients or none.
+    if !(1..=NETWORKS_MAX).contains(&networks.len()) {
+        return refuse(
+            &place,
+            &format!(
+                "name 1 to {NETWORKS_MAX} networks, or leave the setting out to allow all clients"
+            ),
+        );
+    }
+    match networks.iter().find(|text| parse_network(text).is_none()) {
+        Some(text) => refuse(
+            &place,
+            &format!("{text:?} is neither an IP address nor a network such as 10.0.0.0/8"),
+        ),
+        None => Ok(()),
     }
 }
 

@@ -3,7 +3,7 @@
 //! Source: gRPC docs, "Status codes and their use in gRPC"; "HTTP to gRPC status code mapping", in reverse.
 
 /// Names of the codes; the index is the code.
-const NAMES: [&str; 17] = [
+pub const NAMES: [&str; 17] = [
     "OK",
     "CANCELLED",
     "UNKNOWN",
@@ -34,10 +34,12 @@ pub fn grpc_error(text: &str) -> Option<u8> {
     (1..=16).contains(&code).then_some(code)
 }
 
-/// The HTTP status that corresponds to a code, for clients that do not use gRPC.
+/// The HTTP status that corresponds to a code, as in `google.rpc.Code`.
 #[must_use]
 pub const fn http_status(code: u8) -> u16 {
     match code {
+        0 => 200,
+        1 => 499,
         3 | 9 | 11 => 400,
         4 => 504,
         5 => 404,

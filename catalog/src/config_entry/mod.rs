@@ -14,6 +14,7 @@ pub mod effect;
 pub mod filters;
 pub mod form;
 pub mod gateway;
+pub mod gateway_certificate;
 pub mod grpc_status;
 pub mod intentions;
 mod kind;
@@ -104,8 +105,8 @@ pub enum ConfigEntryBody {
     ApiGateway(Box<api_gateway::ApiGateway>),
     HttpRoute(api_gateway::HttpRoute),
     TcpRoute(api_gateway::TcpRoute),
-    InlineCertificate(api_gateway::GatewayCertificate),
-    FileSystemCertificate(api_gateway::GatewayCertificate),
+    InlineCertificate(gateway_certificate::GatewayCertificate),
+    FileSystemCertificate(gateway_certificate::GatewayCertificate),
     Canary(Box<canary::CanaryEntry>),
     AcmeCertificate(Box<acme::AcmeCertificate>),
 }
@@ -155,7 +156,7 @@ pub const fn fields(kind: Kind) -> &'static [FieldSchema] {
         Kind::HttpRoute => api_gateway::HttpRoute::MEMBERS,
         Kind::TcpRoute => api_gateway::TcpRoute::MEMBERS,
         Kind::InlineCertificate | Kind::FileSystemCertificate => {
-            api_gateway::GatewayCertificate::MEMBERS
+            gateway_certificate::GatewayCertificate::MEMBERS
         }
         Kind::Canary => canary::CanaryEntry::MEMBERS,
         Kind::AcmeCertificate => acme::AcmeCertificate::MEMBERS,

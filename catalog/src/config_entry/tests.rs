@@ -290,7 +290,7 @@ fn a_private_key_is_kept_and_not_shown() {
     assert!(
         entry.json().contains("EC PRIVATE KEY") && !shown.to_string().contains("EC PRIVATE KEY")
     );
-    assert_eq!(shown["PrivateKey"], api_gateway::HIDDEN);
+    assert_eq!(shown["PrivateKey"], gateway_certificate::HIDDEN);
     let error = ParsedConfigEntry::parse(&shown).unwrap_err();
     assert!(error.to_string().contains("put the key itself"), "{error}");
     // Another form of the key is no other content.

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::config_entry::api_gateway::PASSTHROUGH;
 use crate::config_entry::api_gateway::{ApiGateway, ApiListener, ListenerPolicy, TcpRoute};
+use crate::config_entry::filters::RouteFilters;
 use crate::config_entry::gateway::IngressTls;
 use crate::config_entry::intentions::JwtRequirement;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
@@ -232,6 +233,9 @@ fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Optio
         defaults: defaults.map(ServiceLimits::from).unwrap_or_default(),
         default_jwt: policies(|listener| &listener.default),
         override_jwt: policies(|listener| &listener.override_policy),
+        client_networks: states()
+            .filter_map(|state| state.listener.client_networks.clone())
+            .collect(),
     };
     let refused: Vec<_> = states()
         .flat_map(|state| state.refused_routes.clone())
@@ -291,6 +295,13 @@ fn bound_hosts(
         if at >= routes.len() {
             rules.iter_mut().for_each(OrderedRule::refuse);
         }
+        for ordered in &mut rules {
+            ordered
+                .rule
+                .filters
+                .client_networks
+                .extend_from_slice(&settings.client_networks);
+        }
         let mut names = route.hosts_on(listener);
         names.sort_unstable();
         names.dedup();
@@ -330,6 +341,10 @@ fn tcp_rule(name: &str, route: &TcpRoute, defaults: &ServiceLimits) -> BoundRule
     });
     BoundRule {
         source: format!("tcp-route {name}"),
+        filters: RouteFilters {
+            client_networks: Vec::from_iter(route.client_networks.clone()),
+            ..RouteFilters::default()
+        },
         services: services.collect(),
         ..BoundRule::default()
     }

@@ -20,7 +20,7 @@ use crate::config_entry::routing::{HeaderMatch, HttpMatch, QueryMatch};
 
 /// The match for a prefix of whole segments: `/a` stands for `/a` and `/a/b`, but not for `/ab`.
 const SEGMENTS: &str = "segments";
-/// Time until the next byte of a response, unless the route sets one.
+/// Time until the next byte of a response, unless the route sets one, or a longer timeout for its requests.
 const IDLE_TIMEOUT: GoDuration = GoDuration {
     nanos: 300_000_000_000,
 };
@@ -32,6 +32,8 @@ pub(super) struct RuleSettings<'a> {
     /// The listener's `Default` and `Override`.
     pub(super) default_jwt: Option<&'a JwtRequirement>,
     pub(super) override_jwt: Option<&'a JwtRequirement>,
+    /// `AllowedClientNetworks` of each merged listener that has them.
+    pub(super) client_networks: Vec<Vec<String>>,
 }
 
 /// A rule with its place among the rules for the same host.
@@ -182,6 +184,8 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
         let mut set = timeouts.filter(|timeout| timeout.nanos != 0);
         set.next().unwrap_or(default)
     };
+    let request_timeout = timeout(|filter| filter.request, GoDuration::default());
+    let try_timeout = timeout(|filter| filter.per_try, GoDuration::default());
     let rewrite = rewrite.cloned().unwrap_or_default();
     let redirect = own.redirect.clone().or_else(|| general.redirect.clone());
     // Restrictions of the rule and of its service add up.
@@ -206,6 +210,9 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
             authorizers: both()
                 .filter_map(|filters| filters.authorizer.clone())
                 .collect(),
+            client_networks: both()
+                .filter_map(|filters| filters.client_networks.clone())
+                .collect(),
             compression: compression
                 .filter_map(|filters| filters.compression.clone())
                 .next(),
@@ -213,12 +220,20 @@ fn bound_rule(rule: &HttpRule, settings: &RuleSettings<'_>) -> BoundRule {
         },
         redirect: redirect.clone(),
         mirrors: both().flat_map(|filters| filters.mirrors.clone()).collect(),
-        try_timeout: timeout(|filter| filter.per_try, GoDuration::default()),
+        try_timeout,
         request_headers: general.headers.clone(),
         response_headers: rule.response_filters.headers.clone(),
         // Without one, only the called service's proxy limits the time until the response begins, so that streams last.
-        request_timeout: timeout(|filter| filter.request, GoDuration::default()),
-        idle_timeout: timeout(|filter| filter.idle, IDLE_TIMEOUT),
+        request_timeout,
+        idle_timeout: timeout(
+            |filter| filter.idle,
+            GoDuration {
+                nanos: IDLE_TIMEOUT
+                    .nanos
+                    .max(request_timeout.nanos)
+                    .max(try_timeout.nanos),
+            },
+        ),
         retries: own.retry.clone().or_else(|| general.retry.clone()),
         tokens: required_tokens(rule, settings),
         services: services

@@ -160,6 +160,7 @@ struct CatalogViewsInner {
     metrics: ViewMetrics,
     disk: Option<ViewStore>,
     ids: AtomicU64,
+    last_change_age: Mutex<Option<Duration>>,
     /// Tasks for the session with the server.
     work: Mutex<ViewSessionTasks>,
     changed: Notify,
@@ -196,6 +197,7 @@ impl CatalogViews {
             metrics: ViewMetrics::default(),
             disk,
             ids: AtomicU64::new(0),
+            last_change_age: Mutex::default(),
             work: Mutex::default(),
             changed: Notify::new(),
             config,
@@ -285,6 +287,12 @@ impl CatalogViews {
     #[must_use]
     pub fn complete_index(&self) -> u64 {
         self.inner.contact.complete_index()
+    }
+
+    /// How long the last change took from its server to here, by the clocks of the two machines. `None`: a whole content came last.
+    #[must_use]
+    pub fn last_change_age(&self) -> Option<Duration> {
+        *self.inner.last_change_age.lock()
     }
 
     /// What the server that serves the views requests this agent to observe. As long as a receiver exists, a server is

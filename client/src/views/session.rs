@@ -407,7 +407,17 @@ impl<'a> ViewSession<'a> {
 
     fn take(&mut self, reply: v1::SubscribeReply) -> Option<ViewSessionEnd> {
         match reply.reply {
-            Some(Reply::Part(part)) => self.part(part.id, part.frame),
+            Some(Reply::Part(part)) => {
+                let age = self
+                    .inner
+                    .clock
+                    .wall()
+                    .get()
+                    .saturating_sub(part.changed_millis);
+                *self.inner.last_change_age.lock() =
+                    (part.changed_millis > 0).then(|| Duration::from_millis(age));
+                self.part(part.id, part.frame);
+            }
             Some(Reply::Unchanged(unchanged)) => {
                 if let Some(seat) = self.views.get_mut(&unchanged.id) {
                     seat.has_content = true;

@@ -197,7 +197,11 @@ impl Server {
     }
 
     fn part(&self, id: u64, frame: Bytes) {
-        self.say(Reply::Part(v1::ViewPart { id, frame }));
+        self.say(Reply::Part(v1::ViewPart {
+            id,
+            frame,
+            changed_millis: 0,
+        }));
     }
 
     fn whole(&self, id: u64, slice: &ViewSlice) {

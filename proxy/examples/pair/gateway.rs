@@ -92,6 +92,7 @@ pub(super) fn run(dir: &Path, listen: SocketAddr, endpoint: SocketAddr) {
         }],
         log: None,
         tracing: None,
+        outage_timeout: Default::default(),
     };
     let snapshot = ProxySnapshot {
         index: 1,

@@ -213,6 +213,7 @@ impl Material {
     fn service(&self, name: &str) -> MeshService {
         MeshService {
             exposed: Default::default(),
+            outage_timeout: Duration::ZERO,
             gateway_rates: Default::default(),
             id: name.into(),
             name: name.into(),
@@ -231,6 +232,7 @@ impl Material {
             }),
             tracer: reported().filter(|_| !logs_all()).map(|outbox| {
                 let plan = TracePlan {
+                    export: Arc::default(),
                     endpoint: "http://127.0.0.1:4318".to_owned(),
                     share: ALL / 100,
                 };
@@ -359,6 +361,7 @@ fn many(dir: &str, first: SocketAddr, count: u16, endpoints: &[&str]) {
                 .collect(),
             log: None,
             tracing: None,
+            outage_timeout: Default::default(),
             captured: None,
             container: None,
             gateway_ports: Vec::new(),

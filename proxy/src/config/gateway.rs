@@ -126,10 +126,12 @@ impl GatewayListeners {
         host: &str,
     ) -> Result<&Arc<OutboundListener>, HostMismatch> {
         let at = *self.by_name.find(host).ok_or(HostMismatch::Unknown)?;
-        let listener = self.all.get(at).filter(|found| !found.passes_tls);
-        let listener = listener.ok_or(HostMismatch::Unknown)?;
-        // Otherwise a client could avoid the TLS settings of the host's listener.
-        if self.use_tls && host != server_name && self.chosen(server_name) != at {
+        let listener = self.all.get(at).ok_or(HostMismatch::Unknown)?;
+        // Otherwise a client could avoid the TLS settings of the host's listener. Browsers reuse a connection for all
+        // hosts of its certificate, also for those whose TLS is passed through.
+        if listener.passes_tls
+            || self.use_tls && host != server_name && self.chosen(server_name) != at
+        {
             return Err(HostMismatch::OtherListener);
         }
         listener.hosts.find(host).ok_or(HostMismatch::Unknown)

@@ -10,8 +10,10 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::BytesMut;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use prost::Message as _;
 use weft_catalog::config_entry::authorization::{
     ExtAuthz, FixedHeader, GrpcAuthorizer, HttpAuthorizer,
@@ -20,14 +22,16 @@ use weft_catalog::request_conditions::HeaderNameMatcher;
 
 use self::messages::{
     AttributeContext, AttributeHttp, AttributePeer, AttributeRequest, CheckRequest, CheckResponse,
-    HeaderOption, PeerAddress, SocketAddress,
+    HeaderOption, OkResponse, PeerAddress, RequestTime, SocketAddress,
 };
 use super::headers::may_change;
 use crate::http::body::{BodyParser, BodyPiece};
+use crate::http::deadline;
+use crate::http::forward::is_same_name;
 use crate::http::head::{RequestSummary, ResponseHead};
 
 /// Headers that an HTTP service always gets.
-const ALWAYS_SENT: [&str; 1] = ["authorization"];
+const ALWAYS_SENT: [&str; 2] = ["authorization", REQUEST_ID];
 /// Headers that it gets from a gateway, which has set them itself.
 const SENT_BY_GATEWAYS: [&str; 3] = ["x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"];
 /// Headers of a denial that the client always gets.
@@ -36,6 +40,9 @@ const ALWAYS_RETURNED: [&str; 3] = ["content-type", "location", "www-authenticat
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 /// Tells the service whether it has only the beginning of the body.
 const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
+/// Gives an HTTP service the name in the verified certificate of the client.
+const PRINCIPAL: &str = "x-weft-principal";
+pub const REQUEST_ID: &str = "x-request-id";
 /// Length of the flag and the size before a message of gRPC.
 const FRAME_BYTES: usize = 5;
 
@@ -57,12 +64,22 @@ pub struct RequestAuthorizer {
 #[derive(Debug, Default)]
 pub struct CheckedRequest<'a> {
     pub source: Option<SocketAddr>,
-    /// SPIFFE id of the caller; empty for a client outside the mesh.
+    /// The name in the verified certificate of the caller; empty: it has none.
     pub source_identity: String,
+    /// Percent-encoded PEM, for a client outside the mesh.
+    pub certificate: &'a str,
+    pub is_at_gateway: bool,
+    pub destination: Option<SocketAddr>,
+    /// Unix time.
+    pub time: Duration,
+    /// Size of the body; `None`: unknown.
+    pub size: Option<u64>,
+    /// Trace headers for the question itself.
+    pub trace: HeaderList,
     pub destination_identity: String,
     pub method: &'a str,
     /// Path and query.
-    pub target: &'a str,
+    pub target: String,
     pub host: &'a str,
     pub scheme: &'a str,
     pub protocol: &'a str,
@@ -80,6 +97,8 @@ pub enum AuthorizationDecision {
         removed: Vec<String>,
         /// Added to the response.
         response: HeaderList,
+        /// Replaces the query, with its question mark.
+        query: Option<String>,
     },
     /// The client gets this response.
     Deny {
@@ -109,6 +128,30 @@ impl RequestAuthorizer {
             to_denied_client: HeaderNameMatcher::new(&http.response.client),
             to_client: HeaderNameMatcher::new(&http.response.client_on_success),
         }
+    }
+
+    /// Whether the application takes this header, in lower case, for the service's. A client must not bring its own then.
+    #[must_use]
+    pub fn owns(&self, name: &str) -> bool {
+        let mut exact = self
+            .plan
+            .http
+            .iter()
+            .flat_map(|http| &http.response.upstream)
+            .map(|one| &one.exact);
+        // Many applications treat `_` like `-`.
+        let is_matched = self.to_application.matches(name)
+            || self.to_application.matches(&name.replace('_', "-"));
+        (is_matched || exact.any(|other| is_same_name(name, other))) && !CREDENTIALS.contains(&name)
+    }
+
+    /// Whether the service can change this header, in lower case.
+    #[must_use]
+    pub fn may_set(&self, name: &str) -> bool {
+        self.plan.grpc.is_some()
+            || self.owns(name)
+            || self.to_application.matches(name)
+            || self.appended.matches(name)
     }
 
     /// Head and body of the request to the service.
@@ -166,17 +209,20 @@ impl RequestAuthorizer {
         http: &HttpAuthorizer,
         request: &CheckedRequest<'_>,
     ) -> (BytesMut, BytesMut) {
-        let is_at_gateway = request.source_identity.is_empty();
         let is_sent = |name: &str| {
             ALWAYS_SENT.contains(&name)
-                || is_at_gateway && SENT_BY_GATEWAYS.contains(&name)
+                || request.is_at_gateway && SENT_BY_GATEWAYS.contains(&name)
                 || self.sent.matches(name)
         };
         // Services that were written for Traefik or nginx read the request from these.
         let mut own = vec![
             pair("x-forwarded-method", request.method),
-            pair("x-forwarded-uri", request.target),
+            pair("x-forwarded-uri", &request.target),
         ];
+        if !request.source_identity.is_empty() {
+            own.push(pair(PRINCIPAL, &request.source_identity));
+        }
+        own.extend_from_slice(&request.trace);
         own.extend(fixed(&http.request.headers_to_add));
         own.extend(
             request
@@ -186,7 +232,9 @@ impl RequestAuthorizer {
         );
         let mut headers = request.headers.clone();
         headers.retain(|(name, _)| {
-            is_sent(name) && may_change(name) && !own.iter().any(|(other, _)| other == name)
+            is_sent(name)
+                && may_change(name)
+                && !own.iter().any(|(other, _)| is_same_name(name, other))
         });
         headers.extend(own);
         let body = request.body.as_ref().map_or(&[][..], |(body, _)| body);
@@ -199,20 +247,30 @@ impl RequestAuthorizer {
         grpc: &GrpcAuthorizer,
         request: &CheckedRequest<'_>,
     ) -> (BytesMut, BytesMut) {
-        let peer = |address: Option<SocketAddr>, principal: &str| AttributePeer {
-            address: address.map(|at| PeerAddress {
-                socket: Some(SocketAddress {
-                    address: at.ip().to_string(),
-                    port: at.port().into(),
+        let peer =
+            |address: Option<SocketAddr>, principal: &str, certificate: &str| AttributePeer {
+                address: address.map(|at| PeerAddress {
+                    socket: Some(SocketAddress {
+                        address: at.ip().to_string(),
+                        port: at.port().into(),
+                    }),
                 }),
-            }),
-            principal: principal.to_owned(),
-        };
+                principal: principal.to_owned(),
+                certificate: certificate.to_owned(),
+            };
         let check = CheckRequest {
             attributes: Some(AttributeContext {
-                source: Some(peer(request.source, &request.source_identity)),
-                destination: Some(peer(None, &request.destination_identity)),
+                source: Some(peer(
+                    request.source,
+                    &request.source_identity,
+                    request.certificate,
+                )),
+                destination: Some(peer(request.destination, &request.destination_identity, "")),
                 request: (!request.method.is_empty()).then(|| AttributeRequest {
+                    time: Some(RequestTime {
+                        seconds: request.time.as_secs(),
+                        nanos: request.time.subsec_nanos(),
+                    }),
                     http: Some(self.http_attributes(request)),
                 }),
             }),
@@ -228,6 +286,12 @@ impl RequestAuthorizer {
             pair("content-type", "application/grpc"),
             pair("te", "trailers"),
         ];
+        headers.extend(
+            self.plan
+                .target()
+                .map(|target| pair(deadline::GRPC_TIMEOUT, &deadline::text(target.time_limit()))),
+        );
+        headers.extend_from_slice(&request.trace);
         headers.extend(fixed(&grpc.initial_metadata));
         message(
             (
@@ -251,7 +315,7 @@ impl RequestAuthorizer {
         let own = [
             (":authority", request.host),
             (":method", request.method),
-            (":path", request.target),
+            (":path", &request.target),
             (":scheme", request.scheme),
         ];
         headers.extend(own.map(|(name, value)| pair(name, value)));
@@ -268,9 +332,14 @@ impl RequestAuthorizer {
             .as_ref()
             .is_some_and(|body| body.pack_as_bytes);
         AttributeHttp {
+            id: headers.get(REQUEST_ID).cloned().unwrap_or_default(),
+            size: request
+                .size
+                .and_then(|size| size.try_into().ok())
+                .unwrap_or(-1),
             method: request.method.to_owned(),
             headers,
-            path: request.target.to_owned(),
+            path: request.target.clone(),
             host: request.host.to_owned(),
             scheme: request.scheme.to_owned(),
             protocol: request.protocol.to_owned(),
@@ -306,23 +375,14 @@ impl RequestAuthorizer {
                         .into_iter()
                         .map(|header| after_own_values(request, header)),
                 );
-                // The application believes these headers, so a client must not bring its own. Many treat `_` like `-`.
-                let names = request
-                    .headers
-                    .iter()
-                    .map(|(name, _)| name.replace('_', "-"));
-                let removed = names.filter(|name| {
-                    self.to_application.matches(name) && !CREDENTIALS.contains(&name.as_str())
-                });
-                let exact = http
-                    .response
-                    .upstream
-                    .iter()
-                    .map(|one| one.exact.to_ascii_lowercase())
-                    .filter(|name| name.contains('_'));
+                let names = request.headers.iter().map(|(name, _)| name);
                 Ok(AuthorizationDecision::Allow {
                     set,
-                    removed: removed.chain(exact).collect(),
+                    removed: names
+                        .filter(|name| self.owns(name))
+                        .map(|name| name.replace('_', "-"))
+                        .collect(),
+                    query: None,
                     response: select(&|name| self.to_client.matches(name)),
                 })
             }
@@ -379,9 +439,7 @@ fn grpc_decision(
         });
     }
     let ok = response.ok.unwrap_or_default();
-    if !ok.parameters_to_set.is_empty() || !ok.parameters_to_remove.is_empty() {
-        return Err("its answer changes the query, which weft cannot do".to_owned());
-    }
+
     let set = ok.headers.iter().map(|option| {
         match option.append.as_ref().is_some_and(|append| append.value) {
             true => after_own_values(request, header_of(option)),
@@ -391,7 +449,50 @@ fn grpc_decision(
     Ok(AuthorizationDecision::Allow {
         set: set.collect(),
         removed: ok.headers_to_remove.clone(),
+        query: changed_query(&request.target, &ok),
         response: ok.response_headers.iter().map(header_of).collect(),
+    })
+}
+
+/// The query of `target` after the changes in an answer, with its question mark; `None`: there are none.
+fn changed_query(target: &str, ok: &OkResponse) -> Option<String> {
+    /// As with Envoy, the service has escaped its parameters. These characters would end one, or the request line.
+    const ESCAPED: &AsciiSet = &CONTROLS
+        .add(b' ')
+        .add(b'#')
+        .add(b'&')
+        .add(b'"')
+        .add(b'<')
+        .add(b'>');
+    if ok.parameters_to_set.is_empty() && ok.parameters_to_remove.is_empty() {
+        return None;
+    }
+    // Otherwise a client keeps its own value by escaping a letter of the name.
+    let is = |name: &str, other: &String| percent_decode_str(name).eq(percent_decode_str(other));
+    let is_removed = |name: &str| ok.parameters_to_remove.iter().any(|other| is(name, other));
+    let (_, query) = target.split_once('?').unwrap_or_default();
+    let kept = query.split('&').filter(|parameter| {
+        let name = parameter.split('=').next().unwrap_or_default();
+        !parameter.is_empty()
+            && !is_removed(name)
+            && !ok.parameters_to_set.iter().any(|set| is(name, &set.key))
+    });
+    let set = ok
+        .parameters_to_set
+        .iter()
+        .filter(|set| !is_removed(&set.key));
+    let set = set.map(|set| {
+        format!(
+            "{}={}",
+            utf8_percent_encode(&set.key, ESCAPED),
+            utf8_percent_encode(&set.value, ESCAPED)
+        )
+    });
+    let all: Vec<String> = kept.map(str::to_owned).chain(set).collect();
+    Some(if all.is_empty() {
+        String::new()
+    } else {
+        format!("?{}", all.join("&"))
     })
 }
 

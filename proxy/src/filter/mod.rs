@@ -15,13 +15,22 @@ pub mod retry;
 pub mod rewrite;
 pub mod route_rate;
 
+use std::net::IpAddr;
+
 use weft_catalog::config_entry::filters::RouteFilters;
+
+use crate::gateway::client_address::TrustedNetworks;
+
+/// Reason id: the client is outside of `AllowedClientNetworks`.
+pub const CLIENT_NETWORK: &str = "gateway.client_network";
 
 /// The [`RouteFilters`] of a route, ready for use.
 #[derive(Debug, Default)]
 pub struct ActiveFilters {
     /// Replaces the request's host; `None`: it stays.
     pub host: Option<String>,
+    /// The client's address must be in each of these lists.
+    pub client_networks: Vec<TrustedNetworks>,
     pub cors: Option<cors::CorsFilter>,
     pub rates: Vec<route_rate::RouteRateLimit>,
     pub authorizers: Vec<authorize::RequestAuthorizer>,
@@ -39,6 +48,11 @@ impl ActiveFilters {
             let rates = plan.rate_limits.iter();
             Box::new(Self {
                 host: Some(plan.host.clone()).filter(is_host),
+                client_networks: plan
+                    .client_networks
+                    .iter()
+                    .map(|list| TrustedNetworks::parse(list).0)
+                    .collect(),
                 cors: plan.cors.as_ref().map(cors::CorsFilter::new),
                 rates: rates
                     .map(|limit| route_rate::RouteRateLimit::new(limit, plan.instances))
@@ -54,5 +68,13 @@ impl ActiveFilters {
                     .map(|plan| compress::CompressionPolicy::new(plan).into()),
             })
         })
+    }
+
+    /// Whether `AllowedClientNetworks` admits a client; `None`: its address is unknown.
+    #[must_use]
+    pub fn admits(&self, client: Option<IpAddr>) -> bool {
+        self.client_networks
+            .iter()
+            .all(|list| client.is_some_and(|address| list.contains(address)))
     }
 }

@@ -58,17 +58,28 @@ impl RequestRateLimit {
         if self.plan.per_second == 0 {
             return Ok(());
         }
-        let pace = RequestPace::new(
-            self.plan.per_second,
-            Duration::from_secs(1),
-            self.plan.burst,
-        );
+        let pace = self.pace();
         let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
         let mut early = Duration::ZERO;
         let taken = self.due.fetch_update(Relaxed, Relaxed, |due| {
             pace.next_due(due, now).map_err(|time| early = time).ok()
         });
         taken.map(|_| ()).map_err(|_| early)
+    }
+
+    /// Takes back a request that another limit has refused.
+    pub fn give_back(&self) {
+        let _ = self
+            .due
+            .fetch_update(Relaxed, Relaxed, |due| Some(self.pace().previous_due(due)));
+    }
+
+    fn pace(&self) -> RequestPace {
+        RequestPace::new(
+            self.plan.per_second,
+            Duration::from_secs(1),
+            self.plan.burst,
+        )
     }
 }
 
@@ -80,6 +91,11 @@ pub(super) struct RequestPace {
 }
 
 impl RequestPace {
+    /// The theoretical arrival time without the last request.
+    pub(super) const fn previous_due(self, due: u64) -> u64 {
+        due.saturating_sub(self.step)
+    }
+
     pub(super) fn new(requests: u32, period: Duration, burst: u32) -> Self {
         let step =
             u64::try_from(period.as_nanos()).unwrap_or(u64::MAX) / u64::from(requests.max(1));

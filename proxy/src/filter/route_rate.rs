@@ -20,7 +20,7 @@ const CLIENTS_MAX: usize = 100_000;
 const SWEEP_INTERVAL: u64 = 1_000_000_000;
 
 /// Hash of what identifies a client.
-type ClientKey = [u8; 16];
+pub type ClientKey = [u8; 16];
 
 /// A rate limit with its current state.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl RouteRateLimit {
         &self,
         now: Duration,
         (address, header, claims): (Option<IpAddr>, &[u8], Option<&Value>),
-    ) -> Result<(), Duration> {
+    ) -> Result<ClientKey, Duration> {
         let mut hasher = Sha256::new();
         match address.filter(|_| self.plan.by_client_address) {
             Some(IpAddr::V4(address)) => hasher.update(address.octets()),
@@ -92,7 +92,14 @@ impl RouteRateLimit {
         let mut clients = self.clients.lock();
         let due = clients.of(key, now);
         *due = self.pace.next_due(*due, now)?;
-        Ok(())
+        Ok(key)
+    }
+
+    /// Takes back a request of this client that another limit has refused.
+    pub fn give_back(&self, key: ClientKey) {
+        if let Some(due) = self.clients.lock().due.get_mut(&key) {
+            *due = self.pace.previous_due(*due);
+        }
     }
 }
 
@@ -131,9 +138,9 @@ mod tests {
         );
         let take = |address: &str| limit.take(Duration::ZERO, (address.parse().ok(), b"", None));
 
-        assert_eq!(take("2001:db8::1"), Ok(()));
+        assert_eq!(take("2001:db8::1").err(), None);
         assert_eq!(take("2001:db8::2"), Err(Duration::from_mins(1)));
-        assert_eq!(take("2001:db8:0:1::1"), Ok(()));
+        assert_eq!(take("2001:db8:0:1::1").err(), None);
     }
 
     #[test]

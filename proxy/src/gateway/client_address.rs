@@ -5,8 +5,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use weft_catalog::config_entry::filters::parse_network;
 
-/// Networks of trusted load balancers.
+/// Networks of trusted load balancers, or of allowed clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrustedNetworks(Vec<IpNet>);
 
@@ -16,10 +17,9 @@ impl TrustedNetworks {
     pub fn parse(texts: &[String]) -> (Self, Vec<&str>) {
         let (mut networks, mut invalid) = (Vec::new(), Vec::new());
         for text in texts {
-            let address = || text.parse::<IpAddr>().map(IpNet::from);
-            match text.parse::<IpNet>().or_else(|_| address()) {
-                Ok(network) => networks.push(network),
-                Err(_) => invalid.push(text.as_str()),
+            match parse_network(text) {
+                Some(network) => networks.push(network),
+                None => invalid.push(text.as_str()),
             }
         }
         (Self(networks), invalid)
@@ -46,6 +46,14 @@ impl TrustedNetworks {
             client = address;
         }
         client
+    }
+
+    /// Whether the trusted hops in `forwarded` name a client that is no address, such as `unknown`.
+    #[must_use]
+    pub fn is_client_unknown(&self, forwarded: &str) -> bool {
+        let mut hops = forwarded.rsplit(',').map(|hop| parse_hop(hop.trim()));
+        !forwarded.is_empty()
+            && hops.find(|hop| hop.is_none_or(|address| !self.contains(address))) == Some(None)
     }
 }
 
@@ -81,9 +89,15 @@ mod tests {
             ("10.1.1.1", "198.51.100.1, unknown", "10.1.1.1"),
             ("10.1.1.1", "", "10.1.1.1"),
             ("192.0.2.8", "198.51.100.1", "192.0.2.8"),
+            ("10.1.1.1", "forged, 198.51.100.1", "198.51.100.1"),
+            ("10.1.1.1", "unknown, 192.0.2.7", "192.0.2.7"),
         ] {
             let found = networks.client(peer.parse().unwrap(), forwarded);
             assert_eq!(found.to_string(), client, "{peer} {forwarded}");
+            assert_eq!(
+                networks.is_client_unknown(forwarded),
+                forwarded.contains("unknown")
+            );
         }
     }
 }

@@ -25,14 +25,16 @@ pub struct ClientCertificate {
     /// Separated by commas, like `dns_names`.
     pub uris: String,
     pub dns_names: String,
+    /// The first URI, or else the first DNS name, or else `CN=` and the common name.
+    pub principal: String,
 }
 
 impl ClientCertificate {
     #[must_use]
     pub fn new(certificate: &CertificateDer<'_>) -> Self {
-        let names =
-            CertificateFields::read(certificate).map(|fields| (fields.uris, fields.dns_names));
-        let (uris, dns_names) = names.unwrap_or_default();
+        let names = CertificateFields::read(certificate)
+            .map(|fields| (fields.uris, fields.dns_names, fields.common_name));
+        let (uris, dns_names, common_name) = names.unwrap_or_default();
         // The owner of a certificate often chooses its names, which must not end a header or a list item.
         let list = |mut names: Vec<String>| {
             names.retain(|name| {
@@ -41,11 +43,28 @@ impl ClientCertificate {
             });
             names.join(",")
         };
+        let (uris, dns_names) = (list(uris), list(dns_names));
+        let principal = match uris
+            .split(',')
+            .chain(dns_names.split(','))
+            .find(|name| !name.is_empty())
+        {
+            Some(name) => name.to_owned(),
+            // A name that a header would shorten could pass for another one.
+            None if common_name.is_empty()
+                || common_name.trim() != common_name
+                || common_name.contains(char::is_control) =>
+            {
+                String::new()
+            }
+            None => format!("CN={common_name}"),
+        };
         Self {
+            principal,
             pem: pem(std::slice::from_ref(certificate)),
             fingerprint: hex::encode(Sha256::digest(certificate)),
-            uris: list(uris),
-            dns_names: list(dns_names),
+            uris,
+            dns_names,
         }
     }
 }

@@ -20,10 +20,12 @@ use self::transfer::TransferError;
 pub use self::transfer::{ExchangeProgress, MessageTransfer};
 use super::body::BodyParser;
 use super::connection_timer::{self, ConnectionTimer};
+use super::grpc::{self, GrpcStatus};
 use super::head::{BodyLength, MessageRefusal, RequestSummary, ResponseHead};
 use super::parsed_heads::ForwardedResponse;
 use super::spoken_protocol::SpokenProtocol;
 use crate::filter::compress::CompressionPolicy;
+use crate::observe::outcome::ResponseSummary;
 use crate::relay::RelayStream;
 use crate::scratch;
 
@@ -228,6 +230,16 @@ pub struct ReceivedResponse<'a> {
 }
 
 impl ReceivedResponse<'_> {
+    /// The status of a gRPC call that ends without a message.
+    #[must_use]
+    pub fn grpc_status(&self) -> Option<GrpcStatus> {
+        let mut fields = self.head.fields.iter();
+        let field = fields.find(|field| {
+            self.bytes[field.name.clone()].eq_ignore_ascii_case(grpc::STATUS.as_bytes())
+        })?;
+        Some(GrpcStatus::parse(&self.bytes[field.value.clone()]))
+    }
+
     /// Sets [`ReceivedResponse::closes`] if the downstream connection is closed anyway, because `keeps_alive` is
     /// `false`.
     #[must_use]
@@ -271,6 +283,7 @@ where
     A: RelayStream,
     B: AsyncRead + AsyncWrite + Unpin,
 {
+    request.response = ResponseSummary::default();
     let mut exchange = HttpExchange {
         downstream,
         upstream,
@@ -282,15 +295,22 @@ where
         interim: 0,
         request_sent: false,
         write_error: None,
+        read_error: None,
     };
     let (mut begin, mut whole, mut idle) = (None, None, None);
-    let mut moved = (0, 0);
+    let mut moved = exchange.moved();
     let result = poll_fn(|cx| {
-        if let Poll::Ready(done) = exchange.poll(cx) {
-            return Poll::Ready(done);
-        }
+        let polled = exchange.poll(cx);
         let now = exchange.moved();
-        let (before, now) = (std::mem::replace(&mut moved, now), now);
+        let before = std::mem::replace(&mut moved, now);
+        exchange
+            .request
+            .counter
+            .add(now.0 - before.0, now.1 - before.1);
+        exchange.request.response.bytes = now;
+        if polled.is_ready() {
+            return polled;
+        }
         if before.0 != now.0 || !exchange.awaits_upstream() {
             begin = None;
         }
@@ -309,6 +329,9 @@ where
         Poll::Ready(Err(exchange.late(begin.is_some() && begin == first)))
     })
     .await;
+    if let Some(status) = exchange.response.as_ref().and_then(|flow| flow.grpc_status) {
+        exchange.request.response.grpc_status = Some(status);
+    }
     exchange.request.progress = match (&result, &exchange.response) {
         (Ok(_), _) => ExchangeProgress::LastByte,
         (_, Some(_)) => ExchangeProgress::FirstByte,
@@ -338,6 +361,8 @@ struct HttpExchange<'a, A, B, F> {
     request_sent: bool,
     /// Error of writing the request. The upstream may have responded before it closed the connection.
     write_error: Option<io::Error>,
+    /// Error of reading the response. What has arrived before it is forwarded first.
+    read_error: Option<io::Error>,
 }
 
 impl<A, B, F> HttpExchange<'_, A, B, F>
@@ -378,7 +403,13 @@ where
         self.response.is_none() && (self.request_sent || self.request.waiting() > 0)
     }
 
-    fn late(&self, in_beginning: bool) -> ExchangeError {
+    fn late(&mut self, in_beginning: bool) -> ExchangeError {
+        if self.response.is_some() {
+            self.request.response.is_late = true;
+            if let Some(heads) = self.downstream.io.parsed_heads() {
+                heads.break_off(GrpcStatus::DEADLINE_EXCEEDED);
+            }
+        }
         match self.response {
             None => ExchangeError::Late { in_beginning },
             Some(_) => ExchangeError::Upstream {
@@ -492,6 +523,10 @@ where
             can_go_again: self.request.can_restart(),
             is_compressed: encoder.is_some(),
         };
+        if is_final {
+            self.request.response.status = head.status;
+            self.request.response.grpc_status = answered.grpc_status();
+        }
         if !(self.answer)(answered, &mut out) {
             return Poll::Ready(Err(ExchangeError::Declined));
         }
@@ -529,13 +564,30 @@ where
         let Some(flow) = &mut self.response else {
             return Poll::Pending;
         };
-        let carried = ready!(flow.poll(self.upstream, self.downstream, cx));
         let begun = true;
-        carried.map_err(|trouble| match trouble {
-            TransferError::Read(cause) => ExchangeError::Upstream { begun, cause },
-            TransferError::Body(refusal) => ExchangeError::Answer { begun, refusal },
-            TransferError::Write(cause) => ExchangeError::Downstream(cause),
-        })?;
+        if let Some(cause) = self.read_error.take() {
+            if Pin::new(&mut self.downstream.io).poll_flush(cx).is_ready() {
+                return Poll::Ready(Err(ExchangeError::Upstream { begun, cause }));
+            }
+            self.read_error = Some(cause);
+            return Poll::Pending;
+        }
+        match ready!(flow.poll(self.upstream, self.downstream, cx)) {
+            Ok(()) => {}
+            Err(TransferError::Read(cause)) => {
+                // The task of an HTTP/2 connection needs a turn: a reset discards what it has not written yet.
+                self.request.response.is_lost = true;
+                self.read_error = Some(cause);
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Err(TransferError::Body(refusal)) => {
+                return Poll::Ready(Err(ExchangeError::Answer { begun, refusal }));
+            }
+            Err(TransferError::Write(cause)) => {
+                return Poll::Ready(Err(ExchangeError::Downstream(cause)));
+            }
+        }
         if self.head.status >= 200 || self.head.status == 101 {
             return Poll::Ready(Ok(true));
         }

@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use super::exchange::ReceivedResponse;
 use super::head::{BodyLength, HeaderLine, KnownHeader, RequestHead};
 use crate::filter::headers::HeaderChanges;
+use crate::http::grpc::refusal_code;
 
 /// Capacity reserved for headers that the proxy adds.
 const GROWTH: usize = 256;
@@ -117,7 +118,7 @@ pub(super) fn put_request_headers(
         let value = &bytes[field.value.clone()];
         let goes_on = match field.known {
             KnownHeader::Other => !sent.replaces(&bytes[field.name.clone()]),
-            KnownHeader::Expect => head.expects_continue,
+            KnownHeader::Expect => head.expects_continue && !sent.replaces(b"expect"),
             KnownHeader::Explain => sent.is_for_proxy,
             KnownHeader::Te => {
                 takes_trailers |= names_trailers(value);
@@ -280,7 +281,7 @@ impl ProxyResponse<'_> {
         let mut out = BytesMut::with_capacity(GROWTH + self.detail.len());
         out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
         put(&mut out, b"content-type", b"application/grpc");
-        let code = self.grpc_status.unwrap_or(grpc_status(self.status));
+        let code = self.grpc_status.unwrap_or(refusal_code(self.status));
         let code = code.to_string();
         put(&mut out, b"grpc-status", code.as_bytes());
         put(&mut out, b"grpc-message", escaped(self.detail).as_bytes());
@@ -334,24 +335,6 @@ impl ProxyResponse<'_> {
             (false, false) => {}
         }
         out.extend_from_slice(b"\r\n");
-    }
-}
-
-/// The gRPC status for an HTTP status that the proxy responds with.
-///
-/// Source: gRPC docs, "HTTP to gRPC status code mapping", except that the proxy's timeouts are `DEADLINE_EXCEEDED` and
-/// its rate limits are `RESOURCE_EXHAUSTED`.
-#[must_use]
-pub const fn grpc_status(status: u16) -> u8 {
-    match status {
-        400 => 13,
-        401 => 16,
-        403 => 7,
-        404 => 12,
-        408 | 504 => 4,
-        429 => 8,
-        502 | 503 => 14,
-        _ => 2,
     }
 }
 
@@ -426,21 +409,31 @@ impl HeaderOverrides<'_> {
     }
 
     fn replaces(&self, name: &[u8]) -> bool {
-        // Many applications treat `_` like `-`.
-        let letter = |byte: u8| {
-            if byte == b'_' {
-                b'-'
-            } else {
-                byte.to_ascii_lowercase()
-            }
-        };
-        let letters = || name.iter().copied().map(letter);
-        let is = |other: &str| other.len() == name.len() && letters().eq(other.bytes().map(letter));
+        let is = |other: &str| is_same_name(name, other);
         self.set.iter().any(|(other, _)| is(other))
             || self.removed.iter().any(|other| is(other))
             || self.changes.set.iter().any(|(other, _)| is(other))
             || self.changes.remove.iter().any(|other| is(other))
     }
+}
+
+/// Compares the names of headers. Many applications treat `_` like `-`.
+#[must_use]
+pub fn is_same_name(name: impl AsRef<[u8]>, other: &str) -> bool {
+    let letter = |byte: u8| {
+        if byte == b'_' {
+            b'-'
+        } else {
+            byte.to_ascii_lowercase()
+        }
+    };
+    let name = name.as_ref();
+    name.len() == other.len()
+        && name
+            .iter()
+            .copied()
+            .map(letter)
+            .eq(other.bytes().map(letter))
 }
 
 fn names_trailers(value: &[u8]) -> bool {

@@ -3,12 +3,14 @@
 //! Owns: the conversion in both directions, trailers included. `client` has the connections to applications, `server`
 //! those from applications and from clients outside the mesh, and `request_stream` each of their requests.
 //! `forwarded` has the heads that are sent to both, and `body` the parts that both directions share.
+//! `received` has the windows, and the data of stalled readers.
 //! Never: authorizes a request, or forwards one that HTTP/1 cannot express.
 //! Source: RFC 9113 §8.
 
 mod body;
 mod client;
 mod forwarded;
+mod received;
 mod request_stream;
 mod server;
 #[cfg(test)]
@@ -21,10 +23,12 @@ use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::forward::HeaderSink;
+use super::grpc::{self, GrpcStatus};
 use super::head::{BodyLength, HeaderLine, KnownHeader, MessageRefusal};
 
 pub use client::{Http1OverHttp2, Http2Connection, MissingResponse};
 pub use forwarded::{forwarded_request, forwarded_response};
+pub use received::PeerDistance;
 pub use request_stream::Http2RequestStream;
 pub use server::{STREAMS_MAX, serve};
 
@@ -32,9 +36,7 @@ pub use server::{STREAMS_MAX, serve};
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Maximum number of bytes that wait for the conversion or for flow control, in each direction.
 const BETWEEN_BYTES: usize = 64 * 1024;
-/// Flow control window of a stream.
-const STREAM_WINDOW: u32 = 256 * 1024;
-const CONNECTION_WINDOW: u32 = 2 * 1024 * 1024;
+
 /// Headers that HTTP/2 expresses differently or that are hop-by-hop (RFC 9113 §8.2.2, §8.3.1).
 const NOT_CARRIED: [&str; 7] = [
     "connection",
@@ -59,6 +61,20 @@ fn length_of(fields: &HeaderMap, ends_at_once: bool) -> BodyLength {
     let length = fields.get(http::header::CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
     length.map_or(BodyLength::Chunked, BodyLength::Bytes)
+}
+
+fn is_grpc(fields: &HeaderMap) -> bool {
+    fields
+        .get(http::header::CONTENT_TYPE)
+        .is_some_and(|kind| grpc::has_trailers(kind.as_bytes()))
+}
+
+/// The trailers with which the proxy ends a gRPC call.
+fn grpc_trailers(status: GrpcStatus, message: &'static str) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    trailers.insert(grpc::STATUS, u16::from(status.code()).into());
+    trailers.insert("grpc-message", HeaderValue::from_static(message));
+    trailers
 }
 
 /// Writes headers as those of HTTP/1, then the header for the body's `length`.

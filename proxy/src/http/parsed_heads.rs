@@ -7,6 +7,7 @@ use std::io;
 use bytes::BytesMut;
 use http::Response;
 
+use super::grpc::GrpcStatus;
 use super::head::{BodyLength, RequestHead};
 
 /// A stream with one request, whose body is still read and written as HTTP/1.
@@ -20,6 +21,9 @@ pub trait ParsedHeads {
     /// # Errors
     /// The client has reset the stream.
     fn send_response(&mut self, head: Response<()>, length: BodyLength) -> io::Result<()>;
+
+    /// Ends a response that cannot be completed: with `status` for a gRPC client, and with a reset for others.
+    fn break_off(&mut self, status: GrpcStatus);
 }
 
 /// The head of a forwarded response, in the form that the downstream connection needs.

@@ -75,6 +75,8 @@ pub struct RequestRoute {
     test: RouteMatcher,
     /// The conditions for people, such as `path /api*`; empty: the route matches all requests.
     pub conditions: String,
+    /// The condition on the path, for the names of spans; empty: there is none.
+    pub path_pattern: String,
     rewrite: Option<PathRewrite>,
     /// Timeout for the whole response, retries included; zero: none.
     pub timeout: Duration,
@@ -134,6 +136,10 @@ impl RequestRoute {
         Self {
             test: RouteMatcher::new(&plan.test),
             conditions: conditions_text(&plan.test),
+            path_pattern: match plan.test.path_prefix.as_str() {
+                "" => [&*plan.test.path_exact, &plan.test.path_regex].concat(),
+                prefix => format!("{prefix}*"),
+            },
             rewrite: PathRewrite::new("", &plan.filters.full_path)
                 .or_else(|| PathRewrite::new(&plan.test.path_prefix, &plan.prefix_rewrite)),
             timeout: plan.timeout,

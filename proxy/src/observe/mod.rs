@@ -2,8 +2,11 @@
 
 pub mod access_log;
 pub mod called_paths;
+pub mod outcome;
 pub mod request_tap;
+pub mod resource_usage;
 pub mod sidecar_report;
+mod span;
 pub mod telemetry;
 pub mod trace;
 pub mod writer;

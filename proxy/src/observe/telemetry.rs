@@ -13,7 +13,9 @@ pub use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
 use crate::control;
 use crate::egress::OutsideCalls;
 use crate::egress::{outside_call_messages, outside_calls};
+use crate::http::grpc::GrpcStatus;
 use crate::observe::called_paths::CalledPaths;
+use crate::observe::outcome::ClientOutcome;
 use crate::tunnel::ConnectionOutcome;
 
 /// Maximum number of pairs with counts of their own; all others share one row with empty names.
@@ -118,6 +120,12 @@ pub struct PairMetrics {
     /// Connections that failed or ended early, and requests that the application did not answer, by reason id.
     pub reasons: BTreeMap<&'static str, u64>,
     pub requests: RequestMetrics,
+    /// Requests that have ended with a status of gRPC.
+    pub grpc_calls: BTreeMap<GrpcStatus, u64>,
+    /// Requests without mutual TLS. They are forwarded as TCP, so their outcome is unknown, and `requests` lacks them.
+    pub plaintext_requests: u64,
+    /// Requests and connections that went to another target than the preferred one.
+    pub failovers: u64,
     /// Retried requests, and those that were not retried because of the limit.
     pub retries: (u64, u64),
     /// Copies of requests for another service.
@@ -138,14 +146,15 @@ impl PairMetrics {
         self.duration_sum = self.duration_sum.saturating_add(other.duration_sum);
         sum(&mut self.durations, &other.durations);
         self.requests.add(&other.requests);
+        sum_by_key(&mut self.grpc_calls, &other.grpc_calls);
+        self.plaintext_requests += other.plaintext_requests;
+        self.failovers += other.failovers;
         self.retries.0 += other.retries.0;
         self.retries.1 += other.retries.1;
         self.mirrors.add(&other.mirrors);
         self.paths.add(&other.paths);
         self.last_success_millis = self.last_success_millis.max(other.last_success_millis);
-        for (reason, count) in &other.reasons {
-            *self.reasons.entry(reason).or_default() += count;
-        }
+        sum_by_key(&mut self.reasons, &other.reasons);
     }
 
     /// Difference to `before`; all counts if they were reset in between, which a lower count shows. `paths` is empty.
@@ -159,11 +168,6 @@ impl PairMetrics {
     }
 
     fn checked_since(&self, before: &Self) -> Option<Self> {
-        let reasons = self.reasons.iter().map(|(reason, count)| {
-            let known = before.reasons.get(reason).copied().unwrap_or_default();
-            Some((*reason, count.checked_sub(known)?))
-        });
-        let reasons: BTreeMap<_, _> = reasons.collect::<Option<_>>()?;
         Some(Self {
             opened: self.opened.checked_sub(before.opened)?,
             closed: self.closed.checked_sub(before.closed)?,
@@ -171,10 +175,12 @@ impl PairMetrics {
             response_bytes: self.response_bytes.checked_sub(before.response_bytes)?,
             durations: difference(&self.durations, &before.durations)?,
             duration_sum: self.duration_sum.checked_sub(before.duration_sum)?,
-            reasons: reasons
-                .into_iter()
-                .filter(|(_, count)| *count > 0)
-                .collect(),
+            reasons: difference_by_key(&self.reasons, &before.reasons)?,
+            grpc_calls: difference_by_key(&self.grpc_calls, &before.grpc_calls)?,
+            plaintext_requests: self
+                .plaintext_requests
+                .checked_sub(before.plaintext_requests)?,
+            failovers: self.failovers.checked_sub(before.failovers)?,
             requests: RequestMetrics {
                 classes: difference(&self.requests.classes, &before.requests.classes)?,
                 durations: difference(&self.requests.durations, &before.requests.durations)?,
@@ -220,6 +226,26 @@ fn sum(ours: &mut [u64], theirs: &[u64]) {
     }
 }
 
+fn sum_by_key<K: Ord + Clone>(ours: &mut BTreeMap<K, u64>, theirs: &BTreeMap<K, u64>) {
+    for (key, count) in theirs {
+        *ours.entry(key.clone()).or_default() += count;
+    }
+}
+
+/// The counts that have risen; `None`: one has fallen.
+fn difference_by_key<K: Ord + Copy>(
+    now: &BTreeMap<K, u64>,
+    before: &BTreeMap<K, u64>,
+) -> Option<BTreeMap<K, u64>> {
+    let all = now.iter().map(|(key, count)| {
+        Some((
+            *key,
+            count.checked_sub(before.get(key).copied().unwrap_or_default())?,
+        ))
+    });
+    all.filter(|row| !matches!(row, Some((_, 0)))).collect()
+}
+
 fn difference<const N: usize>(now: &[u64; N], before: &[u64; N]) -> Option<[u64; N]> {
     let mut increments = [0; N];
     for ((increment, now), before) in increments.iter_mut().zip(now).zip(before) {
@@ -236,6 +262,8 @@ pub struct ProxyMetrics {
     pub handshakes: BTreeMap<(Arc<str>, &'static str), u64>,
     /// Connections to hosts outside the mesh.
     pub outside: OutsideCalls,
+    /// Ejections by outlier detection, by the service of the instance.
+    pub ejections: BTreeMap<Arc<str>, u64>,
 }
 
 impl ProxyMetrics {
@@ -258,7 +286,7 @@ impl ProxyMetrics {
         Self {
             pairs,
             handshakes,
-            outside: OutsideCalls::default(),
+            ..Self::default()
         }
     }
 
@@ -267,13 +295,11 @@ impl ProxyMetrics {
         self.of(pair).opened += 1;
     }
 
-    /// Counts a closed connection. `outcome.sent`: bytes from the local service to the mesh.
+    /// Counts a closed connection. Its bytes were counted while they flowed.
     pub fn closed(&mut self, pair: &ServicePair, outcome: &ConnectionOutcome, took: Duration) {
         let counts = self.of(pair);
         counts.closed += 1;
-        let (out, back) = pair.direction.bytes(outcome);
-        counts.request_bytes += out;
-        counts.response_bytes += back;
+
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let bucket = DURATION_BOUNDS_MILLIS.partition_point(|bound| *bound < millis);
         counts.durations[bucket] += 1;
@@ -286,6 +312,20 @@ impl ProxyMetrics {
     /// Counts a connection that could not be established, or that only passes in audit mode.
     pub fn refused(&mut self, pair: &ServicePair, reason: &'static str) {
         *self.of(pair).reasons.entry(reason).or_default() += 1;
+    }
+
+    /// Counts a finished request, whose bytes were counted while they flowed. Returns the metrics of the pair.
+    pub fn count_request(
+        &mut self,
+        pair: &ServicePair,
+        outcome: ClientOutcome,
+        took: Duration,
+    ) -> &mut PairMetrics {
+        let counts = self.answered(pair, outcome.status(), outcome.reason, took, (0, 0));
+        if let Some(status) = outcome.grpc_status {
+            *counts.grpc_calls.entry(status).or_default() += 1;
+        }
+        counts
     }
 
     /// Counts a finished request. `reason`: set if the application did not answer it; `status` 0: no response at all.
@@ -344,9 +384,8 @@ impl ProxyMetrics {
         for (pair, theirs) in &other.pairs {
             self.of(pair).add(theirs);
         }
-        for (key, count) in &other.handshakes {
-            *self.handshakes.entry(key.clone()).or_default() += count;
-        }
+        sum_by_key(&mut self.handshakes, &other.handshakes);
+        sum_by_key(&mut self.ejections, &other.ejections);
         for (host, counts) in other.outside.iter() {
             self.outside.add(host, counts);
         }
@@ -370,7 +409,7 @@ impl ProxyMetrics {
         self.add(&ended);
     }
 
-    fn of(&mut self, pair: &ServicePair) -> &mut PairMetrics {
+    pub(crate) fn of(&mut self, pair: &ServicePair) -> &mut PairMetrics {
         if self.pairs.len() >= PAIRS_MAX && !self.pairs.contains_key(pair) {
             let rest = ServicePair {
                 direction: pair.direction,
@@ -461,6 +500,13 @@ impl From<&ProxyMetrics> for control::MetricsMessage {
                 requests: counts.requests.classes.to_vec(),
                 request_durations: counts.requests.durations.to_vec(),
                 request_duration_sum: counts.requests.duration_sum,
+                grpc_calls: counts
+                    .grpc_calls
+                    .iter()
+                    .map(|(status, count)| (status.code().into(), *count))
+                    .collect(),
+                plaintext_requests: counts.plaintext_requests,
+                failovers: counts.failovers,
                 retries: counts.retries.0,
                 retries_refused: counts.retries.1,
                 mirrors_equal: counts.mirrors.equal,
@@ -480,6 +526,12 @@ impl From<&ProxyMetrics> for control::MetricsMessage {
             pairs: pairs.collect(),
             handshakes: handshakes.collect(),
             retiring: 0,
+            usage: None,
+            ejections: telemetry
+                .ejections
+                .iter()
+                .map(|(service, count)| (service.to_string(), *count))
+                .collect(),
             outside: outside_call_messages(&telemetry.outside),
         }
     }
@@ -516,6 +568,13 @@ impl From<control::MetricsMessage> for ProxyMetrics {
                 durations: array(&row.durations),
                 duration_sum: row.duration_sum,
                 requests,
+                grpc_calls: row
+                    .grpc_calls
+                    .iter()
+                    .map(|(code, count)| (GrpcStatus::new(*code), *count))
+                    .collect(),
+                plaintext_requests: row.plaintext_requests,
+                failovers: row.failovers,
                 retries: (row.retries, row.retries_refused),
                 last_success_millis: row.last_success_millis,
                 mirrors: MirrorMetrics {
@@ -538,6 +597,11 @@ impl From<control::MetricsMessage> for ProxyMetrics {
             )
         });
         let mut metrics = Self::of_rows(pairs.collect(), handshakes.collect());
+        metrics.ejections = message
+            .ejections
+            .into_iter()
+            .map(|(service, count)| (service.into(), count))
+            .collect();
         metrics.outside = outside_calls(message.outside);
         metrics
     }
@@ -571,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_the_callers_bytes_on_both_sides() {
+    fn closed_connections_are_counted_by_duration_and_reason() {
         let mut telemetry = ProxyMetrics::default();
         let outcome = ConnectionOutcome {
             sent: 3,
@@ -586,12 +650,7 @@ mod tests {
                 Duration::from_millis(150),
             );
         }
-        let bytes: Vec<_> = telemetry
-            .pairs()
-            .values()
-            .map(|counts| (counts.request_bytes, counts.response_bytes))
-            .collect();
-        assert_eq!(bytes, [(5, 3), (3, 5)]);
+
         let counts = &telemetry.pairs()[&pair(TrafficDirection::Outbound, "web")];
         assert_eq!(counts.durations, [0, 0, 1, 0, 0, 0, 0, 0]);
         assert_eq!(counts.reasons["proxy.idle"], 1);

@@ -1,20 +1,20 @@
 //! Distributed tracing: propagates trace context between services and creates spans.
 //!
-//! Owns: parsing and writing trace headers (`traceparent`, `b3`), the sampling decision, and the format of a span.
+//! Owns: parsing and writing trace headers (`traceparent`, `b3`), and the sampling decision.
 //! Never: sends spans over the network. They leave through the same queue as access logs.
-//! Source: W3C Trace Context; B3 Propagation; OpenTelemetry, OTLP/HTTP in JSON and the HTTP semantic conventions.
+//! Source: W3C Trace Context; B3 Propagation.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
-use serde_json::{Value, json};
 use weft_catalog::request_conditions::RequestAttributes;
 
 use crate::control;
+use crate::observe::access_log::ALL;
 use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
-use crate::observe::access_log::{ALL, AccessRecord};
-use crate::observe::telemetry::TrafficDirection;
+
+pub use super::span::{RequestSpan, SpanKind};
+pub use crate::control::generated::{SpanEncoding, SpanExport};
 
 const TRACEPARENT: &str = "traceparent";
 const B3: &str = "b3";
@@ -26,6 +26,7 @@ pub struct TracePlan {
     pub endpoint: String,
     /// Share of requests that are sampled if their headers contain no decision, in parts of [`ALL`].
     pub share: u32,
+    pub export: Arc<SpanExport>,
 }
 
 /// Creates the spans of a service.
@@ -39,10 +40,12 @@ pub struct RequestTracer {
 /// Trace context of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
-    trace: u128,
+    pub(super) trace: u128,
     /// Id of the parent span; 0: this is the root span.
-    parent: u64,
-    span: u64,
+    pub(super) parent: u64,
+    pub(super) span: u64,
+    /// Whether the trace has begun at this proxy.
+    is_new: bool,
     is_sampled: bool,
     /// Header format in which the context arrived.
     form: TraceHeaderFormat,
@@ -84,6 +87,7 @@ impl RequestTracer {
             sink: LineDestination::Traces {
                 endpoint: plan.endpoint.clone(),
                 service: service.to_owned(),
+                export: plan.export.clone(),
             },
             share: plan.share,
             outbox,
@@ -101,6 +105,7 @@ impl RequestTracer {
         TraceContext {
             trace,
             parent,
+            is_new: parent == 0,
             span: rng.random_range(1..=u64::MAX),
             is_sampled: decided.unwrap_or_else(|| rng.random_range(0..ALL) < self.share),
             form,
@@ -108,23 +113,24 @@ impl RequestTracer {
     }
 
     /// Queues the span of a finished request, if it is sampled.
-    pub fn end(
-        &self,
-        context: TraceContext,
-        record: &AccessRecord<'_>,
-        request: &RequestAttributes<'_>,
-    ) {
-        if context.is_sampled {
-            let span = span(context, record, request).to_string();
-            self.outbox.push(&self.sink, |line| {
-                line.extend_from_slice(span.as_bytes());
-                line.push(b'\n');
-            });
+    pub fn end(&self, span: &RequestSpan<'_, '_>) {
+        if span.context.is_sampled {
+            self.outbox.push(&self.sink, |line| span.write(line));
         }
     }
 }
 
 impl TraceContext {
+    /// The context of a span within this one.
+    #[must_use]
+    pub fn child(self, rng: &mut impl Rng) -> Self {
+        Self {
+            parent: self.span,
+            span: rng.random_range(1..=u64::MAX),
+            ..self
+        }
+    }
+
     /// Trace headers to send upstream, in the format in which they arrived (W3C or B3).
     #[must_use]
     pub fn fields(&self) -> Vec<(&'static str, String)> {
@@ -153,7 +159,7 @@ impl TraceContext {
     /// Whether the context continues a received `traceparent`: only then does `tracestate` belong to this trace.
     #[must_use]
     pub fn keeps_state(&self) -> bool {
-        self.form == TraceHeaderFormat::TraceParent && self.parent != 0
+        self.form == TraceHeaderFormat::TraceParent && !self.is_new
     }
 
     /// Whether a span will be created.
@@ -281,73 +287,12 @@ fn number(text: &str) -> Option<u128> {
     (seen < NO_DIGIT && number != 0).then_some(number)
 }
 
-fn span(
-    context: TraceContext,
-    record: &AccessRecord<'_>,
-    request: &RequestAttributes<'_>,
-) -> Value {
-    let began = Duration::from_millis(record.began.get());
-    let text = |name: &str, text: &str| json!({"key": name, "value": {"stringValue": text}});
-    let number =
-        |name: &str, number: u64| json!({"key": name, "value": {"intValue": number.to_string()}});
-    let host = (request.field)("host");
-    let host = host.first().map(|host| String::from_utf8_lossy(host));
-    let mut attributes = vec![
-        text("http.request.method", request.method),
-        text("url.path", request.path),
-        text("weft.source", &record.pair.source),
-        text("weft.destination", &record.pair.destination),
-        number("http.request.body.size", record.bytes.0),
-        number("http.response.body.size", record.bytes.1),
-    ];
-    attributes.extend(host.map(|host| text("server.address", &host)));
-    if record.status != 0 {
-        attributes.push(number(
-            "http.response.status_code",
-            u64::from(record.status),
-        ));
-    }
-    if let Some(upstream) = record.upstream {
-        attributes.push(text("network.peer.address", &upstream.to_string()));
-    }
-    if record.tries > 1 {
-        attributes.push(number(
-            "http.request.resend_count",
-            u64::from(record.tries - 1),
-        ));
-    }
-    let is_outbound = record.pair.direction == TrafficDirection::Outbound;
-    // Semantic conventions: for a server span, a 4xx status is not an error.
-    let failed = record.status == 0 || record.status >= if is_outbound { 400 } else { 500 };
-    let error = match record.reason {
-        "" if failed => record.status.to_string(),
-        "fault.delay" if !failed => String::new(),
-        reason => reason.to_owned(),
-    };
-    if !error.is_empty() {
-        attributes.push(text("error.type", &error));
-    }
-    let mut span = json!({
-        "traceId": format!("{:032x}", context.trace),
-        "spanId": format!("{:016x}", context.span),
-        "name": request.method,
-        "kind": if is_outbound { 3 } else { 2 },
-        "startTimeUnixNano": began.as_nanos().to_string(),
-        "endTimeUnixNano": (began + record.took).as_nanos().to_string(),
-        "attributes": attributes,
-        "status": if failed { json!({"code": 2, "message": record.detail}) } else { json!({}) },
-    });
-    if context.parent != 0 {
-        span["parentSpanId"] = format!("{:016x}", context.parent).into();
-    }
-    span
-}
-
 impl From<&TracePlan> for control::TracingMessage {
     fn from(plan: &TracePlan) -> Self {
         Self {
             endpoint: plan.endpoint.clone(),
             share: plan.share,
+            export: Some((*plan.export).clone()),
         }
     }
 }
@@ -357,18 +302,23 @@ impl From<control::TracingMessage> for TracePlan {
         Self {
             endpoint: message.endpoint,
             share: message.share,
+            export: message.export.unwrap_or_default().into(),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use rand::SeedableRng as _;
     use rand::rngs::SmallRng;
+    use serde_json::{Value, json};
     use weft_proto::ids::UnixMillis;
 
     use super::*;
-    use crate::observe::telemetry::ServicePair;
+    use crate::observe::access_log::AccessRecord;
+    use crate::observe::telemetry::{ServicePair, TrafficDirection};
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
@@ -376,6 +326,7 @@ mod tests {
         let plan = TracePlan {
             endpoint: "http://127.0.0.1:4318/v1/traces".to_owned(),
             share,
+            export: Arc::default(),
         };
         let tracer = RequestTracer::new(&plan, "web", Arc::default());
         let field = |name: &str| {
@@ -523,6 +474,7 @@ mod tests {
         };
         let record = AccessRecord {
             status: 503,
+            counted_status: 503,
             reason: "proxy.limit",
             tries: 3,
             ..AccessRecord::new(&pair, UnixMillis(1_000), Duration::from_millis(5))
@@ -533,7 +485,17 @@ mod tests {
             query: "token=x",
             field: &|_| Vec::new(),
         };
-        tracer.end(context, &record, &request);
+        let (began, ended) = (Duration::from_secs(1), Duration::from_millis(1_005));
+        tracer.end(&RequestSpan {
+            context,
+            kind: SpanKind::Client,
+            began,
+            ended,
+            route: "/a*",
+            scheme: "http",
+            record: &record,
+            request: &request,
+        });
         let batch = tracer.outbox.take();
         assert_eq!(batch.parts[0].0, tracer.sink);
         let text = String::from_utf8(batch.parts[0].1.clone()).unwrap();
@@ -545,6 +507,7 @@ mod tests {
             (&span["kind"], &span["status"]["code"]),
             (&json!(3), &json!(2))
         );
+        assert_eq!(span["name"], "GET /a*");
         let attributes = span["attributes"].to_string();
         for part in ["proxy.limit", r#""intValue":"503""#, "resend_count"] {
             assert!(attributes.contains(part), "{part}: {attributes}");

@@ -132,6 +132,8 @@ pub struct ServicePlan {
     pub log: Option<AccessLogPlan>,
     /// Tracing; `None`: disabled.
     pub tracing: Option<TracePlan>,
+    /// Longest outage of the network that connections in tunnels survive; zero: the default.
+    pub outage_timeout: Duration,
 }
 
 impl ServicePlan {
@@ -277,6 +279,7 @@ impl From<&ServicePlan> for control::ServiceMessage {
                 .collect(),
             log: plan.log.as_ref().map(control::AccessLogMessage::from),
             tracing: plan.tracing.as_ref().map(control::TracingMessage::from),
+            outage_timeout_nanos: nanos(plan.outage_timeout),
             captured: plan
                 .captured
                 .filter(|_| plan.container.is_none())
@@ -319,6 +322,7 @@ impl TryFrom<control::ServiceMessage> for ServicePlan {
             upstreams: upstreams.collect::<io::Result<_>>()?,
             log: message.log.map(AccessLogPlan::from),
             tracing: message.tracing.map(TracePlan::from),
+            outage_timeout: Duration::from_nanos(message.outage_timeout_nanos),
             captured: match &*message.captured {
                 "" => message.container.as_ref().map(|_| ContainerPlan::CAPTURED),
                 at => Some(socket(at)?),

@@ -131,14 +131,25 @@ pub(super) const POLICIES: [(&str, BalancingPolicy); 5] = [
 
 impl From<&UpstreamPlan> for control::UpstreamMessage {
     fn from(plan: &UpstreamPlan) -> Self {
+        let all = plan
+            .branches
+            .iter()
+            .map(control::BranchMessage::from)
+            .collect();
+        let is_open = plan
+            .routes
+            .iter()
+            .all(|route| route.filters.client_networks.is_empty());
+        let (branches, guarded_branches) = if is_open {
+            (all, Vec::new())
+        } else {
+            (Vec::new(), all)
+        };
         Self {
             name: plan.name.to_string(),
             bind: Some((&plan.bind).into()),
-            branches: plan
-                .branches
-                .iter()
-                .map(control::BranchMessage::from)
-                .collect(),
+            branches,
+            guarded_branches,
             routes: plan
                 .routes
                 .iter()
@@ -156,7 +167,11 @@ impl TryFrom<control::UpstreamMessage> for UpstreamPlan {
     type Error = io::Error;
 
     fn try_from(message: control::UpstreamMessage) -> io::Result<Self> {
-        let branches = message.branches.into_iter().map(BranchPlan::try_from);
+        let branches = message
+            .branches
+            .into_iter()
+            .chain(message.guarded_branches)
+            .map(BranchPlan::try_from);
         let routes = message.routes.into_iter().map(RoutePlan::try_from);
         Ok(Self {
             name: message.name.into(),

@@ -21,6 +21,7 @@ use crate::control::{
 };
 use crate::data_plane::SnapshotFault;
 use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::resource_usage::ResourceUsage;
 use crate::observe::telemetry::ProxyMetrics;
 use crate::plan::ProxySnapshot;
 
@@ -166,15 +167,15 @@ impl ProxyProcessClient {
     ///
     /// # Errors
     /// The process has ended or does not respond.
-    pub async fn counted(&mut self) -> io::Result<(ProxyMetrics, u32)> {
+    pub async fn counted(&mut self) -> io::Result<(ProxyMetrics, u32, Option<ResourceUsage>)> {
         let ControlMessageKind::Metrics(counted) = self
             .ask(ControlRequestKind::Metrics(MetricsRequest {}), ANSWER)
             .await?
         else {
             return Err(unexpected_response());
         };
-        let retiring = counted.retiring;
-        Ok((counted.into(), retiring))
+        let (retiring, usage) = (counted.retiring, counted.usage);
+        Ok((counted.into(), retiring, usage))
     }
 
     /// Makes the process stop listening. It ends with its last open connection, or after `within`. Does not wait for

@@ -28,6 +28,7 @@ use crate::control::{
 };
 use crate::data_plane::{DataPlane, SnapshotFault};
 use crate::observe::access_log::line_queue::LineQueue;
+use crate::observe::resource_usage::ResourceUsage;
 use crate::observe::telemetry::ProxyMetrics;
 use crate::plan::ProxySnapshot;
 
@@ -429,7 +430,7 @@ impl ProxyServer {
         let mut sum = self.counted_here().await;
         if let Some(before) = &mut self.previous {
             match before.counted().await {
-                Ok((counted, theirs)) => {
+                Ok((counted, theirs, _)) => {
                     sum.add(&counted);
                     retiring = theirs + 1;
                 }
@@ -441,6 +442,7 @@ impl ProxyServer {
         sum.add(&self.counted_before);
         MetricsMessage {
             retiring,
+            usage: Some(ResourceUsage::of_this_process()),
             ..MetricsMessage::from(&sum)
         }
     }

@@ -126,7 +126,9 @@ fn snapshot() -> ProxySnapshot {
             form: LogFormatPlan::Text("%START_TIME%".to_owned()),
             share: 9,
         }),
+        outage_timeout: Duration::ZERO,
         tracing: Some(TracePlan {
+            export: Arc::default(),
             endpoint: "http://127.0.0.1:4318".to_owned(),
             share: 10,
         }),
@@ -314,6 +316,7 @@ fn lines_of_the_access_log_arrive_where_they_belong() {
         (
             LogFormatPlan::Usual,
             LineDestination::Traces {
+                export: Arc::default(),
                 endpoint: "http://127.0.0.1:4318".to_owned(),
                 service: "web".to_owned(),
             },
@@ -366,6 +369,9 @@ fn counts_arrive_as_they_were() {
     paths.count("GET", "/api/orders");
     paths.is_overflown = true;
     let counts = PairMetrics {
+        failovers: 21,
+        plaintext_requests: 22,
+        grpc_calls: [(crate::http::grpc::GrpcStatus::INTERNAL, 23)].into(),
         last_success_millis: Default::default(),
         paths,
         opened: 1,
@@ -554,12 +560,11 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
             .unwrap()
             .unwrap()
             .kind;
-        assert_eq!(
-            second,
-            Some(control::ControlMessageKind::Metrics(
-                control::MetricsMessage::default()
-            ))
-        );
+        let Some(control::ControlMessageKind::Metrics(mut metrics)) = second else {
+            panic!("no metrics: {second:?}")
+        };
+        assert!(metrics.usage.take().is_some());
+        assert_eq!(metrics, control::MetricsMessage::default());
 
         let drain = ControlRequest {
             kind: Some(ControlRequestKind::Drain(control::DrainRequest {

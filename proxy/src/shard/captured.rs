@@ -14,6 +14,7 @@ use std::time::Duration;
 use rustix::net::sockopt::{ip_original_dst, ipv6_original_dst};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_util::io::InspectReader;
 
 use super::context::ShardContext;
 use super::inbound::dial;
@@ -26,6 +27,7 @@ use crate::config::{
     TcpOrUnixAddress,
 };
 use crate::egress::is_virtual;
+use crate::http::request_counter::RequestCounter;
 use crate::observe::access_log::line_queue::LineDestination;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
@@ -191,12 +193,18 @@ impl ProxyShard {
             Ok(admitted) => admitted,
             Err(cause) => return self.recorder.refused(service, &pair, &cause, ends),
         };
-        self.recorder.metrics().opened(&pair);
+        let counter = self.recorder.opened(&pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), inbound.idle_timeout);
         self.connections.watch_call(service, None, relay);
         self.connections.watch_plaintext(service, &relay_handle);
-        let outcome = ConnectionRelay::new(application, stream, relay_handle).await;
+        let mut requests = inbound.http.map(|_| RequestCounter::default());
+        let stream = InspectReader::new(stream, |bytes: &[u8]| {
+            if let Some(requests) = &mut requests {
+                self.recorder.metrics().of(&pair).plaintext_requests += requests.count(bytes);
+            }
+        });
+        let outcome = ConnectionRelay::new(application, stream, relay_handle, counter).await;
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 }

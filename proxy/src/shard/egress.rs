@@ -147,12 +147,13 @@ impl ProxyShard {
             }
         };
         let _open = captured.outside_calls.insert(address);
-        self.recorder.metrics().opened(&pair);
+        let counter = self.recorder.opened(&pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         // The application and the host decide when an idle connection ends, as without a proxy.
         let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), Duration::ZERO);
         self.connections.watch_call(service, None, relay);
-        let outcome = ConnectionRelay::new(local, AppSocket::from(stream), relay_handle).await;
+        let outcome =
+            ConnectionRelay::new(local, AppSocket::from(stream), relay_handle, counter).await;
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 }

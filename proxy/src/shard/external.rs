@@ -86,7 +86,8 @@ impl ProxyShard {
                         balancer.record_failure(&instance, failure, now, &mut *rng)
                     };
                     if is_ejected {
-                        tracing::warn!(service.name = %name, peer.addr = %address, error = %error, "instance ejected");
+                        self.picker
+                            .note_ejection(name, &instance, "proxy.no_application");
                     }
                     last = Some(cause(external, address, &error));
                 }

@@ -22,6 +22,7 @@ use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause, acme_check};
 use crate::app_socket::AppSocket;
 use crate::config::{GatewayPort, MeshService};
+use crate::filter::CLIENT_NETWORK;
 use crate::gateway::host_table::normalized_host;
 use crate::gateway::proxy_protocol;
 use crate::http::client_cert::ClientCertificate;
@@ -87,6 +88,15 @@ impl ProxyShard {
             Some(upstream) => {
                 let pair = upstream.branch_pairs.first().cloned();
                 let pair = pair.unwrap_or_else(|| unknown_destination(&service));
+                let mut filters = upstream.routes.iter().flat_map(|route| &route.filters);
+                if !filters.all(|filters| filters.admits(Some(client.address.ip()))) {
+                    local.abort_on_close();
+                    let cause = RefusalCause::with(CLIENT_NETWORK, &client.address);
+                    self.recorder.turn_client_away(&service.name, &cause);
+                    return self
+                        .recorder
+                        .write_refusal(&service, &pair, (&cause, false), ends);
+                }
                 let local = local.replay(received);
                 self.forward_connection((&service, upstream), &pair, ends, local)
                     .await;

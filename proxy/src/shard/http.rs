@@ -8,12 +8,14 @@
 
 mod application;
 mod authorization;
+mod authorized_request;
 mod exposed;
 mod forwarded_headers;
 mod gateway;
 #[cfg(test)]
 mod gateway_tests;
 mod inbound;
+mod inbound_admission;
 mod injected_fault;
 #[cfg(test)]
 mod mirror_tests;
@@ -57,7 +59,9 @@ use self::forwarded_headers::{FORWARDED_PROTO, ForwardedHeaders};
 use super::NO_PORT;
 use crate::config::{HttpSettings, NO_INTENTIONS, UnderscoreHeaders};
 use crate::filter::retry::AttemptFailure;
-use crate::http::exchange::{ExchangeError, HttpConnection};
+use crate::http::deadline::{self, RequestDeadlines};
+use crate::http::exchange::{ExchangeError, ExchangeOutcome, HttpConnection};
+use crate::http::grpc;
 use crate::http::head::{
     BodyLength, HeaderLine, KnownHeader, MessageRefusal, RequestHead, RequestSummary,
 };
@@ -65,7 +69,7 @@ use crate::http::http2::PREFACE;
 use crate::http::path::{self, PathNormalization};
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::http::{connection_timer, forward};
-use crate::observe::access_log::LoggedRequest;
+use crate::observe::outcome::{ClientOutcome, GrpcCall, RequestEnd, ResponseSummary};
 use crate::relay::RelayStream;
 
 pub(super) use authorization::{QUESTIONS_MAX, authorize_connection};
@@ -87,8 +91,6 @@ const UNPROCESSED_REASONS: [&str; 5] = [
 ];
 /// Reason id: the upstream accepts no new requests.
 const DRAINED: &str = "proxy.drained";
-/// Header with the time that the caller's proxy waits for a response, in milliseconds.
-const EXPECTED: &str = "x-envoy-expected-rq-timeout-ms";
 /// Time for which a connection is read after its last response. Closing it while the client still sends would reset it,
 /// and the client might lose the response.
 const LINGER: Duration = Duration::from_secs(1);
@@ -118,6 +120,16 @@ enum ConnectionReuse {
     End,
     /// Close it with an error, because the response is incomplete.
     Abort,
+}
+
+impl ConnectionReuse {
+    const fn after(done: &ExchangeOutcome) -> Self {
+        if done.downstream_reusable {
+            Self::Next
+        } else {
+            Self::End
+        }
+    }
 }
 
 /// A response that the proxy sends in place of the application's.
@@ -175,9 +187,16 @@ impl ErrorResponse {
         }
     }
 
-    /// Reason id for metrics and logs; `None`: it is no failure of this proxy.
-    fn failure(&self) -> Option<&'static str> {
-        self.is_failure.then_some(self.reason)
+    const fn end(&self) -> RequestEnd {
+        RequestEnd::Refused {
+            status: self.status,
+            grpc_status: self.grpc_status,
+            reason: if self.is_failure {
+                Some(self.reason)
+            } else {
+                None
+            },
+        }
     }
 
     /// The response for a client outside the mesh: without details of the mesh, such as addresses.
@@ -314,23 +333,13 @@ impl ParsedRequest {
         })
     }
 
-    /// Passes the request to `by` in the form that access logs need, which costs less than [`Self::with_view`].
-    pub(super) fn with_logged(&self, by: impl FnOnce(&LoggedRequest<'_>)) {
-        let written = &self.bytes[self.head.target.clone()];
-        by(&LoggedRequest {
-            method: &self.bytes[self.head.method.clone()],
-            target: self.rewritten.as_deref().map_or(written, str::as_bytes),
-            header: &|name| self.joined_values(name),
-        });
-    }
-
     /// Host and port; empty if a client of HTTP/1.0 sends none.
     fn authority(&self) -> &str {
         std::str::from_utf8(&self.bytes[self.head.authority.clone()]).unwrap_or_default()
     }
 
     /// The scheme with which the client has sent the request.
-    fn scheme(&self) -> &'static str {
+    pub(super) fn scheme(&self) -> &'static str {
         match self.value(FORWARDED_PROTO) {
             Some(scheme) if scheme.eq_ignore_ascii_case(b"https") => "https",
             _ => "http",
@@ -406,6 +415,24 @@ impl ParsedRequest {
     fn is_grpc(&self) -> bool {
         let is_grpc = |kind: &[u8]| kind.starts_with(b"application/grpc");
         self.find_value("content-type", is_grpc).is_some()
+    }
+
+    /// The timeouts that the sender has stated.
+    fn deadlines(&self) -> RequestDeadlines {
+        RequestDeadlines::parse(
+            self.value(deadline::GRPC_TIMEOUT),
+            self.value(deadline::EXPECTED),
+        )
+    }
+
+    fn outcome(&self, end: RequestEnd, response: ResponseSummary, took: Duration) -> ClientOutcome {
+        let grpc = self
+            .find_value("content-type", grpc::has_trailers)
+            .map(|_| GrpcCall {
+                timeout: self.value(deadline::GRPC_TIMEOUT).and_then(deadline::parse),
+                took,
+            });
+        ClientOutcome::new(end, response, grpc)
     }
 
     /// Whether nothing follows the head.

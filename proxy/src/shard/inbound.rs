@@ -23,6 +23,7 @@ use super::recorder::ConnectionAddresses;
 use super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause, captured};
 use crate::app_socket::AppSocket;
 use crate::balance::ActiveConnection;
+use crate::byte_counter::ByteCounter;
 use crate::cluster_label::service_of_peer;
 use crate::config::{
     ConcurrencyPermit, InboundListener, MeshService, OutboundListener, PlaintextPolicy,
@@ -90,7 +91,7 @@ impl ProxyShard {
                 let (tunnel, driver) = Tunnel::new(*records, side, self.context.tick.clone());
                 self.connections
                     .watch(service, &caller, IncomingHandle::Tunnel(tunnel));
-                driver.await;
+                driver.with_socket(|records| records.io()).await;
             }
             AuthenticatedStream::Plain(stream) => {
                 self.answer_plain(service, &caller, *stream).await
@@ -124,14 +125,14 @@ impl ProxyShard {
                 return;
             }
         };
-        self.recorder.metrics().opened(&pair);
+        let counter = self.recorder.opened(&pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         self.connections.watch(
             service,
             caller,
             IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
         );
-        let outcome = ConnectionRelay::new(application, stream, relay_handle).await;
+        let outcome = ConnectionRelay::new(application, stream, relay_handle, counter).await;
         let ends = ConnectionAddresses::inbound(service, caller);
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
@@ -206,8 +207,8 @@ impl ProxyShard {
         if tunnel.is_given_up(stream) {
             return tunnel.refuse(stream, ResetReason::Reset);
         }
-        self.recorder.metrics().opened(&pair);
-        let outcome = tunnel.serve(stream, application).await;
+        let counter = self.recorder.opened(&pair);
+        let outcome = tunnel.serve(stream, application).counted_by(counter).await;
         let ends = ConnectionAddresses::inbound(service, caller);
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
@@ -220,6 +221,7 @@ impl ProxyShard {
         (outbound, port): (&OutboundListener, Option<&str>),
         to: &Arc<MeshService>,
         local: AppSocket,
+        mut counter: ByteCounter,
     ) -> (ConnectionOutcome, Option<AppSocket>) {
         let refused = |local: AppSocket, reason: ResetReason| {
             let outcome = ConnectionOutcome {
@@ -246,7 +248,7 @@ impl ProxyShard {
                 return refused(local, cause.reset_reason());
             }
         };
-        self.recorder.metrics().opened(&pair);
+        counter.set_inbound(self.recorder.opened(&pair));
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         self.connections.watch(
             to,
@@ -256,7 +258,7 @@ impl ProxyShard {
         let relay =
             OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.stated_idle_timeout());
         self.connections.watch_call(from, Some(outbound), relay);
-        let outcome = ConnectionRelay::new(local, application, relay_handle).await;
+        let outcome = ConnectionRelay::new(local, application, relay_handle, counter).await;
         // From the called side's point of view, sent and received are reversed.
         let seen = ConnectionOutcome {
             sent: outcome.received,

@@ -305,7 +305,7 @@ impl ShardHandle {
             runtime.block_on(running);
             // This ends the remaining connections, which are counted then.
             drop(runtime);
-            *its_last.lock() = std::mem::take(&mut *shard.recorder.metrics());
+            *its_last.lock() = shard.counted();
         })?;
         Ok(Self {
             orders,
@@ -400,67 +400,74 @@ impl ProxyShard {
         let mut idle_until = None;
         loop {
             tokio::select! {
-                           biased;
-                           order = inbox.recv(), if !inbox.is_closed() || !inbox.is_empty() || until.is_none() => match order {
-                               // The listeners are closed, but open connections have to follow the configuration.
-                               Some(ShardCommand::Apply(config, answer)) if until.is_some() => {
-                                   self.apply_config(config);
-                                   let _ = answer.send(Vec::new());
-                               }
-                               Some(ShardCommand::Apply(config, answer)) => {
-                                   let failures = listeners.follow(&config);
-                                   self.apply_config(config);
-                                   // Sockets are closed with their tasks; after this the caller can use the ports.
-                                   tokio::task::yield_now().await;
-                                   let _ = answer.send(failures);
-                               }
-                               Some(ShardCommand::Count(answer)) => {
-                                   let mut metrics = self.recorder.metrics();
-            metrics.forget_successes_after(self.context.clock.wall().get());
-            let _ = answer.send(metrics.clone());
-                               }
-                               Some(ShardCommand::Drain(within)) => {
-                                   listeners.close();
-                                   self.pools.drain();
-                                   self.connections.drain();
-                                   let now = self.context.clock.monotonic();
-                                   let for_answers = Duration::from_secs(u64::from(DRAIN_SECONDS));
-                                   until = Some((now + within, now + within.max(for_answers)));
-                                   idle_until = Some(now + LOOK_EVERY);
-                               }
-                               Some(ShardCommand::Lend(answer)) => {
-                                   let _ = answer.send(listeners.lend());
-                               }
-                               Some(ShardCommand::Retire) => {
-                                   listeners.leave();
-                                   self.pools.drain();
-                                   self.connections.drain();
-                                   until = Some((Duration::MAX, Duration::MAX));
-                               }
-                               // The handle was dropped; open connections may still end regularly.
-                               None if until.is_some() => {}
-                               None => return,
-                           },
-                           _ = looking.tick() => {
-                               let now = self.context.clock.monotonic();
-                               let seconds = now.saturating_sub(began).as_secs();
-                               self.context.tick.set(u32::try_from(seconds).unwrap_or(u32::MAX));
-                               listeners.retry(&self.context.config());
-                               self.connections.check_timeouts();
-                               self.pools.check_timeouts();
-                               if idle_until.is_some_and(|end| now >= end) {
-                                   self.connections.end_idle_requests();
-                               }
-                               let is_over = until.is_some_and(|(until, last)| {
-                                   let is_answering = self.connections.has_requests();
-                                   self.connections.is_quiet() || now >= if is_answering { last } else { until }
-                               });
-                               if is_over {
-                                   return;
-                               }
-                           }
+                   biased;
+                   order = inbox.recv(), if !inbox.is_closed() || !inbox.is_empty() || until.is_none() => match order {
+                       // The listeners are closed, but open connections have to follow the configuration.
+                       Some(ShardCommand::Apply(config, answer)) if until.is_some() => {
+                           self.apply_config(config);
+                           let _ = answer.send(Vec::new());
                        }
+                       Some(ShardCommand::Apply(config, answer)) => {
+                           let failures = listeners.follow(&config);
+                           self.apply_config(config);
+                           // Sockets are closed with their tasks; after this the caller can use the ports.
+                           tokio::task::yield_now().await;
+                           let _ = answer.send(failures);
+                       }
+                       Some(ShardCommand::Count(answer)) => {
+                           let _ = answer.send(self.counted());
+                       }
+                       Some(ShardCommand::Drain(within)) => {
+                           listeners.close();
+                           self.pools.drain();
+                           self.connections.drain();
+                           let now = self.context.clock.monotonic();
+                           let for_answers = Duration::from_secs(u64::from(DRAIN_SECONDS));
+                           until = Some((now + within, now + within.max(for_answers)));
+                           idle_until = Some(now + LOOK_EVERY);
+                       }
+                       Some(ShardCommand::Lend(answer)) => {
+                           let _ = answer.send(listeners.lend());
+                       }
+                       Some(ShardCommand::Retire) => {
+                           listeners.leave();
+                           self.pools.drain();
+                           self.connections.drain();
+                           until = Some((Duration::MAX, Duration::MAX));
+                       }
+                       // The handle was dropped; open connections may still end regularly.
+                       None if until.is_some() => {}
+                       None => return,
+                   },
+                   _ = looking.tick() => {
+                       let now = self.context.clock.monotonic();
+                       let seconds = now.saturating_sub(began).as_secs();
+                       self.context.tick.set(u32::try_from(seconds).unwrap_or(u32::MAX));
+                       listeners.retry(&self.context.config());
+                       self.connections.check_timeouts();
+                       self.pools.check_timeouts();
+            self.recorder.collect_bytes();
+                       if idle_until.is_some_and(|end| now >= end) {
+                           self.connections.end_idle_requests();
+                       }
+                       let is_over = until.is_some_and(|(until, last)| {
+                           let is_answering = self.connections.has_requests();
+                           self.connections.is_quiet() || now >= if is_answering { last } else { until }
+                       });
+                       if is_over {
+                           return;
+                       }
+                   }
+               }
         }
+    }
+
+    fn counted(&self) -> ProxyMetrics {
+        self.recorder.collect_bytes();
+        let mut metrics = self.recorder.metrics();
+        metrics.forget_successes_after(self.context.clock.wall().get());
+        metrics.ejections = self.picker.ejections();
+        metrics.clone()
     }
 
     /// Applies a configuration to open connections, and ends those that it does not allow.

@@ -222,15 +222,17 @@ impl OpenConnections {
             .borrow_mut()
             .retain(|connection| connection.check_timeouts(now));
         self.incoming.borrow_mut().retain(|entry| {
-            let inbound = config
-                .service(&entry.service)
-                .and_then(|s| s.inbound.as_ref());
+            let service = config.service(&entry.service);
+            let inbound = service.and_then(|s| s.inbound.as_ref());
             let idle_max = inbound.map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
             if entry.absence.has_lasted(now) {
                 entry.what.expire();
             }
             match &entry.what {
                 IncomingHandle::Tunnel(tunnel) => {
+                    if let Some(service) = service {
+                        tunnel.set_outage_timeout(seconds(service.outage_timeout));
+                    }
                     tunnel.check_timeouts(seconds(idle_max));
                     tunnel.ended().is_none()
                 }

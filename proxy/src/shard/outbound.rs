@@ -14,6 +14,7 @@ use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::balance::{Endpoint, EndpointKey};
+use crate::byte_counter::ByteCounter;
 use crate::config::{MeshService, OutboundListener};
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
@@ -75,7 +76,7 @@ impl ProxyShard {
         // The last endpoint that refused the connection, and the outcome.
         let mut refusal: Option<(ConnectionOutcome, Endpoint)> = None;
         let (outcome, endpoint) = loop {
-            let reached = self.reach(service, outbound, &mut tried).await;
+            let reached = self.reach(service, outbound, pair, &mut tried).await;
             let (connection, port, endpoint) = match (reached, refusal.take()) {
                 (Ok(found), None) => {
                     self.recorder.metrics().opened(pair);
@@ -90,7 +91,15 @@ impl ProxyShard {
             };
             let _active = endpoint.state.begin();
             let connection = (connection, port.as_deref());
-            let (outcome, refused) = self.carry(service, outbound, connection, local).await;
+            let (outcome, refused) = self
+                .carry(
+                    service,
+                    outbound,
+                    connection,
+                    local,
+                    self.recorder.byte_counter(pair),
+                )
+                .await;
             match outcome.reset {
                 Some(reason @ (ResetReason::NoApplication | ResetReason::NoPort)) => {
                     self.picker.record_reset(outbound, &endpoint.state, reason);
@@ -120,10 +129,12 @@ impl ProxyShard {
         outbound: &OutboundListener,
         (connection, port): (UpstreamConnection, Option<&str>),
         local: AppSocket,
+        counter: ByteCounter,
     ) -> (ConnectionOutcome, Option<AppSocket>) {
         match connection {
             UpstreamConnection::Tunnel(tunnel) => match tunnel.open(local) {
-                Ok(mut stream) => {
+                Ok(stream) => {
+                    let mut stream = stream.counted_by(counter);
                     let carried =
                         OutgoingHandle::Stream(tunnel, stream.id(), outbound.stated_idle_timeout());
                     self.connections
@@ -146,12 +157,12 @@ impl ProxyShard {
                     OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.idle_timeout);
                 self.connections.watch_call(service, Some(outbound), relay);
                 (
-                    ConnectionRelay::new(local, *stream, relay_handle).await,
+                    ConnectionRelay::new(local, *stream, relay_handle, counter).await,
                     None,
                 )
             }
             UpstreamConnection::SameNode(target) => {
-                self.call_local_service(service, (outbound, port), &target, local)
+                self.call_local_service(service, (outbound, port), &target, local, counter)
                     .await
             }
         }
@@ -162,6 +173,7 @@ impl ProxyShard {
         &self,
         service: &MeshService,
         outbound: &OutboundListener,
+        pair: &ServicePair,
         tried: &mut Vec<EndpointKey>,
     ) -> Result<(UpstreamConnection, Option<Arc<str>>, Endpoint), RefusalCause> {
         let mut last = None;
@@ -185,14 +197,15 @@ impl ProxyShard {
                         let took = now_after.saturating_sub(now);
                         endpoint.state.record_connection(took, now_after);
                     }
+                    if branch.is_failover(target) {
+                        self.recorder.metrics().of(pair).failovers += 1;
+                    }
                     return Ok((connection, target.port.clone(), endpoint));
                 }
                 // The task that performed the handshake has counted the failure.
                 Err(cause) if cause.reason == WAITED => last = Some(cause),
                 Err(cause) => {
-                    if self.picker.record_failure(target, &endpoint) {
-                        tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = cause.reason, "endpoint ejected");
-                    }
+                    self.picker.record_failure(target, &endpoint, cause.reason);
                     last = Some(cause);
                 }
             }

@@ -160,11 +160,11 @@ impl ProxyShard {
                 return;
             }
         };
-        self.recorder.metrics().opened(&pair);
+        let counter = self.recorder.opened(&pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), IDLE_TIMEOUT);
         self.connections.watch_mesh_gateway(&gateway.id, relay);
-        let outcome = ConnectionRelay::new(caller, socket, relay_handle).await;
+        let outcome = ConnectionRelay::new(caller, socket, relay_handle, counter).await;
         let took = self.context.clock.monotonic().saturating_sub(began);
         let mut telemetry = self.recorder.metrics();
         telemetry.closed(&pair, &outcome, took);

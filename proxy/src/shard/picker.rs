@@ -1,7 +1,7 @@
 //! Chooses endpoints, and records their failures for outlier detection.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,8 @@ pub(super) struct EndpointPicker {
     context: Rc<ShardContext>,
     /// By service.
     cursors: RefCell<HashMap<Arc<str>, RoundRobinCursor>>,
+    /// By service.
+    ejections: RefCell<BTreeMap<Arc<str>, u64>>,
 }
 
 impl EndpointPicker {
@@ -23,6 +25,7 @@ impl EndpointPicker {
         Self {
             context,
             cursors: RefCell::default(),
+            ejections: RefCell::default(),
         }
     }
 
@@ -72,16 +75,24 @@ impl EndpointPicker {
         picked.or_else(|| balancer.last_resort(tried)).cloned()
     }
 
-    /// Records a connection that an endpoint did not serve. Returns whether the endpoint is ejected now.
-    pub(super) fn record_failure(&self, target: &UpstreamTarget, endpoint: &Endpoint) -> bool {
+    /// Records a connection that an endpoint did not serve.
+    pub(super) fn record_failure(
+        &self,
+        target: &UpstreamTarget,
+        endpoint: &Endpoint,
+        reason: &str,
+    ) {
         let (now, mut rng) = (
             self.context.clock.monotonic(),
             self.context.rng.borrow_mut(),
         );
         let failure = EndpointFailure::Gateway;
-        target
+        if target
             .balancer
             .record_failure(endpoint, failure, now, &mut *rng)
+        {
+            self.note_ejection(&target.service, endpoint, reason);
+        }
     }
 
     /// Records that the proxy of an endpoint has reset a connection that its application did not get.
@@ -94,9 +105,7 @@ impl EndpointPicker {
         for target in outbound.targets() {
             let endpoints = target.balancer.endpoints().iter();
             for endpoint in endpoints.filter(|e| Arc::ptr_eq(&e.state, state)) {
-                if self.record_failure(target, endpoint) {
-                    tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = reason.id(), "endpoint ejected");
-                }
+                self.record_failure(target, endpoint, reason.id());
             }
         }
     }
@@ -110,7 +119,21 @@ impl EndpointPicker {
         let now = self.context.clock.monotonic();
         let (balancer, mut rng) = (&target.balancer, self.context.rng.borrow_mut());
         if balancer.record_response(endpoint, failure, now, &mut *rng) {
-            tracing::warn!(service.name = %target.service, peer.addr = %endpoint.address, reason = "proxy.outlier", "endpoint ejected");
+            self.note_ejection(&target.service, endpoint, "proxy.outlier");
         }
+    }
+
+    /// Logs and counts that an instance of `service` was ejected.
+    pub(super) fn note_ejection(&self, service: &Arc<str>, endpoint: &Endpoint, reason: &str) {
+        tracing::warn!(service.name = %service, peer.addr = %endpoint.address, reason, "endpoint ejected");
+        *self
+            .ejections
+            .borrow_mut()
+            .entry(service.clone())
+            .or_default() += 1;
+    }
+
+    pub(super) fn ejections(&self) -> BTreeMap<Arc<str>, u64> {
+        self.ejections.borrow().clone()
     }
 }

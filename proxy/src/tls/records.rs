@@ -206,7 +206,7 @@ impl<Io> RecordLayer<Io> {
     }
 
     /// The connection below.
-    pub(super) const fn io(&self) -> &Io {
+    pub(crate) const fn io(&self) -> &Io {
         &self.io
     }
 

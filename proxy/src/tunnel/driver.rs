@@ -7,11 +7,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Buf as _;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::Sleep;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep};
 
+use super::liveness::keepalive;
 use super::{
-    AcceptStream, OUT_HIGH_BYTES, OUT_MAX_BYTES, STREAMS_MAX, StreamState, Tunnel, TunnelState,
+    AcceptStream, OUT_MAX_BYTES, ROUND_TRIP_PING, STREAMS_MAX, StreamState, Tunnel, TunnelState,
     WINDOW,
 };
 use crate::scratch::{self, SCRATCH_BYTES};
@@ -31,6 +34,10 @@ pub struct TunnelDriver<Io> {
     decoder: FrameDecoder,
     accept: Option<AcceptStream>,
     unflushed: bool,
+    /// The socket below `io`.
+    socket: Option<fn(&Io) -> &TcpStream>,
+    /// What was last set on the socket: the limit of unsent bytes, and the outage in seconds.
+    socket_options: (usize, u32),
     /// Set when everything was sent and only the end of the peer's data is awaited.
     lingering: Option<Pin<Box<Sleep>>>,
 }
@@ -43,7 +50,32 @@ impl<Io> TunnelDriver<Io> {
             decoder: FrameDecoder::default(),
             accept,
             unflushed: false,
+            socket: None,
+            socket_options: (0, 0),
             lingering: None,
+        }
+    }
+
+    /// Lets the driver set options of the connection's socket, which `socket` returns.
+    #[must_use]
+    pub fn with_socket(self, socket: fn(&Io) -> &TcpStream) -> Self {
+        Self {
+            socket: Some(socket),
+            ..self
+        }
+    }
+
+    /// Errors are ignored: the tunnel works without these options.
+    fn set_socket_options(&mut self, state: &TunnelState) {
+        let wanted = (state.send_queue.bytes(), state.outage_seconds);
+        let before = std::mem::replace(&mut self.socket_options, wanted);
+        let Some(socket) = self.socket.filter(|_| wanted != before) else {
+            return;
+        };
+        let socket = SockRef::from(socket(&self.io));
+        let _ = socket.set_tcp_notsent_lowat(wanted.0 as u32);
+        if wanted.1 != before.1 {
+            let _ = socket.set_tcp_keepalive(&keepalive(wanted.1));
         }
     }
 }
@@ -192,9 +224,19 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), ResetReason> {
         let tunnel = self.tunnel.clone();
         let mut state = tunnel.state.borrow_mut();
-        let had_output = !state.out.is_empty();
+        if state.streams.is_empty()
+            && let Some(reason) = state.last_goaway.take()
+        {
+            wire::encode(TunnelFrame::GoAway(reason), &mut state.out);
+        }
+        self.set_socket_options(&state);
+        let queued = state.out.len();
         let flushed = self.flush(&mut state, cx);
-        if had_output {
+        if queued > 0 {
+            let (written, round_trip) = (queued - state.out.len(), state.round_trip.shortest());
+            state
+                .send_queue
+                .wrote(written, flushed.is_pending(), round_trip, Instant::now);
             state.adapt_batch(flushed.is_ready());
         }
         match flushed {
@@ -202,7 +244,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
             Poll::Ready(Ok(())) => scratch::recycle(std::mem::take(&mut state.out)),
             Poll::Pending => {}
         }
-        if state.out.len() < OUT_HIGH_BYTES / 2 && !state.held_back.is_empty() {
+        if state.out.len() < state.out_limit(true) / 2 && !state.held_back.is_empty() {
             state.release();
         }
         Ok(())
@@ -262,6 +304,10 @@ impl TunnelState {
             TunnelFrame::Ping(value) => {
                 wire::encode(TunnelFrame::Pong(value), &mut self.out);
             }
+            TunnelFrame::Pong(ROUND_TRIP_PING) => {
+                self.round_trip.end(Instant::now());
+                self.measure_round_trip();
+            }
             TunnelFrame::Pong(_) => {}
             TunnelFrame::GoAway(_) => (self.draining, self.peer_opens_no_more) = (true, true),
         }
@@ -314,7 +360,9 @@ impl TunnelState {
             return Ok(()); // sent before our reset arrived
         }
         slot.unanswered = None;
+        slot.awaits_response = false;
         slot.granted -= count;
+        slot.counter.add_local(0, count.into());
         slot.received += u64::from(count);
         slot.touched = self.tick.get();
         let mut taken = 0;
@@ -332,7 +380,7 @@ impl TunnelState {
             }
             slot.wake();
         }
-        slot.grant_credit(stream, taken, &mut self.out);
+        slot.grant_credit(stream, taken, self.round_trip.shortest(), &mut self.out);
         Ok(())
     }
 }

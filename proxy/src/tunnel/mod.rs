@@ -9,7 +9,9 @@
 //! accept it at once, and then at most the window's size is buffered.
 
 mod driver;
+mod liveness;
 mod pipe;
+mod send_queue;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -19,21 +21,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use bytes::BytesMut;
+use tokio::time::Instant;
 
 pub use driver::TunnelDriver;
 pub use pipe::StreamPipe;
 pub use stream::{ConnectionOutcome, ForwardedStream};
 
+use self::send_queue::SendQueueLimit;
 use crate::app_socket::AppSocket;
+use crate::byte_counter::ByteCounter;
+use crate::receive_window::{ORDINARY_BYTES, ReceiveWindow, RoundTripProbe, WindowFit};
 use crate::scratch::BATCH_BYTES;
 use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame};
 
 /// Initial window of a stream: bytes that may be sent before the receiver grants more.
 const WINDOW: u32 = 64 * 1024;
-/// Maximum window. It grows to this size as long as the application accepts all data immediately.
-const WINDOW_MAX: u32 = 1024 * 1024;
+/// Value of the pings that measure the round-trip time.
+const ROUND_TRIP_PING: u64 = u64::MAX;
 /// Size of the output buffer above which applications are not read. The socket's buffer is full then, and more data
 /// would only be copied around.
 const OUT_HIGH_BYTES: usize = 32 * 1024;
@@ -43,14 +50,7 @@ const FRAME_BYTES: usize = HEADER_BYTES + DATA_BYTES_MAX;
 const OUT_MAX_BYTES: usize = 512 * 1024;
 /// Maximum number of streams in a tunnel; the pool opens another tunnel beyond it.
 pub const STREAMS_MAX: usize = 1_024;
-/// Time without received data after which the peer is pinged, and after which the tunnel is closed.
-const PING_AFTER_SECONDS: u32 = 10;
-const DEAD_AFTER_SECONDS: u32 = 30;
-/// Time for the answer to a ping once the tunnel drains, for example because its endpoint was removed after the node
-/// failed.
-const REMOVED_DEAD_AFTER_SECONDS: u32 = 5;
-/// Time without received data after opening a stream, after which the peer is pinged.
-const UNANSWERED_SECONDS: u32 = 1;
+
 /// Time for the answer to a ping, after which new streams use another tunnel. Existing ones continue.
 const UNRESPONSIVE_AFTER_SECONDS: u32 = 2;
 /// Time without streams after which a tunnel is closed.
@@ -82,6 +82,10 @@ struct TunnelState {
     /// Size of the output buffer up to which a stream with much data fills it at once. It grows to [`BATCH_BYTES`] as
     /// long as the connection accepts everything immediately: on a slow one, other streams would wait behind the batch.
     batch: usize,
+    send_queue: SendQueueLimit,
+    round_trip: RoundTripProbe,
+    /// Longest outage that established streams survive.
+    outage_seconds: u32,
     /// Streams that wait until the output buffer is smaller.
     held_back: BTreeSet<u32>,
     /// The stream that last filled the output buffer.
@@ -105,6 +109,8 @@ struct TunnelState {
     draining: bool,
     /// Time at which GOAWAY was sent.
     goaway_sent: Option<u32>,
+    /// GOAWAY that is sent after the last stream.
+    last_goaway: Option<ResetReason>,
     /// Whether the peer opens no more streams.
     peer_opens_no_more: bool,
     ended: Option<ResetReason>,
@@ -122,7 +128,7 @@ struct StreamState {
     granted: u32,
     /// Bytes that the application has accepted and that were not granted again yet.
     taken: u32,
-    window: u32,
+    window: ReceiveWindow,
     /// Bytes that may still be sent.
     credit: u32,
     /// Whether the last read from the application filled a record; the next read is larger then.
@@ -135,6 +141,9 @@ struct StreamState {
     /// All bytes sent so far, until the peer responds or grants more. If it refuses the stream, they are sent to
     /// another instance. At most the initial window.
     unanswered: Option<BytesMut>,
+    /// A request was sent, and no byte of its response has arrived.
+    awaits_response: bool,
+    counter: ByteCounter,
     sent: u64,
     received: u64,
     opened: u32,
@@ -150,7 +159,7 @@ impl StreamState {
             waiting: BytesMut::new(),
             granted: WINDOW,
             taken: 0,
-            window: WINDOW,
+            window: ReceiveWindow::new(WINDOW),
             credit,
             is_bulk: false,
             finished_in: false,
@@ -158,6 +167,8 @@ impl StreamState {
             finished_out: false,
             reset: None,
             unanswered: None,
+            awaits_response: false,
+            counter: ByteCounter::default(),
             sent: 0,
             received: 0,
             opened: now,
@@ -172,19 +183,26 @@ impl StreamState {
     }
 
     /// Counts bytes that the application has accepted, and returns how many to grant.
-    fn took(&mut self, bytes: u32) -> Option<u32> {
+    fn took(&mut self, bytes: u32, round_trip: Option<Duration>) -> Option<u32> {
         self.taken += bytes;
-        if self.taken < self.window / 2 || self.finished_in {
+        let before = self.window.bytes();
+        if self.taken < before / 2 || self.finished_in {
             return None;
         }
-        let mut grant = std::mem::take(&mut self.taken);
-        // An application that keeps up needs no buffer, so a wide window costs no memory.
-        if self.waiting.is_empty() && self.window < WINDOW_MAX {
-            grant += self.window;
-            self.window *= 2;
+        match self.window.half_read(Instant::now(), round_trip) {
+            WindowFit::Narrow
+                if self.waiting.len() <= (before / 4).max(ORDINARY_BYTES / 2) as usize =>
+            {
+                self.window.grow()
+            }
+            // An application that keeps up needs no buffer, so a wide window costs no memory.
+            _ if self.waiting.is_empty() && before < ORDINARY_BYTES => self.window.grow(),
+            WindowFit::Wide => self.window.shrink(),
+            WindowFit::Narrow | WindowFit::Enough => {}
         }
+        let grant = std::mem::take(&mut self.taken) + self.window.bytes() - before;
         self.granted += grant;
-        Some(grant)
+        (grant > 0).then_some(grant)
     }
 }
 
@@ -203,10 +221,13 @@ impl Tunnel {
             TunnelSide::Opener => (true, None),
             TunnelSide::Acceptor(accept) => (false, Some(accept)),
         };
-        let state = TunnelState {
+        let mut state = TunnelState {
             streams: BTreeMap::new(),
             out: BytesMut::new(),
             batch: FRAME_BYTES,
+            send_queue: SendQueueLimit::new(Instant::now()),
+            round_trip: RoundTripProbe::default(),
+            outage_seconds: liveness::OUTAGE_SECONDS,
             held_back: BTreeSet::new(),
             last_sender: 0,
             driver: None,
@@ -221,9 +242,11 @@ impl Tunnel {
             tick,
             draining: false,
             goaway_sent: None,
+            last_goaway: None,
             peer_opens_no_more: opens,
             ended: None,
         };
+        state.measure_round_trip();
         let tunnel = Self {
             state: Rc::new(RefCell::new(state)),
         };
@@ -235,6 +258,19 @@ impl Tunnel {
     /// [`ALPN_PORTS`](wire::ALPN_PORTS).
     pub fn call_port(&self, port: Arc<str>) {
         self.state.borrow_mut().port = Some(port);
+    }
+
+    /// Sets the longest outage of the network that established streams survive; 0: the default.
+    pub fn set_outage_timeout(&self, seconds: u32) {
+        let seconds = if seconds == 0 {
+            liveness::OUTAGE_SECONDS
+        } else {
+            seconds
+        };
+        let mut state = self.state.borrow_mut();
+        if std::mem::replace(&mut state.outage_seconds, seconds) != seconds {
+            state.wake_driver();
+        }
     }
 
     /// Named port that the peer requested for a stream; `None`: the default port.
@@ -318,8 +354,13 @@ impl Tunnel {
     pub fn drain(&self, reason: ResetReason) {
         let mut state = self.state.borrow_mut();
         if !std::mem::replace(&mut state.draining, true) {
-            state.goaway_sent = Some(state.tick.get());
-            wire::encode(TunnelFrame::GoAway(reason), &mut state.out);
+            if state.opens {
+                // The peer does not need it earlier, and during an outage later data would wait behind it.
+                state.last_goaway = Some(reason);
+            } else {
+                state.goaway_sent = Some(state.tick.get());
+                wire::encode(TunnelFrame::GoAway(reason), &mut state.out);
+            }
         }
         state.wake_driver();
     }
@@ -396,19 +437,9 @@ impl Tunnel {
             state.peer_opens_no_more = true;
             state.wake_driver();
         }
-        let silent = now.saturating_sub(state.last_received);
-        let unanswered = state.since(state.pinged);
-        if silent >= DEAD_AFTER_SECONDS
-            || state.draining && unanswered >= REMOVED_DEAD_AFTER_SECONDS
-        {
-            state.lose(ResetReason::Lost);
+        state.check_peer();
+        if state.ended.is_some() {
             return;
-        }
-        let asks = silent >= PING_AFTER_SECONDS || state.since(state.opened) >= UNANSWERED_SECONDS;
-        if asks && state.pinged.is_none() {
-            state.pinged = Some(now);
-            wire::encode(TunnelFrame::Ping(u64::from(now)), &mut state.out);
-            state.wake_driver();
         }
         for slot in state.streams.values_mut() {
             if now.saturating_sub(slot.opened) >= UNANSWERED_KEPT_SECONDS {
@@ -446,10 +477,26 @@ impl TunnelState {
         self.since(self.pinged) >= UNRESPONSIVE_AFTER_SECONDS
     }
 
+    fn measure_round_trip(&mut self) {
+        if self.round_trip.begin(Instant::now()) {
+            wire::encode(TunnelFrame::Ping(ROUND_TRIP_PING), &mut self.out);
+        }
+    }
+
+    /// Size of the output buffer from which on a stream has to wait. Small messages pass bulk transfers that wait.
+    fn out_limit(&self, is_bulk: bool) -> usize {
+        match is_bulk {
+            true => OUT_HIGH_BYTES.min(self.send_queue.bytes() / 2),
+            false => 2 * OUT_HIGH_BYTES,
+        }
+    }
+
     /// Adapts the size of batches after a write of the driver.
     fn adapt_batch(&mut self, was_accepted: bool) {
         self.batch = match was_accepted {
-            true => (self.batch * 2).min(BATCH_BYTES),
+            true => (self.batch * 2)
+                .min(BATCH_BYTES)
+                .min(self.send_queue.bytes()),
             false => FRAME_BYTES,
         };
     }

@@ -8,8 +8,11 @@ use std::task::{Context, Poll};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{OUT_HIGH_BYTES, StreamState, Tunnel, TunnelState, WINDOW};
+use super::{StreamState, Tunnel, TunnelState, WINDOW};
 use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame};
+
+/// Larger writes belong to a bulk transfer.
+const SMALL_BYTES_MAX: usize = 8 * 1024;
 
 /// One end of a stream. The stream is reset if this is dropped before both directions are complete.
 pub struct StreamPipe {
@@ -70,6 +73,13 @@ impl StreamPipe {
         state.ended.is_none() && !state.draining && !state.is_unresponsive()
     }
 
+    /// Marks the beginning of a request, which is given up soon if the peer falls silent before the response.
+    pub fn expect_response(&self) {
+        if let Some(slot) = self.tunnel.state.borrow_mut().streams.get_mut(&self.id) {
+            slot.awaits_response = true;
+        }
+    }
+
     /// Resets the stream with `reason`.
     pub fn refuse(self, reason: ResetReason) {
         self.tunnel.state.borrow_mut().reset(self.id, reason);
@@ -121,6 +131,7 @@ impl AsyncRead for StreamPipe {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let id = self.id;
+        let round_trip = self.tunnel.state.borrow().round_trip.shortest();
         self.with(cx, true, |slot, out| {
             if slot.waiting.is_empty() {
                 slot.end_forwarded = slot.finished_in;
@@ -136,7 +147,7 @@ impl AsyncRead for StreamPipe {
             if slot.waiting.is_empty() {
                 slot.waiting = BytesMut::new();
             }
-            slot.grant_credit(id, count, out);
+            slot.grant_credit(id, count, round_trip, out);
             Poll::Ready(())
         })
     }
@@ -150,18 +161,17 @@ impl AsyncWrite for StreamPipe {
     ) -> Poll<io::Result<usize>> {
         let id = self.id;
         let mut state = self.tunnel.state.borrow_mut();
-        if state.out.len() >= OUT_HIGH_BYTES {
+        let is_bulk = bytes.len() >= SMALL_BYTES_MAX;
+        if state.out.len() >= state.out_limit(is_bulk) {
             state.held_back.insert(id);
             drop(state);
             return self.with(cx, false, |_, _| Poll::Pending);
         }
         state.last_sender = id;
+        let most = state.send_queue.bytes().min(4 * DATA_BYTES_MAX);
         drop(state);
         self.with(cx, false, |slot, out| {
-            let count = bytes
-                .len()
-                .min(slot.credit as usize)
-                .min(4 * DATA_BYTES_MAX);
+            let count = bytes.len().min(slot.credit as usize).min(most);
             if count == 0 && !bytes.is_empty() {
                 // A Credit frame wakes the task.
                 return Poll::Pending;

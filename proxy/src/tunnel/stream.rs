@@ -3,12 +3,14 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use tokio::io::AsyncWrite as _;
 
-use super::{FRAME_BYTES, OUT_HIGH_BYTES, StreamState, Tunnel, TunnelState};
+use super::{FRAME_BYTES, StreamState, Tunnel, TunnelState};
 use crate::app_socket::AppSocket;
+use crate::byte_counter::ByteCounter;
 use crate::scratch;
 use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, RECORD_BYTES, ResetReason, TunnelFrame};
 
@@ -51,6 +53,16 @@ impl ForwardedStream {
     #[must_use]
     pub const fn id(&self) -> u32 {
         self.id
+    }
+
+    /// Adds the stream's bytes to `counter`.
+    #[must_use]
+    pub fn counted_by(self, counter: ByteCounter) -> Self {
+        if let Some(slot) = self.tunnel.state.borrow_mut().streams.get_mut(&self.id) {
+            counter.add_local(slot.sent, slot.received);
+            slot.counter = counter;
+        }
+        self
     }
 
     /// After the end: the application's connection, if the peer refused the stream before its application received
@@ -103,7 +115,7 @@ impl TunnelState {
         }
         let queued = self.out.len();
         let carried = slot
-            .inward(id, &mut self.out, cx)
+            .inward(id, self.round_trip.shortest(), &mut self.out, cx)
             .and_then(|()| self.outward(id, cx));
         if carried.is_err() {
             self.reset(id, ResetReason::Reset);
@@ -123,6 +135,7 @@ impl TunnelState {
 
     /// Forwards data from the application to the tunnel.
     fn outward(&mut self, id: u32, cx: &mut Context<'_>) -> io::Result<()> {
+        let limits = [false, true].map(|is_bulk| self.out_limit(is_bulk));
         let Some(slot) = self.streams.get_mut(&id) else {
             return Ok(());
         };
@@ -130,7 +143,7 @@ impl TunnelState {
         if !slot.can_send() {
             return Ok(());
         }
-        if self.out.len() >= OUT_HIGH_BYTES {
+        if self.out.len() >= limits[usize::from(slot.is_bulk)] {
             self.held_back.insert(id);
             return Ok(());
         }
@@ -138,7 +151,7 @@ impl TunnelState {
             if slot.is_bulk && self.batch > FRAME_BYTES {
                 scratch::make_room(&mut self.out);
             }
-            match slot.frame(id, &mut self.out, cx)? {
+            match slot.frame(id, self.send_queue.bytes(), &mut self.out, cx)? {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(()) => slot.touched = self.tick.get(),
             }
@@ -189,7 +202,13 @@ impl TunnelState {
 
 impl StreamState {
     /// Writes buffered data to the application.
-    fn inward(&mut self, id: u32, out: &mut BytesMut, cx: &mut Context<'_>) -> io::Result<()> {
+    fn inward(
+        &mut self,
+        id: u32,
+        round_trip: Option<Duration>,
+        out: &mut BytesMut,
+        cx: &mut Context<'_>,
+    ) -> io::Result<()> {
         let Some(local) = &mut self.local else {
             return Ok(());
         };
@@ -211,14 +230,20 @@ impl StreamState {
         if let Poll::Ready(Err(error)) = Pin::new(local).poll_flush(cx) {
             return Err(error);
         }
-        self.grant_credit(id, taken, out);
+        self.grant_credit(id, taken, round_trip, out);
         Ok(())
     }
 
     /// Grants the peer more bytes for those that the application has accepted.
-    pub(super) fn grant_credit(&mut self, id: u32, taken: usize, out: &mut BytesMut) {
+    pub(super) fn grant_credit(
+        &mut self,
+        id: u32,
+        taken: usize,
+        round_trip: Option<Duration>,
+        out: &mut BytesMut,
+    ) {
         if taken > 0
-            && let Some(bytes) = self.took(taken as u32)
+            && let Some(bytes) = self.took(taken as u32, round_trip)
         {
             wire::encode(TunnelFrame::Credit { stream: id, bytes }, out);
         }
@@ -229,12 +254,18 @@ impl StreamState {
     }
 
     /// Reads data from the application directly into a DATA frame of the output buffer.
-    fn frame(&mut self, id: u32, out: &mut BytesMut, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+    fn frame(
+        &mut self,
+        id: u32,
+        bytes_max: usize,
+        out: &mut BytesMut,
+        cx: &mut Context<'_>,
+    ) -> io::Result<Poll<()>> {
         let Some(local) = &mut self.local else {
             return Ok(Poll::Pending);
         };
         let most = if self.is_bulk {
-            DATA_BYTES_MAX
+            DATA_BYTES_MAX.min(bytes_max - HEADER_BYTES)
         } else {
             RECORD_BYTES - HEADER_BYTES
         };
@@ -252,6 +283,7 @@ impl StreamState {
         }
         self.credit -= count as u32;
         self.sent += count as u64;
+        self.counter.add_local(count as u64, 0);
         Ok(match read? {
             Poll::Pending => Poll::Pending,
             Poll::Ready(0) => {

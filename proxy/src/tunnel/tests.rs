@@ -1,14 +1,18 @@
 //! Two ends of a tunnel over an in-process pipe, with applications on loopback sockets.
 
+use std::pin::Pin;
 use std::sync::Mutex;
-use std::task::Wake;
+use std::task::{Context, Wake};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::net::TcpStream;
 
+use super::liveness::{
+    OUTAGE_SECONDS, OVERDUE_SECONDS, PING_AFTER_SECONDS, REMOVED_OVERDUE_SECONDS,
+};
 use super::*;
-use crate::testing::{pair, run};
+use crate::testing::{long_link, pair, run};
 
 fn tick() -> ShardClock {
     Rc::new(Cell::new(0))
@@ -161,6 +165,8 @@ fn an_application_that_does_not_read_holds_up_only_itself() {
             let () = std::future::pending().await;
             drop(stream);
         });
+        // On a busy machine, the pipe would pass for a long link.
+        world.far.state.borrow_mut().round_trip = RoundTripProbe::measured(Duration::ZERO);
         let (mut stuck, _running) = world.connect().await;
         let flood = vec![7_u8; 16 << 20];
         let written =
@@ -174,7 +180,7 @@ fn an_application_that_does_not_read_holds_up_only_itself() {
             .values()
             .map(|s| s.waiting.len())
             .sum();
-        assert!(waiting <= WINDOW_MAX as usize, "{waiting} bytes wait");
+        assert!(waiting <= ORDINARY_BYTES as usize, "{waiting} bytes wait");
         assert!(world.near.state.borrow().out.len() <= OUT_HIGH_BYTES + 32_768);
         // Other streams are not affected.
         let (app, _other) = world.connect().await;
@@ -342,7 +348,7 @@ fn a_stream_on_its_way_to_a_drained_tunnel_is_served() {
 }
 
 #[test]
-fn a_lost_connection_and_a_silent_peer_end_all_streams() {
+fn a_lost_connection_ends_all_streams() {
     run(async {
         let (a, b) = tokio::io::duplex(1_024);
         let (near, driver) = Tunnel::new(a, TunnelSide::Opener, tick());
@@ -354,19 +360,90 @@ fn a_lost_connection_and_a_silent_peer_end_all_streams() {
         drop(b);
         assert_eq!(stream.await.reset, Some(ResetReason::Lost));
         assert_eq!(driving.await.unwrap(), ResetReason::Lost);
+    });
+}
 
-        let world = World::new(echo);
-        let (_app, outcome) = world.connect().await;
-        tokio::task::yield_now().await;
-        world.tick.set(PING_AFTER_SECONDS);
-        world.near.check_timeouts(0);
-        // The peer is alive and answers the ping.
-        while world.near.state.borrow().pinged.is_some() {
-            tokio::task::yield_now().await;
+/// The seconds at which a tunnel without a peer sends a ping, and at which it gives up a request and an idle stream.
+fn outage(has_request: bool, is_removed: bool, setting: u32) -> [Option<u32>; 3] {
+    let tick = tick();
+    let (tunnel, _driver) = Tunnel::new((), TunnelSide::Opener, tick.clone());
+    tunnel.set_outage_timeout(setting);
+    let idle = tunnel.open_pipe().unwrap();
+    let request = tunnel
+        .open_pipe()
+        .filter(|_| has_request)
+        .inspect(StreamPipe::expect_response);
+    tunnel.state.borrow_mut().out.clear();
+    if is_removed {
+        tunnel.drain(ResetReason::Drained);
+    }
+    let mut times = [None; 3];
+    for second in 1..3_000 {
+        tick.set(second);
+        tunnel.check_timeouts(0);
+        let has_sent = !tunnel.state.borrow().out.is_empty();
+        let events = [
+            has_sent,
+            request.as_ref().and_then(StreamPipe::reset).is_some(),
+            idle.reset().is_some(),
+        ];
+        for (time, has_happened) in times.iter_mut().zip(events) {
+            *time = time.or(has_happened.then_some(second));
         }
-        world.tick.set(PING_AFTER_SECONDS + DEAD_AFTER_SECONDS);
-        world.near.check_timeouts(0);
-        assert_eq!(outcome.await.unwrap().reset, Some(ResetReason::Lost));
+    }
+    times
+}
+
+#[test]
+fn in_an_outage_requests_fail_soon_and_idle_streams_wait() {
+    let ping = PING_AFTER_SECONDS;
+    assert_eq!(
+        outage(true, false, 0),
+        [ping, ping + OVERDUE_SECONDS, ping + 2 * OUTAGE_SECONDS].map(Some)
+    );
+    assert_eq!(
+        outage(true, true, 600),
+        [ping, ping + REMOVED_OVERDUE_SECONDS, ping + 720].map(Some)
+    );
+    // Nothing is sent, so that the first bytes after the outage wait for no retransmission.
+    assert_eq!(outage(false, true, 30), [Some(30), None, Some(90)]);
+}
+
+#[test]
+fn a_small_message_passes_a_bulk_transfer_that_waits() {
+    let (tunnel, _driver) = Tunnel::new((), TunnelSide::Opener, tick());
+    let (mut bulk, mut small) = (tunnel.open_pipe().unwrap(), tunnel.open_pipe().unwrap());
+    let is_taken = |pipe: &mut StreamPipe, size| {
+        Pin::new(pipe)
+            .poll_write(&mut Context::from_waker(Waker::noop()), &vec![0; size])
+            .is_ready()
+    };
+    assert!(is_taken(&mut bulk, OUT_HIGH_BYTES));
+    assert!(!is_taken(&mut bulk, OUT_HIGH_BYTES));
+    assert!(is_taken(&mut small, 500));
+}
+
+#[test]
+fn a_transfer_on_a_long_link_needs_few_round_trips() {
+    run(async {
+        tokio::time::pause();
+        let (a, b) = long_link(Duration::from_millis(40));
+        let accept = Box::new(|tunnel: &Tunnel, id| {
+            let mut pipe = tunnel.pipe(id);
+            tokio::task::spawn_local(async move { pipe.write_all(&vec![0; 40 << 20]).await });
+        });
+        let (near, driver) = Tunnel::new(a, TunnelSide::Opener, tick());
+        tokio::task::spawn_local(driver);
+        tokio::task::spawn_local(Tunnel::new(b, TunnelSide::Acceptor(accept), tick()).1);
+        let began = Instant::now();
+        near.open_pipe()
+            .unwrap()
+            .read_exact(&mut vec![0; 40 << 20])
+            .await
+            .unwrap();
+        // In simulated time. A window of 1 MiB needs more than 40.
+        let round_trips = began.elapsed().as_millis() / 80;
+        assert!(round_trips <= 12, "{round_trips}");
     });
 }
 
@@ -500,7 +577,7 @@ fn a_peer_that_does_not_answer_is_given_no_new_streams() {
         // Open streams continue, unless the endpoint is removed from the configuration.
         assert_eq!(near.ended(), None);
         near.drain(ResetReason::Drained);
-        tick.set(1 + REMOVED_DEAD_AFTER_SECONDS);
+        tick.set(1 + REMOVED_OVERDUE_SECONDS);
         near.check_timeouts(0);
         assert_eq!(stream.await.reset, Some(ResetReason::Lost));
         assert_eq!(driving.await.unwrap(), ResetReason::Lost);

@@ -574,6 +574,9 @@ async fn a_damaged_snapshot_falls_back_or_is_named() {
     .await;
     fill(&world, 1_000).await;
     purged(&world, 0).await;
+    // If the older snapshot were far behind, the server would take a third one after falling back to it.
+    world.put("almost").await;
+    world.node(0).snapshot().await.unwrap();
     let end = world.put("end").await;
     world.node(0).snapshot().await.unwrap();
     let before = world.journal(0);

@@ -471,15 +471,19 @@ impl SubscriberStream {
                 let unchanged = v1::ViewUnchanged { id, index };
                 self.pending.push_back(reply(Reply::Unchanged(unchanged)));
             }
-            NextUpdate::Changes { version, frames } => {
+            NextUpdate::Changes {
+                version,
+                frames,
+                changed_millis,
+            } => {
                 seat.position = SubscriberPosition::Sent(version);
                 metrics.sent("change");
-                self.send(id, &frames);
+                self.send(id, &frames, changed_millis);
             }
             NextUpdate::Full { version, parts } => {
                 seat.position = SubscriberPosition::Sent(version);
                 metrics.sent("whole");
-                self.send(id, &parts);
+                self.send(id, &parts, 0);
             }
             NextUpdate::TooWide => {
                 self.topics.remove(&id);
@@ -493,11 +497,15 @@ impl SubscriberStream {
         }
     }
 
-    fn send(&mut self, id: u64, frames: &[Bytes]) {
+    fn send(&mut self, id: u64, frames: &[Bytes], changed_millis: u64) {
         for frame in frames {
             self.permit.shared.metrics.bytes.inc_by(frame.len() as u64);
             let frame = frame.clone();
-            let part = v1::ViewPart { id, frame };
+            let part = v1::ViewPart {
+                id,
+                frame,
+                changed_millis,
+            };
             self.pending.push_back(reply(Reply::Part(part)));
         }
     }

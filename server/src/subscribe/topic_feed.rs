@@ -67,7 +67,11 @@ pub(super) enum NextUpdate {
     /// The subscriber has the newest content, as of this index.
     Unchanged { version: u64, index: u64 },
     /// These changes, in order.
-    Changes { version: u64, frames: Vec<Bytes> },
+    Changes {
+        version: u64,
+        frames: Vec<Bytes>,
+        changed_millis: u64,
+    },
     /// The whole content.
     Full { version: u64, parts: Arc<[Bytes]> },
     /// The topic depends on too many other rows.
@@ -90,6 +94,8 @@ struct TopicState {
     version: u64,
     changes: VecDeque<(u64, ViewChange)>,
     changes_bytes: usize,
+    /// Unix time of the newest change.
+    changed_millis: u64,
     full: Option<Arc<[Bytes]>>,
     /// Tells whether a dependency has changed since the last read.
     probe: Option<WatchProbe>,
@@ -166,7 +172,11 @@ impl TopicFeed {
                 .range(from..)
                 .map(|(_, change)| change.frame.clone());
             let frames = frames.collect();
-            return NextUpdate::Changes { version, frames };
+            return NextUpdate::Changes {
+                version,
+                frames,
+                changed_millis: now.changed_millis,
+            };
         }
         let slice = slice.clone();
         // Encoded once for all subscribers that need it at this version.
@@ -185,7 +195,7 @@ impl TopicFeed {
     }
 
     /// Stores the result of a read, and notifies the subscribers if the content has changed.
-    fn publish(&self, slice: ViewSlice, watch: &TopicWatch) {
+    fn publish(&self, slice: ViewSlice, watch: &TopicWatch, read_millis: u64) {
         let slice = Arc::new(slice);
         let mut now = self.state.lock();
         now.probe = Some(watch.probe());
@@ -202,6 +212,7 @@ impl TopicFeed {
             },
         };
         now.version += 1;
+        now.changed_millis = read_millis;
         now.full = None;
         now.slice = Some(slice);
         let version = now.version;
@@ -289,6 +300,7 @@ fn read_topic(
     topics: &mut TopicSet,
 ) -> Option<TopicWatch> {
     let published = &shared.published;
+    let read_millis = shared.clock.wall().get();
     loop {
         let watch = published.hub().watch(topics);
         let state = published.load();
@@ -302,7 +314,7 @@ fn read_topic(
         )?;
         shared.metrics.looks.inc();
         if depends == *topics {
-            material.publish(slice, &watch);
+            material.publish(slice, &watch, read_millis);
             return Some(watch);
         }
         *topics = depends;

@@ -262,6 +262,11 @@ class Checks:
         until(lambda: host.healthy("api"), 2)
         host.run_api("api-3", "v2")
         until(lambda: host.healthy("api"), 3)
+        proxy = host.agent.api.get("/health/connect/api?passing")[-1]["Service"]["ID"]
+        inbound = host.agent.api.get(f"/agent/connect/proxies/config/{proxy}")["Config"]["Inbound"]
+        self.report.check(
+            "the protocol brings no timeout", (inbound["Protocol"], inbound["RequestTimeout"]), ("http", "none")
+        )
         for name in ("api-1", "api-2"):
             host.docker("stop", name)
         self.now(

@@ -11,7 +11,7 @@ import time
 
 from ..clients.mesh_hosts import Part
 from ..harness.namespaces import in_own_network
-from . import authorization, envoy, filters, matrix, paths, streams
+from . import authorization, envoy, filters, matrix, observed, paths, streams
 
 PARTS = {
     "filters": filters.filters,
@@ -19,6 +19,9 @@ PARTS = {
     "browser": filters.browser,
     "authorization": authorization.authorization,
     "login": authorization.login,
+    "traces": observed.traces,
+    "figures": observed.figures,
+    "timeouts": streams.timeouts,
     "peer-routes": paths.peer_routes,
     "paths": paths.paths,
     "envoy": envoy.envoy,
@@ -31,6 +34,7 @@ def main():
     weft, *wanted = sys.argv[1:]
     # The package cache cannot be reached from the test's own network.
     authorization.libraries()
+    observed.otlp_request()
     in_own_network()
     failed = 0
     for name in wanted or PARTS:

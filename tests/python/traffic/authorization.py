@@ -4,13 +4,14 @@ import base64
 import hashlib
 import importlib
 import socket
+import subprocess
 import time
 from concurrent import futures
 
 from ..clients.mesh_requests import library
 from ..clients.mesh_xds import rejected, sidecar
-from .filters import ADDRESS, apply, get, rule, start
-from .tools import echo, own_process, problems, reason, refusal, seen, send, serve
+from .filters import ADDRESS, PORT, apply, get, rule, start
+from .tools import HTTP, echo, own_process, problems, reason, refusal, seen, send, serve
 
 HTTP_PORT, GRPC_PORT = 9101, 9102
 
@@ -35,14 +36,17 @@ def http_service(part, address):
 
 
 def grpc_service(part, address):
-    """Allows the user `ann`, and the connections of the service `caller`."""
+    """Allows the user `ann`, and the connections of the service `caller`. Returns the questions."""
+    questions = []
     grpc, messages = libraries()
 
     def decide(question, _):
+        questions.append(question.attributes)
         answer, request = messages.CheckResponse(), question.attributes.request.http
         if request.headers.get("authorization") == "ann" or not request.method and question.attributes.source.principal.endswith("/svc/caller"):
             header = answer.ok_response.headers.add().header
             header.key, header.value = "x-user", "ann"
+            answer.ok_response.query_parameters_to_remove.append("ticket")
         else:
             answer.status.code, answer.denied_response.status.code, answer.denied_response.body = 7, 401, "who are you?"
         return answer
@@ -54,6 +58,7 @@ def grpc_service(part, address):
         server.add_insecure_port(f"{host}:{GRPC_PORT}")
     server.start()
     part.stack.callback(server.stop, 0)
+    return questions
 
 
 def over_http(target, **more):
@@ -64,12 +69,13 @@ def over_http(target, **more):
 def authorization(part):
     agent = start(part)
     questions = http_service(part, ADDRESS)
-    grpc_service(part, ADDRESS)
+    attributes = grpc_service(part, ADDRESS)
     agent.put("/config", {"Kind": "service-defaults", "Name": "policy", "Protocol": "grpc"})
     agent.service("guard", HTTP_PORT, 21101)
     agent.service("policy", GRPC_PORT, 21102)
     kinds = {"HTTP": over_http({"Service": {"Name": "guard"}}), "gRPC": {"GrpcService": {"Target": {"Service": {"Name": "policy"}}}}}
     at_gateway(part, agent, kinds, questions)
+    after_the_decision(part, agent, kinds, attributes)
     at_sidecars(part, agent, kinds)
 
 
@@ -98,6 +104,28 @@ def at_gateway(part, agent, kinds, questions):
     agent.intend("deny", "edge", "guard")
     part.soon("also if the gateway may not ask", lambda: reason(get("/HTTP", authorization="ann")), (403, "authz.unavailable"))
     agent.intend(None, "edge", "guard")
+
+
+def after_the_decision(part, agent, kinds, attributes):
+    check, log = part.report.check, part.folder / "access.log"
+    agent.put("/config", HTTP | {"AccessLogs": {"Enabled": True, "Type": "file", "Path": str(log), "TextFormat": "%REQ(:PATH)% %REQ(x-user)%"}})
+    filters = {"Headers": [{"Set": {"login": "%REQ(x-user)%"}}], "RateLimits": [{"RequestsPerMinute": 1, "RequestsMaxBurst": 2, "ByHeader": "x-user"}]}
+    apply(part, agent, *(rule(f"/as/{name}", ExtAuthz=settings, **filters) for name, settings in kinds.items()),
+          rule("/upload", ExtAuthz=kinds["gRPC"] | {"WithRequestBody": {"MaxRequestBytes": 20}}))
+    part.soon("the log is written", lambda: (get("/as/HTTP", x_user="forged").status, log.exists()), (401, True))
+    for name in kinds:
+        answers = [get(f"/as/{name}", authorization="ann", x_user=f"forged-{number}") for number in range(3)]
+        check(f"variables and limits have the user that the {name} service names", [seen(answer, "login") for answer in answers], [["ann"], ["ann"], 429])
+    part.soon("the log too", lambda: {line for line in log.read_text().splitlines() if line.startswith("/as/")}, {"/as/HTTP -", "/as/HTTP ann", "/as/gRPC ann"})
+    path, request_id = seen(get("/upload?ticket=1&page=2", "POST", b"order", authorization="ann"), "path", "x-request-id")
+    check("the service removes a parameter", path, "/upload?page=2")
+    request, port = attributes[-1].request, attributes[-1].destination.address.socket_address.port_value
+    check("it learns id, size, port and time", [request.http.id, request.http.size, request.http.headers["content-length"], port, abs(request.time.seconds - time.time()) < 60],
+          [request_id, 5, "5", PORT, True])
+    upload = ["curl", "-si", "-d", "order", "-H", "authorization: ann", "-H", "expect: 100-continue", "--expect100-timeout", "60", f"{ADDRESS}:{PORT}/upload"]
+    lines = subprocess.run(upload, capture_output=True, text=True, check=False).stdout.splitlines()
+    check("a client is asked once for its body", [line.split()[1] for line in lines if line.startswith("HTTP/")], ["100", "200"])
+    agent.put("/config", HTTP)
 
 
 def extension(service, settings, protocol="http"):

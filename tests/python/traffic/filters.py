@@ -63,7 +63,7 @@ def get(path, method="GET", body=None, **headers):
 
 def filters(part):
     agent = start(part)
-    for step in (rewrites, broken_rules, mirrors_and_attempts, rate_limits, compression):
+    for step in (rewrites, broken_rules, mirrors_and_attempts, rate_limits, compression, client_networks):
         step(part, agent)
 
 
@@ -144,6 +144,7 @@ def rate_limits(part, agent):
 
     two = {"RequestsPerMinute": 1, "RequestsMaxBurst": 2}
     rules = [rule("/all", RateLimits=[two]), rule("/address", RateLimits=[two | {"ByClientAddress": True}]),
+             rule("/both", RateLimits=[two | {"RequestsMaxBurst": 5}, two | {"ByHeader": "x-key"}]),
              rule("/key", RateLimits=[two | {"ByHeader": "x-key"}]),
              rule("/user", JWT={"Providers": [{"Name": "corp"}]}, RateLimits=[two | {"ByClaim": ["sub"]}]),
              rule("/shared", RateLimits=[{"RequestsPerMinute": 1, "RequestsMaxBurst": 4, "Shared": True}])]
@@ -153,6 +154,7 @@ def rate_limits(part, agent):
     check("a limit for all clients", [accepted("/all"), accepted("/all", "127.0.91.4")], [2, 0])
     check("by address", [accepted("/address"), accepted("/address", "127.0.91.4"), accepted("/address", x_forwarded_for="10.0.0.1")], [2, 2, 0])
     check("by header", [accepted("/key", x_key="a"), accepted("/key", x_key="b"), accepted("/key"), accepted("/key", x_key="a")], [2, 2, 2, 0])
+    check("refused requests use no allowance", [accepted("/both", x_key=key) for key in "abc"], [2, 2, 1])
     check("by claim", [accepted("/user", authorization=token(name)) for name in ("ann", "bob", "ann")], [2, 2, 0])
     other = [send("127.0.91.3", PORT, "/shared").status for _ in range(6)].count(200)
     check("shared by two instances", [accepted("/shared"), other], [2, 2])
@@ -196,6 +198,36 @@ def compression(part, agent):
     first = decoder.decompress(response.read1())
     release.append(True)
     check("no part of a stream is held back", (first, decoder.decompress(response.read()), decoder.eof), (b"first", b"second", True))
+
+
+def client_networks(part, agent):
+    member, admin, stranger, balancer = "127.0.92.1", "127.0.92.2", "127.0.93.1", "127.0.94.1"
+
+    def call(source, path="/", port=PORT, **headers):
+        return send_on(http.client.HTTPConnection(ADDRESS, port, timeout=10, source_address=(source, 0)), path, **headers)
+
+    def statuses(**request):
+        return [call(source, **request).status for source in (member, admin, stranger)]
+
+    allowed = {"AllowedClientNetworks": ["127.0.92.0/24", "2001:db8::/32"]}
+    echo(part, "raw", ADDRESS, 9006)
+    agent.service("raw", 9006, 21006)
+    gateway(agent, "api", "edge", PORT, Proxy={"Config": {"trusted_proxies": [balancer]}})
+    apply(part, agent, rule("/"), rule("/admin", AllowedClientNetworks=[admin, stranger]))
+    agent.put("/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [
+        {"Name": "web", "Port": PORT, "Protocol": "http"} | allowed, {"Name": "raw", "Port": PORT + 1, "Protocol": "tcp"} | allowed]})
+    agent.put("/config", {"Kind": "tcp-route", "Name": "raw", "Parents": [{"Name": "edge"}], "Services": [{"Name": "raw"}], "AllowedClientNetworks": [admin, stranger]})
+    part.soon("a listener admits its networks", statuses, [200, 200, 403])
+    part.soon("a connection must be in the lists of listener and route", lambda: statuses(port=PORT + 1), [None, 200, None])
+    part.report.check("a request too", statuses(path="/admin"), [403, 200, 403])
+    stated = [call(source, x_forwarded_for=member, x_request_id="7") for source in (balancer, stranger, member)]
+    part.report.check("only a trusted balancer states the address", [reason(answer) for answer in stated[:2]], [(200, None), (403, "gateway.client_network")])
+    part.report.check("and the request's id", [seen(answer, "x-request-id") == ["7"] for answer in stated], [True, False, False])
+    agent.put("/config", route(rule("/", AllowedClientNetworks=[balancer])))
+    agent.put("/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": PORT, "Protocol": "http"}]})
+    part.soon("an unknown client does not pass as its balancer", lambda: [call(balancer).status, call(balancer, x_forwarded_for="unknown").status], [200, 403])
+    for networks in ([], ["10.0.0.0/33"], ["intranet"]):
+        part.report.check(f"{networks} is refused", "AllowedClientNetworks" in refusal(agent, route(rule("/", AllowedClientNetworks=networks))), True)
 
 
 def tls(part):
@@ -242,12 +274,19 @@ def tls(part):
 
     part.soon("the client gets the application's own certificate", lambda: (answer := call("bank.pass.example", "bank.pass.example")) and seen(answer, "name"), ["bank"])
     check("a name without a route is closed", handshake_failure("other.pass.example", "bank.pass.example"), "closed")
-    check("its host is not served on another connection", call("shop.example", "shop.example", host="bank.pass.example").status, 404)
+    check("its host is not served on another connection", call("shop.example", "shop.example", host="bank.pass.example").status, 421)
     pem = (part.folder / "partner.example.crt").read_text()
     sent, digest, name = seen(call("shop.example", "shop.example", x_client="forged"), *variables)
     check("the application gets the client's certificate", [urllib.parse.unquote(sent), digest, name],
           [pem, hashlib.sha256(ssl.PEM_cert_to_DER_cert(pem)).hexdigest(), "partner.example"])
     check("a client without one cannot forge it", seen(get("/", x_client="forged"), "x-client"), [None])
+    serve(part, "127.0.0.1", 9100, lambda request: (200, {"x-seen": str(request.headers.get_all("x-weft-principal")) + str(request.headers.get_all("x-client"))}, b""))
+    guard = {"Target": {"URI": "localhost:9100"}, "AuthorizationRequest": {"AllowedHeaders": [{"Prefix": "x-"}]},
+             "AuthorizationResponse": {"AllowedUpstreamHeaders": [{"Exact": "x-seen"}]}}
+    apply(part, agent, rule("/", Headers=[{"Set": variables}], ExtAuthz={"HttpService": guard}))
+    forged = {"x_client": "forged", "x_weft_principal": "forged"}
+    check("an authorization service learns the verified name, and no other", [seen(answer, "x-seen") for answer in (call("shop.example", "shop.example", **forged), get("/", **forged))],
+          [["['partner.example']" * 2], ["NoneNone"]])
 
 
 PAGE = """<body><script>

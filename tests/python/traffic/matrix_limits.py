@@ -67,6 +67,7 @@ LIMITS = [
     Limit({"mesh": "TransparentProxy.*"}, but("Envoy"), "it is about transparent sidecars, and weft's have it in the plan of their machine"),
     Limit({"service-resolver": "Subsets.*"}, ["terminating"], "the server names of peers have no subset: their calls reach any instance", ["peer"]),
     Limit({"mesh": "HTTP.SanitizeXForwardedClientCert"}, ["terminating"], "it never sends the caller's identity"),
+    Limit({"*": "*.outage_timeout_ms"}, ["Envoy"], "it is for tunnels between proxies of weft; Envoy's connections end as TCP decides"),
     Limit({"jwt-provider": "*", "service-intentions": "*JWT.*"}, ["Envoy"], "weft does not set up tokens in Envoy: it denies these requests, and `weft proxy status` reports that"),
     Limit({"service-router": "*.Fault.*", "*": "*MutualTLSMode *.tracing_* *.DestinationPort"}, ["Envoy"], "not built yet for Envoy; `weft proxy status` reports each of them"),
 ]

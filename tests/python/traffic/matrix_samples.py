@@ -3,6 +3,7 @@
 import base64
 import collections
 import json
+import ssl
 
 from .paths import ALIASES, API_PORT, INGRESS_PORT, SIDECARS, proxy_of
 from .tools import HTTP, certificate
@@ -59,10 +60,12 @@ SUBSET = Either("v1", "v2")
 SERVED = [*SIDECARS.values(), "linked"]
 GATEWAYS = ["ingress", "edge"]
 SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
+COLLECTOR_CA = ssl.DER_cert_to_PEM_cert(ssl.create_default_context().get_ca_certs(binary_form=True)[0])
 PROXY_CONFIG = {
     "max_inbound_connections": 70, "local_connect_timeout_ms": 700, "connect_timeout_ms": added(800),
     "local_request_timeout_ms": 700, "local_idle_timeout_ms": 7000, "handshake_timeout_ms": 700, "max_request_headers_kb": 70, "http2_max_streams": 70,
     "access_log_percent": 50, "tracing_endpoint": Either("http://127.0.0.1:4318", "http://127.0.0.1:4319"), "tracing_percent": 50,
+    "tracing_protocol": added("zipkin"), "tracing_headers": added({"key": "a"}), "tracing_ca": added(COLLECTOR_CA), "outage_timeout_ms": 70000,
     "trusted_proxies": Either(["10.0.0.0/8"], ["10.0.0.0/9"]), "proxy_protocol": added("require"),
 }
 BINDS = {"envoy_gateway_bind_addresses": added({"more": {"address": "127.0.91.99", "port": 8999}}), "envoy_gateway_bind_tagged_addresses": added(True),
@@ -232,7 +235,7 @@ def api_gateways(part, world):
     suites = {"CipherSuites": added([SUITE])}
     validation = {"Mode": added("DenyAll", CACertificateRefs=None), "CACertificateRefs": reference}
     listener = {"Name": "web", "Hostname": added("other.example"), "Port": Either(API_PORT, API_PORT + 100), "Protocol": Either("http", "tcp", Override=None, MaxRequestHeadersKB=None),
-                "MaxRequestHeadersKB": 70, "TLS": {"Certificates": reference} | versions | suites, "Override": {"JWT": JWT}}
+                "MaxRequestHeadersKB": 70, "TLS": {"Certificates": reference} | versions | suites, "Override": {"JWT": JWT}, "AllowedClientNetworks": added(["127.0.0.0/8"])}
     tls = {"TLS" + name: value for name, value in versions.items()} | suites
     yield Sample([(here, entry("api-gateway", "edge", Listeners=[listener], Defaults=GATEWAY_LIMITS, TLS=tls, FrontendTLS={"Default": validation}))], needs)
     per_port = [{"Port": Either(API_PORT, API_PORT + 100), "Validation": validation}]
@@ -247,7 +250,7 @@ def api_gateways(part, world):
         "Headers": [CHANGES], "JWT": JWT, "URLRewrite": {"Path": added("/b"), "FullPath": added("/b"), "Hostname": "a"}, "CORS": CORS, "RateLimits": [rate],
         "TimeoutFilter": {"RequestTimeout": "7s", "IdleTimeout": "7s", "PerTryTimeout": "2s"}, "ExtAuthz": added(AUTHORIZATION),
         "RetryFilter": {"NumRetries": 2, "RetryOn": Either(["reset"], ["5xx"]), "RetryOnStatusCodes": [502], "RetryOnConnectFailure": False},
-        "RequestMirrors": [{"Service": "other", "ServiceSubset": SUBSET, "Percent": 5}]}
+        "RequestMirrors": [{"Service": "other", "ServiceSubset": SUBSET, "Percent": 5}], "AllowedClientNetworks": added(["127.0.0.0/8"])}
     both = {"Filters": filters, "ResponseFilters": {"Headers": [CHANGES], "Compression": {"MinLength": 70, "ContentTypes": ["text/plain"]}}}
     test = {"Match": Either("exact", "regex"), "Name": "a", "Value": "a"}
     matches = [{"Method": Either("GET", "PUT"), "Path": {"Match": Either("prefix", "exact"), "Value": "/a"}, "Headers": [test | {"Invert": False}], "Query": [test]}]
@@ -265,7 +268,7 @@ def api_gateways(part, world):
     passing = [plain, {"Name": "pass", "Port": API_PORT + 100, "Protocol": "tls"}]
 
     def tcp_routes(**service):
-        return [(here, entry("tcp-route", f"raw-{place}", Hostnames=Either([place], ["no-" + place]), Parents=parents,
+        return [(here, entry("tcp-route", f"raw-{place}", AllowedClientNetworks=added(["127.0.0.0/8"]), Hostnames=Either([place], ["no-" + place]), Parents=parents,
                              Services=[{"Name": Either(f"raw-{place}", "other")} | service])) for place in WHERE]
 
     gateway = entry("api-gateway", "edge", Listeners=passing)

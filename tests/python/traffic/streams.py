@@ -1,4 +1,6 @@
-"""A gRPC stream and server-sent events last two minutes through an API gateway without any setting."""
+"""A gRPC stream and server-sent events last two minutes through an API gateway without any setting.
+
+A route's timeout replaces the default of the called proxy."""
 
 import http.client
 import time
@@ -6,7 +8,7 @@ from concurrent import futures
 
 from .authorization import libraries
 from .filters import ADDRESS, PORT, apply, rule, start
-from .tools import serve
+from .tools import send_on, serve
 
 # One message every five seconds.
 MESSAGES, PAUSE = 25, 5
@@ -45,3 +47,26 @@ def streams(part):
         counted = pool.submit(events)
         part.report.check("all messages of gRPC arrive", sum(1 for _ in channel.unary_stream("/weft.Clock/Tick")(b"")), MESSAGES)
         part.report.check("all events arrive", counted.result(), MESSAGES)
+
+
+def timeouts(part):
+    agent = start(part)
+
+    def respond(request):
+        time.sleep(int(request.headers.get("pause", 0)))
+        return 200, {}, b""
+
+    def statuses(pause):
+        calls = [("/stated", "text/plain"), ("/default", "text/plain"), ("/default", "application/grpc"), ("/strict", "text/plain")]
+        with futures.ThreadPoolExecutor(len(calls)) as pool:
+            answers = pool.map(lambda call: send_on(http.client.HTTPConnection(ADDRESS, PORT, timeout=60), call[0], pause=pause, content_type=call[1]), calls)
+            return [answer.headers.get("x-weft-reason", answer.status) for answer in answers]
+
+    for port in (9002, 9003):
+        serve(part, ADDRESS, port, respond)
+    agent.service("slow", 9002, 21002)
+    agent.service("strict", 9003, 21003, local_request_timeout_ms=5000)
+    minute = {"RequestTimeout": "60s"}
+    apply(part, agent, rule("/stated", [{"Name": "slow"}], TimeoutFilter=minute), rule("/default", [{"Name": "slow"}]), rule("/strict", [{"Name": "strict"}], TimeoutFilter=minute))
+    part.soon("the services answer", lambda: statuses(0), [200] * 4)
+    part.report.check("the default gives way to a route and to gRPC, a setting does not", statuses(17), [200, "proxy.timeout", 200, "proxy.timeout"])

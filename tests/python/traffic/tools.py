@@ -146,9 +146,10 @@ def peer(exporter, exporter_name, importer, importer_name):
     importer.send("POST", "/peering/establish", {"PeerName": exporter_name, "PeeringToken": token})
 
 
-def certificate(part, name):
+def certificate(part, name, is_authority=True):
     """The paths of a self-signed certificate for this host name, and of its key."""
     files = [str(part.folder / f"{name}.{kind}") for kind in ("crt", "key")]
     subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={name}",
+                    "-addext", f"basicConstraints=critical,CA:{str(is_authority).upper()}",
                     "-addext", f"subjectAltName=DNS:{name}", "-out", files[0], "-keyout", files[1]], check=True, capture_output=True)
     return files

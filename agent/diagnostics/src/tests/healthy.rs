@@ -96,7 +96,8 @@ fn of_agent() -> Vec<(&'static str, Value)> {
         (
             facts::PROXIES,
             json!([{"ID": "p", "CarriedBy": "", "Listen": "10.0.0.2:21000", "Index": 7, "AppliedIndex": 7,
-                    "IntentionsKnown": true, "LeafExpires": "2026-06-04T00:00:00Z", "TurnedAway": [], "Problems": [],
+                    "IntentionsKnown": true, "LeafExpires": "2026-06-04T00:00:00Z", "Problems": [],
+                    "TurnedAway": [{"Reason": "gateway.client_network", "Count": 2}],
                     "Upstreams": [{"Name": "db", "Endpoints": ["10.0.0.3:21000"]}]}]),
         ),
     ]

@@ -216,6 +216,7 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
         _ if traffic.failure.is_some_and(|failure| {
             failure.request.progress == "first_byte"
                 && failure.request.reason == "proxy.client_gone"
+                && !failure.is_past_deadline()
         }) =>
         {
             ANSWER.unknown(rate)

@@ -10,6 +10,7 @@ use super::answer::{has_limits, not_listening};
 use super::wrong_protocol::{is_http2, recognized, unreadable};
 use super::{CallCase, intention, proxies, terminating};
 use crate::explanation::{ExplainStep, StepVerdict};
+use crate::failure_cause::status_text;
 use crate::instance_fault;
 use crate::observed::ObservedFailure;
 use crate::remedy::{change_entry, on_node, set_field, shell_word};
@@ -132,6 +133,9 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
         "sent" if has_arrived => APPLICATION
             .failed(format!("{name} {place} is slow: it does not answer {} before the client gives up. In the last case, {cause}", request_name(failure)))
             .mended_by(format!("find out in the log of {name} what it waits for, or raise the timeout in {}", case.caller.name)),
+        "first_byte" if failure.is_past_deadline() => APPLICATION
+            .failed(format!("{name} {place} is slow: it does not finish {} before the client's deadline. In the last case, {cause}", request_name(failure)))
+            .mended_by(format!("find out in the log of {name} what it waits for, or raise the deadline in {}", case.caller.name)),
         "first_byte" => ANSWER
             .warning(format!("clients leave before the responses of {name} end, which is usual only for streams. In the last case, {cause}"))
             .mended_by(watch_failures(case)),
@@ -175,10 +179,10 @@ fn bad_status(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep
         return step;
     }
     let text = format!(
-        "{} answers {} with status {}, so the cause is in the application",
+        "{} answers {} with {}, so the cause is in the application",
         case.destination.name,
         request_name(failure),
-        failure.request.status
+        status_text(failure.request)
     );
     ANSWER
         .failed(text)
@@ -201,9 +205,9 @@ fn bad_instance(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Ex
         id => id,
     };
     let text = format!(
-        "{instance} on {node} answers {} with status {}, and other instances of {} do not",
+        "{instance} on {node} answers {} with {}, and other instances of {} do not",
         request_name(failure),
-        failure.request.status,
+        status_text(failure.request),
         case.destination.name
     );
     // The others get its requests until it is repaired.

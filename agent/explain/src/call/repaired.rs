@@ -42,7 +42,10 @@ fn has_more_time(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> bool {
     let limit = limit.filter(|limit| *limit > 0);
     let routes = case.chain.routes.iter().map(|route| route.timeout_millis);
     let limits = routes.filter(|limit| *limit > 0);
-    let limits = limits.chain([limit.unwrap_or(LOCAL_TIMEOUT_MILLIS)]);
+    // The default applies only to requests whose route has no timeout.
+    let routes = &case.chain.routes;
+    let has_default = routes.is_empty() || routes.iter().any(|route| route.timeout_millis == 0);
+    let limits = limits.chain(limit.or(has_default.then_some(LOCAL_TIMEOUT_MILLIS)));
     let took = failure.request.took_micros / 1_000;
     limits.min() > Some(took + TIMEOUT_DELAY_MILLIS)
 }

@@ -86,6 +86,22 @@ fn the_probe_shows_what_a_client_was_waiting_for() {
 }
 
 #[test]
+fn a_deadline_within_a_response_is_a_failure() {
+    let mut world = probed("", true);
+    succeeded(&mut world, 6_000);
+    for _ in 0..3 {
+        let request = world.fails("web-proxy", "proxy.client_gone");
+        (request.status, request.progress) = (504, "first_byte".to_owned());
+    }
+    let explanation = world.explain_call();
+    assert_eq!(explanation.verdict, ExplainVerdict::Fails);
+    assert!(
+        explanation.cause().unwrap().text.contains("deadline"),
+        "{explanation:#?}"
+    );
+}
+
+#[test]
 fn a_wrong_clock_is_named_while_open_connections_still_work() {
     let mut world = probed("", true);
     succeeded(&mut world, 200);

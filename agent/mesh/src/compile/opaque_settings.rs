@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use weft_catalog::config_entry::form::same_name;
 
+use crate::problem::ProxyProblem;
+
 /// Longest duration that a setting can have: 7 days.
 const TIME_MAX_MILLIS: u64 = 7 * 24 * 3_600 * 1_000;
 
@@ -47,6 +49,20 @@ impl<'a> OpaqueSettings<'a> {
     pub(crate) fn time(self, name: &str) -> Option<Duration> {
         let millis = self.number(name)?;
         Some(Duration::from_millis(millis.min(TIME_MAX_MILLIS)))
+    }
+
+    /// Zero: the default.
+    pub(crate) fn outage_timeout(self, problems: &mut Vec<ProxyProblem>) -> Duration {
+        const NAME: &str = "outage_timeout_ms";
+        let time = self
+            .time(NAME)
+            .filter(|time| *time >= Duration::from_secs(1));
+        if time.is_none() && self.find(NAME).is_some() {
+            problems.push(ProxyProblem::unusable_setting(format!(
+                "{NAME} must be a number of milliseconds, at least 1000; the default is used"
+            )));
+        }
+        time.unwrap_or_default()
     }
 
     /// Accepts nanoseconds or Go's duration format.

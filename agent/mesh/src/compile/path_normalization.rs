@@ -37,6 +37,7 @@ pub(crate) fn http_settings(entry: Option<&ParsedConfigEntry>) -> HttpSettings {
             _ => UnderscoreHeaders::Allow,
         },
         hides_caller: settings.sanitize_client_cert,
+        is_timeout_default: false,
         timeout: Duration::ZERO,
         uses_http2: false,
         head_bytes_max: 0,

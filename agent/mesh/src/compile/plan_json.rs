@@ -58,6 +58,13 @@ pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
         "AccessLogPercent": plan.log.as_ref().map(|log| percent(log.share)),
         "TracingPercent": plan.tracing.as_ref().map(|tracing| percent(tracing.share)),
         "Tracing": plan.tracing.as_ref().map(|tracing| &tracing.endpoint),
+        "TracingExport": plan.tracing.as_ref().map(|tracing| json!({
+            "Encoding": tracing.export.encoding().as_str_name(),
+            // Their values are secrets.
+            "Headers": Vec::from_iter(tracing.export.headers.keys()),
+            "CA": tracing.export.authorities,
+        })),
+        "OutageTimeout": (!plan.outage_timeout.is_zero()).then(|| time(plan.outage_timeout)),
     })
 }
 

@@ -173,6 +173,7 @@ pub(crate) fn plan(
         exposed,
         log,
         tracing,
+        outage_timeout: settings.outage_timeout(&mut problems),
         ..ServicePlan::default()
     };
     (plan, problems)
@@ -240,6 +241,7 @@ fn inbound(
             timeout: settings
                 .time("local_request_timeout_ms")
                 .unwrap_or(REQUEST_TIMEOUT),
+            is_timeout_default: settings.time("local_request_timeout_ms").is_none(),
             head_bytes_max: head_bytes_max(settings),
             streams_max: streams_max(settings),
             ..http

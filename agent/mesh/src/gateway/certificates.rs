@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use weft_catalog::config_entry::api_gateway;
+use weft_catalog::config_entry::gateway_certificate;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_catalog::gateway::bind::CertificateState;
 use weft_identity::server_pair::check_server_pair;
@@ -169,7 +169,7 @@ impl GatewayCertificates<'_> {
     fn inline_pair(
         &self,
         name: &str,
-        inline: &api_gateway::GatewayCertificate,
+        inline: &gateway_certificate::GatewayCertificate,
         in_use: Option<&GatewayCertificatePlan>,
         since: u64,
     ) -> Option<PairCheck> {

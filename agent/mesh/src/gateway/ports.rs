@@ -227,6 +227,16 @@ impl GatewayPortCompiler<'_> {
                 response: Some(RouteResponse::NotFound),
                 ..RoutePlan::default()
             });
+        } else if let Some(rule) = host
+            .rules
+            .first()
+            .filter(|rule| !rule.filters.client_networks.is_empty())
+        {
+            // Connections are not routed, but the proxy applies the filters.
+            routes.push(RoutePlan {
+                filters: rule.filters.clone(),
+                ..RoutePlan::default()
+            });
         }
         // With several services, each branch has its own limits.
         let limits = match &services_of(host)[..] {

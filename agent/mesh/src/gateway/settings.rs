@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::{Map, Value};
+use weft_catalog::config_entry::filters::parse_network;
 use weft_proto::v1;
 use weft_proxy::plan::gateway::ClientAddressPlan;
 
@@ -130,7 +131,7 @@ fn client_addresses(
     };
     let mut trusted_proxies = Vec::new();
     for network in written.into_iter().map(str::trim) {
-        match is_network(network) {
+        match parse_network(network).is_some() {
             true => trusted_proxies.push(network.to_owned()),
             false => report(
                 "gateway.trusted_proxy",
@@ -154,19 +155,6 @@ fn client_addresses(
         has_proxy_protocol: is_required && !trusted_proxies.is_empty(),
         trusted_proxies,
     }
-}
-
-/// Whether the text is an IP address, perhaps with the length of a prefix.
-fn is_network(text: &str) -> bool {
-    let (address, length) = match text.split_once('/') {
-        Some((address, length)) => (address, Some(length)),
-        None => (text, None),
-    };
-    let Ok(ip) = address.parse::<IpAddr>() else {
-        return false;
-    };
-    let max = if ip.is_ipv4() { 32 } else { 128 };
-    length.is_none_or(|length| length.parse::<u8>().is_ok_and(|length| length <= max))
 }
 
 #[cfg(test)]

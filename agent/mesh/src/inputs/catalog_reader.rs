@@ -267,6 +267,13 @@ impl CatalogProgress {
         }
     }
 
+    /// How long the last change took from a server to this agent; `None`: what arrived last was no change.
+    pub(crate) fn last_change_age(&self) -> Option<Duration> {
+        self.views
+            .as_ref()
+            .map_or(Some(Duration::ZERO), CatalogViews::last_change_age)
+    }
+
     /// Waits until the catalog is known up to `index`, if a server or the leader answers in time.
     pub(crate) async fn catch_up(&self, index: u64) {
         if self.complete_index() >= index {

@@ -48,7 +48,7 @@ use crate::problem::ProxyProblem;
 /// Name of the `mesh` config entry; there is only one.
 const MESH_ENTRY: &str = "mesh";
 /// Settings of a terminating gateway's registration that apply to each of its services, as a sidecar's do to its own.
-const LINKED_SERVICE_SETTINGS: [&str; 10] = [
+const LINKED_SERVICE_SETTINGS: [&str; 14] = [
     "access_log_percent",
     "handshake_timeout_ms",
     "http2_max_streams",
@@ -57,8 +57,12 @@ const LINKED_SERVICE_SETTINGS: [&str; 10] = [
     "local_request_timeout_ms",
     "max_inbound_connections",
     "max_request_headers_kb",
+    "outage_timeout_ms",
+    "tracing_ca",
     "tracing_endpoint",
+    "tracing_headers",
     "tracing_percent",
+    "tracing_protocol",
 ];
 
 /// Catalog data for one reconciliation.

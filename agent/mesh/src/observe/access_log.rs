@@ -19,13 +19,14 @@ use tokio_util::sync::CancellationToken;
 use weft_proto::v1;
 use weft_proxy::observe::access_log::format::AccessLogFormat;
 use weft_proxy::observe::access_log::line_queue::{LineBatch, LineDestination, LineQueue};
-use weft_proxy::observe::access_log::{ALL, AccessLogPlan, LogFormatPlan};
+use weft_proxy::observe::access_log::{AccessLogPlan, LogFormatPlan};
 use weft_proxy::plan::ProxySnapshot;
 
 use super::observed_requests::ObservedRequests;
-use super::traces::TraceCollector;
+use super::sampling::sampled_share;
 use crate::inputs::server_names::RequestedServerNames;
 use crate::inputs::virtual_upstreams::RequestedVirtualAddresses;
+use crate::observe::traces::{QueuedSpans, TraceCollector};
 use crate::problem::ProxyProblem;
 use crate::token_keys::keys::ProviderKeys;
 
@@ -60,10 +61,7 @@ pub(crate) fn plan(
         problems.push(ProxyProblem::new("proxy.access_log", what));
     }
     // Consul's entry has no field for sampling, but leaves `Config` to the proxy's implementation.
-    let percent = proxy["Config"]["access_log_percent"].as_f64();
-    let share = percent.map_or(ALL, |percent| {
-        (percent.clamp(0.0, 100.0) * 100.0).round() as u32
-    });
+    let share = sampled_share(&proxy["Config"], "access_log_percent", problems);
     Some(AccessLogPlan {
         sink: match text("Type").as_str() {
             "file" => LineDestination::File(text("Path")),
@@ -177,9 +175,18 @@ pub(crate) async fn process_records(
         for (sink, lines) in batch.parts.extract_if(.., |(sink, _)| is_for_others(sink)) {
             batch.lines = batch.lines.saturating_sub(count(&lines));
             match sink {
-                LineDestination::Traces { endpoint, service } => {
-                    collector.send(endpoint, &service, &lines)
-                }
+                LineDestination::Traces {
+                    endpoint,
+                    service,
+                    export,
+                } => collector.send(
+                    endpoint,
+                    QueuedSpans {
+                        service,
+                        export,
+                        lines,
+                    },
+                ),
                 LineDestination::RequestedAddresses { service } => {
                     let has_address = wanted.add_lines(&service, &lines);
                     if server_names.add_lines(&service, &lines) || has_address {
@@ -215,7 +222,7 @@ pub(crate) async fn process_records(
         written.lost.inc_by(lost);
         written.lines.inc_by(lines.saturating_sub(lost));
         if is_last {
-            return;
+            return collector.flush().await;
         }
     }
 }
@@ -307,6 +314,7 @@ impl AccessLogFiles {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use weft_proxy::observe::access_log::ALL;
 
     use super::*;
 

@@ -3,12 +3,16 @@
 //! Owns: [`SnapshotApplyMetrics`] and [`ProxyProcessMetrics`]. Never: reads the proxies' telemetry; `metrics_collector`
 //! does.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use weft_proxy::data_plane::SnapshotFault;
+use weft_proxy::observe::resource_usage::ResourceUsage;
 
 /// Metrics of the snapshots sent to the proxies.
 #[derive(Default)]
@@ -16,6 +20,18 @@ pub(crate) struct SnapshotApplyMetrics {
     count: Counter,
     seconds: Gauge<f64, std::sync::atomic::AtomicU64>,
     faults: Gauge,
+    propagation: PropagationTimes,
+}
+
+#[derive(Clone, Debug)]
+struct PropagationTimes(Histogram);
+
+impl Default for PropagationTimes {
+    fn default() -> Self {
+        Self(Histogram::new([
+            0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
+        ]))
+    }
 }
 
 impl SnapshotApplyMetrics {
@@ -35,6 +51,11 @@ impl SnapshotApplyMetrics {
             "Parts of the newest configuration snapshot that could not be applied; weft proxy status lists them",
             self.faults.clone(),
         );
+        registry.register(
+            "weft_proxy_propagation_seconds",
+            "Time from a write at a server until the proxies of this node have applied it",
+            self.propagation.0.clone(),
+        );
     }
 
     pub(crate) fn record(&self, took: Duration, faults: &[SnapshotFault]) {
@@ -42,6 +63,10 @@ impl SnapshotApplyMetrics {
         self.seconds.set(took.as_secs_f64());
         self.faults
             .set(i64::try_from(faults.len()).unwrap_or(i64::MAX));
+    }
+
+    pub(crate) fn record_propagation(&self, took: Duration) {
+        self.propagation.0.observe(took.as_secs_f64());
     }
 }
 
@@ -54,6 +79,8 @@ pub(crate) struct ProxyProcessMetrics {
     not_replaced: Counter,
     index: Gauge,
     retiring: Gauge,
+    /// `None`: the process has not reported it.
+    pub(crate) usage: Arc<Mutex<Option<ResourceUsage>>>,
 }
 
 impl ProxyProcessMetrics {

@@ -14,8 +14,10 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use weft_proxy::observe::resource_usage::ResourceUsage;
 use weft_proxy::observe::telemetry::{
     MirrorMetrics, PairMetrics, ProxyMetrics, REQUEST_BOUNDS_MICROS, RequestMetrics, ServicePair,
+    TrafficDirection,
 };
 
 use crate::state::NodeMeshState;
@@ -35,7 +37,12 @@ impl fmt::Debug for MeshCollector {
 
 type CounterColumn = (&'static str, &'static str, fn(&PairMetrics) -> u64);
 
-const COLUMNS: [CounterColumn; 6] = [
+const COLUMNS: [CounterColumn; 7] = [
+    (
+        "weft_proxy_failovers",
+        "Requests and connections that went to a failover target or a more distant zone, by direction, source and destination",
+        |counts| counts.failovers,
+    ),
     (
         "weft_proxy_connections_opened",
         "Connections opened, by direction, source and destination",
@@ -100,6 +107,13 @@ impl Collector for MeshCollector {
                     .encode_gauge(&certificate.not_after)?;
             }
         }
+        let usage = match self.0.observed.process.load().is_some() {
+            true => *self.0.process_metrics.usage.lock(),
+            false => Some(ResourceUsage::of_this_process()),
+        };
+        if let Some(usage) = usage {
+            resources(usage, &mut encoder)?;
+        }
         traffic.encode(&mut encoder)
     }
 }
@@ -111,6 +125,7 @@ pub struct TrafficCollector(pub Arc<Mutex<ProxyMetrics>>);
 impl Collector for TrafficCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let traffic = ScrapedTraffic::of(&self.0.lock());
+        resources(ResourceUsage::of_this_process(), &mut encoder)?;
         traffic.encode(&mut encoder)
     }
 }
@@ -121,6 +136,8 @@ struct ScrapedTraffic {
     pairs: BTreeMap<ServicePair, PairMetrics>,
     /// Refused handshakes, by called service and reason id.
     handshakes: BTreeMap<(Arc<str>, &'static str), u64>,
+    /// By called service.
+    ejections: BTreeMap<Arc<str>, u64>,
 }
 
 impl ScrapedTraffic {
@@ -134,6 +151,8 @@ impl ScrapedTraffic {
         }
         durations(self, encoder)?;
         requests(self, encoder)?;
+        grpc_calls(self, encoder)?;
+        ejections(self, encoder)?;
         mirrors(self, encoder)?;
         refusals(self, encoder)
     }
@@ -147,8 +166,17 @@ impl ScrapedTraffic {
             };
             pairs.entry(pair).or_default().add(counts);
         }
+        // A rate needs the zero before the first ejection.
+        let called = pairs
+            .keys()
+            .filter(|pair| pair.direction == TrafficDirection::Outbound);
+        let ejections = called
+            .map(|pair| (pair.destination.clone(), 0))
+            .chain(telemetry.ejections.clone())
+            .collect();
         Self {
             pairs,
+            ejections,
             handshakes: telemetry.handshakes.clone(),
         }
     }
@@ -190,9 +218,13 @@ fn requests(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fm
         None,
         MetricType::Counter,
     )?;
-    for (pair, counts) in with_requests() {
+    for (pair, counts) in &traffic.pairs {
         let [direction, source, destination] = labels(pair);
-        for (class, count) in CLASSES.into_iter().zip(counts.requests.classes) {
+        for (class, count) in CLASSES
+            .into_iter()
+            .zip(counts.requests.classes)
+            .chain([("unknown", counts.plaintext_requests)])
+        {
             if count > 0 {
                 let labels = [direction, source, destination, ("status", class)];
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
@@ -221,6 +253,55 @@ fn requests(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fm
             .encode_histogram::<NoLabelSet>(seconds, count, &buckets, None)?;
     }
     Ok(())
+}
+
+fn grpc_calls(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let help = "gRPC calls that ended with a status, by direction, source, destination and status";
+    let mut family =
+        encoder.encode_descriptor("weft_proxy_grpc_calls", help, None, MetricType::Counter)?;
+    for (pair, counts) in &traffic.pairs {
+        let [direction, source, destination] = labels(pair);
+        for (status, count) in &counts.grpc_calls {
+            let labels = [
+                direction,
+                source,
+                destination,
+                ("grpc_status", status.name()),
+            ];
+            ConstCounter::new(*count).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn ejections(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let help = "Times that outlier detection ejected an instance, by destination";
+    let mut family =
+        encoder.encode_descriptor("weft_proxy_ejections", help, None, MetricType::Counter)?;
+    for (service, count) in &traffic.ejections {
+        ConstCounter::new(*count).encode(family.encode_family(&[("destination", &**service)])?)?;
+    }
+    Ok(())
+}
+
+fn resources(usage: ResourceUsage, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let help = "CPU time of the process that runs the proxies";
+    ConstCounter::new(usage.cpu_seconds).encode(encoder.encode_descriptor(
+        "weft_proxy_cpu_seconds",
+        help,
+        None,
+        MetricType::Counter,
+    )?)?;
+    let Some(bytes) = usage.resident_bytes else {
+        return Ok(());
+    };
+    let help = "Resident memory of the process that runs the proxies";
+    ConstGauge::new(bytes).encode(encoder.encode_descriptor(
+        "weft_proxy_resident_memory_bytes",
+        help,
+        None,
+        MetricType::Gauge,
+    )?)
 }
 
 fn mirrors(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

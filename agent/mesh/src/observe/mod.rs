@@ -6,6 +6,7 @@ pub(crate) mod metrics;
 pub(crate) mod metrics_collector;
 pub(crate) mod observation;
 pub(crate) mod observed_requests;
+mod sampling;
 pub(crate) mod server_clock;
 pub(crate) mod status;
 pub(crate) mod traces;

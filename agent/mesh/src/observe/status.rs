@@ -356,6 +356,7 @@ mod tests {
             passthrough: None,
             log: None,
             tracing: None,
+            outage_timeout: Default::default(),
         }));
         let mut status = Vec::new();
         for (index, faulty, expected) in [

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_catalog::config_entry::effect::ENVOY_BOOTSTRAP_ONLY;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
@@ -117,6 +118,18 @@ impl MeshReconciler {
     /// Moves the proxy of a container into its network.
     pub(super) fn add_container(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
         let registered = self.local.registration_or_pod(&plan.id);
+        let http = plan
+            .inbound
+            .as_mut()
+            .and_then(|inbound| inbound.http.as_mut());
+        // Its protocol comes from a label or from `appProtocol`, which must not end requests that worked without weft.
+        if let Some(http) = http.filter(|http| http.is_timeout_default)
+            && registered
+                .as_ref()
+                .is_some_and(|local| local.container.is_some())
+        {
+            http.timeout = Duration::ZERO;
+        }
         let Some(network) = registered
             .as_ref()
             .and_then(|local| local.container.as_ref()?.network.as_ref())

@@ -209,7 +209,8 @@ impl ProxyProcessManager {
             return (!self.has_proxies).then(ProxyMetrics::default);
         };
         match link.client.counted().await {
-            Ok((counted, retiring)) => {
+            Ok((counted, retiring, usage)) => {
+                *self.metrics.usage.lock() = usage;
                 self.metrics.retiring(retiring);
                 Some(counted)
             }

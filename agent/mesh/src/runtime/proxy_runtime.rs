@@ -2,14 +2,21 @@
 //!
 //! Owns: the common interface to both. Never: compiles snapshots.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
+use weft_proto::clock::Clock;
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
+use weft_proxy::observe::access_log::line_queue::LineQueue;
 use weft_proxy::observe::telemetry::ProxyMetrics;
 use weft_proxy::plan::ProxySnapshot;
 use weft_proxy::process::InheritedState;
 
 use super::proxy_process::{ProxyProcess, ProxyProcessManager, SnapshotMetadata};
+use crate::config::MeshConfig;
+use crate::observe::metrics::ProxyProcessMetrics;
+use crate::runtime::proxy_process::ProcessConfig;
 
 /// How long open connections may go on when proxies inside the agent stop.
 const DRAIN_HERE: Duration = Duration::from_secs(5);
@@ -75,4 +82,31 @@ impl ProxyRuntime {
             Self::SeparateProcess(_) => {}
         }
     }
+}
+
+/// Prepares the runtime of the proxies: a separate process, or threads of this agent.
+pub(crate) async fn start_runtime(
+    (metrics, records): (&ProxyProcessMetrics, &Arc<LineQueue>),
+    config: &MeshConfig,
+    clock: &Arc<dyn Clock>,
+    woken: &Arc<Notify>,
+) -> ProxyRuntime {
+    let manager = |process: &ProcessConfig| {
+        ProxyProcessManager::new(
+            process.clone(),
+            clock.clone(),
+            woken.clone(),
+            metrics.clone(),
+            records.clone(),
+        )
+    };
+    if let Some(process) = &config.process {
+        return ProxyRuntime::SeparateProcess(Box::new(manager(process)));
+    }
+    if let Some(process) = &config.previous_process {
+        // That process would still occupy the ports.
+        manager(process).end().await;
+    }
+    let plane = DataPlane::new(clock.clone(), config.seed);
+    ProxyRuntime::InProcess(Box::new(plane.with_line_queue(records.clone())))
 }

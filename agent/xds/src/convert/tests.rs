@@ -174,6 +174,7 @@ fn service(inbound: Option<InboundPlan>, upstreams: Vec<UpstreamPlan>) -> Servic
         passthrough: None,
         log: None,
         tracing: None,
+        outage_timeout: Default::default(),
     }
 }
 

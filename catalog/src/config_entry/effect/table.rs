@@ -227,7 +227,7 @@ const PROXY_DEFAULTS: &[SettingRow] = &[
 
 /// Keys of a proxy's `Config`. Keys without a row are reported as unknown.
 const PROXY_CONFIG: SettingRow = applied(
-    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy access_log_percent tracing_endpoint tracing_percent",
+    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy access_log_percent tracing_endpoint tracing_percent tracing_protocol tracing_headers tracing_ca outage_timeout_ms",
 );
 /// Settings of gateways for clients outside the mesh.
 const GATEWAY_CONFIG: SettingRow = applied(
@@ -363,7 +363,8 @@ const API_GATEWAY: &[SettingRow] = &[
     applied("Port").within("FrontendTLS.PerPort"),
     GATEWAY_TLS_VERSIONS.within("TLS"),
     applied("Enabled TLSMinVersion TLSMaxVersion CipherSuites").within("TLS"),
-    applied("Name Hostname Port Protocol MaxRequestHeadersKB").within("Listeners"),
+    applied("Name Hostname Port Protocol MaxRequestHeadersKB AllowedClientNetworks")
+        .within("Listeners"),
     ignored("MinVersion MaxVersion", OLD_TLS)
         .within("Listeners.TLS")
         .when("TLSv1_0, TLSv1_1", old_tls_version),
@@ -394,6 +395,7 @@ const HTTP_ROUTE: &[SettingRow] = &[
     applied("Service ServiceSubset Percent").within("Rules.Filters.RequestMirrors Rules.Services.Filters.RequestMirrors"),
     applied("RequestsPerSecond RequestsPerMinute RequestsMaxBurst ByClientAddress ByHeader ByClaim Shared")
         .within("Rules.Filters.RateLimits Rules.Services.Filters.RateLimits"),
+    applied("AllowedClientNetworks").within("Rules.Filters Rules.Services.Filters"),
     applied("ExtAuthz").whole().within("Rules.Filters Rules.Services.Filters"),
     applied("MinLength ContentTypes").within("Rules.ResponseFilters.Compression Rules.Services.ResponseFilters.Compression"),
     applied("NumRetries RetryOn RetryOnStatusCodes RetryOnConnectFailure")
@@ -411,7 +413,7 @@ const HTTP_ROUTE: &[SettingRow] = &[
 ];
 
 const TCP_ROUTE: &[SettingRow] = &[
-    applied("Hostnames Status Meta"),
+    applied("Hostnames AllowedClientNetworks Status Meta"),
     applied("Kind Name SectionName").within("Parents"),
     applied("Name").within("Services"),
     SERVICE_LIMITS.within("Services.Limits"),

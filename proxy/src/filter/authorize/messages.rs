@@ -29,6 +29,9 @@ pub(super) struct AttributePeer {
     pub(super) address: Option<PeerAddress>,
     #[prost(string, tag = "4")]
     pub(super) principal: String,
+    /// Percent-encoded PEM.
+    #[prost(string, tag = "5")]
+    pub(super) certificate: String,
 }
 
 #[derive(Message)]
@@ -47,12 +50,19 @@ pub(super) struct SocketAddress {
 
 #[derive(Message)]
 pub(super) struct AttributeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(super) time: Option<RequestTime>,
     #[prost(message, optional, tag = "2")]
     pub(super) http: Option<AttributeHttp>,
 }
 
 #[derive(Message)]
 pub(super) struct AttributeHttp {
+    #[prost(string, tag = "1")]
+    pub(super) id: String,
+    /// Size of the body; -1: unknown.
+    #[prost(int64, tag = "9")]
+    pub(super) size: i64,
     #[prost(string, tag = "2")]
     pub(super) method: String,
     #[prost(btree_map = "string, string", tag = "3")]
@@ -107,9 +117,8 @@ pub(super) struct OkResponse {
     pub(super) headers_to_remove: Vec<String>,
     #[prost(message, repeated, tag = "6")]
     pub(super) response_headers: Vec<HeaderOption>,
-    /// Only read to learn whether there are any.
-    #[prost(bytes = "vec", repeated, tag = "7")]
-    pub(super) parameters_to_set: Vec<Vec<u8>>,
+    #[prost(message, repeated, tag = "7")]
+    pub(super) parameters_to_set: Vec<QueryParameter>,
     #[prost(string, repeated, tag = "8")]
     pub(super) parameters_to_remove: Vec<String>,
 }
@@ -136,4 +145,21 @@ pub(super) struct HeaderValue {
 pub(super) struct BoolValue {
     #[prost(bool, tag = "1")]
     pub(super) value: bool,
+}
+
+#[derive(Message)]
+pub(super) struct QueryParameter {
+    #[prost(string, tag = "1")]
+    pub(super) key: String,
+    #[prost(string, tag = "2")]
+    pub(super) value: String,
+}
+
+/// `google.protobuf.Timestamp`.
+#[derive(Message)]
+pub(super) struct RequestTime {
+    #[prost(uint64, tag = "1")]
+    pub(super) seconds: u64,
+    #[prost(uint32, tag = "2")]
+    pub(super) nanos: u32,
 }

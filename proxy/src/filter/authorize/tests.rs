@@ -25,7 +25,7 @@ fn request() -> CheckedRequest<'static> {
     ];
     CheckedRequest {
         method: "DELETE",
-        target: "/orders?id=7",
+        target: "/orders?id=7".to_owned(),
         host: "shop.example",
         headers: headers.map(|(name, value)| pair(name, value)).into(),
         ..CheckedRequest::default()
@@ -51,6 +51,7 @@ fn a_client_cannot_bring_the_headers_that_the_service_sets() {
         set: vec![pair("x-user", "ann")],
         removed: vec!["x-user-role".to_owned()],
         response: Vec::new(),
+        query: None,
     };
     assert_eq!(over_http().decision(&request(), answer), Ok(expected));
 }
@@ -90,4 +91,22 @@ fn only_a_whole_answer_that_says_yes_allows() {
         );
     }
     assert!(authorizer("{}").question(&request()).is_err());
+}
+
+#[test]
+fn the_service_changes_the_query_and_a_client_cannot_keep_its_own_value() {
+    let mut ok = OkResponse {
+        parameters_to_remove: vec!["key".to_owned()],
+        ..OkResponse::default()
+    };
+    assert_eq!(changed_query("/a?key=1&k%65y=2", &ok).unwrap(), "");
+    ok.parameters_to_set.push(messages::QueryParameter {
+        key: "user".to_owned(),
+        value: "a b&c\r\n".to_owned(),
+    });
+    assert_eq!(
+        changed_query("/a?us%65r=admin&page=%32&key", &ok).unwrap(),
+        "?page=%32&user=a%20b%26c%0D%0A"
+    );
+    assert_eq!(changed_query("/a?key=1", &OkResponse::default()), None);
 }

@@ -10,10 +10,13 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::HttpConnection;
+use crate::byte_counter::ByteCounter;
 use crate::filter::compress::BodyEncoder;
 use crate::filter::mirror::BodyCopy;
 use crate::http::body::{BodyParser, BodyPiece, SIZE_LINE_MAX, chunk_size_line};
+use crate::http::grpc::GrpcStatus;
 use crate::http::head::{BodyLength, MessageRefusal};
+use crate::observe::outcome::ResponseSummary;
 
 /// Maximum number of bytes that wait to be written; reading stops above it.
 const OUT_BYTES_MAX: usize = 64 * 1024;
@@ -49,6 +52,12 @@ pub struct MessageTransfer {
     pub(super) encoder: Option<Box<BodyEncoder>>,
     /// For a request: how far its last exchange got.
     pub progress: ExchangeProgress,
+    /// For a request: what its last exchange has forwarded of the response.
+    pub response: ResponseSummary,
+    /// For a request: counts the bytes of both bodies.
+    pub counter: ByteCounter,
+    /// For a response: from its trailers.
+    pub(super) grpc_status: Option<GrpcStatus>,
 }
 
 /// How far a request got.
@@ -100,6 +109,9 @@ impl MessageTransfer {
             keeps: false,
             has_lost_some: false,
             progress: ExchangeProgress::default(),
+            response: ResponseSummary::default(),
+            counter: ByteCounter::default(),
+            grpc_status: None,
             unflushed: false,
             bytes: 0,
             is_over: false,
@@ -261,6 +273,7 @@ impl MessageTransfer {
         if self.chunked {
             self.append(&[b"0\r\n", trailers, b"\r\n"], unread);
         }
+        self.grpc_status = GrpcStatus::in_trailers(trailers);
         self.is_over = true;
     }
 

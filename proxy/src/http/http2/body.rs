@@ -11,8 +11,10 @@ use h2::{Reason, RecvStream, SendStream};
 use http::HeaderMap;
 use tokio::io::ReadBuf;
 
-use super::{malformed, put_fields, trailers_of};
+use super::received::ReceivedBody;
+use super::{grpc_trailers, malformed, put_fields, trailers_of};
 use crate::http::body::{BodyParser, BodyPiece, SIZE_LINE_MAX, chunk_size_line};
+use crate::http::grpc::GrpcStatus;
 use crate::http::head::BodyLength;
 
 /// Maximum size of a request's first data that does not wait for flow control. Flow control permits nothing before the
@@ -25,8 +27,10 @@ const TRAILER_BYTES_USUAL: usize = 128;
 pub(super) struct Http2MessageReader {
     /// Converted, but not read yet.
     unread: Bytes,
-    stream: RecvStream,
+    stream: ReceivedBody,
     is_chunked: bool,
+    /// A reset by the application is converted to the status that its client would see.
+    pub(super) is_grpc_response: bool,
     next: MessagePart,
 }
 
@@ -40,9 +44,10 @@ enum MessagePart {
 
 impl Http2MessageReader {
     /// A message with this `head`, which is HTTP/1 already, and a body of this `length`.
-    pub(super) fn new(head: Bytes, stream: RecvStream, length: BodyLength) -> Self {
+    pub(super) fn new(head: Bytes, stream: ReceivedBody, length: BodyLength) -> Self {
         Self {
             unread: head,
+            is_grpc_response: false,
             stream,
             is_chunked: length == BodyLength::Chunked,
             next: match length {
@@ -66,18 +71,21 @@ impl Http2MessageReader {
                 MessagePart::Nothing => return Poll::Ready(Ok(())),
                 _ if into.remaining() == 0 => return Poll::Pending,
                 MessagePart::Body => match ready!(self.stream.poll_data(cx)) {
-                    Some(data) => {
-                        let data = data.map_err(io::Error::other)?;
-                        let flow = self.stream.flow_control();
-                        flow.release_capacity(data.len())
-                            .map_err(io::Error::other)?;
-                        match self.is_chunked {
-                            true => self.put_chunk(&data, into),
-                            false => self.unread = data,
-                        }
+                    Ok(Some(data)) if self.is_chunked => self.put_chunk(&data, into),
+                    Ok(Some(data)) => self.unread = data,
+                    Ok(None) if self.is_chunked => self.next = MessagePart::Trailers,
+                    Ok(None) => self.next = MessagePart::Nothing,
+                    Err(error)
+                        if self.is_grpc_response && error.is_reset() && error.is_remote() =>
+                    {
+                        let status = GrpcStatus::of_reset(error.reason());
+                        self.unread = last_chunk(Some(&grpc_trailers(
+                            status,
+                            "the server has reset the stream",
+                        )));
+                        self.next = MessagePart::Nothing;
                     }
-                    None if self.is_chunked => self.next = MessagePart::Trailers,
-                    None => self.next = MessagePart::Nothing,
+                    Err(error) => return Poll::Ready(Err(io::Error::other(error))),
                 },
                 MessagePart::Trailers => {
                     let trailers = ready!(self.stream.poll_trailers(cx));
@@ -96,7 +104,7 @@ impl Http2MessageReader {
 
     /// The stream, if nothing more can arrive on it.
     pub(super) fn into_ended(self) -> Option<RecvStream> {
-        self.stream.is_end_stream().then_some(self.stream)
+        self.stream.into_ended()
     }
 
     fn put_chunk(&mut self, data: &[u8], into: &mut ReadBuf<'_>) {
@@ -243,6 +251,11 @@ impl Http2BodyWriter {
             self.stream.send_reset(Reason::CANCEL);
         }
         is_unsent
+    }
+
+    /// Ends the message before its body is complete.
+    pub(super) fn break_off(&mut self, trailers: HeaderMap) -> Result<(), h2::Error> {
+        self.stream.send_trailers(trailers)
     }
 
     /// Whether the message has no more data and no trailers. If so, its end is removed from `input`.

@@ -1,7 +1,8 @@
 //! HTTP/2 connections to applications.
 
 use std::cell::Cell;
-use std::io::{self, IoSlice};
+use std::future::poll_fn;
+use std::io::{self};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -14,9 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::spawn_local;
 
 use super::body::{Http2BodyWriter, Http2MessageReader, put_unread};
-use super::{
-    BETWEEN_BYTES, CONNECTION_WINDOW, STREAM_WINDOW, fields_of, length_of, malformed, put_fields,
+use super::received::{
+    CONNECTION_WINDOW, ConnectionWindows, MeteredConnection, PeerDistance, ReceivedData,
+    SMALL_FRAME_BUDGET, STREAM_WINDOW,
 };
+use super::{BETWEEN_BYTES, STREAMS_MAX, fields_of, is_grpc, length_of, malformed, put_fields};
 use crate::http::forward::HeaderSink as _;
 use crate::http::head::{BodyLength, HEAD_BYTES_MAX, RequestHead};
 use crate::http::spoken_protocol::SpokenProtocol;
@@ -48,68 +51,6 @@ impl MissingResponse {
     }
 }
 
-/// The first bytes that an application has sent, and their number.
-type GreetingBytes = ([u8; 5], usize);
-
-/// A connection to an application that keeps the first received bytes.
-struct GreetedConnection<Io> {
-    io: Io,
-    greeting: Rc<Cell<GreetingBytes>>,
-}
-
-impl<Io: AsyncRead + Unpin> AsyncRead for GreetedConnection<Io> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = into.filled().len();
-        ready!(Pin::new(&mut self.io).poll_read(cx, into))?;
-        let (mut bytes, known) = self.greeting.get();
-        if known < bytes.len() {
-            let fresh = &into.filled()[before..];
-            let count = fresh.len().min(bytes.len() - known);
-            bytes[known..known + count].copy_from_slice(&fresh[..count]);
-            self.greeting.set((bytes, known + count));
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<Io: AsyncWrite + Unpin> AsyncWrite for GreetedConnection<Io> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match parts {
-            // The system call for one part is cheaper.
-            [part] => Pin::new(&mut self.io).poll_write(cx, part),
-            parts => Pin::new(&mut self.io).poll_write_vectored(cx, parts),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
-    }
-}
-
 /// A connection that accepts requests as HTTP/1, one after the other, and sends each on an HTTP/2 stream of its own.
 ///
 /// One task must read and write it, because the conversion has no task of its own: each call continues both directions.
@@ -118,7 +59,6 @@ pub struct Http1OverHttp2 {
     /// See [`Http2Connection::given`].
     given: Rc<Cell<usize>>,
     is_over: Rc<Cell<bool>>,
-    greeting: Rc<Cell<GreetingBytes>>,
 }
 
 impl Http1OverHttp2 {
@@ -131,14 +71,13 @@ impl Http1OverHttp2 {
     /// What the application speaks, by the first bytes that it has sent.
     #[must_use]
     pub fn greeting(&self) -> SpokenProtocol {
-        let (bytes, known) = self.greeting.get();
-        SpokenProtocol::of_server(&bytes[..known])
+        self.conversion.received.greeting()
     }
 
     /// Whether the HTTP/2 connection below accepts further requests.
     #[must_use]
     pub fn may_go_on(&self) -> bool {
-        !self.is_over.get()
+        !self.is_over.get() && !self.conversion.uploads.any()
     }
 
     /// Begins a request with this head, which replaces the one in the text of HTTP/1: only the body, of this `length`,
@@ -222,8 +161,31 @@ impl AsyncWrite for Http1OverHttp2 {
     }
 }
 
+/// Counts the requests of a connection whose bodies the application does not accept at present. In many servers they use up
+/// the window of the whole connection, so new requests need another one.
+#[derive(Clone, Debug, Default)]
+#[expect(
+    clippy::redundant_allocation,
+    reason = "the inner references are counted"
+)]
+struct BlockedUploads(Rc<Rc<()>>);
+
+impl BlockedUploads {
+    fn hold(&self) -> Rc<()> {
+        Rc::clone(&self.0)
+    }
+
+    fn any(&self) -> bool {
+        Rc::strong_count(&*self.0) > 1
+    }
+}
+
 /// Converts requests from HTTP/1, and their responses to it.
 struct RequestConversion {
+    received: Rc<ReceivedData>,
+    uploads: BlockedUploads,
+    /// Held while the body of the request waits for flow control.
+    blocked: Option<Rc<()>>,
     requests: SendRequest<Bytes>,
     /// Written, but not converted yet.
     input: BytesMut,
@@ -292,6 +254,7 @@ impl RequestConversion {
     /// Resets the stream unless request and response are complete.
     fn end(&mut self) {
         self.has_ended = true;
+        self.blocked = None;
         self.request = Http2RequestProgress::Unwanted;
         self.response = ResponseProgress::None;
     }
@@ -330,7 +293,10 @@ impl RequestConversion {
                     };
                 }
                 Http2RequestProgress::Body { writer, has_ended } if !*has_ended => {
-                    match writer.poll_send(&mut self.input, false, cx) {
+                    let sent = writer.poll_send(&mut self.input, false, cx);
+                    self.blocked =
+                        (sent.is_pending() && writer.waiting() > 0).then(|| self.uploads.hold());
+                    match sent {
                         Poll::Pending => return Ok(()),
                         Poll::Ready(Ok(())) => *has_ended = true,
                         Poll::Ready(Err(gone)) if is_of_asker(&gone) => return Err(gone),
@@ -398,7 +364,8 @@ impl RequestConversion {
                     }
                     let is_head = *is_head;
                     let answer = answer.map_err(io::Error::other)?;
-                    self.response = ResponseProgress::Message(message_of(answer, is_head));
+                    self.response =
+                        ResponseProgress::Message(message_of(answer, is_head, &self.received));
                 }
                 ResponseProgress::Message(message) => {
                     ready!(message.poll_read(cx, into))?;
@@ -423,7 +390,8 @@ pub struct Http2Connection {
     given: Rc<Cell<usize>>,
     /// Set when the connection has ended or the application has refused a request: a new connection is needed.
     is_over: Rc<Cell<bool>>,
-    greeting: Rc<Cell<GreetingBytes>>,
+    received: Rc<ReceivedData>,
+    uploads: BlockedUploads,
 }
 
 impl Http2Connection {
@@ -431,33 +399,52 @@ impl Http2Connection {
     ///
     /// # Errors
     /// The application closed the connection, or does not support HTTP/2.
-    pub async fn new<Io>(io: Io) -> io::Result<Self>
+    pub async fn new<Io>(io: Io, distance: PeerDistance) -> io::Result<Self>
     where
         Io: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let greeting = Rc::<Cell<GreetingBytes>>::default();
+        let received = Rc::<ReceivedData>::default();
         let handshake = h2::client::Builder::new()
             .enable_push(false)
             .max_header_list_size(HEAD_BYTES_MAX as u32)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .handshake(GreetedConnection {
+            .data_frame_budget(SMALL_FRAME_BUDGET)
+            // Frames that were on their way when callers cancelled must not close the connection for the others.
+            .max_local_error_reset_streams(None)
+            .handshake(MeteredConnection {
                 io,
-                greeting: greeting.clone(),
+                data: received.clone(),
             });
-        let (requests, connection) = handshake.await.map_err(io::Error::other)?;
+        let (requests, mut connection) = handshake.await.map_err(io::Error::other)?;
         let is_over = Rc::new(Cell::new(false));
         let ends = is_over.clone();
+        let mut windows =
+            ConnectionWindows::new(received.clone(), connection.ping_pong(), distance);
         spawn_local(async move {
             // Requests in progress receive the error on their own streams.
-            let _ = connection.await;
+            let _ = poll_fn(|cx| {
+                if let Some(sizes) = windows.update(cx) {
+                    connection.set_target_window_size(sizes.connection);
+                    if sizes
+                        .stream
+                        .is_some_and(|size| connection.set_initial_window_size(size).is_ok())
+                    {
+                        windows.announced();
+                    }
+                    ends.update(|is_over| is_over || sizes.is_crowded);
+                }
+                Pin::new(&mut connection).poll(cx)
+            })
+            .await;
             ends.set(true);
         });
         Ok(Self {
             requests,
             given: Rc::default(),
             is_over,
-            greeting,
+            received,
+            uploads: BlockedUploads::default(),
         })
     }
 
@@ -475,7 +462,18 @@ impl Http2Connection {
     /// Whether another request can start immediately, within the application's limit of concurrent streams.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.given.get() < self.requests.current_max_send_streams().max(1)
+        self.given.get()
+            < self
+                .requests
+                .current_max_send_streams()
+                .clamp(1, STREAMS_MAX as usize)
+            && !self.uploads.any()
+    }
+
+    /// Whether no request uses it, and none is expected to.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        self.given.get() == 0
     }
 
     /// A connection for HTTP/1 requests, one after the other.
@@ -483,6 +481,9 @@ impl Http2Connection {
     pub fn connection(&self) -> Http1OverHttp2 {
         self.given.set(self.given.get() + 1);
         let conversion = RequestConversion {
+            received: self.received.clone(),
+            uploads: self.uploads.clone(),
+            blocked: None,
             requests: self.requests.clone(),
             input: BytesMut::new(),
             head: RequestHead {
@@ -500,13 +501,16 @@ impl Http2Connection {
             conversion: Box::new(conversion),
             given: self.given.clone(),
             is_over: self.is_over.clone(),
-            greeting: self.greeting.clone(),
         }
     }
 }
 
 /// A response as HTTP/1. `is_head`: the method of the request is `HEAD`.
-fn message_of(response: Response<RecvStream>, is_head: bool) -> Http2MessageReader {
+fn message_of(
+    response: Response<RecvStream>,
+    is_head: bool,
+    received: &Rc<ReceivedData>,
+) -> Http2MessageReader {
     let (head, body) = response.into_parts();
     let has_none = is_head
         || matches!(
@@ -523,7 +527,9 @@ fn message_of(response: Response<RecvStream>, is_head: bool) -> Http2MessageRead
     let is_empty = length == BodyLength::None && !has_none;
     let text = response_head(head.status, &head.headers, declared, is_empty);
     let length = if has_none { BodyLength::None } else { length };
-    Http2MessageReader::new(text, body, length)
+    let mut message = Http2MessageReader::new(text, received.body(body), length);
+    message.is_grpc_response = is_grpc(&head.headers);
+    message
 }
 
 /// The head of a response as HTTP/1. `is_empty`: it has an empty body, rather than none.

@@ -5,18 +5,22 @@
 
 use std::io;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
+use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::body::{Http2BodyWriter, Http2MessageReader};
-use super::{BETWEEN_BYTES, fields_of, length_of, malformed, put_fields};
+use super::received::ReceivedData;
+use super::{BETWEEN_BYTES, fields_of, grpc_trailers, is_grpc, length_of, malformed, put_fields};
 use crate::http::forward::HeaderSink;
+use crate::http::grpc::GrpcStatus;
 use crate::http::head::{
     BodyLength, HeaderLine, KnownHeader, RequestHead, RequestSummary, ResponseHead,
 };
@@ -26,7 +30,8 @@ use crate::relay::RelayStream;
 /// Number of headers for which memory is allocated at once.
 const FIELDS_USUAL: usize = 16;
 
-/// An HTTP/1 connection with one request. If it is dropped before the response has ended, the client receives a reset.
+/// An HTTP/1 connection with one request. If it is dropped before the response has ended, the client receives a reset,
+/// or the gRPC status `UNAVAILABLE`.
 pub struct Http2RequestStream {
     /// Head of the request, until it is taken or read.
     head: Option<RequestText>,
@@ -37,7 +42,11 @@ pub struct Http2RequestStream {
 }
 
 impl Http2RequestStream {
-    pub(super) fn new(request: Request<RecvStream>, answer: SendResponse<Bytes>) -> Self {
+    pub(super) fn new(
+        request: Request<RecvStream>,
+        answer: SendResponse<Bytes>,
+        received: &Rc<ReceivedData>,
+    ) -> Self {
         let (head, body) = request.into_parts();
         let length = length_of(&head.headers, body.is_end_stream());
         let summary = RequestSummary {
@@ -47,10 +56,11 @@ impl Http2RequestStream {
         };
         Self {
             head: Some(RequestText::new(&head, length)),
-            request: Http2MessageReader::new(Bytes::new(), body, length),
+            request: Http2MessageReader::new(Bytes::new(), received.body(body), length),
             response: Some(Http2ResponseWriter {
                 answer,
                 summary,
+                is_grpc: is_grpc(&head.headers),
                 input: BytesMut::new(),
                 has_ended: false,
                 head: ResponseHead::default(),
@@ -78,9 +88,7 @@ impl Http2RequestStream {
     }
 
     fn cancel(&mut self) {
-        if let Some(mut response) = self.response.take() {
-            response.answer.send_reset(Reason::CANCEL);
-        }
+        self.break_off(GrpcStatus::UNAVAILABLE);
     }
 
     /// Number of bytes of the response that wait for flow control.
@@ -127,6 +135,15 @@ impl ParsedHeads for Http2RequestStream {
             self.response = None;
         }
         Ok(())
+    }
+
+    fn break_off(&mut self, status: GrpcStatus) {
+        if let Some(mut response) = self.response.take()
+            && !(response.is_grpc && response.send_status(status).is_ok())
+        {
+            // CANCEL would mean that the response is not wanted any more, and clients would not try again.
+            response.answer.send_reset(Reason::INTERNAL_ERROR);
+        }
     }
 }
 
@@ -214,6 +231,7 @@ impl AsyncWrite for Http2RequestStream {
 struct Http2ResponseWriter {
     answer: SendResponse<Bytes>,
     summary: RequestSummary,
+    is_grpc: bool,
     /// Not converted yet.
     input: BytesMut,
     /// No more input follows.
@@ -237,6 +255,19 @@ impl Http2ResponseWriter {
             Some(body) => body.poll_reset(cx),
             None => self.answer.poll_reset(cx).map(|_| ()),
         }
+    }
+
+    /// Ends a gRPC call. No reset stands for `UNAVAILABLE` once the request may have been processed.
+    fn send_status(&mut self, status: GrpcStatus) -> Result<(), h2::Error> {
+        let trailers = grpc_trailers(status, "the response was broken off (proxy.answer_cut)");
+        if let Some(body) = &mut self.body {
+            return body.break_off(trailers);
+        }
+        let mut head = Response::new(());
+        *head.headers_mut() = trailers;
+        head.headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        self.answer.send_response(head, true).map(drop)
     }
 
     /// Ready when the response has ended. Pending while it waits for flow control, or for more input.

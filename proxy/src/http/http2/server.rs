@@ -1,10 +1,16 @@
 //! HTTP/2 connections from applications.
 
+use std::future::poll_fn;
+use std::rc::Rc;
+
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::received::{
+    CONNECTION_WINDOW, ConnectionWindows, MeteredConnection, PeerDistance, ReceivedData,
+    SMALL_FRAME_BUDGET, STREAM_WINDOW,
+};
 use super::request_stream::Http2RequestStream;
-use super::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::config::HttpSettings;
 use crate::http::head::RequestHead;
 
@@ -18,6 +24,7 @@ const UNSEEN_RESETS_MAX: usize = 20;
 pub async fn serve<Io>(
     io: Io,
     http: HttpSettings,
+    distance: PeerDistance,
     open: impl Fn(Http2RequestStream),
     leaves: impl Future<Output = ()>,
 ) where
@@ -28,6 +35,7 @@ pub async fn serve<Io>(
         ..RequestHead::default()
     };
     let limit = u32::try_from(limit.size_limit()).unwrap_or(u32::MAX);
+    let received = Rc::<ReceivedData>::default();
     let handshake = h2::server::Builder::new()
         .max_concurrent_streams(if http.streams_max == 0 {
             STREAMS_MAX
@@ -38,27 +46,42 @@ pub async fn serve<Io>(
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_pending_accept_reset_streams(UNSEEN_RESETS_MAX)
-        .handshake::<_, Bytes>(io);
+        .data_frame_budget(SMALL_FRAME_BUDGET)
+        .handshake::<_, Bytes>(MeteredConnection {
+            io,
+            data: received.clone(),
+        });
     // On a protocol error, the library has informed the client.
     let Ok(mut connection) = handshake.await else {
         return;
     };
     tokio::pin!(leaves);
     let mut is_leaving = false;
+    let mut windows = ConnectionWindows::new(received.clone(), connection.ping_pong(), distance);
     loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut leaves, if !is_leaving => {
+        let accepted = poll_fn(|cx| {
+            let mut is_crowded = false;
+            if let Some(sizes) = windows.update(cx) {
+                connection.set_target_window_size(sizes.connection);
+                if sizes
+                    .stream
+                    .is_some_and(|size| connection.set_initial_window_size(size).is_ok())
+                {
+                    windows.announced();
+                }
+                is_crowded = sizes.is_crowded;
+            }
+            if !is_leaving && (is_crowded || leaves.as_mut().poll(cx).is_ready()) {
                 // Requests in progress continue; the client opens another connection for new ones.
                 connection.graceful_shutdown();
                 is_leaving = true;
-                continue;
             }
-            accepted = connection.accept() => accepted,
-        };
+            connection.poll_accept(cx)
+        })
+        .await;
         let Some(Ok((request, answer))) = accepted else {
             return;
         };
-        open(Http2RequestStream::new(request, answer));
+        open(Http2RequestStream::new(request, answer, &received));
     }
 }

@@ -1,5 +1,6 @@
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
 use h2::SendStream;
 use http::{Request, Response};
@@ -7,12 +8,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_local;
 
 use super::*;
-
 use crate::filter::headers::HeaderChanges;
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::head::RequestHead;
 use crate::http::parsed_heads::ParsedHeads as _;
-use crate::testing::run;
+use crate::testing::{long_link, run};
 
 /// An empty response of an application, as HTTP/1.
 const EMPTY_ANSWER: &[u8] = b"HTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
@@ -37,6 +37,7 @@ fn serve_for_ever(
     serve(
         near,
         crate::config::HttpSettings::default(),
+        PeerDistance::ThisMachine,
         open,
         std::future::pending(),
     )
@@ -47,7 +48,9 @@ async fn between() -> h2::client::SendRequest<Bytes> {
     let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
     let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
     spawn_local(application_of(application));
-    let called = Http2Connection::new(far).await.unwrap();
+    let called = Http2Connection::new(far, PeerDistance::ThisMachine)
+        .await
+        .unwrap();
     spawn_local(serve_for_ever(near, move |mut request| {
         let mut answering = called.connection();
         spawn_local(async move {
@@ -156,7 +159,10 @@ fn interim_responses_arrive_before_the_answer() {
                 answer.send_response(Response::new(()), true).unwrap();
             }
         });
-        let mut asking = Http2Connection::new(far).await.unwrap().connection();
+        let mut asking = Http2Connection::new(far, PeerDistance::ThisMachine)
+            .await
+            .unwrap()
+            .connection();
         let request = b"GET / HTTP/1.1\r\nhost: db\r\n\r\n";
         asking.write_all(request).await.unwrap();
         let expected = "HTTP/1.1 103 \r\nlink: x\r\n\r\nHTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
@@ -180,7 +186,9 @@ fn a_response_without_body_keeps_the_length_of_the_one_to_get() {
                 answer.send_response(response, true).unwrap();
             }
         });
-        let called = Http2Connection::new(far).await.unwrap();
+        let called = Http2Connection::new(far, PeerDistance::ThisMachine)
+            .await
+            .unwrap();
         let mut asking = called.connection();
         for (request, expected) in [
             ("HEAD /200", "HTTP/1.1 200 \r\ncontent-length: 42\r\n\r\n"),
@@ -208,7 +216,10 @@ fn a_small_body_is_sent_together_with_the_headers() {
             let has_data = poll_fn(|cx| Poll::Ready(body.poll_data(cx).is_ready())).await;
             tell.send(has_data).unwrap();
         });
-        let mut asking = Http2Connection::new(far).await.unwrap().connection();
+        let mut asking = Http2Connection::new(far, PeerDistance::ThisMachine)
+            .await
+            .unwrap()
+            .connection();
         let request = b"PUT / HTTP/1.1\r\nhost: db\r\ncontent-length: 3\r\n\r\nabc";
         asking.write_all(request).await.unwrap();
         assert!(reported.await.unwrap());
@@ -237,7 +248,9 @@ fn reuse_until_the_last(window: u32, bodies: &[usize]) {
                 unread.push(request);
             }
         });
-        let called = Http2Connection::new(far).await.unwrap();
+        let called = Http2Connection::new(far, PeerDistance::ThisMachine)
+            .await
+            .unwrap();
         let mut asking = called.connection();
         let expected = "HTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
         for &bytes in bodies {
@@ -396,7 +409,10 @@ fn an_application_sees_the_same_request_with_and_without_text() {
                 tell.send((head.method, head.uri, head.headers)).unwrap();
             }
         });
-        let mut asking = Http2Connection::new(far).await.unwrap().connection();
+        let mut asking = Http2Connection::new(far, PeerDistance::ThisMachine)
+            .await
+            .unwrap()
+            .connection();
         for (lines, body) in [
             ("GET / HTTP/1.0", ""),
             (
@@ -520,5 +536,171 @@ fn the_parser_reads_the_heads_that_it_refuses() {
         let request = Request::builder().method(&*method).uri("http://db/");
         let (answer, _) = ready.send_request(request.body(()).unwrap(), true).unwrap();
         assert_eq!(answer.await.unwrap().status(), 400);
+    });
+}
+
+/// An application whose response to `/SIZE/COUNT` has so many frames of this size. It reads no body of a request.
+async fn streaming_application(io: tokio::io::DuplexStream) {
+    let mut connection = h2::server::handshake(io).await.unwrap();
+    while let Some(Ok((request, mut answer))) = connection.accept().await {
+        spawn_local(async move {
+            let (size, count) = request.uri().path()[1..].split_once('/').unwrap();
+            let [size, count] = [size, count].map(|text| text.parse::<usize>().unwrap());
+            let head = Response::builder()
+                .header("content-length", size * count)
+                .body(())
+                .unwrap();
+            let mut stream = answer.send_response(head, false).unwrap();
+            for number in 0..count {
+                let _ = send_data(&mut stream, vec![number as u8; size].into()).await;
+            }
+            let _ = stream.send_data(Bytes::new(), true);
+        });
+    }
+}
+
+/// Sends a request to [`streaming_application`], and reads the head of its response.
+async fn begin_download(called: &Http2Connection, (size, count): (usize, usize)) -> Http1OverHttp2 {
+    let mut stream = called.connection();
+    stream
+        .write_all(format!("GET /{size}/{count} HTTP/1.1\r\nhost: db\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+    stream
+}
+
+async fn finish_download(mut stream: Http1OverHttp2, (size, count): (usize, usize)) {
+    let mut body = vec![0; size * count];
+    stream.read_exact(&mut body).await.unwrap();
+    assert!(
+        body.chunks(size)
+            .enumerate()
+            .all(|(number, frame)| frame == vec![number as u8; size])
+    );
+}
+
+#[test]
+fn stalled_readers_stop_no_other_stream_and_lose_nothing() {
+    for (readers, frames) in [(24, (16_384, 32)), (1, (8, 40_000))] {
+        let test = async move {
+            tokio::time::pause();
+            let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
+            spawn_local(streaming_application(application));
+            let called = Http2Connection::new(far, PeerDistance::ThisMachine)
+                .await
+                .unwrap();
+            let mut stalled = Vec::new();
+            for _ in 0..readers {
+                stalled.push(begin_download(&called, frames).await);
+            }
+            // Paused time advances once the application has sent all that it may.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            finish_download(
+                begin_download(&called, (1_000, 1_000)).await,
+                (1_000, 1_000),
+            )
+            .await;
+            for stream in stalled {
+                finish_download(stream, frames).await;
+            }
+        };
+        // Requests are tasks, which take turns with that of the connection. The future of `run` gets far fewer turns.
+        run(async { spawn_local(test).await.unwrap() });
+    }
+}
+
+#[test]
+fn a_connection_with_a_stalled_upload_takes_no_new_request() {
+    run(async {
+        tokio::time::pause();
+        let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
+        spawn_local(streaming_application(application));
+        let called = Http2Connection::new(far, PeerDistance::ThisMachine)
+            .await
+            .unwrap();
+        let mut upload = called.connection();
+        upload
+            .write_all(b"PUT /9999/999 HTTP/1.1\r\nhost: db\r\ncontent-length: 1000000\r\n\r\n")
+            .await
+            .unwrap();
+        assert!(called.has_room());
+        tokio::time::timeout(
+            Duration::from_secs(1),
+            upload.write_all(&vec![0; 1_000_000]),
+        )
+        .await
+        .unwrap_err();
+        assert!(!called.has_room());
+        drop(upload);
+        assert!(called.has_room());
+    });
+}
+
+#[test]
+fn windows_grow_on_a_long_link_and_shrink_for_stalled_readers() {
+    run(async {
+        tokio::time::pause();
+        let (far, application) = long_link(Duration::from_millis(40));
+        spawn_local(streaming_application(application));
+        let called = Http2Connection::new(far, PeerDistance::Unknown)
+            .await
+            .unwrap();
+        let (began, frames) = (tokio::time::Instant::now(), (1 << 20, 40));
+        finish_download(begin_download(&called, frames).await, frames).await;
+        // In simulated time. The first window needs 160.
+        let round_trips = began.elapsed().as_millis() / 80;
+        assert!(round_trips <= 12, "{round_trips}");
+
+        let (mut stalled, frames) = (Vec::new(), (1 << 16, 64));
+        for _ in 0..40 {
+            stalled.push(begin_download(&called, frames).await);
+        }
+        finish_download(begin_download(&called, frames).await, frames).await;
+        assert!(!called.is_over());
+        for stream in stalled {
+            finish_download(stream, frames).await;
+        }
+    });
+}
+
+#[test]
+fn a_broken_response_is_unavailable_for_grpc_and_never_cancelled() {
+    run(async {
+        let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
+        let (opened, mut streams) = tokio::sync::mpsc::channel(1);
+        spawn_local(serve_for_ever(near, move |stream| {
+            assert!(opened.try_send(stream).is_ok())
+        }));
+        let (mut requests, connection) = h2::client::handshake(client).await.unwrap();
+        spawn_local(connection);
+        for (kind, expected) in [
+            ("application/grpc+proto", Ok("14")),
+            ("application/grpc-web", Err(h2::Reason::INTERNAL_ERROR)),
+        ] {
+            let request = Request::post("http://db/")
+                .header("content-type", kind)
+                .body(())
+                .unwrap();
+            let (answer, _) = requests.send_request(request, true).unwrap();
+            let mut stream = streams.recv().await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 \r\ntransfer-encoding: chunked\r\n\r\n")
+                .await
+                .unwrap();
+            let mut body = answer.await.unwrap().into_body();
+            drop(stream);
+            let end = body
+                .trailers()
+                .await
+                .map(|trailers| trailers.unwrap()["grpc-status"].clone());
+            assert_eq!(
+                end.map_err(|error| error.reason().unwrap()),
+                expected.map(HeaderValue::from_static)
+            );
+        }
     });
 }

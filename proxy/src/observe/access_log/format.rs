@@ -10,6 +10,7 @@ use serde_json::Value as Json;
 use super::logged_value::{HIDDEN, LoggedAddress, LoggedValue, ValuePlace};
 use super::repeated_text::{RepeatedTexts, TextBlocks};
 use super::{AccessRecord, LogFormatPlan, LoggedRequest};
+use crate::http::grpc::GrpcStatus;
 
 /// Request headers that are redacted.
 const SECRET_FIELDS: [&str; 5] = [
@@ -23,7 +24,7 @@ const SECRET_FIELDS: [&str; 5] = [
 const ORIGINAL_PATH: &str = "x-envoy-original-path";
 
 /// The default JSON format: Consul's fields in their order, then weft's own.
-const USUAL: [(&str, &str); 30] = [
+const USUAL: [(&str, &str); 31] = [
     ("start_time", "START_TIME"),
     ("route_name", "ROUTE_NAME"),
     ("method", "REQ(:METHOD)"),
@@ -63,6 +64,7 @@ const USUAL: [(&str, &str); 30] = [
     ("destination", "WEFT(DESTINATION)"),
     ("reason", "WEFT(REASON)"),
     ("detail", "WEFT(DETAIL)"),
+    ("grpc_status", "GRPC_STATUS(SNAKE_STRING)"),
 ];
 
 /// A parsed format.
@@ -95,6 +97,9 @@ enum LogOperator {
     Field(Vec<LoggedRequestPart>, Option<usize>),
     Protocol,
     Status,
+    GrpcName,
+    GrpcCamelCaseName,
+    GrpcCode,
     Flags,
     StatusDetails,
     EndDetails,
@@ -328,6 +333,9 @@ impl LogOperator {
             "START_TIME" => Self::Start,
             "PROTOCOL" => Self::Protocol,
             "RESPONSE_CODE" => Self::Status,
+            "GRPC_STATUS" | "GRPC_STATUS(CAMEL_STRING)" => Self::GrpcCamelCaseName,
+            "GRPC_STATUS(SNAKE_STRING)" => Self::GrpcName,
+            "GRPC_STATUS(NUMBER)" | "GRPC_STATUS_NUMBER" => Self::GrpcCode,
             "RESPONSE_FLAGS" => Self::Flags,
             "RESPONSE_CODE_DETAILS" => Self::StatusDetails,
             "CONNECTION_TERMINATION_DETAILS" => Self::EndDetails,
@@ -380,6 +388,9 @@ impl LogOperator {
             | Self::Nothing => true,
             Self::Start
             | Self::Field(..)
+            | Self::GrpcName
+            | Self::GrpcCamelCaseName
+            | Self::GrpcCode
             | Self::Received
             | Self::Sent
             | Self::Took
@@ -438,6 +449,11 @@ impl LogOperator {
             }
             Self::Protocol => text(record.protocol),
             Self::Status => LoggedValue::Number(u64::from(record.status)),
+            Self::GrpcName => text(record.grpc_status.map_or("", GrpcStatus::name)),
+            Self::GrpcCamelCaseName => record.grpc_status.map_or(LoggedValue::None, camel_case),
+            Self::GrpcCode => record.grpc_status.map_or(LoggedValue::None, |status| {
+                LoggedValue::Number(status.code().into())
+            }),
             Self::Flags => text(flags(record.reason)),
             Self::StatusDetails if request.is_none() => LoggedValue::None,
             Self::StatusDetails if record.reason.is_empty() => text("via_upstream"),
@@ -498,6 +514,19 @@ impl LoggedRequestPart {
             Self::SecretHeader(_) => LoggedValue::text(HIDDEN),
             _ => LoggedValue::Text(value),
         })
+    }
+}
+
+/// Envoy's name of a status, such as `NotFound`.
+fn camel_case(status: GrpcStatus) -> LoggedValue<'static> {
+    let words = status
+        .name()
+        .split('_')
+        .map(|word| word[..1].to_owned() + &word[1..].to_ascii_lowercase());
+    match status {
+        GrpcStatus::OK => LoggedValue::text("OK"),
+        GrpcStatus::CANCELLED => LoggedValue::text("Canceled"),
+        _ => LoggedValue::Text(words.collect::<String>().into_bytes().into()),
     }
 }
 

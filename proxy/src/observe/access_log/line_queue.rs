@@ -5,6 +5,7 @@
 //! counted.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -43,6 +44,7 @@ pub enum LineDestination {
         endpoint: String,
         /// Name of the service that the spans belong to.
         service: String,
+        export: Arc<control::SpanExport>,
     },
     /// Virtual addresses that a service has called, or server names that a mesh gateway has received, and that the proxy
     /// does not know. The agent looks them up. Gateways also report the names in use.
@@ -221,7 +223,12 @@ impl From<&LineDestination> for control::DestinationMessage {
                 file: path.clone(),
                 ..Self::default()
             },
-            LineDestination::Traces { endpoint, service } => Self {
+            LineDestination::Traces {
+                endpoint,
+                service,
+                export,
+            } => Self {
+                export: Some((**export).clone()),
                 endpoint: endpoint.clone(),
                 service: service.clone(),
                 ..Self::default()
@@ -288,6 +295,7 @@ pub(crate) fn destination(message: Option<control::DestinationMessage>) -> LineD
     if !message.endpoint.is_empty() {
         return LineDestination::Traces {
             endpoint: message.endpoint,
+            export: message.export.unwrap_or_default().into(),
             service: message.service,
         };
     }

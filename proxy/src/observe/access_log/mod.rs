@@ -23,6 +23,7 @@ use self::format::AccessLogFormat;
 use self::line_queue::{LineDestination, LineQueue};
 use self::logged_value::LoggedAddress;
 use crate::control;
+use crate::http::grpc::GrpcStatus;
 use crate::observe::access_log::line_queue::destination;
 use crate::observe::telemetry::ServicePair;
 
@@ -71,6 +72,9 @@ pub struct AccessRecord<'a> {
     pub protocol: &'static str,
     /// HTTP status; 0: there was no response.
     pub status: u16,
+    /// Status by which the request is counted, see [`ClientOutcome::status`](super::outcome::ClientOutcome::status).
+    pub counted_status: u16,
+    pub grpc_status: Option<GrpcStatus>,
     /// Stable reason id; empty: success.
     pub reason: &'a str,
     /// Details of the reason.
@@ -111,6 +115,8 @@ impl<'a> AccessRecord<'a> {
             took,
             protocol: "",
             status: 0,
+            counted_status: 0,
+            grpc_status: None,
             reason: "",
             detail: "",
             bytes: (0, 0),

@@ -61,7 +61,7 @@ fn written(form: LogFormatPlan, change: impl FnOnce(&mut AccessRecord<'_>)) -> S
 #[test]
 fn a_request_is_an_object_with_consuls_fields() {
     let line: Value = serde_json::from_str(&written(LogFormatPlan::Usual, |_| {})).unwrap();
-    assert_eq!(line.as_object().unwrap().len(), 30);
+    assert_eq!(line.as_object().unwrap().len(), 31);
     for (name, expected) in [
         ("start_time", json!("2023-11-14T22:13:20.123Z")),
         ("method", json!("GET")),
@@ -108,7 +108,7 @@ fn the_default_line_is_stable() {
         r#""upstream_cluster":"db","upstream_local_address":null,"downstream_local_address":null,"#,
         r#""downstream_remote_address":null,"requested_server_name":null,"#,
         r#""upstream_transport_failure_reason":null,"attempts":1,"direction":"outbound","#,
-        r#""source":"web","destination":"db","reason":null,"detail":null}"#,
+        r#""source":"web","destination":"db","reason":null,"detail":null,"grpc_status":null}"#,
     );
     assert_eq!(written(LogFormatPlan::Usual, |_| {}), expected);
 }

@@ -11,6 +11,7 @@ pub(super) fn http(escaped_slashes: EscapedSlashes) -> HttpSettings {
             as_sent: true,
         },
         underscores: UnderscoreHeaders::Drop,
+        is_timeout_default: false,
         hides_caller: true,
         timeout: Duration::from_nanos(7),
         uses_http2: true,

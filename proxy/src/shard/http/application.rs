@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::time::timeout;
 
 use super::HttpTransport;
@@ -21,7 +20,7 @@ use crate::http::exchange::{
 };
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::http2;
-use crate::http::http2::Http2Connection;
+use crate::http::http2::{Http2Connection, PeerDistance};
 use crate::http::parsed_heads::ForwardedResponse;
 use crate::http::route::hash_request;
 use crate::relay::RelayStream;
@@ -123,6 +122,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
     (address, uses_http2): (SocketAddr, bool),
     (request, is_repeatable): (&ParsedRequest, bool),
     downstream: &mut HttpConnection<A>,
+    flow: &mut MessageTransfer,
     limit: Duration,
 ) -> Result<ExchangeOutcome, ExchangeFailure> {
     let (name, address) = (address.to_string(), TcpOrUnixAddress::Tcp(address));
@@ -133,7 +133,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
             ..ResponseTimeouts::default()
         },
     );
-    let mut flow = MessageTransfer::new(BytesMut::new(), request.head.length);
+
     let mut attempts = ConnectionAttempts::default();
     // The application believes the header with the caller's identity.
     let headers = HeaderOverrides {
@@ -178,7 +178,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         let error = match exchange(
             downstream,
             &mut open.connection,
-            &mut flow,
+            flow,
             summary,
             timeouts,
             answer,
@@ -196,7 +196,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
             Err(error) => error,
         };
         if !matches!(
-            attempts.classify(FailedExchange::of(&error, &open, &flow, is_repeatable)),
+            attempts.classify(FailedExchange::of(&error, &open, flow, is_repeatable)),
             ExchangeVerdict::Resend
         ) {
             return Err(ErrorReasons::APPLICATION.evaluate(error, &name));
@@ -230,7 +230,11 @@ async fn start_http2(
 ) -> Result<PooledConnection, RefusalCause> {
     let failed =
         |why: &dyn Display| RefusalCause::unreachable("proxy.no_application", address, why);
-    let handshake = timeout(limit, Box::pin(Http2Connection::new(socket))).await;
+    let distance = match socket.peer() {
+        Some(peer) if !peer.ip().is_loopback() => PeerDistance::Unknown,
+        _ => PeerDistance::ThisMachine,
+    };
+    let handshake = timeout(limit, Box::pin(Http2Connection::new(socket, distance))).await;
     let open = handshake
         .map_err(|_| failed(&"no HTTP/2 handshake in time"))?
         .map_err(|cause| failed(&cause))?;

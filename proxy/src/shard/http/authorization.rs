@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use tokio::io::AsyncWriteExt as _;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 use weft_catalog::config_entry::authorization::{AuthorizedBody, ExtAuthz};
@@ -24,13 +25,22 @@ use super::request_routing::route;
 use super::{ErrorResponse, ExchangeFailure, ParsedRequest};
 use crate::config::{HttpSettings, InboundListener, MeshService, TcpOrUnixAddress};
 use crate::filter::authorize::{
-    AuthorizationDecision, CheckedRequest, RequestAuthorizer, header_from,
+    AuthorizationDecision, CheckedRequest, HeaderList, RequestAuthorizer, header_from,
 };
+use crate::filter::headers::HeaderChanges;
 use crate::http::body::{BodyParser, BodyPiece};
-use crate::http::exchange::HttpConnection;
-use crate::http::head::KnownHeader;
+use crate::http::client_cert::ClientCertificate;
+use crate::http::exchange::{HttpConnection, MessageTransfer};
+use crate::http::forward::is_same_name;
+use crate::http::grpc::GrpcStatus;
+use crate::http::head::{BodyLength, KnownHeader};
 use crate::jwt::VerifiedTokens;
+use crate::observe::access_log::AccessRecord;
+use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
+use crate::observe::telemetry::{ServicePair, TrafficDirection};
+use crate::observe::trace::{SpanKind, TraceContext};
 use crate::relay::RelayStream;
+use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
 /// Maximum number of a shard's open questions. It also ends services that ask each other in a circle.
 pub(in super::super) const QUESTIONS_MAX: u32 = 4_096;
@@ -38,6 +48,8 @@ pub(in super::super) const QUESTIONS_MAX: u32 = 4_096;
 pub(super) const DENIED: &str = "authz.denied";
 /// Reason id: there is no decision.
 const UNAVAILABLE: &str = "authz.unavailable";
+/// Stands for route and destination in the span of a question.
+const SPAN_NAME: &str = "(authorization)";
 /// Maximum size of an answer, with the page for a denied client.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
 /// Time for the part of a body that the service gets.
@@ -51,6 +63,13 @@ pub(super) struct RequestSender<'a> {
     /// `None`: a client outside the mesh.
     pub(super) caller: Option<&'a AuthenticatedCaller>,
     pub(super) protocol: &'a str,
+    pub(super) certificate: Option<&'a ClientCertificate>,
+    /// The address at which the request has arrived.
+    pub(super) local: Option<SocketAddr>,
+    /// Headers that this proxy will set in place of the sender's, as far as their values are known already.
+    pub(super) headers: HeaderChanges,
+    /// The span within which the questions are asked.
+    pub(super) trace: Option<TraceContext>,
 }
 
 /// Asks each of `authorizers` about a request, and adds their changes of headers to `verified`.
@@ -65,7 +84,7 @@ pub(super) async fn authorize_request<A: RelayStream>(
         .head
         .fields
         .iter()
-        .filter(|field| field.known == KnownHeader::Other);
+        .filter(|field| matches!(field.known, KnownHeader::Other | KnownHeader::ContentLength));
     let headers = fields.map(|field| {
         header_from(
             &request.bytes[field.name.clone()],
@@ -78,7 +97,7 @@ pub(super) async fn authorize_request<A: RelayStream>(
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut checked = CheckedRequest {
         method: request.method(),
-        target: request.target(),
+
         host: request.authority(),
         scheme: request.scheme(),
         protocol: source.protocol,
@@ -86,40 +105,62 @@ pub(super) async fn authorize_request<A: RelayStream>(
             .filter(|(name, _)| !dropped(None).contains(&name.as_str()))
             .chain(forwarded)
             .collect(),
+        is_at_gateway: source.caller.is_none(),
+        destination: source.local,
+        time: Duration::from_millis(shard.context.clock.wall().get()),
+        size: match request.head.length {
+            BodyLength::None => Some(0),
+            BodyLength::Bytes(bytes) => Some(bytes),
+            BodyLength::Chunked | BodyLength::UntilClose => None,
+        },
         ..ends(service, source.address, source.caller)
     };
+    if let Some(certificate) = source.certificate {
+        (checked.source_identity, checked.certificate) =
+            (certificate.principal.clone(), &certificate.pem);
+    }
+    replace_headers(
+        &mut checked.headers,
+        source.headers.remove.iter(),
+        &source.headers.set,
+    );
     for authorizer in authorizers {
         // The service sees the payloads of verified tokens, and never those that a client has made up.
-        let is = |name: &str, other: &str| {
-            name.replace('_', "-")
-                .eq_ignore_ascii_case(&other.replace('_', "-"))
-        };
-        checked.headers.retain(|(name, _)| {
-            let is_removed =
-                name != "authorization" && verified.removed.iter().any(|other| is(name, other));
-            !is_removed && !verified.set.iter().any(|(other, _)| is(name, other))
-        });
-        checked.headers.extend(
-            verified
-                .set
-                .iter()
-                .map(|(name, value)| (name.to_ascii_lowercase(), value.clone())),
+        let tokens = verified
+            .removed
+            .iter()
+            .filter(|name| !is_same_name(name, "authorization"));
+        replace_headers(
+            &mut checked.headers,
+            tokens.chain(&verified.distrusted),
+            &verified.set,
         );
+        checked.target = verified.target(request.target()).into_owned();
+        let trace = source
+            .trace
+            .map(|parent| parent.child(&mut *shard.context.rng.borrow_mut()));
+        checked.trace = trace
+            .iter()
+            .flat_map(TraceContext::fields)
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
         checked.body = match &authorizer.plan.with_request_body {
-            Some(wanted) => Some(peek_body(downstream, request, wanted).await?),
+            Some(wanted) => {
+                invite_body(downstream, request, verified).await;
+                Some(peek_body(downstream, request, wanted).await?)
+            }
             None => None,
         };
-        match decide(shard, service, authorizer, &checked).await {
+        match decide(shard, service, authorizer, &checked, trace).await {
             Ok(AuthorizationDecision::Allow {
                 set,
                 removed,
                 response,
+                query,
             }) => {
-                verified
-                    .set
-                    .retain(|(name, _)| !set.iter().any(|(other, _)| is(name, other)));
-                verified.set.extend(set);
-                verified.removed.extend(removed);
+                replace_headers(&mut verified.set, removed.iter(), &set);
+                verified.distrusted.extend(removed);
+                verified.query = query.or(verified.query.take());
                 verified.response.extend(response);
             }
             Ok(AuthorizationDecision::Deny {
@@ -150,6 +191,38 @@ pub(super) async fn authorize_request<A: RelayStream>(
     Ok(())
 }
 
+/// Hides the client's values of headers that belong to `authorizers`, so that the log of a refused request does not show them.
+pub(super) fn distrust_claims(
+    authorizers: &[RequestAuthorizer],
+    request: &ParsedRequest,
+    verified: &mut VerifiedTokens,
+) {
+    for authorizer in authorizers {
+        let names = request
+            .head
+            .fields
+            .iter()
+            .map(|field| header_from(&request.bytes[field.name.clone()], b"").0);
+        verified
+            .distrusted
+            .extend(names.filter(|name| authorizer.owns(name)));
+    }
+}
+
+fn replace_headers<'a>(
+    headers: &mut HeaderList,
+    removed: impl Iterator<Item = &'a String>,
+    set: &'a [(String, String)],
+) {
+    for other in removed.chain(set.iter().map(|(name, _)| name)) {
+        headers.retain(|(name, _)| !is_same_name(name, other));
+    }
+    headers.extend(
+        set.iter()
+            .map(|(name, value)| (name.to_ascii_lowercase(), value.clone())),
+    );
+}
+
 /// Asks the authorization services of `inbound` about a TCP connection.
 pub(in super::super) async fn authorize_connection(
     shard: &ProxyShard,
@@ -157,9 +230,12 @@ pub(in super::super) async fn authorize_connection(
     inbound: &InboundListener,
     caller: &AuthenticatedCaller,
 ) -> Result<(), RefusalCause> {
-    let checked = ends(service, caller.address, Some(caller));
+    let checked = CheckedRequest {
+        destination: Some(inbound.bind),
+        ..ends(service, caller.address, Some(caller))
+    };
     for authorizer in &inbound.authorizers {
-        match decide(shard, service, authorizer, &checked).await {
+        match decide(shard, service, authorizer, &checked, None).await {
             Ok(AuthorizationDecision::Allow { .. }) => {}
             Ok(AuthorizationDecision::Deny { .. }) => return Err(RefusalCause::new(DENIED)),
             Err(why) => return Err(RefusalCause::with(UNAVAILABLE, &why)),
@@ -188,6 +264,7 @@ async fn decide(
     service: &Arc<MeshService>,
     authorizer: &RequestAuthorizer,
     checked: &CheckedRequest<'_>,
+    trace: Option<TraceContext>,
 ) -> Result<AuthorizationDecision, String> {
     let deciding = async {
         let _permit = shard
@@ -200,6 +277,7 @@ async fn decide(
             service.clone(),
             authorizer.plan.clone(),
             authorizer.question(checked)?,
+            trace,
         );
         let response = asking.await.map_err(|why| why.to_string())??;
         authorizer.decision(checked, &response)
@@ -216,6 +294,7 @@ fn ask(
     service: Arc<MeshService>,
     plan: ExtAuthz,
     (head, body): (BytesMut, BytesMut),
+    trace: Option<TraceContext>,
 ) -> JoinHandle<Result<Vec<u8>, String>> {
     spawn_local(async move {
         let target = plan.target().cloned().unwrap_or_default();
@@ -240,15 +319,36 @@ fn ask(
                 .await;
             };
             let to = (address, plan.grpc.is_some());
-            match forward_to_port(&shard, to, (&request, true), &mut downstream, limit).await {
-                Ok(_) => Ok(()),
+            let mut flow = MessageTransfer::new(BytesMut::new(), request.head.length);
+            match forward_to_port(
+                &shard,
+                to,
+                (&request, true),
+                &mut downstream,
+                &mut flow,
+                limit,
+            )
+            .await
+            {
+                Ok(_) => Ok(flow.response),
                 Err(ExchangeFailure::Refused(refused, _)) => Err(refused.detail),
                 Err(_) => Err("its response is cut, or too large".to_owned()),
             }
         };
-        timeout(limit, sending)
+        let began = shard.context.clock.monotonic();
+        let sent = timeout(limit, sending)
             .await
-            .map_err(|_| format!("no answer within {limit:?}"))??;
+            .unwrap_or_else(|_| Err(format!("no answer within {limit:?}")));
+        if trace.is_some() {
+            write_span(
+                &shard,
+                &service,
+                &request,
+                OpenSpans::new(SpanKind::Client, trace, began),
+                &sent,
+            );
+        }
+        sent?;
         Ok(downstream.io.into_bytes())
     })
 }
@@ -259,7 +359,7 @@ async fn ask_service(
     name: &str,
     request: &ParsedRequest,
     downstream: &mut HttpConnection<ResponseBuffer>,
-) -> Result<(), String> {
+) -> Result<ResponseSummary, String> {
     let unbound = TcpOrUnixAddress::Tcp((Ipv4Addr::UNSPECIFIED, 0).into());
     let outbound = service
         .outbounds
@@ -273,26 +373,89 @@ async fn ask_service(
         DownstreamClient::local(service, outbound),
         shard.context.clock.monotonic(),
     );
-    let call = route(shard, (service, outbound), http, &client, request, began);
+    let mut call = route(shard, (service, outbound), http, &client, request, began);
+    // The question has its span already.
+    call.spans = OpenSpans::default();
     let outcome = shard.try_endpoints(&call, downstream).await;
-    let (status, reason) = outcome.result();
+
     let took = shard.context.clock.monotonic().saturating_sub(began);
     shard
         .recorder
         .metrics()
-        .answered(call.pair, status, reason, took, (0, 0));
+        .count_request(call.pair, call.outcome(&outcome, took), took);
     match outcome {
         // A refusal of the service's proxy, by an intention for example, is not the service's decision.
-        RequestOutcome::Done(_) | RequestOutcome::Forwarded(..) => {
-            match downstream.io.proxy_reason() {
-                Some(reason) => Err(format!(
-                    "the proxy of {name} has refused the question ({reason})"
-                )),
-                None => Ok(()),
-            }
-        }
+        RequestOutcome::Forwarded(_) => match downstream.io.proxy_reason() {
+            Some(reason) => Err(format!(
+                "the proxy of {name} has refused the question ({reason})"
+            )),
+            None => Ok(call.notes.response.get()),
+        },
         RequestOutcome::Refused(refused) => Err(refused.detail),
         _ => Err("its response is cut, or too large".to_owned()),
+    }
+}
+
+fn write_span(
+    shard: &ProxyShard,
+    service: &MeshService,
+    question: &ParsedRequest,
+    spans: OpenSpans,
+    answer: &Result<ResponseSummary, String>,
+) {
+    let took = shard
+        .context
+        .clock
+        .monotonic()
+        .saturating_sub(spans.began());
+    let (outcome, detail) = match answer {
+        Ok(response) => (question.outcome(RequestEnd::Answered, *response, took), ""),
+        Err(why) => (
+            ClientOutcome {
+                reason: Some(UNAVAILABLE),
+                grpc_status: Some(GrpcStatus::UNAVAILABLE),
+                http_status: 0,
+            },
+            why.as_str(),
+        ),
+    };
+    let pair = ServicePair {
+        direction: TrafficDirection::Outbound,
+        source: service.name.clone(),
+        destination: SPAN_NAME.into(),
+        instance: service.id.clone(),
+    };
+    let record = AccessRecord {
+        detail,
+        ..shard.recorder.request_record(&pair, outcome, took)
+    };
+    let finished = FinishedRequest {
+        request: question,
+        changes: &VerifiedTokens::default(),
+        spans,
+        route: SPAN_NAME,
+        notes: &RequestNotes::default(),
+    };
+    shard.recorder.write_spans(service, finished, &record);
+}
+
+/// Answers `Expect: 100-continue` in place of the application, which is not called before the body is here.
+async fn invite_body<A: RelayStream>(
+    downstream: &mut HttpConnection<A>,
+    request: &ParsedRequest,
+    verified: &mut VerifiedTokens,
+) {
+    if request.head.expects_continue && !verified.withheld().any(|name| name == "expect") {
+        verified.removed.push("expect".to_owned());
+        let sending = async {
+            downstream
+                .io
+                .write_all(b"HTTP/1.1 100 Continue\r\n\r\n")
+                .await?;
+            downstream.io.flush().await
+        };
+        // After an error, the body does not arrive.
+        let _ = timeout(BODY_TIMEOUT, sending).await;
     }
 }
 

@@ -7,6 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
+
 use super::super::ProxyShard;
 use super::application::forward_to_port;
 use super::{
@@ -15,8 +17,11 @@ use super::{
 };
 use crate::app_socket::AppSocket;
 use crate::config::{ConcurrencyLimit, HttpSettings, RunningConfig};
-use crate::http::exchange::HttpConnection;
+use crate::filter::retry::AttemptFailure;
+use crate::http::exchange::{HttpConnection, MessageTransfer};
 use crate::http::http2;
+use crate::http::http2::PeerDistance;
+use crate::observe::outcome::RequestEnd;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::RelayStream;
 use crate::task::spawn_boxed;
@@ -62,7 +67,13 @@ pub(in super::super) async fn serve_exposed_paths(
     };
     let _ = tokio::time::timeout(
         2 * HTTP2_LIFETIME,
-        http2::serve(downstream, HttpSettings::default(), open, departure),
+        http2::serve(
+            downstream,
+            HttpSettings::default(),
+            PeerDistance::Unknown,
+            open,
+            departure,
+        ),
     )
     .await;
 }
@@ -109,6 +120,14 @@ async fn serve_request<A: RelayStream>(
         shard.connections.count_request(),
         shard.context.clock.monotonic(),
     );
+    let pair = ServicePair {
+        direction: TrafficDirection::Inbound,
+        source: SOURCE.into(),
+        destination: service.name.clone(),
+        instance: id.clone(),
+    };
+    let mut flow = MessageTransfer::new(BytesMut::new(), request.head.length);
+    flow.counter = shard.recorder.byte_counter(&pair);
     let (path, _) = split_query(request.target());
     let result = match service
         .exposed
@@ -120,39 +139,33 @@ async fn serve_request<A: RelayStream>(
                 (exposed.application, exposed.uses_http2),
                 (request, request.is_idempotent()),
             );
-            forward_to_port(shard, to, request, downstream, RESPONSE_TIMEOUT)
-                .await
-                .map_err(|failure| match failure {
-                    ExchangeFailure::Refused(refused, _) => Some(refused.for_outside_client()),
-                    ExchangeFailure::ResponseTruncated | ExchangeFailure::ClientClosed => None,
-                })
+            forward_to_port(shard, to, request, downstream, &mut flow, RESPONSE_TIMEOUT).await
         }
-        None => Err(Some(ErrorResponse::new(
-            404,
-            "proxy.not_exposed",
-            "this path is not exposed",
-        ))),
+        None => Err(ExchangeFailure::Refused(
+            ErrorResponse::new(404, "proxy.not_exposed", "this path is not exposed"),
+            AttemptFailure::BadRequest,
+        )),
     };
-    let (status, reason, bytes) = match &result {
-        Ok(done) => (done.status, None, done.bytes),
-        Err(Some(refused)) => (refused.status, Some(refused.reason), (0, 0)),
-        Err(None) => (0, Some("proxy.answer_cut"), (0, 0)),
-    };
-    let pair = ServicePair {
-        direction: TrafficDirection::Inbound,
-        source: SOURCE.into(),
-        destination: service.name.clone(),
-        instance: id.clone(),
+    let end = match &result {
+        Ok(_) => RequestEnd::Answered,
+        Err(ExchangeFailure::Refused(refused, _)) => refused.end(),
+        Err(ExchangeFailure::ResponseTruncated) => RequestEnd::Cut,
+        Err(ExchangeFailure::ClientClosed) => RequestEnd::ClientClosed,
     };
     let took = shard.context.clock.monotonic().saturating_sub(began);
     shard
         .recorder
         .metrics()
-        .answered(&pair, status, reason, took, bytes);
+        .count_request(&pair, request.outcome(end, flow.response, took), took);
     match result {
         Ok(done) if done.downstream_reusable => ConnectionReuse::Next,
         Ok(_) => ConnectionReuse::End,
-        Err(Some(refused)) => refuse(downstream, &refused, Some(request)).await,
-        Err(None) => ConnectionReuse::Abort,
+        Err(ExchangeFailure::Refused(refused, AttemptFailure::BadRequest)) => {
+            refuse(downstream, &refused, Some(request)).await
+        }
+        Err(ExchangeFailure::Refused(refused, _)) => {
+            refuse(downstream, &refused.for_outside_client(), Some(request)).await
+        }
+        Err(_) => ConnectionReuse::Abort,
     }
 }

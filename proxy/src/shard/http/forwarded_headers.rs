@@ -16,14 +16,9 @@ pub(super) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const FORWARDED_HOST: &str = "x-forwarded-host";
 
 /// Beginnings of headers with a meaning between proxies. Clients outside the mesh may never send them.
-const INTERNAL: [&str; 4] = [
-    "x-envoy-",
-    "x-weft-",
-    "x-forwarded-client-cert",
-    "x-request-id",
-];
+const INTERNAL: [&str; 3] = ["x-envoy-", "x-weft-", "x-forwarded-client-cert"];
 /// Beginnings of headers that only trusted load balancers may send.
-const FROM_TRUSTED: [&str; 3] = ["x-forwarded-", "x-real-ip", "forwarded"];
+const FROM_TRUSTED: [&str; 4] = ["x-forwarded-", "x-real-ip", "forwarded", "x-request-id"];
 
 /// Between the addresses of `x-forwarded-for`.
 const SEPARATOR: &str = ", ";
@@ -36,6 +31,8 @@ pub(super) struct ForwardedHeaders {
     scheme: &'static str,
     /// Part of the request's bytes. Empty: as for `scheme`.
     host: Range<usize>,
+    /// A trusted load balancer has named a client without an address, for which its own address then stands.
+    pub(super) is_client_unknown: bool,
 }
 
 impl ForwardedHeaders {
@@ -110,10 +107,12 @@ impl ParsedRequest {
                 }
             }
         }
+        let stated = set.addresses.trim_end_matches(SEPARATOR);
         let client = match is_trusted {
-            true => trusted.client(peer, set.addresses.trim_end_matches(SEPARATOR)),
+            true => trusted.client(peer, stated),
             false => peer,
         };
+        set.is_client_unknown = trusted.is_client_unknown(stated);
         // Writing to a string cannot fail.
         let _ = write!(set.addresses, "{peer}");
         client

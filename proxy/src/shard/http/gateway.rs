@@ -24,13 +24,16 @@ use crate::gateway::host_table::normalized_host;
 use crate::http::exchange::HttpConnection;
 use crate::http::head::MessageRefusal;
 use crate::http::http2;
+use crate::http::http2::PeerDistance;
 use crate::http::spoken_protocol::WRONG_PROTOCOL;
+use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
+use crate::observe::outcome::ResponseSummary;
+use crate::observe::trace::SpanKind;
 use crate::relay::{RelayHandle, RelayStream};
 use crate::shard::open_connections::OutgoingHandle;
 use crate::shard::recorder::ShardRecorder;
-use crate::shard::recorder::is_well;
-use crate::shard::recorder::records::FinishedRequest;
+use crate::shard::recorder::records::{FinishedRequest, OpenSpans};
 use crate::task::spawn_boxed;
 use crate::tunnel::ShardClock;
 
@@ -128,7 +131,7 @@ impl ProxyShard {
             }
         };
         tokio::select! {
-            () = http2::serve(downstream, port.http.unwrap_or_default(), open, departure) => {}
+            () = http2::serve(downstream, port.http.unwrap_or_default(), PeerDistance::Unknown, open, departure) => {}
             () = until_idle(&self.context.tick, &connection, IDLE_TIMEOUT + CLOSE_TIMEOUT) => {}
         }
     }
@@ -208,7 +211,14 @@ impl ProxyShard {
                     .await
             }
             Err(refused) => {
-                record_unrouted(&self.recorder, service, client, request, &refused);
+                record_unrouted(
+                    &self.recorder,
+                    service,
+                    client,
+                    request,
+                    &refused,
+                    self.context.clock.monotonic(),
+                );
                 refuse(downstream, &refused, Some(request)).await
             }
         }
@@ -321,24 +331,27 @@ fn record_unrouted(
     client: &DownstreamClient,
     request: &ParsedRequest,
     refused: &ErrorResponse,
+    now: Duration,
 ) {
-    let (pair, status, reason) = (&client.pair, refused.status, refused.failure());
-    let took = Duration::ZERO;
+    let (pair, took) = (&client.pair, Duration::ZERO);
+    let outcome = request.outcome(refused.end(), ResponseSummary::default(), took);
     let notes = recorder.notes(pair, request);
     let finished = FinishedRequest {
         request,
-        trace: recorder.trace_context(service, request),
+        changes: &VerifiedTokens::default(),
+        spans: OpenSpans::new(
+            SpanKind::Server,
+            recorder.trace_context(service, request),
+            now,
+        ),
+        route: "",
         notes: &notes,
     };
-    let mut telemetry = recorder.metrics();
-    telemetry.answered(pair, status, reason, took, (0, 0));
-    drop(telemetry);
-    let ended = (took, is_well(status, reason));
-    recorder.write_request(service, pair, Some(finished), ended, |record| {
+    recorder.metrics().count_request(pair, outcome, took);
+    recorder.write_request(service, pair, Some(finished), (took, outcome), |record| {
         AccessRecord {
             protocol: client.protocol,
-            status,
-            reason: reason.unwrap_or_default(),
+
             detail: &refused.detail,
             remote: client.address.as_ref().map(|address| address as _),
             local: client.gateway.as_ref().map(|port| port as _),

@@ -128,6 +128,7 @@ impl TestGateway {
                 passthrough: None,
                 log: None,
                 tracing: None,
+                outage_timeout: Duration::ZERO,
             },
         }
     }
@@ -463,7 +464,8 @@ fn clients_cannot_set_their_identity() {
             assert_eq!(fields, expected, "{seen}");
             assert!(seen.contains("\r\nx-other: stays\r\n"), "{seen}");
             assert!(seen.contains("\r\nx-request-id: "), "{seen}");
-            for part in ["spiffe://x", "x-envoy-original-path", "x-weft-", ": mine"] {
+            assert_eq!(seen.contains(": mine"), is_trusted, "{seen}");
+            for part in ["spiffe://x", "x-envoy-original-path", "x-weft-"] {
                 assert!(!seen.contains(part), "{part}: {seen}");
             }
         }

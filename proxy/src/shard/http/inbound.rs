@@ -1,7 +1,6 @@
 //! Requests to services of this node.
 //!
-//! Owns: authorizing each request (validity of the caller's certificate, intentions), its rate and concurrency limits,
-//! and forwarding it to the application.
+//! Owns: forwarding a request that [`super::inbound_admission`] has admitted to the application, and recording it.
 //! Never: chooses another instance; the calling proxy retries.
 
 use std::pin::pin;
@@ -11,41 +10,39 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use weft_catalog::exported_routes::PEER_CALLER;
-use weft_identity::ca::SpiffeId;
 use weft_proto::clock::Clock;
 
 use super::super::inbound::pair;
 use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause};
 use super::application::CalledInstance;
-use super::authorization::{RequestSender, authorize_request};
+use super::authorization::distrust_claims;
+use super::inbound_admission::{InboundCall, protocol, routed_caller};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{
-    ConnectionReuse, DRAINED, EXPECTED, ErrorReasons, ErrorResponse, ExchangeFailure,
-    HttpTransport, ParsedRequest, REASON, finish, is_http2, refuse,
+    ConnectionReuse, DRAINED, ErrorReasons, ErrorResponse, ExchangeFailure, HttpTransport,
+    ParsedRequest, REASON, finish, is_http2, refuse,
 };
-use crate::config::{
-    AUDITED, ConcurrencyPermit, HttpSettings, InboundListener, MeshService, RunningConfig,
-};
+use crate::config::{AUDITED, HttpSettings, InboundListener, MeshService, RunningConfig};
 use crate::filter::retry::AttemptFailure;
-use crate::http::client_cert;
+use crate::http::deadline;
 use crate::http::exchange::{
     ExchangeError, ExchangeOutcome, HttpConnection, MessageTransfer, ReceivedResponse,
     ResponseTimeouts, exchange,
 };
 use crate::http::forward::{self, HeaderOverrides};
-use crate::http::http2::{self};
+use crate::http::http2::{self, PeerDistance};
 use crate::http::parsed_heads::ForwardedResponse;
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
+use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
-use crate::observe::trace::{TRACESTATE, TraceContext};
+use crate::observe::trace::{SpanKind, TRACESTATE, TraceContext};
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
 use crate::shard::pools::{PoolKey, PooledConnection};
+use crate::shard::recorder::ConnectionAddresses;
 use crate::shard::recorder::ShardRecorder;
-use crate::shard::recorder::records;
-use crate::shard::recorder::records::{FinishedRequest, RequestNotes};
-use crate::shard::recorder::{ConnectionAddresses, is_well};
+use crate::shard::recorder::records::{FinishedRequest, OpenSpans};
 use crate::task::spawn_boxed;
 
 /// Header with the caller's identity for the application.
@@ -56,16 +53,18 @@ enum ApplicationOutcome {
     /// The response was forwarded; it began at this time.
     Done(ExchangeOutcome, Duration),
     Refused(ErrorResponse, AttemptFailure),
-    /// The response, with this status, was rejected for a retry elsewhere.
-    Declined(u16),
+    /// The response was rejected for a retry elsewhere.
+    Declined,
     ResponseTruncated,
     ClientClosed,
 }
 
 /// Result of an inbound request, as its downstream connection needs it.
 pub(super) enum InboundOutcome {
-    /// The response was sent, with this status and these sizes of the request's and the response's body.
-    Forwarded(ConnectionReuse, u16, (u64, u64)),
+    /// The response was sent.
+    Forwarded(ConnectionReuse),
+    ResponseTruncated,
+    ClientClosed,
     /// Nothing was sent; the caller has to send this response, or to retry the request.
     Refused(ErrorResponse, AttemptFailure),
     /// The response was rejected for a retry elsewhere.
@@ -89,30 +88,36 @@ pub(super) struct InboundRequest<'a> {
     pub(super) declines: &'a mut dyn FnMut(&ReceivedResponse<'_>) -> bool,
 }
 
-/// Caller and called service of an inbound request, and what is recorded about it.
-struct InboundCall<'a> {
-    service: &'a Arc<MeshService>,
-    caller: &'a Rc<AuthenticatedCaller>,
-    pair: &'a ServicePair,
-    trace: Option<TraceContext>,
-    notes: &'a RequestNotes,
-}
-
 impl<'a> InboundCall<'a> {
+    /// The headers with the trace context and the deadlines, and the time for which the caller's proxy still waits.
+    fn context_headers(
+        &self,
+        request: &ParsedRequest,
+        now: Duration,
+    ) -> (Vec<(&'static str, String)>, Option<Duration>) {
+        let took = now.saturating_sub(self.began);
+        let deadlines = request.deadlines().passed_on(took, None);
+        let mut headers = self.trace.map(|trace| trace.fields()).unwrap_or_default();
+        // Less is not worth writing the headers again.
+        if took >= Duration::from_millis(1) {
+            headers.extend(deadlines.fields());
+        }
+        (headers, deadlines.expected)
+    }
+
     /// The headers that this proxy sets, and the names of those that the application must not get.
     fn header_changes(
         &self,
         inbound: &'a InboundListener,
-        traced: &'a [(&'static str, String)],
+        context: &'a [(&'static str, String)],
         tokens: &'a VerifiedTokens,
     ) -> (Vec<(&'a str, &'a str)>, Vec<&'a str>) {
         let hides_caller = inbound.http.is_some_and(|http| http.hides_caller);
         let certificate = self.caller.forwarded.as_deref().filter(|_| !hides_caller);
         let mut removed: Vec<&str> = dropped(self.trace).to_vec();
-        removed.extend(inbound.tokens.payload_headers());
-        removed.extend(tokens.removed.iter().map(String::as_str));
+        removed.extend(tokens.withheld());
         let mut set = Vec::from_iter(certificate.map(|certificate| (CLIENT_CERT, certificate)));
-        set.extend(traced.iter().map(|(name, value)| (*name, value.as_str())));
+        set.extend(context.iter().map(|(name, value)| (*name, value.as_str())));
         set.extend(
             tokens
                 .set
@@ -123,24 +128,21 @@ impl<'a> InboundCall<'a> {
     }
 }
 
-/// The head of the application's response; zero if there was none.
-#[derive(Default)]
-struct ResponseStart {
-    status: u16,
-    began: Duration,
-}
-
 impl InboundRequest<'_> {
-    /// Sends the request on one connection, and forwards the response unless the caller declines it.
+    /// Sends the request on one connection, and forwards the response unless the caller declines it. Also returns when it began.
     async fn send<A: RelayStream>(
         &mut self,
         downstream: &mut HttpConnection<A>,
         application: &mut PooledConnection,
-        (headers, returned): (HeaderOverrides<'_>, &[(String, String)]),
+        (headers, tokens): (HeaderOverrides<'_>, &VerifiedTokens),
         clock: &dyn Clock,
-    ) -> (Result<ExchangeOutcome, ExchangeError>, ResponseStart) {
+    ) -> (Result<ExchangeOutcome, ExchangeError>, Duration) {
         let request = self.request;
-        let (head, bytes, target) = (&request.head, &request.bytes, request.target());
+        let (head, bytes, target) = (
+            &request.head,
+            &request.bytes,
+            &*tokens.target(request.target()),
+        );
         let transport = &mut application.connection.io;
         self.flow.restart(match transport {
             HttpTransport::Http2(requests) => {
@@ -156,16 +158,14 @@ impl InboundRequest<'_> {
         let may_resend = matches!(transport, HttpTransport::Http2(_))
             || application.was_idle && request.is_idempotent();
         self.flow.keep(self.may_go_again || may_resend);
-        let (summary, mut start) = (request.summary(), ResponseStart::default());
+        let (summary, mut start) = (request.summary(), Duration::ZERO);
         let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
-            start = ResponseStart {
-                status: response.head.status,
-                began: clock.monotonic(),
-            };
+            start = clock.monotonic();
             if (self.declines)(&response) {
                 return false;
             }
-            let returned = returned
+            let returned = tokens
+                .response
                 .iter()
                 .map(|(name, value)| (name.as_str(), value.as_str()));
             let add: Vec<_> = self.back.add.iter().copied().chain(returned).collect();
@@ -191,6 +191,16 @@ impl InboundRequest<'_> {
 }
 
 impl ApplicationOutcome {
+    fn not_connected(service: &str, cause: &RefusalCause) -> Self {
+        Self::unreachable(
+            cause.reason,
+            format!(
+                "cannot connect to the application of {service}: {}",
+                cause.detail
+            ),
+        )
+    }
+
     fn not_admitted(refused: ErrorResponse) -> Self {
         let failure = match refused.status {
             429 => AttemptFailure::RateLimited,
@@ -251,7 +261,14 @@ impl ProxyShard {
                 .connections
                 .drain_requested(|config| http_of(config, &service.id).is_some());
             let http = service.inbound.as_ref().and_then(|inbound| inbound.http);
-            http2::serve(downstream, http.unwrap_or_default(), open, departure).await;
+            http2::serve(
+                downstream,
+                http.unwrap_or_default(),
+                PeerDistance::Unknown,
+                open,
+                departure,
+            )
+            .await;
         });
         tokio::select! {
             biased;
@@ -311,11 +328,13 @@ impl ProxyShard {
             };
             let answering = self.answer_request(service, caller, &pair, &mut downstream, passing);
             let after = match answering.await {
-                InboundOutcome::Forwarded(after, ..) => after,
+                InboundOutcome::Forwarded(after) => after,
                 InboundOutcome::Refused(refused, _) => {
                     refuse(&mut downstream, &refused, Some(&request)).await
                 }
-                InboundOutcome::Declined => ConnectionReuse::Abort,
+                InboundOutcome::ResponseTruncated
+                | InboundOutcome::ClientClosed
+                | InboundOutcome::Declined => ConnectionReuse::Abort,
             };
             match after {
                 ConnectionReuse::Next if request.head.keeps_alive => {}
@@ -333,7 +352,7 @@ impl ProxyShard {
         caller: &Rc<AuthenticatedCaller>,
         pair: &ServicePair,
         downstream: &mut HttpConnection<A>,
-        passing: InboundRequest<'_>,
+        mut passing: InboundRequest<'_>,
     ) -> InboundOutcome {
         let _under_way = self.connections.count_request();
         let began = self.context.clock.monotonic();
@@ -355,31 +374,37 @@ impl ProxyShard {
             pair,
             trace,
             notes: &notes,
+            began,
         };
-        let answer = self.call_application(&call, downstream, passing).await;
+        passing
+            .flow
+            .counter
+            .set_inbound(self.recorder.byte_counter(pair));
+        let mut tokens = VerifiedTokens::default();
+        let answer = self
+            .call_application(&call, downstream, &mut passing, &mut tokens)
+            .await;
         let over = match &answer {
             // The request ends with the upgrade; what follows is counted as a connection.
             ApplicationOutcome::Done(done, response_began) if done.upgraded => *response_began,
             _ => self.context.clock.monotonic(),
         };
         let took = over.saturating_sub(began);
-        let (status, reason) = match &answer {
-            ApplicationOutcome::Done(done, _) => (done.status, None),
-            ApplicationOutcome::Declined(status) => (*status, None),
-            ApplicationOutcome::Refused(refused, _) => (refused.status, Some(refused.reason)),
-            ApplicationOutcome::ResponseTruncated => (0, Some("proxy.answer_cut")),
-            ApplicationOutcome::ClientClosed => (0, Some("proxy.client_gone")),
+        let end = match &answer {
+            ApplicationOutcome::Done(..) | ApplicationOutcome::Declined => RequestEnd::Answered,
+            ApplicationOutcome::Refused(refused, _) => refused.end(),
+            ApplicationOutcome::ResponseTruncated => RequestEnd::Cut,
+            ApplicationOutcome::ClientClosed => RequestEnd::ClientClosed,
         };
+        let outcome = request.outcome(end, passing.flow.response, took);
         let ends = ConnectionAddresses::inbound(service, caller);
-        let (waited, bytes) = match &answer {
-            ApplicationOutcome::Done(done, waited) => {
-                (Some(waited.saturating_sub(began)), done.bytes)
-            }
-            _ => (None, (0, 0)),
+        let waited = match &answer {
+            ApplicationOutcome::Done(_, waited) => Some(waited.saturating_sub(began)),
+            _ => None,
         };
         let mut telemetry = self.recorder.metrics();
-        let counts = telemetry.answered(pair, status, reason, took, bytes);
-        let is_denied = matches!(status, 401 | 403) && reason.is_some();
+        let counts = telemetry.count_request(pair, outcome, took);
+        let is_denied = matches!(outcome.http_status, 401 | 403) && outcome.reason.is_some();
         if !is_denied {
             request.with_view(|seen| counts.paths.count(seen.method, seen.path));
         }
@@ -393,18 +418,18 @@ impl ProxyShard {
         };
         let finished = FinishedRequest {
             request,
-            trace,
+            changes: &tokens,
+            spans: OpenSpans::new(SpanKind::Server, trace, began),
+            route: "",
             notes: &notes,
         };
-        let ended = (took, is_well(status, reason));
+        let ended = (took, outcome);
         self.recorder
             .write_request(service, pair, Some(finished), ended, |record| {
                 AccessRecord {
                     protocol: protocol(service),
-                    status,
-                    reason: reason.unwrap_or_default(),
                     detail,
-                    bytes,
+                    bytes: passing.flow.response.bytes,
                     waited,
                     upstream: ends.upstream,
                     local: ends.local,
@@ -414,22 +439,16 @@ impl ProxyShard {
             });
         match answer {
             ApplicationOutcome::Done(done, _) => {
-                let after = if done.downstream_reusable {
-                    ConnectionReuse::Next
-                } else {
-                    ConnectionReuse::End
-                };
-                InboundOutcome::Forwarded(after, done.status, done.bytes)
+                InboundOutcome::Forwarded(ConnectionReuse::after(&done))
             }
-            ApplicationOutcome::Declined(_) => InboundOutcome::Declined,
+            ApplicationOutcome::Declined => InboundOutcome::Declined,
             ApplicationOutcome::Refused(refused, failure) => {
                 self.recorder
                     .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 InboundOutcome::Refused(refused, failure)
             }
-            ApplicationOutcome::ResponseTruncated | ApplicationOutcome::ClientClosed => {
-                InboundOutcome::Forwarded(ConnectionReuse::Abort, 0, (0, 0))
-            }
+            ApplicationOutcome::ResponseTruncated => InboundOutcome::ResponseTruncated,
+            ApplicationOutcome::ClientClosed => InboundOutcome::ClientClosed,
         }
     }
 
@@ -438,16 +457,22 @@ impl ProxyShard {
         &self,
         call: &InboundCall<'_>,
         downstream: &mut HttpConnection<A>,
-        mut passing: InboundRequest<'_>,
+        passing: &mut InboundRequest<'_>,
+        tokens: &mut VerifiedTokens,
     ) -> ApplicationOutcome {
         let (service, request) = (call.service, passing.request);
         let Some(inbound) = &service.inbound else {
             return ApplicationOutcome::ResponseTruncated;
         };
-        let admitted = self.admit_request(call, inbound, request, downstream).await;
-        let (tokens, _permit) = match admitted {
+        let admitted = self
+            .admit_request(call, inbound, request, downstream, tokens)
+            .await;
+        let _permit = match admitted {
             Ok(admitted) => admitted,
-            Err(refused) => return ApplicationOutcome::not_admitted(refused),
+            Err(refused) => {
+                distrust_claims(&inbound.authorizers, request, tokens);
+                return ApplicationOutcome::not_admitted(refused);
+            }
         };
         let Some(address) = inbound.application_at(passing.port) else {
             let cause = RefusalCause::no_port(passing.port);
@@ -456,9 +481,9 @@ impl ProxyShard {
         if inbound.external.is_none() {
             call.notes.note(|| format!("application {address}"));
         }
-        passing.timeouts.beginning = response_head_timeout(inbound, request);
-        let traced = call.trace.map(|trace| trace.fields()).unwrap_or_default();
-        let (set, removed) = call.header_changes(inbound, &traced, &tokens);
+        let (context, time_left) = call.context_headers(request, self.context.clock.monotonic());
+        passing.timeouts.beginning = response_head_timeout(inbound, request, time_left);
+        let (set, removed) = call.header_changes(inbound, &context, tokens);
         let mut attempts = ConnectionAttempts::default();
         loop {
             let from = (request, call.caller.address);
@@ -466,13 +491,7 @@ impl ProxyShard {
                 self.connect_application(service, inbound, address, from, attempts.needs_new);
             let (mut application, instance) = match connecting.await {
                 Ok(found) => found,
-                Err(cause) => {
-                    let detail = format!(
-                        "cannot connect to the application of {}: {}",
-                        service.name, cause.detail
-                    );
-                    return ApplicationOutcome::unreachable(cause.reason, detail);
-                }
+                Err(cause) => return ApplicationOutcome::not_connected(&service.name, &cause),
             };
             let address = instance
                 .as_ref()
@@ -493,11 +512,11 @@ impl ProxyShard {
             let is_http2 = matches!(application.connection.io, HttpTransport::Http2(_));
             let sent_at =
                 (!application.was_idle && !is_http2).then(|| self.context.clock.monotonic());
-            let (outcome, response) = passing
+            let (outcome, response_began) = passing
                 .send(
                     downstream,
                     &mut application,
-                    (headers, &tokens.response),
+                    (headers, tokens),
                     &*self.context.clock,
                 )
                 .await;
@@ -516,11 +535,9 @@ impl ProxyShard {
                             .map_or(PoolKey::Application(address), CalledInstance::pool_key);
                         self.pools.keep(key, application.connection);
                     }
-                    return ApplicationOutcome::Done(done, response.began);
+                    return ApplicationOutcome::Done(done, response_began);
                 }
-                Err(ExchangeError::Declined) => {
-                    return ApplicationOutcome::Declined(response.status);
-                }
+                Err(ExchangeError::Declined) => return ApplicationOutcome::Declined,
                 Err(error) => error,
             };
             let spoken = match attempts.classify(FailedExchange::of(
@@ -555,81 +572,6 @@ impl ProxyShard {
         }
     }
 
-    /// Applies intentions, limits and authorization services. The permit is for the duration of the request.
-    async fn admit_request<A: RelayStream>(
-        &self,
-        call: &InboundCall<'_>,
-        inbound: &InboundListener,
-        request: &ParsedRequest,
-        downstream: &mut HttpConnection<A>,
-    ) -> Result<(VerifiedTokens, ConcurrencyPermit), ErrorResponse> {
-        let mut tokens = self.apply_intentions(call, inbound, request).await?;
-        let permit = apply_limits(
-            self.context.clock.monotonic(),
-            call.service,
-            inbound,
-            request,
-        )?;
-        if !inbound.authorizers.is_empty() {
-            tokens
-                .removed
-                .extend(inbound.tokens.payload_headers().map(str::to_owned));
-            let source = RequestSender {
-                address: call.caller.address,
-                caller: Some(call.caller),
-                protocol: protocol(call.service),
-            };
-            let services = (call.service, &inbound.authorizers[..]);
-            Box::pin(authorize_request(
-                self,
-                services,
-                (request, source),
-                downstream,
-                &mut tokens,
-            ))
-            .await?;
-        }
-        Ok((tokens, permit))
-    }
-
-    /// Applies the intentions. Returns what follows from the tokens that they require.
-    async fn apply_intentions(
-        &self,
-        call: &InboundCall<'_>,
-        inbound: &InboundListener,
-        request: &ParsedRequest,
-    ) -> Result<VerifiedTokens, ErrorResponse> {
-        let InboundCall {
-            service,
-            caller,
-            notes,
-            ..
-        } = *call;
-        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-        if now > caller.not_after {
-            let detail = "the caller's certificate has expired";
-            return Err(ErrorResponse::new(403, "proxy.identity", detail));
-        }
-        let name = caller.service();
-        let (decision, tokens) = self
-            .tokens
-            .judge_request(service, inbound, name, request)
-            .await;
-        let is_audited = inbound.intentions.is_audited(&decision);
-        let result = match (decision.allowed || is_audited, tokens) {
-            (true, tokens) => Ok(tokens.unwrap_or_default()),
-            (false, Err(refusal)) => Err(refusal.into()),
-            (false, Ok(_)) => {
-                let detail = records::denial(&decision);
-                Err(ErrorResponse::new(403, decision.reason, detail))
-            }
-        };
-        notes.is_audited.set(is_audited);
-        notes.note(|| records::verdict(&decision, is_audited));
-        notes.decision.replace(Some(decision));
-        result
-    }
-
     async fn relay_upgraded<A: RelayStream>(
         &self,
         call: &InboundCall<'_>,
@@ -643,49 +585,17 @@ impl ProxyShard {
             ..
         } = *call;
         let began = self.context.clock.monotonic();
-        self.recorder.metrics().opened(pair);
+        let counter = self.recorder.opened(pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         self.connections.watch(
             service,
             caller,
             IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
         );
-        let outcome = ConnectionRelay::new(upstream, downstream, relay_handle).await;
+        let outcome = ConnectionRelay::new(upstream, downstream, relay_handle, counter).await;
         let took = self.context.clock.monotonic().saturating_sub(began);
         self.recorder.metrics().closed(pair, &outcome, took);
     }
-}
-
-/// The peer's service for which a mesh gateway has routed the request; `None`: `caller` sends it for itself.
-fn routed_caller(
-    service: &MeshService,
-    caller: &AuthenticatedCaller,
-    request: &ParsedRequest,
-) -> Result<Option<Rc<AuthenticatedCaller>>, ErrorResponse> {
-    if !caller.is_routing_gateway(service) {
-        return Ok(None);
-    }
-    let Some(named) = request.joined_values(PEER_CALLER) else {
-        return Ok(None);
-    };
-    let named = std::str::from_utf8(&named)
-        .ok()
-        .and_then(|text| text.split_once(' '));
-    let Some((peer, Ok(id))) = named.map(|(peer, id)| (peer, SpiffeId::parse(id))) else {
-        return Err(ErrorResponse::new(
-            403,
-            "proxy.identity",
-            "the mesh gateway has named an invalid caller",
-        ));
-    };
-    Ok(Some(Rc::new(AuthenticatedCaller {
-        peer: Some(peer.into()),
-        not_after: caller.not_after,
-        forwarded: Some(client_cert::element(&service.identity.spiffe, &[], &id)),
-        address: caller.address,
-        is_routed: true,
-        ..AuthenticatedCaller::here(id)
-    })))
 }
 
 /// The service with the proxy registration `id`, if it uses HTTP.
@@ -704,28 +614,23 @@ pub(super) fn dropped(trace: Option<TraceContext>) -> &'static [&'static str] {
     }
 }
 
-/// HTTP version of the service's application.
-fn protocol(service: &MeshService) -> &'static str {
-    let http = service.inbound.as_ref().and_then(|inbound| inbound.http);
-    match http.is_some_and(|http| http.uses_http2) {
-        true => "HTTP/2",
-        false => "HTTP/1.1",
-    }
-}
-
-/// Time for the response to begin: the smaller one of the service's and the caller's timeout.
-fn response_head_timeout(inbound: &InboundListener, request: &ParsedRequest) -> Duration {
-    let own = inbound.http.map(|http| http.timeout).unwrap_or_default();
-    let header = request.value(EXPECTED);
-    let header = header.and_then(|text| std::str::from_utf8(text).ok());
-    let header = header
-        .and_then(|text| text.parse().ok())
-        .filter(|millis| *millis > 0);
-    match header.map(Duration::from_millis) {
-        Some(caller_timeout) if own.is_zero() => caller_timeout,
-        Some(caller_timeout) => own.min(caller_timeout),
-        None => own,
-    }
+/// Time for the response to begin: the smaller one of the timeouts that the service and the caller have stated.
+fn response_head_timeout(
+    inbound: &InboundListener,
+    request: &ParsedRequest,
+    of_caller: Option<Duration>,
+) -> Duration {
+    let http = inbound.http.unwrap_or_default();
+    // The response to a gRPC stream begins with its first message, which may take any time.
+    let gives_way = http.is_timeout_default && (of_caller.is_some() || request.is_grpc());
+    deadline::sooner(
+        if gives_way {
+            Duration::ZERO
+        } else {
+            http.timeout
+        },
+        of_caller.unwrap_or_default(),
+    )
 }
 
 /// Records and logs a malformed request, which was not forwarded.
@@ -747,15 +652,14 @@ pub(super) fn record_refusal(
     refused: &ErrorResponse,
 ) {
     let took = Duration::ZERO;
-    recorder.write_request(service, pair, None, (took, false), |record| AccessRecord {
-        status: refused.status,
-        reason: refused.reason,
-        detail: &refused.detail,
-        ..record
+    let outcome = ClientOutcome::new(refused.end(), ResponseSummary::default(), None);
+    recorder.write_request(service, pair, None, (took, outcome), |record| {
+        AccessRecord {
+            detail: &refused.detail,
+            ..record
+        }
     });
-    recorder
-        .metrics()
-        .answered(pair, refused.status, Some(refused.reason), took, (0, 0));
+    recorder.metrics().count_request(pair, outcome, took);
 }
 
 /// Updates `last` to the current configuration. `false`: the service was removed or no longer uses HTTP, and `last`
@@ -767,25 +671,4 @@ fn refresh(config: &RunningConfig, last: &mut (Arc<MeshService>, HttpSettings)) 
         *last = now;
     }
     is_there
-}
-
-/// Applies the limits. Returns a permit for the duration of the request.
-fn apply_limits(
-    now: Duration,
-    service: &MeshService,
-    inbound: &InboundListener,
-    request: &ParsedRequest,
-) -> Result<ConcurrencyPermit, ErrorResponse> {
-    let mut rates = inbound.rates.iter();
-    let rate = rates.find(|rate| request.with_view(|seen| rate.applies_to(seen)));
-    if let Some(Err(early)) = rate.map(|rate| rate.take(now)) {
-        return Err(ErrorResponse::too_many(&service.name, early));
-    }
-    inbound.gate.try_acquire().ok_or_else(|| {
-        let detail = format!(
-            "{} has reached its limit of concurrent requests",
-            service.name
-        );
-        ErrorResponse::new(503, "proxy.limit", detail)
-    })
 }

@@ -17,6 +17,7 @@ use crate::config::{HttpSettings, MeshService, OutboundListener, RunningConfig};
 use crate::http::client_cert::ClientCertificate;
 use crate::http::exchange::HttpConnection;
 use crate::http::http2;
+use crate::http::http2::PeerDistance;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{RelayHandle, RelayStream};
 use crate::shard::open_connections::OutgoingHandle;
@@ -106,6 +107,10 @@ impl ProxyShard {
             return calling.await;
         }
         client.protocol = "HTTP/2";
+        let distance = match client.peer_caller {
+            Some(_) => PeerDistance::Unknown,
+            None => PeerDistance::ThisMachine,
+        };
         let client = Rc::new(client);
         let open = |between| {
             let (shard, service, outbound) = (self.clone(), service.clone(), outbound.clone());
@@ -120,7 +125,7 @@ impl ProxyShard {
         let departure = self
             .connections
             .drain_requested(|config| upstream(config, id, name).is_some());
-        http2::serve(downstream, http, open, departure).await;
+        http2::serve(downstream, http, distance, open, departure).await;
     }
 
     async fn call_in_turn<A: RelayStream>(

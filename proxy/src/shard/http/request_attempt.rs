@@ -21,17 +21,20 @@ use super::inbound::{InboundOutcome, InboundRequest, dropped};
 use super::request_retries::{AttemptOutcome, RequestOutcome, RoutedRequest};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{
-    DRAINED, EXPECTED, ErrorReasons, ErrorResponse, ExchangeFailure, HttpTransport, ParsedRequest,
-    REASON, UNPROCESSED_REASONS,
+    ConnectionReuse, DRAINED, ErrorReasons, ErrorResponse, ExchangeFailure, HttpTransport,
+    ParsedRequest, REASON, UNPROCESSED_REASONS,
 };
 use crate::balance::Endpoint;
+use crate::byte_counter::ByteCounter;
 use crate::config::{MeshService, UpstreamTarget};
 use crate::filter::retry::AttemptFailure;
 use crate::http::exchange::{
     ExchangeError, HttpConnection, MessageTransfer, ReceivedResponse, exchange,
 };
 use crate::http::forward::{self, HeaderOverrides};
-use crate::http::http2::{self, Http2Connection};
+use crate::http::grpc::GrpcStatus;
+use crate::http::grpc::refusal_code;
+use crate::http::http2::{self, Http2Connection, PeerDistance};
 use crate::http::parsed_heads::ForwardedResponse;
 use crate::http::spoken_protocol::WRONG_PROTOCOL;
 use crate::http::{client_cert, deadline};
@@ -55,7 +58,7 @@ impl ProxyShard {
     ) -> AttemptOutcome {
         call.notes.remote_reason.set(None);
         let permit = Cell::new(None);
-        let status = Cell::new(0);
+
         // Whether to reject this response and to retry the request.
         let declines = |answered: &ReceivedResponse<'_>, word: Option<&str>| {
             call.response_began
@@ -63,7 +66,7 @@ impl ProxyShard {
             if call.route.retries.most == 0 {
                 return false;
             }
-            status.set(answered.head.status);
+
             let failure = failure_of(answered, word);
             let retry = call.retry_permit(
                 self.context.clock.monotonic(),
@@ -81,7 +84,9 @@ impl ProxyShard {
                 let at = (&here, target.port.as_deref());
                 let asking = self.request_local_service(call, at, downstream, flow, declines);
                 // Boxed: otherwise the task of every request would have room for the called side, too.
-                Box::pin(asking).await
+                let result = Box::pin(asking).await;
+                flow.counter.set_inbound(ByteCounter::default());
+                result
             }
             None => {
                 let at = (target, endpoint);
@@ -90,7 +95,7 @@ impl ProxyShard {
             }
         };
         match (result, permit.take()) {
-            (_, Some(permit)) => AttemptOutcome::Declined(permit, status.get()),
+            (_, Some(permit)) => AttemptOutcome::Declined(permit),
             (result, None) => result,
         }
     }
@@ -150,9 +155,13 @@ impl ProxyShard {
             () = relay_handle.stopped() => return AttemptOutcome::Final(RequestOutcome::ResponseTruncated),
         };
         match result {
-            InboundOutcome::Forwarded(after, status, bytes) => {
-                AttemptOutcome::Final(RequestOutcome::Forwarded(after, status, bytes))
+            InboundOutcome::Forwarded(after) => {
+                AttemptOutcome::Final(RequestOutcome::Forwarded(after))
             }
+            InboundOutcome::ResponseTruncated => {
+                AttemptOutcome::Final(RequestOutcome::ResponseTruncated)
+            }
+            InboundOutcome::ClientClosed => AttemptOutcome::Final(RequestOutcome::ClientClosed),
             InboundOutcome::Refused(refused, _)
                 if UNPROCESSED_REASONS.contains(&refused.reason) =>
             {
@@ -189,6 +198,9 @@ impl ProxyShard {
             // Other connections lead directly to an application, whose headers have no meaning here.
             let is_proxy = matches!(upstream.connection.io, HttpTransport::Pipe(_));
             let is_http2 = matches!(upstream.connection.io, HttpTransport::Http2(_));
+            if let HttpTransport::Pipe(pipe) = &upstream.connection.io {
+                pipe.expect_response();
+            }
             flow.restart(call.forwarded_head(self.context.clock.monotonic(), is_proxy));
             // weft's tunnels and HTTP/2 report that a request was not processed, so that it can be sent again.
             flow.keep(
@@ -254,7 +266,9 @@ impl ProxyShard {
                         self.pools
                             .keep(PoolKey::Upstream(&key), upstream.connection);
                     }
-                    return AttemptOutcome::Final(RequestOutcome::Done(done));
+                    return AttemptOutcome::Final(RequestOutcome::Forwarded(
+                        ConnectionReuse::after(&done),
+                    ));
                 }
                 (Err(ExchangeError::Declined), Some(outcome)) => return *outcome,
                 (Err(error), _) => error,
@@ -319,7 +333,11 @@ impl ProxyShard {
                 HttpTransport::Pipe(pipe)
             }
             UpstreamConnection::Direct(stream) if call.http.uses_http2 => {
-                let handshake = timeout(limit, Box::pin(Http2Connection::new(*stream))).await;
+                let handshake = timeout(
+                    limit,
+                    Box::pin(Http2Connection::new(*stream, PeerDistance::Unknown)),
+                )
+                .await;
                 let late = |_| RefusalCause::new("proxy.connect_timeout");
                 let open = handshake.map_err(late)?;
                 let open = open.map_err(|cause| RefusalCause::with("proxy.connect", &cause))?;
@@ -358,14 +376,14 @@ fn failure_of(answered: &ReceivedResponse<'_>, word: Option<&str>) -> AttemptFai
     if value("x-envoy-ratelimited").is_some() {
         return AttemptFailure::RateLimited;
     }
-    let grpc = value("grpc-status").and_then(|code| std::str::from_utf8(code).ok()?.parse().ok());
+    let grpc = answered.grpc_status().map(GrpcStatus::code);
     match word {
         Some("proxy.application_gone" | "proxy.application_protocol" | WRONG_PROTOCOL) => {
             AttemptFailure::Reset
         }
         Some("proxy.timeout") => AttemptFailure::NoResponse,
         Some(word) if word.starts_with("http.") => AttemptFailure::BadRequest,
-        Some(_) if grpc == Some(forward::grpc_status(403)) => AttemptFailure::Status(403, grpc),
+        Some(_) if grpc == Some(refusal_code(403)) => AttemptFailure::Status(403, grpc),
         _ => AttemptFailure::Status(head.status, grpc),
     }
 }
@@ -456,37 +474,33 @@ impl RoutedRequest<'_> {
         let left = (!self.limit.is_zero()).then(|| self.limit.saturating_sub(took));
         let try_timeout = Some(self.route.try_timeout).filter(|time| !time.is_zero());
         let left = left.into_iter().chain(try_timeout).min();
-        let mut digits = itoa::Buffer::new();
-        let millis = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-        let millis = millis.map(|millis| digits.format(millis.max(1)));
-        let grpc = left.filter(|_| request.has(deadline::GRPC_TIMEOUT));
-        let grpc = grpc.map(deadline::text);
-        let original = matches!(self.target, Cow::Owned(_)).then(|| request.target());
+        let original =
+            matches!(self.target, Cow::Owned(_)).then(|| self.tokens.target(request.target()));
         let peer_caller = self
             .peer_caller
             .map(|caller| format!("{} {}", caller.service().peer, caller.id));
         let fields = [
             ("x-request-id", self.id.as_deref()),
-            (EXPECTED, millis),
-            (deadline::GRPC_TIMEOUT, grpc.as_deref()),
-            (ORIGINAL_PATH, original),
+            (ORIGINAL_PATH, original.as_deref()),
             (PEER_CALLER, peer_caller.as_deref()),
         ];
-        let traced = self.trace.map(|trace| trace.fields()).unwrap_or_default();
-        let traced = traced.iter().map(|(name, value)| (*name, value.as_str()));
+        let trace = self.spans.innermost();
+        let mut context = trace.map(|trace| trace.fields()).unwrap_or_default();
+        context.extend(request.deadlines().passed_on(took, left).fields());
+        let context = context.iter().map(|(name, value)| (*name, value.as_str()));
         let present = fields.into_iter();
         let present = present.filter_map(|(name, value)| Some((name, value?)));
         let changes = self.fill(&self.split.request);
         let forwarded = request.forwarded.fields(&request.bytes);
         let forwarded = forwarded.filter(|(name, _)| !changes.replaces(name));
-        let mut set: Vec<(&str, &str)> = present.chain(traced).chain(forwarded).collect();
+        let mut set: Vec<(&str, &str)> = present.chain(context).chain(forwarded).collect();
+        set.retain(|(name, _)| !self.tokens.set.iter().any(|(other, _)| other == name));
         let payloads = self.tokens.set.iter();
         let payloads = payloads.map(|(name, value)| (name.as_str(), value.as_str()));
         set.extend(payloads.filter(|(name, _)| !changes.replaces(&name.to_ascii_lowercase())));
-        let mut removed = Cow::Borrowed(dropped(self.trace));
-        if !self.tokens.removed.is_empty() {
-            let of_tokens = self.tokens.removed.iter().map(String::as_str);
-            removed.to_mut().extend(of_tokens);
+        let mut removed = Cow::Borrowed(dropped(trace));
+        for name in self.tokens.withheld() {
+            removed.to_mut().push(name);
         }
         let fields = HeaderOverrides {
             set: &set,
@@ -500,6 +514,11 @@ impl RoutedRequest<'_> {
                 .and_then(|filters| filters.host.as_deref()),
             is_for_proxy,
         };
-        forward::request(&request.head, &request.bytes, &self.target, fields)
+        forward::request(
+            &request.head,
+            &request.bytes,
+            &self.tokens.target(&self.target),
+            fields,
+        )
     }
 }

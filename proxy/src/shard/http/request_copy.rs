@@ -35,7 +35,7 @@ use crate::jwt::VerifiedTokens;
 use crate::observe::telemetry::ServicePair;
 use crate::relay::RelayStream;
 use crate::shard::recorder::ShardRecorder;
-use crate::shard::recorder::records::RequestNotes;
+use crate::shard::recorder::records::{OpenSpans, RequestNotes};
 
 /// Maximum number of requests of a shard that are copied at once, from the beginning of the original on. Further ones
 /// are not mirrored.
@@ -170,14 +170,14 @@ impl ProxyShard {
             peer_caller: copy.peer_caller.as_deref(),
             is_from_outside: false,
             is_copy: true,
-            trace: None,
+            spans: OpenSpans::default(),
             last_attempt: Cell::new((None, 0)),
             response_began: Cell::new(None),
             notes: RequestNotes::default(),
         };
         let mut downstream = HttpConnection::with_input(ResponseBuffer(None), copy.body);
         let outcome = timeout(COPY_TIMEOUT, self.try_endpoints(&call, &mut downstream)).await;
-        let status = outcome.map_or(0, |outcome| outcome.result().0);
+        let status = outcome.map_or(0, |outcome| call.outcome(&outcome, Duration::ZERO).status());
         let mut telemetry = self.recorder.metrics();
         let mirrors = telemetry.mirrors(&copy.pair);
         match status / 100 == copy.status / 100 {

@@ -1,11 +1,14 @@
 //! What a route does with a request before it is forwarded, and with the headers of its response.
 //!
-//! The order is: CORS preflight, rate limits, tokens, rate limits by claim, authorization services, the route's own
-//! response. Browsers send preflight requests without a token, and limits spare the work that follows them.
+//! The order is: client networks, CORS preflight, rate limits, tokens, authorization services, the route's own response.
+//! Browsers send preflight requests without a token. Limits spare the work that follows them, so each applies as soon as
+//! the claim or header by which it tells clients apart is final.
 //!
 //! Never: decides for a single filter; [`crate::filter`] does.
 
 use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
 
 use weft_catalog::request_conditions::RequestAttributes;
 
@@ -14,10 +17,16 @@ use super::authorization::{RequestSender, authorize_request};
 use super::outbound::DownstreamClient;
 use super::request_retries::RoutedRequest;
 use super::{ErrorResponse, ParsedRequest, split_query};
+use crate::config::GatewayPort;
+use crate::filter::authorize::REQUEST_ID;
 use crate::filter::headers::HeaderChanges;
-use crate::filter::{ActiveFilters, compress, cors};
+use crate::filter::rate::RequestRateLimit;
+use crate::filter::route_rate::{ClientKey, RouteRateLimit};
+use crate::filter::{ActiveFilters, CLIENT_NETWORK, compress, cors};
 use crate::http::exchange::HttpConnection;
-use crate::http::route::RequestRoute;
+use crate::http::forward::is_same_name;
+use crate::http::route::{RequestRoute, hash_request};
+use crate::jwt::VerifiedTokens;
 use crate::relay::RelayStream;
 
 /// Number of redirects in a row that count as a loop. Browsers give up after 20.
@@ -33,27 +42,40 @@ pub(super) async fn admit<A: RelayStream>(
     let (request, filters) = (call.request, call.route.filters.as_deref());
     downstream.compression = None;
     if let Some(filters) = filters {
+        let address = client
+            .address
+            .map(|address| address.ip())
+            .filter(|_| !request.forwarded.is_client_unknown);
+        if !filters.admits(address) {
+            let address =
+                address.map_or_else(|| "the client".to_owned(), |address| address.to_string());
+            return Err(ErrorResponse::new(
+                403,
+                CLIENT_NETWORK,
+                format!("{address} is not in AllowedClientNetworks"),
+            ));
+        }
         answer_preflight(filters, request)?;
         let accepted = request.joined_values("accept-encoding");
         downstream.compression = filters
             .compression
             .clone()
             .filter(|_| accepted.is_some_and(|list| compress::accepts_gzip(&list)));
-        limit_rates(call, filters, false)?;
     }
-    let mut rates = call.service.gateway_rates.iter();
-    if let Some(rate) = rates.find(|rate| request.with_view(|seen| rate.applies_to(seen))) {
-        rate.take(call.began)
-            .map_err(|early| ErrorResponse::too_many(&call.service.name, early))?;
-    }
+    let mut taken = TakenAllowances::default();
+    taken.take(call, client, RateStage::Arrived)?;
     call.tokens = shard.tokens.verify_route_tokens(call, client).await?;
     if let Some(filters) = filters {
-        limit_rates(call, filters, true)?;
+        taken.take(call, client, RateStage::Verified)?;
         if !filters.authorizers.is_empty() {
             let source = RequestSender {
                 address: client.address,
                 caller: None,
                 protocol: client.protocol,
+                certificate: call.certificate,
+                local: client.gateway,
+                headers: call.headers_about_client(),
+                trace: call.spans.innermost(),
             };
             let services = (call.service, &filters.authorizers[..]);
             Box::pin(authorize_request(
@@ -64,7 +86,17 @@ pub(super) async fn admit<A: RelayStream>(
                 &mut call.tokens,
             ))
             .await?;
+            taken.take(call, client, RateStage::Authorized)?;
         }
+    }
+    if call.tokens != VerifiedTokens::default() && !call.branch.hash.is_empty() {
+        let (source, rng) = (
+            client.address.map(|address| address.ip()),
+            &mut *shard.context.rng.borrow_mut(),
+        );
+        call.hashed = request.authorized(&call.tokens).with_view(|seen| {
+            hash_request(&call.branch.hash, seen, source, &mut call.new_cookies, rng)
+        });
     }
     match &call.route.response {
         None => Ok(()),
@@ -107,32 +139,106 @@ fn answer_preflight(filters: &ActiveFilters, request: &ParsedRequest) -> Result<
     })
 }
 
-/// Applies the limits that need a claim, or the others.
-fn limit_rates(
-    call: &RoutedRequest<'_>,
-    filters: &ActiveFilters,
-    by_claim: bool,
-) -> Result<(), ErrorResponse> {
-    for limit in filters
-        .rates
-        .iter()
-        .filter(|limit| limit.plan.by_claim.is_empty() != by_claim)
-    {
-        // Only the first value: otherwise a client gets a new allowance by repeating the header.
-        let name = Some(&limit.plan.by_header).filter(|name| !name.is_empty());
-        let header = name
-            .and_then(|name| call.request.value(name))
-            .unwrap_or_default();
-        let client = (
-            call.client.map(|at| at.ip()),
-            header,
-            call.tokens.claims.as_deref(),
-        );
-        limit
-            .take(call.began, client)
-            .map_err(|early| ErrorResponse::too_many("this route", early))?;
+/// When a rate limit applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RateStage {
+    Arrived,
+    Verified,
+    Authorized,
+}
+
+impl RateStage {
+    fn of(
+        limit: &RouteRateLimit,
+        filters: &ActiveFilters,
+        port: Option<&Arc<GatewayPort>>,
+    ) -> Self {
+        let name = limit.plan.by_header.to_ascii_lowercase();
+        let mut payloads = port
+            .into_iter()
+            .flat_map(|port| port.tokens.payload_headers());
+        if !name.is_empty()
+            && filters
+                .authorizers
+                .iter()
+                .any(|service| service.may_set(&name))
+        {
+            Self::Authorized
+        } else if !limit.plan.by_claim.is_empty()
+            || payloads.any(|other| is_same_name(&name, other))
+        {
+            Self::Verified
+        } else {
+            Self::Arrived
+        }
     }
-    Ok(())
+}
+
+/// The limits that have counted a request. If a further one refuses it, they take it back: otherwise a client above its
+/// own limit would use up that of all.
+#[derive(Default)]
+struct TakenAllowances<'a> {
+    of_route: Vec<(&'a RouteRateLimit, ClientKey)>,
+    of_gateway: Option<&'a RequestRateLimit>,
+}
+
+impl<'a> TakenAllowances<'a> {
+    fn take(
+        &mut self,
+        call: &RoutedRequest<'a>,
+        client: &DownstreamClient,
+        stage: RateStage,
+    ) -> Result<(), ErrorResponse> {
+        if let Some(filters) = &call.route.filters {
+            let port = client
+                .gateway
+                .and_then(|bind| call.service.gateway_port(bind));
+            for limit in filters
+                .rates
+                .iter()
+                .filter(|limit| RateStage::of(limit, filters, port) == stage)
+            {
+                // Only the first value: otherwise a client gets a new allowance by repeating the header.
+                let name = Some(&limit.plan.by_header).filter(|name| !name.is_empty());
+                let header = name.and_then(|name| {
+                    call.request
+                        .authorized(&call.tokens)
+                        .values(name)
+                        .first()
+                        .copied()
+                });
+                let client = (
+                    call.client.map(|at| at.ip()),
+                    header.unwrap_or_default(),
+                    call.tokens.claims.as_deref(),
+                );
+                let key = limit
+                    .take(call.began, client)
+                    .map_err(|early| self.refuse("this route", early))?;
+                self.of_route.push((limit, key));
+            }
+        }
+        let mut rates = call.service.gateway_rates.iter();
+        if stage == RateStage::Arrived
+            && let Some(rate) =
+                rates.find(|rate| call.request.with_view(|seen| rate.applies_to(seen)))
+        {
+            rate.take(call.began)
+                .map_err(|early| self.refuse(&call.service.name, early))?;
+            self.of_gateway = Some(rate);
+        }
+        Ok(())
+    }
+
+    fn refuse(&self, name: &str, again_in: Duration) -> ErrorResponse {
+        for (limit, key) in &self.of_route {
+            limit.give_back(*key);
+        }
+        if let Some(limit) = self.of_gateway {
+            limit.give_back();
+        }
+        ErrorResponse::too_many(name, again_in)
+    }
 }
 
 /// Whether the client would come back to these routes for ever.
@@ -171,6 +277,18 @@ fn is_redirect_loop(call: &RoutedRequest<'_>) -> bool {
 }
 
 impl RoutedRequest<'_> {
+    /// The request's id, and the headers that the route fills with the client's address or certificate.
+    fn headers_about_client(&self) -> HeaderChanges {
+        let mut set = self.split.request.set.clone();
+        set.retain(|(_, value)| value.contains("%DOWNSTREAM_"));
+        set.extend(self.id.clone().map(|id| (REQUEST_ID.to_owned(), id)));
+        self.fill(&HeaderChanges {
+            set,
+            ..HeaderChanges::default()
+        })
+        .into_owned()
+    }
+
     /// Changes to the headers of any response to the request, also of those that the proxy makes.
     pub(super) fn response_changes(&self) -> Cow<'_, HeaderChanges> {
         let mut changes = self.fill(&self.split.response);

@@ -24,7 +24,7 @@ use bytes::BytesMut;
 use super::super::AuthenticatedCaller;
 use super::super::outbound::NO_GATEWAY;
 use super::super::{ProxyShard, RefusalCause};
-use super::authorization::DENIED;
+use super::authorization::{DENIED, distrust_claims};
 use super::injected_fault::inject_fault;
 use super::outbound::DownstreamClient;
 use super::request_copy::{MirrorPermit, MirroredBody};
@@ -36,24 +36,25 @@ use crate::config::{
     ConcurrencyPermit, HttpSettings, MeshService, NO_INTENTIONS, OutboundListener, UpstreamBranch,
     UpstreamTarget,
 };
+use crate::filter::CLIENT_NETWORK;
 use crate::filter::fault::{FAULT_DELAY, InjectedFault};
 use crate::filter::headers::HeaderChanges;
 use crate::filter::retry::{AttemptFailure, RetryCondition, RouteRetryPolicy};
 use crate::http::client_cert::ClientCertificate;
-use crate::http::exchange::{ExchangeOutcome, HttpConnection, MessageTransfer, ResponseTimeouts};
+use crate::http::deadline;
+use crate::http::exchange::{HttpConnection, MessageTransfer, ResponseTimeouts};
+use crate::http::grpc::refusal_code;
 use crate::http::header_variables::HeaderVariables;
 use crate::http::route::{NewCookie, RequestRoute, TrafficSplit};
-use crate::http::{deadline, forward};
 use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
+use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
-use crate::observe::trace::TraceContext;
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
 use crate::shard::context::ShardContext;
 use crate::shard::open_connections::OutgoingHandle;
 use crate::shard::recorder::ShardRecorder;
-use crate::shard::recorder::is_well;
-use crate::shard::recorder::records::{FinishedRequest, RequestNotes};
+use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
 /// Maximum number of endpoints tried for a request that none of them has received.
 const TRIES: usize = 3;
@@ -101,8 +102,7 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) peer_caller: Option<&'a AuthenticatedCaller>,
     /// Whether this is the copy of a mirrored request.
     pub(super) is_copy: bool,
-    /// `None`: tracing is disabled.
-    pub(super) trace: Option<TraceContext>,
+    pub(super) spans: OpenSpans,
     /// The last endpoint tried, and the number of attempts.
     pub(super) last_attempt: Cell<(Option<SocketAddr>, u32)>,
     pub(super) response_began: Cell<Option<Duration>>,
@@ -111,37 +111,12 @@ pub(super) struct RoutedRequest<'a> {
 
 /// Result of a request.
 pub(super) enum RequestOutcome {
-    Done(ExchangeOutcome),
-    /// The response was sent, with this status and these sizes of the request's and the response's body.
-    Forwarded(ConnectionReuse, u16, (u64, u64)),
+    /// The response was sent.
+    Forwarded(ConnectionReuse),
     Upgraded(HttpConnection<HttpTransport>),
     Refused(ErrorResponse),
     ResponseTruncated,
     ClientClosed,
-}
-
-impl RequestOutcome {
-    /// The status, and the reason id if the application did not answer. Status 0: there was no response.
-    pub(super) fn result(&self) -> (u16, Option<&'static str>) {
-        match self {
-            Self::Forwarded(_, status, _) => (*status, None),
-            Self::Done(done) => (done.status, None),
-            Self::Refused(refused) => (refused.status, refused.failure()),
-            Self::ResponseTruncated | Self::Upgraded(_) => (0, Some("proxy.answer_cut")),
-            Self::ClientClosed => (0, Some("proxy.client_gone")),
-        }
-    }
-
-    /// Sizes of the request's and the response's body, as far as known.
-    fn bytes(&self) -> (u64, u64) {
-        match self {
-            Self::Done(done) => done.bytes,
-            Self::Forwarded(_, _, bytes) => *bytes,
-            Self::Upgraded(_) | Self::Refused(_) | Self::ResponseTruncated | Self::ClientClosed => {
-                (0, 0)
-            }
-        }
-    }
 }
 
 /// Result of one attempt.
@@ -151,20 +126,41 @@ pub(super) enum AttemptOutcome {
     Unprocessed(ErrorResponse),
     /// The application may have received the request, but there was no response.
     Failed(ErrorResponse, AttemptFailure),
-    /// The response, with this status, was rejected for a retry. The permit is for that retry.
-    Declined(ConcurrencyPermit, u16),
+    /// The response was rejected for a retry. The permit is for that retry.
+    Declined(ConcurrencyPermit),
 }
 
 impl AttemptOutcome {
     /// Whether the endpoint is healthy, or how it has failed; `None`: the result does not show that.
-    fn verdict(&self) -> Option<Result<(), EndpointFailure>> {
-        let of_status = |status| Some(EndpointFailure::of_status(status).map_or(Ok(()), Err));
+    fn verdict(
+        &self,
+        call: &RoutedRequest<'_>,
+        context: &ShardContext,
+    ) -> Option<Result<(), EndpointFailure>> {
+        // A client with a short deadline must not eject the instance for all others.
+        let is_past_deadline = || {
+            call.request
+                .deadlines()
+                .has_passed(context.clock.monotonic().saturating_sub(call.began))
+        };
+        let of_status = |status| match status {
+            504 if is_past_deadline() => None,
+            status => Some(EndpointFailure::of_status(status).map_or(Ok(()), Err)),
+        };
+        let response = call.notes.response.get();
         match self {
-            Self::Final(RequestOutcome::Done(done)) => of_status(done.status),
-            Self::Final(RequestOutcome::Forwarded(_, status, _)) | Self::Declined(_, status) => {
-                of_status(*status)
+            Self::Final(RequestOutcome::Forwarded(_) | RequestOutcome::Upgraded(_))
+            | Self::Declined(_) => of_status(
+                call.request
+                    .outcome(RequestEnd::Answered, response, Duration::ZERO)
+                    .status(),
+            ),
+            Self::Final(RequestOutcome::ClientClosed) if response.status != 0 => {
+                of_status(ClientOutcome::new(RequestEnd::ClientClosed, response, None).status())
             }
-            Self::Final(RequestOutcome::Upgraded(_)) => Some(Ok(())),
+            Self::Final(RequestOutcome::ResponseTruncated) if response.is_lost => {
+                Some(Err(EndpointFailure::Gateway))
+            }
             Self::Final(_) | Self::Failed(_, AttemptFailure::BadRequest) => None,
             Self::Failed(refused, _) => of_status(refused.status),
             // A new instance would be ejected just when it is ready.
@@ -179,13 +175,16 @@ impl AttemptOutcome {
 }
 
 /// Why an attempt is followed by another one, for people.
-fn retry_cause(attempt: &AttemptOutcome) -> String {
+fn retry_cause(attempt: &AttemptOutcome, response: ResponseSummary) -> String {
     match attempt {
         AttemptOutcome::Final(_) => String::new(),
         AttemptOutcome::Unprocessed(refused) | AttemptOutcome::Failed(refused, _) => {
             refused.detail.clone()
         }
-        AttemptOutcome::Declined(_, status) => format!("status {status}"),
+        AttemptOutcome::Declined(_) => match response.grpc_status {
+            Some(status) => format!("gRPC status {}", status.name()),
+            None => format!("status {}", response.status),
+        },
     }
 }
 
@@ -199,8 +198,7 @@ fn note_attempt(
     if let Some(cause) = cause {
         call.notes.note(|| format!("retry {tries}: {cause}"));
     }
-    let first = call.branch.targets.first();
-    if first.is_some_and(|first| !std::ptr::eq(first, target)) {
+    if call.branch.is_failover(target) {
         call.notes
             .note(|| format!("failover to {}", target.label()));
     }
@@ -224,8 +222,17 @@ impl ProxyShard {
         let mut call = route(self, (service, outbound), http, client, request, began);
         let pair = call.pair;
         let answer = if let Err(response) = admit(self, &mut call, client, downstream).await {
+            if let Some(filters) = &call.route.filters {
+                distrust_claims(&filters.authorizers, request, &mut call.tokens);
+            }
             RequestOutcome::Refused(response)
         } else if let Some(_permits) = outbound.gate.try_acquire_with(call.branch.gate.as_ref()) {
+            if let Some((server, _)) = call.spans.server {
+                call.spans.client = Some((
+                    server.child(&mut *self.context.rng.borrow_mut()),
+                    self.context.clock.monotonic(),
+                ));
+            }
             let injected = if call.fault == InjectedFault::default() {
                 None
             } else {
@@ -246,7 +253,10 @@ impl ProxyShard {
                 RequestOutcome::Upgraded(upstream) => {
                     let relaying = self.relay_out((service, outbound), pair, downstream, upstream);
                     let bytes = Box::pin(relaying).await;
-                    RequestOutcome::Forwarded(ConnectionReuse::End, 101, bytes)
+                    call.notes
+                        .response
+                        .update(|response| ResponseSummary { bytes, ..response });
+                    RequestOutcome::Forwarded(ConnectionReuse::End)
                 }
                 answer => answer,
             }
@@ -257,34 +267,21 @@ impl ProxyShard {
         };
         let now = self.context.clock.monotonic();
         // The request ends with the upgrade; what follows is counted as a connection.
-        let over = match &answer {
-            RequestOutcome::Forwarded(_, 101, _) => call.response_began.get().unwrap_or(now),
+        let over = match call.notes.response.get().status {
+            101 => call.response_began.get().unwrap_or(now),
             _ => now,
         };
         let took = over.saturating_sub(began);
-        let (status, reason) = answer.result();
-        let reason = reason.or(call.notes.remote_reason.get());
-        // Bytes after an upgrade are counted with the connection.
-        let counted = if status == 101 {
-            (0, 0)
-        } else {
-            answer.bytes()
-        };
+        let outcome = call.outcome(&answer, took);
+        let status = outcome.status();
         {
             let mut metrics = self.recorder.metrics();
-            let counts = metrics.answered(pair, status, reason, took, counted);
-            if reason.is_none() && (1..400).contains(&status) {
+            let counts = metrics.count_request(pair, outcome, took);
+            if outcome.is_success() && status < 400 {
                 counts.last_success_millis = self.context.clock.wall().get();
             }
         }
-        write_call(
-            &self.recorder,
-            &call,
-            client,
-            &answer,
-            (status, reason),
-            took,
-        );
+        write_call(&self.recorder, &call, client, &answer, outcome, took);
         for mirror in std::mem::take(&mut call.mirrors)
             .into_iter()
             .filter(|_| status != 0)
@@ -292,14 +289,13 @@ impl ProxyShard {
             self.send_copy(&call, client, mirror, status);
         }
         match answer {
-            RequestOutcome::Forwarded(after, ..) => after,
-            RequestOutcome::Done(done) if done.downstream_reusable => ConnectionReuse::Next,
-            RequestOutcome::Done(_) => ConnectionReuse::End,
+            RequestOutcome::Forwarded(after) => after,
             RequestOutcome::Refused(refused) => {
                 // Requests without a route or a valid token are usual at a gateway.
                 let is_usual = refused.status == 404 && call.route.response.is_some()
                     || client.gateway.is_some()
-                        && (refused.status == 401 || refused.reason == DENIED);
+                        && (refused.status == 401
+                            || matches!(refused.reason, DENIED | CLIENT_NETWORK));
                 if refused.is_failure && !is_usual {
                     self.recorder
                         .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
@@ -329,6 +325,9 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
     ) -> RequestOutcome {
         let mut flow = MessageTransfer::new(BytesMut::new(), call.request.head.length);
+        if !call.is_copy {
+            flow.counter = self.recorder.byte_counter(call.pair);
+        }
         if !call.mirrors.is_empty() {
             flow.copy_body();
         }
@@ -356,6 +355,7 @@ impl ProxyShard {
         // `unseen`: attempts in which no application received the request. `again`: retries that the route permitted.
         let (mut unseen, mut again) = (0, 0);
         let mut last = None;
+        let mut has_failed_over = call.is_copy;
         let mut _permit;
         // Why the last attempt is repeated, if a tap can select the request.
         let mut cause: Option<String> = None;
@@ -401,12 +401,22 @@ impl ProxyShard {
             if call.notes.may_be_tapped() {
                 note_attempt(call, (target, &endpoint), tries, cause.take());
             }
+            if call.branch.is_failover(target) && !std::mem::replace(&mut has_failed_over, true) {
+                self.recorder.metrics().of(call.pair).failovers += 1;
+            }
             let active = endpoint.state.begin();
             let result = self
                 .try_endpoint(call, (target, &endpoint), downstream, flow, again)
                 .await;
-            cause = call.notes.may_be_tapped().then(|| retry_cause(&result));
-            if let Some(verdict) = result.verdict().filter(|_| !call.is_copy) {
+            call.notes.response.set(flow.response);
+            cause = call
+                .notes
+                .may_be_tapped()
+                .then(|| retry_cause(&result, flow.response));
+            if let Some(verdict) = result
+                .verdict(call, &self.context)
+                .filter(|_| !call.is_copy)
+            {
                 if let Some(began) = call.response_began.get().filter(|began| *began >= now) {
                     endpoint.state.record_latency(began - now, began);
                 }
@@ -425,7 +435,7 @@ impl ProxyShard {
                     (refused, AttemptFailure::Connect)
                 }
                 AttemptOutcome::Failed(refused, failure) => (refused, failure),
-                AttemptOutcome::Declined(permit, _) => {
+                AttemptOutcome::Declined(permit) => {
                     _permit = permit;
                     again += 1;
                     pause_before_retry(&self.context, again).await;
@@ -456,11 +466,11 @@ impl ProxyShard {
         upstream: HttpConnection<HttpTransport>,
     ) -> (u64, u64) {
         let began = self.context.clock.monotonic();
-        self.recorder.metrics().opened(pair);
+        let counter = self.recorder.opened(pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.idle_timeout);
         self.connections.watch_call(service, Some(outbound), relay);
-        let outcome = ConnectionRelay::new(downstream, upstream, relay_handle).await;
+        let outcome = ConnectionRelay::new(downstream, upstream, relay_handle, counter).await;
         let took = self.context.clock.monotonic().saturating_sub(began);
         self.recorder.metrics().closed(pair, &outcome, took);
         pair.direction.bytes(&outcome)
@@ -468,6 +478,20 @@ impl ProxyShard {
 }
 
 impl RoutedRequest<'_> {
+    pub(super) fn outcome(&self, answer: &RequestOutcome, took: Duration) -> ClientOutcome {
+        let end = match answer {
+            RequestOutcome::Forwarded(_) | RequestOutcome::Upgraded(_) => RequestEnd::Answered,
+            RequestOutcome::Refused(refused) => refused.end(),
+            RequestOutcome::ResponseTruncated => RequestEnd::Cut,
+            RequestOutcome::ClientClosed => RequestEnd::ClientClosed,
+        };
+        let outcome = self.request.outcome(end, self.notes.response.get(), took);
+        ClientOutcome {
+            reason: outcome.reason.or(self.notes.remote_reason.get()),
+            ..outcome
+        }
+    }
+
     /// A permit for another attempt after `failure`; `None`: the request is not retried. `again`: number of retries so
     /// far. `can_go_again`: whether the request's body can be sent again.
     pub(super) fn retry_permit(
@@ -507,7 +531,7 @@ impl RoutedRequest<'_> {
             return true;
         }
         // Without a response, gRPC clients receive a status from the proxy; the retry conditions apply to that one.
-        let code = forward::grpc_status(failure.status());
+        let code = refusal_code(failure.status());
         !matches!(
             failure,
             AttemptFailure::Status(..) | AttemptFailure::Late | AttemptFailure::BadRequest
@@ -521,7 +545,7 @@ impl RoutedRequest<'_> {
             return Cow::Borrowed(changes);
         }
         let (upstream, attempt) = self.last_attempt.get();
-        self.request.with_view(|request| {
+        self.request.authorized(&self.tokens).with_view(|request| {
             let variables = HeaderVariables {
                 request,
                 protocol: self.protocol,
@@ -581,7 +605,7 @@ fn write_call(
     call: &RoutedRequest<'_>,
     client: &DownstreamClient,
     answer: &RequestOutcome,
-    (status, reason): (u16, Option<&'static str>),
+    outcome: ClientOutcome,
     took: Duration,
 ) {
     let detail = match answer {
@@ -598,17 +622,18 @@ fn write_call(
     let (service, pair) = (call.service, call.pair);
     let finished = FinishedRequest {
         request: call.request,
-        trace: call.trace,
+        changes: &call.tokens,
+        spans: call.spans,
+        route: &call.route.path_pattern,
         notes: &call.notes,
     };
-    let ended = (took, is_well(status, reason));
+    let ended = (took, outcome);
     recorder.write_request(service, pair, Some(finished), ended, |record| {
         AccessRecord {
             protocol: client.protocol,
-            status,
-            reason: reason.unwrap_or(mark),
+            reason: outcome.reason.unwrap_or(mark),
             detail,
-            bytes: answer.bytes(),
+            bytes: call.notes.response.get().bytes,
             waited: received.map(|at| at.saturating_sub(call.began)),
             upstream: upstream.as_ref().map(|address| address as _),
             local: match &client.gateway {

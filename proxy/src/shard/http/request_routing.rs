@@ -23,6 +23,8 @@ use crate::config::{HttpSettings, MeshService, OutboundListener};
 use crate::http::deadline;
 use crate::http::route::{self, RequestHashPolicy, RequestRoute, TrafficSplit};
 use crate::jwt::VerifiedTokens;
+use crate::observe::trace::SpanKind;
+use crate::shard::recorder::records::OpenSpans;
 
 /// Weight of a split with all requests, in hundredths of a percent.
 const WHOLE: u32 = 10_000;
@@ -78,8 +80,11 @@ pub(super) fn route<'a>(
         .filter_map(|plan| MirrorPermit::acquire(&shard.copies, &shard.recorder, pair, plan))
         .collect();
     let target = request.target();
-    let client_timeout = request.value(deadline::GRPC_TIMEOUT);
-    let client_timeout = client_timeout.and_then(deadline::parse);
+    let kind = if client.gateway.is_some() {
+        SpanKind::Server
+    } else {
+        SpanKind::Client
+    };
     RoutedRequest {
         service,
         pair,
@@ -100,13 +105,13 @@ pub(super) fn route<'a>(
             .rewritten(target)
             .map_or(Cow::Borrowed(target), Cow::Owned),
         began,
-        limit: deadline::sooner(route.timeout, client_timeout.unwrap_or_default()),
+        limit: deadline::sooner(route.timeout, request.deadlines().grpc.unwrap_or_default()),
         fault: fault.unwrap_or_default(),
         mirrors,
         certificate: client.certificate.as_deref(),
         peer_caller: client.peer_caller.as_deref(),
         is_copy: false,
-        trace,
+        spans: OpenSpans::new(kind, trace, began),
         last_attempt: Cell::new((None, 0)),
         response_began: Cell::new(None),
         notes,

@@ -117,7 +117,7 @@ impl RequestTokens {
             }
         };
         let forgeable = verifier.payload_headers().map(str::to_owned);
-        verified.removed.extend(forgeable);
+        verified.distrusted.extend(forgeable);
         Ok(verified)
     }
 

@@ -24,6 +24,7 @@ pub(super) const HTTP: HttpSettings = HttpSettings {
         as_sent: false,
     },
     underscores: UnderscoreHeaders::Allow,
+    is_timeout_default: false,
     hides_caller: false,
     timeout: Duration::from_secs(30),
     uses_http2: false,

@@ -37,6 +37,15 @@ pub(super) async fn find_open<K: Eq + Hash>(
     found
 }
 
+/// Closes unused connections but the first to each destination.
+pub(super) fn close_spare<K>(known: &Http2Pool<K>) {
+    known.borrow_mut().retain(|_, all| {
+        let mut is_first = true;
+        all.retain(|one| !one.is_over() && (std::mem::take(&mut is_first) || !one.is_unused()));
+        !all.is_empty()
+    });
+}
+
 /// Idle HTTP/1 connections by destination. The most recently used one is taken first.
 pub(super) struct IdleConnections<K> {
     by_key: HashMap<K, Vec<(HttpConnection<HttpTransport>, u32)>>,

@@ -4,7 +4,7 @@ mod idle;
 pub(super) mod tunnels;
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use self::idle::{Http2Pool, IdleConnections, find_open};
+use self::idle::{Http2Pool, IdleConnections, close_spare, find_open};
 use self::tunnels::{TunnelKey, TunnelPool};
 use super::context::ShardContext;
 use super::http::HttpTransport;
@@ -77,8 +77,9 @@ impl From<HttpTransport> for PooledConnection {
 pub(super) struct ConnectionPools {
     context: Rc<ShardContext>,
     tunnels: RefCell<TunnelPool>,
-    /// Keys of all endpoints in the configuration; connections with other keys are closed.
-    configured: RefCell<HashSet<TunnelKey>>,
+    /// Keys of all endpoints in the configuration, with the outage timeout of the caller. Connections with other keys
+    /// are closed.
+    configured: RefCell<HashMap<TunnelKey, Duration>>,
     application_http1: RefCell<IdleConnections<TcpOrUnixAddress>>,
     application_http2: Http2Pool<TcpOrUnixAddress>,
     upstream_http1: RefCell<IdleConnections<TunnelKey>>,
@@ -176,17 +177,21 @@ impl ConnectionPools {
             .sweep(now, APPLICATION_IDLE_SECONDS, |_| true);
         self.upstream_http1
             .borrow_mut()
-            .sweep(now, UPSTREAM_IDLE_SECONDS, |key| configured.contains(key));
+            .sweep(now, UPSTREAM_IDLE_SECONDS, |key| {
+                configured.contains_key(key)
+            });
         self.upstream_http2
             .borrow_mut()
-            .retain(|key, _| configured.contains(key));
+            .retain(|key, _| configured.contains_key(key));
+        close_spare(&self.application_http2);
+        close_spare(&self.upstream_http2);
     }
 
     fn sweep_tunnels(&self) -> Vec<Tunnel> {
         let configured = self.configured.borrow();
         self.tunnels
             .borrow_mut()
-            .sweep(|key| configured.contains(key))
+            .sweep(|key| configured.get(key).copied())
     }
 
     /// Lets the tunnels end with their last stream.
@@ -253,7 +258,7 @@ impl ConnectionPools {
             if let Some(port) = &target.port {
                 tunnel.call_port(port.clone());
             }
-            tokio::task::spawn_local(driver);
+            tokio::task::spawn_local(driver.with_socket(|records| records.io()));
             tracing::debug!(service.name = %service.name, service.target = %target.service, peer.addr = %endpoint.address, "tunnel opened");
             self.tunnels
                 .borrow_mut()
@@ -303,12 +308,16 @@ impl ConnectionPools {
 
 /// Pool keys of all endpoints in the configuration.
 #[expect(clippy::mutable_key_type, reason = "a key is compared by address")]
-fn configured_keys(config: &RunningConfig) -> HashSet<TunnelKey> {
-    let outbounds = config.services.iter().flat_map(|s| &s.outbounds);
-    let targets = outbounds.flat_map(|outbound| outbound.targets());
-    let keys = targets.flat_map(|target| {
-        let endpoints = target.balancer.endpoints().iter();
-        endpoints.map(|endpoint| TunnelKey::new(target, endpoint))
+fn configured_keys(config: &RunningConfig) -> HashMap<TunnelKey, Duration> {
+    let keys = config.services.iter().flat_map(|service| {
+        let targets = service
+            .outbounds
+            .iter()
+            .flat_map(|outbound| outbound.targets());
+        targets.flat_map(|target| {
+            let endpoints = target.balancer.endpoints().iter();
+            endpoints.map(|endpoint| (TunnelKey::new(target, endpoint), service.outage_timeout))
+        })
     });
     let inbound = config.services.iter().filter_map(|s| s.inbound.as_ref());
     let external = inbound.filter_map(|inbound| inbound.external.as_ref());
@@ -316,7 +325,8 @@ fn configured_keys(config: &RunningConfig) -> HashSet<TunnelKey> {
         let instances = external.balancer.endpoints().iter();
         instances.filter_map(|instance| external::tls_key(external, instance.address))
     });
-    keys.chain(outside_mesh).collect()
+    keys.chain(outside_mesh.map(|key| (key, Duration::ZERO)))
+        .collect()
 }
 
 /// `is_reached` is set once the address has accepted the connection.

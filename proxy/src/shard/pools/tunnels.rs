@@ -5,12 +5,14 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::ClientConfig;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::balance::{Endpoint, EndpointKey};
 use crate::config::UpstreamTarget;
+use crate::shard::seconds;
 use crate::tunnel::Tunnel;
 use crate::wire::ResetReason;
 
@@ -110,22 +112,23 @@ impl TunnelPool {
     }
 
     /// Drains tunnels that are not in the current configuration, and removes those that have ended. Returns the others.
+    /// `outage_timeout`: `None` for keys that the configuration lacks.
     pub(in crate::shard) fn sweep(
         &mut self,
-        is_current: impl Fn(&TunnelKey) -> bool,
+        outage_timeout: impl Fn(&TunnelKey) -> Option<Duration>,
     ) -> Vec<Tunnel> {
         let mut live = Vec::new();
         self.by_key.retain(|key, entry| {
             entry.tunnels.retain(|tunnel| tunnel.ended().is_none());
-            let current = is_current(key);
-            if !current {
-                entry
-                    .tunnels
-                    .iter()
-                    .for_each(|t| t.drain(ResetReason::Drained));
+            let current = outage_timeout(key);
+            for tunnel in &entry.tunnels {
+                match current {
+                    Some(timeout) => tunnel.set_outage_timeout(seconds(timeout)),
+                    None => tunnel.drain(ResetReason::Drained),
+                }
             }
             live.extend(entry.tunnels.iter().cloned());
-            current || !entry.tunnels.is_empty()
+            current.is_some() || !entry.tunnels.is_empty()
         });
         live
     }

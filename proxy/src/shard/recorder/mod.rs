@@ -5,6 +5,7 @@
 pub(super) mod records;
 
 use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,15 @@ use super::context::ShardContext;
 use super::handshakes::CLOSED_WITHOUT_HELLO;
 use super::http::ParsedRequest;
 use super::{AuthenticatedCaller, RefusalCause};
+use crate::byte_counter::{ByteCounter, UncollectedBytes};
 use crate::config::MeshService;
 use crate::observe::access_log::AccessRecord;
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::access_log::logged_value::LoggedAddress;
-use crate::observe::telemetry::ProxyMetrics;
+use crate::observe::outcome::ClientOutcome;
 use crate::observe::telemetry::ServicePair;
-use crate::observe::trace::TraceContext;
+use crate::observe::telemetry::{ProxyMetrics, TrafficDirection};
+use crate::observe::trace::{RequestSpan, SpanKind, TraceContext};
 use crate::observe::writer::ObservationWriter;
 use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
@@ -60,6 +63,9 @@ const REFUSALS_LOGGED_PER_SECOND: u32 = 20;
 pub(super) struct ShardRecorder {
     context: Rc<ShardContext>,
     telemetry: RefCell<ProxyMetrics>,
+    bytes: RefCell<BTreeMap<ServicePair, UncollectedBytes>>,
+    /// Unix time at which the monotonic clock was at zero.
+    clock_origin: Cell<Duration>,
     observed: ObservationWriter,
     /// The current second, and the refusals in it.
     refusals_logged: Cell<(u32, u32)>,
@@ -71,6 +77,8 @@ impl ShardRecorder {
         Self {
             context,
             telemetry: RefCell::default(),
+            bytes: RefCell::default(),
+            clock_origin: Cell::default(),
             observed: ObservationWriter::new(outbox),
             refusals_logged: Cell::default(),
         }
@@ -79,6 +87,33 @@ impl ShardRecorder {
     /// The shard's metrics. Release them before any other call of the recorder.
     pub(super) fn metrics(&self) -> RefMut<'_, ProxyMetrics> {
         self.telemetry.borrow_mut()
+    }
+
+    /// Counts a new connection, and returns the counter for its bytes.
+    pub(super) fn opened(&self, pair: &ServicePair) -> ByteCounter {
+        self.metrics().opened(pair);
+        self.byte_counter(pair)
+    }
+
+    pub(super) fn byte_counter(&self, pair: &ServicePair) -> ByteCounter {
+        let mut all = self.bytes.borrow_mut();
+        let known = all.get(pair).cloned();
+        let total = known.unwrap_or_else(|| all.entry(pair.clone()).or_default().clone());
+        ByteCounter::new(total, pair.direction == TrafficDirection::Inbound)
+    }
+
+    /// Adds the bytes that have flowed since the last call to the metrics.
+    pub(super) fn collect_bytes(&self) {
+        let mut metrics = self.metrics();
+        self.bytes.borrow_mut().retain(|pair, total| {
+            let (request, response) = total.take();
+            if request > 0 || response > 0 {
+                let counts = metrics.of(pair);
+                counts.request_bytes += request;
+                counts.response_bytes += response;
+            }
+            Rc::strong_count(total) > 1
+        });
     }
 
     pub(super) fn log_refusal(&self, pair: &ServicePair, cause: &RefusalCause) {
@@ -159,7 +194,18 @@ impl ShardRecorder {
     ) {
         self.telemetry.borrow_mut().refused(pair, cause.reason);
         self.log_refusal(pair, cause);
-        let ended = (Duration::ZERO, true, cause.decision.as_deref());
+        self.write_refusal(service, pair, (cause, true), ends);
+    }
+
+    /// Writes a refused connection to the access log and to taps. `has_failed`: `weft explain` sees it too.
+    pub(super) fn write_refusal(
+        &self,
+        service: &MeshService,
+        pair: &ServicePair,
+        (cause, has_failed): (&RefusalCause, bool),
+        ends: ConnectionAddresses<'_>,
+    ) {
+        let ended = (Duration::ZERO, has_failed, cause.decision.as_deref());
         self.write_connection(service, pair, ended, |record| AccessRecord {
             reason: cause.reason,
             detail: &cause.detail,
@@ -193,42 +239,109 @@ impl ShardRecorder {
         }
     }
 
-    /// Writes the access log and the span of a request if `service` enables them. Also records it, unless it `is_well`
+    /// Writes the access log and the span of a request if `service` enables them. Also records it, unless it is a success
     /// and its notes do not need a record.
     pub(super) fn write_request<'a>(
         &self,
         service: &MeshService,
         pair: &'a ServicePair,
         finished: Option<FinishedRequest<'_>>,
-        (took, is_well): (Duration, bool),
+        (took, outcome): (Duration, ClientOutcome),
         with: impl FnOnce(AccessRecord<'a>) -> AccessRecord<'a>,
     ) {
+        let is_well = outcome.is_success();
         let needs_record = |finished: FinishedRequest<'_>| finished.notes.need_record();
         let is_observed = !is_well || finished.is_some_and(needs_record);
         if !is_observed && service.log.is_none() && service.tracer.is_none() {
             return;
         }
-        let record = with(AccessRecord::new(pair, self.before(took), took));
+        let record = with(self.request_record(pair, outcome, took));
         if is_observed {
             self.observe_request(&record, is_well, finished);
         }
-        let context = finished.and_then(|finished| finished.trace);
-        if let (Some(tracer), Some(finished), Some(context)) = (&service.tracer, finished, context)
-            && context.is_sampled()
-        {
-            let request = finished.request;
-            request.with_view(|seen| tracer.end(context, &record, seen));
+        if let Some(finished) = finished {
+            self.write_spans(service, finished, &record);
         }
         let Some(log) = &service.log else { return };
         if !log.wants(is_well, &mut *self.context.rng.borrow_mut()) {
             return;
         }
         match finished {
-            Some(FinishedRequest { request, .. }) => {
-                request.with_logged(|logged| log.write(&record, Some(logged)));
+            Some(FinishedRequest {
+                request, changes, ..
+            }) => {
+                request
+                    .authorized(changes)
+                    .with_logged(|logged| log.write(&record, Some(logged)));
             }
             None => log.write(&record, None),
         }
+    }
+
+    /// The record of a request that has just ended.
+    pub(super) fn request_record<'a>(
+        &self,
+        pair: &'a ServicePair,
+        outcome: ClientOutcome,
+        took: Duration,
+    ) -> AccessRecord<'a> {
+        AccessRecord {
+            status: outcome.http_status,
+            counted_status: outcome.status(),
+            grpc_status: outcome.grpc_status,
+            reason: outcome.reason.unwrap_or_default(),
+            ..AccessRecord::new(pair, self.before(took), took)
+        }
+    }
+
+    /// Writes the spans of a request that is sampled.
+    pub(super) fn write_spans(
+        &self,
+        service: &MeshService,
+        finished: FinishedRequest<'_>,
+        record: &AccessRecord<'_>,
+    ) {
+        let Some(tracer) = &service.tracer else {
+            return;
+        };
+        let spans = [
+            (SpanKind::Server, finished.spans.server),
+            (SpanKind::Client, finished.spans.client),
+        ];
+        let origin = self.clock_origin();
+        for (kind, span) in spans {
+            if let Some((context, began)) = span.filter(|(context, _)| context.is_sampled()) {
+                finished.request.with_view(|request| {
+                    tracer.end(&RequestSpan {
+                        context,
+                        kind,
+                        began: origin + began,
+                        ended: origin + finished.spans.began() + record.took,
+                        route: finished.route,
+                        scheme: finished.request.scheme(),
+                        record,
+                        request,
+                    })
+                });
+            }
+        }
+    }
+
+    /// The wall clock has only milliseconds. The origin is moved only as far as needed to agree with it, so it gets more exact.
+    fn clock_origin(&self) -> Duration {
+        let clock = &self.context.clock;
+        let (before, wall, after) = (
+            clock.monotonic(),
+            Duration::from_millis(clock.wall().get()),
+            clock.monotonic(),
+        );
+        let (earliest, latest) = (
+            wall.saturating_sub(after),
+            (wall + Duration::from_millis(1)).saturating_sub(before),
+        );
+        self.clock_origin
+            .update(|origin| origin.max(earliest).min(latest));
+        self.clock_origin.get()
     }
 
     /// Creates the trace context of a request, if `service` enables tracing.
@@ -246,10 +359,4 @@ impl ShardRecorder {
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         UnixMillis(self.context.clock.wall().get().saturating_sub(millis))
     }
-}
-
-/// Whether a request has succeeded: the application has answered it, and not with an error of its own. `reason`: why it
-/// has not.
-pub(super) fn is_well(status: u16, reason: Option<&str>) -> bool {
-    reason.is_none() && (1..500).contains(&status)
 }

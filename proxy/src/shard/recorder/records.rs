@@ -13,11 +13,13 @@ use weft_proto::v1;
 use super::ShardRecorder;
 use crate::config::{AUDITED, MeshService, NO_INTENTIONS};
 use crate::http::exchange::ExchangeProgress;
+use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
+use crate::observe::outcome::ResponseSummary;
 use crate::observe::request_tap::CandidateTaps;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::observe::trace;
-use crate::observe::trace::TraceContext;
+use crate::observe::trace::{SpanKind, TraceContext};
 use crate::shard::RefusalCause;
 use crate::shard::http::ParsedRequest;
 use crate::wire::ResetReason;
@@ -33,6 +35,7 @@ pub(in crate::shard) struct RequestNotes {
     /// Whether the decision is a denial that has no effect, because of audit mode.
     pub(in crate::shard) is_audited: Cell<bool>,
     pub(in crate::shard) progress: Cell<ExchangeProgress>,
+    pub(in crate::shard) response: Cell<ResponseSummary>,
     /// Reason id of a response that the called proxy has made.
     pub(in crate::shard) remote_reason: Cell<Option<&'static str>>,
     /// `None`: no tap can select the request.
@@ -59,12 +62,52 @@ impl RequestNotes {
     }
 }
 
+/// The spans of a request at one proxy, each with its beginning on the shard's clock. A gateway has both.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::shard) struct OpenSpans {
+    pub(in crate::shard) server: Option<(TraceContext, Duration)>,
+    pub(in crate::shard) client: Option<(TraceContext, Duration)>,
+}
+
+impl OpenSpans {
+    /// `context`: `None` if tracing is disabled.
+    pub(in crate::shard) fn new(
+        kind: SpanKind,
+        context: Option<TraceContext>,
+        began: Duration,
+    ) -> Self {
+        let of = |wanted| {
+            context
+                .filter(|_| kind == wanted)
+                .map(|context| (context, began))
+        };
+        Self {
+            server: of(SpanKind::Server),
+            client: of(SpanKind::Client),
+        }
+    }
+
+    /// The parent of what the proxy sends now.
+    pub(in crate::shard) fn innermost(&self) -> Option<TraceContext> {
+        Some(self.client.or(self.server)?.0)
+    }
+
+    pub(in crate::shard) fn began(&self) -> Duration {
+        self.server
+            .or(self.client)
+            .map_or(Duration::ZERO, |(_, began)| began)
+    }
+}
+
 /// A finished request.
 #[derive(Clone, Copy)]
 pub(in crate::shard) struct FinishedRequest<'a> {
     pub(in crate::shard) request: &'a ParsedRequest,
-    /// `None`: tracing is disabled.
-    pub(in crate::shard) trace: Option<TraceContext>,
+    /// What its tokens and its authorization have changed.
+    pub(in crate::shard) changes: &'a VerifiedTokens,
+    pub(in crate::shard) spans: OpenSpans,
+    /// The path by which a route has matched; empty: none.
+    pub(in crate::shard) route: &'a str,
     pub(in crate::shard) notes: &'a RequestNotes,
 }
 
@@ -111,7 +154,7 @@ impl ShardRecorder {
             self.observe_failure(record.pair, observed);
         }
         if let Some(taps) = finished.and_then(|finished| finished.notes.taps.as_ref()) {
-            self.observe_tapped(taps, (record.status, is_well), observed);
+            self.observe_tapped(taps, (record.counted_status, is_well), observed);
         }
     }
 
@@ -219,7 +262,7 @@ impl FinishedRequest<'_> {
                 path: seen.path.to_owned(),
                 trail: self.notes.trail.borrow().clone(),
                 progress: self.notes.progress.get().as_str().to_owned(),
-                trace_id: trace::trace_id(self.trace, seen),
+                trace_id: trace::trace_id(self.spans.innermost(), seen),
                 request_id: match observed.request_id.is_empty() {
                     true => id.unwrap_or_default(),
                     false => observed.request_id.clone(),
@@ -242,9 +285,14 @@ fn observed(record: &AccessRecord<'_>) -> v1::ObservedRequest {
         source: pair.source.to_string(),
         destination: pair.destination.to_string(),
         instance: pair.instance.to_string(),
-        status: u32::from(record.status),
+        status: u32::from(record.counted_status),
         reason: record.reason.to_owned(),
-        detail: record.detail.to_owned(),
+        detail: match record.grpc_status {
+            Some(status) if record.detail.is_empty() && record.reason.is_empty() => {
+                format!("gRPC status {}", status.name())
+            }
+            _ => record.detail.to_owned(),
+        },
         took_micros: u64::try_from(record.took.as_micros()).unwrap_or(u64::MAX),
         request_id: record.request_id.to_owned(),
         upstream: upstream.unwrap_or_default(),

@@ -46,6 +46,7 @@ fn gateway(
         passthrough: Some(plan),
         log: None,
         tracing: None,
+        outage_timeout: Duration::ZERO,
     };
     ProxySnapshot {
         trust: Some(Arc::new(mesh.trust())),

@@ -147,6 +147,7 @@ impl Node {
         }
         let service = MeshService {
             exposed: Default::default(),
+            outage_timeout: Duration::ZERO,
             gateway_rates: Default::default(),
             id: format!("{name}-proxy").into(),
             name: name.into(),

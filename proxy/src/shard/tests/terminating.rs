@@ -99,6 +99,7 @@ fn linked(
         passthrough: None,
         log: None,
         tracing: None,
+        outage_timeout: Duration::ZERO,
     })
 }
 

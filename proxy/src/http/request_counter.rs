@@ -1,0 +1,142 @@
+//! Counts the requests in a connection that is forwarded as TCP, for the share of calls without mutual TLS.
+//!
+//! Owns: finding where requests of HTTP/1 and HTTP/2 begin. It gives up at anything else.
+//! Never: changes, delays or refuses a byte.
+
+use bytes::{Buf as _, BytesMut};
+
+use super::body::{BodyParser, BodyPiece};
+use super::head::RequestHead;
+use super::http2::PREFACE;
+
+/// RFC 9113 §4.1, §6.2.
+const FRAME_HEADER_BYTES: usize = 9;
+const HEADERS_FRAME: u8 = 1;
+/// Maximum number of times that one head is parsed, so that a slow sender causes no quadratic work.
+const PARSES_MAX: u32 = 64;
+
+/// Follows the bytes from one client.
+#[derive(Debug, Default)]
+pub struct RequestCounter {
+    unparsed: BytesMut,
+    parses: u32,
+    position: RequestPosition,
+}
+
+#[derive(Debug, Default)]
+enum RequestPosition {
+    #[default]
+    Head,
+    Body(BodyParser),
+    Frames {
+        payload_left: usize,
+        last_stream: u32,
+    },
+    NotHttp,
+}
+
+impl RequestCounter {
+    /// The number of requests whose heads end in these further bytes.
+    pub fn count(&mut self, bytes: &[u8]) -> u64 {
+        self.unparsed.extend_from_slice(bytes);
+        let mut requests = 0;
+        while !self.unparsed.is_empty()
+            && let Some(used) = self.step(&mut requests)
+        {
+            self.unparsed.advance(used);
+        }
+        if self.unparsed.is_empty() {
+            self.unparsed = BytesMut::new();
+        }
+        requests
+    }
+
+    /// Returns the number of bytes that it has passed; `None`: it needs more.
+    fn step(&mut self, requests: &mut u64) -> Option<usize> {
+        let input = &self.unparsed[..];
+        let (next, used) = match &mut self.position {
+            RequestPosition::NotHttp => return Some(input.len()),
+            RequestPosition::Head if input.starts_with(PREFACE) => (
+                RequestPosition::Frames {
+                    payload_left: 0,
+                    last_stream: 0,
+                },
+                PREFACE.len(),
+            ),
+            RequestPosition::Head if PREFACE.starts_with(input) => return None,
+            RequestPosition::Head => {
+                let mut head = RequestHead::default();
+                self.parses += 1;
+                match head.parse(input) {
+                    Ok(None) if self.parses < PARSES_MAX => return None,
+                    Ok(Some(length)) => {
+                        (*requests, self.parses) = (*requests + 1, 0);
+                        (RequestPosition::Body(BodyParser::new(head.length)), length)
+                    }
+                    _ => (RequestPosition::NotHttp, 0),
+                }
+            }
+            RequestPosition::Body(parser) => match parser.next(input) {
+                Ok(BodyPiece::Data(data)) => return Some(data.end),
+                Ok(BodyPiece::More(used)) => return (used > 0).then_some(used),
+                Ok(BodyPiece::End { used, .. }) => (RequestPosition::Head, used),
+                Err(_) => (RequestPosition::NotHttp, 0),
+            },
+            RequestPosition::Frames { payload_left, .. } if *payload_left > 0 => {
+                let used = input.len().min(*payload_left);
+                *payload_left -= used;
+                return Some(used);
+            }
+            RequestPosition::Frames {
+                payload_left,
+                last_stream,
+            } => {
+                let [a, b, c, kind, _flags, stream @ ..] =
+                    *input.first_chunk::<FRAME_HEADER_BYTES>()?;
+                let stream = u32::from_be_bytes(stream);
+                // Trailers have the id of an earlier request.
+                if kind == HEADERS_FRAME && stream > *last_stream {
+                    (*requests, *last_stream) = (*requests + 1, stream);
+                }
+                *payload_left = u32::from_be_bytes([0, a, b, c]) as usize;
+                return Some(FRAME_HEADER_BYTES);
+            }
+        };
+        self.position = next;
+        Some(used)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_in_whatever_pieces_they_arrive() {
+        let get = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+        let post = "POST / HTTP/1.1\r\nhost: a\r\n";
+        let http1 = format!(
+            "{get}{post}content-length: 27\r\n\r\n{get}{post}transfer-encoding: chunked\r\n\r\n1b\r\n{get}\r\n0\r\n\r\n{get}"
+        );
+        let frame = |kind, stream| [0, 0, 1, kind, 0, 0, 0, 0, stream, 1];
+        let http2 = [
+            PREFACE,
+            &frame(1, 1),
+            &frame(0, 1),
+            &frame(1, 3),
+            &frame(1, 1),
+        ]
+        .concat();
+        for (bytes, expected) in [(http1.as_bytes(), 4), (&http2, 2), (&[22; 100_000], 0)] {
+            for size in [1, 7, 1_000] {
+                let mut counter = RequestCounter::default();
+                let counted: u64 = bytes.chunks(size).map(|piece| counter.count(piece)).sum();
+                assert_eq!(
+                    (counted, counter.unparsed.len()),
+                    (expected, 0),
+                    "pieces of {size}"
+                );
+            }
+        }
+    }
+}

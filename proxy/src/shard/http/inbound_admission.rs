@@ -1,0 +1,183 @@
+//! Whether a request may reach a service of this node.
+//!
+//! Owns: the validity of the caller's certificate, intentions, limits and authorization services, in this order.
+//! Never: forwards the request; [`super::inbound`] does.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_catalog::exported_routes::PEER_CALLER;
+use weft_identity::ca::SpiffeId;
+
+use super::super::{AuthenticatedCaller, ProxyShard};
+use super::authorization::{RequestSender, authorize_request};
+use super::{ErrorResponse, ParsedRequest};
+use crate::config::{ConcurrencyPermit, InboundListener, MeshService};
+use crate::filter::headers::HeaderChanges;
+use crate::http::client_cert;
+use crate::http::exchange::HttpConnection;
+use crate::jwt::VerifiedTokens;
+use crate::observe::telemetry::ServicePair;
+use crate::observe::trace::TraceContext;
+use crate::relay::RelayStream;
+use crate::shard::recorder::records;
+use crate::shard::recorder::records::RequestNotes;
+
+/// Caller and called service of an inbound request, and what is recorded about it.
+pub(super) struct InboundCall<'a> {
+    pub(super) service: &'a Arc<MeshService>,
+    pub(super) caller: &'a Rc<AuthenticatedCaller>,
+    pub(super) pair: &'a ServicePair,
+    pub(super) trace: Option<TraceContext>,
+    pub(super) notes: &'a RequestNotes,
+    pub(super) began: Duration,
+}
+
+impl ProxyShard {
+    /// Applies intentions, limits and authorization services. The permit is for the duration of the request.
+    pub(super) async fn admit_request<A: RelayStream>(
+        &self,
+        call: &InboundCall<'_>,
+        inbound: &InboundListener,
+        request: &ParsedRequest,
+        downstream: &mut HttpConnection<A>,
+        tokens: &mut VerifiedTokens,
+    ) -> Result<ConcurrencyPermit, ErrorResponse> {
+        let judged = self
+            .apply_intentions(call, inbound, request)
+            .await
+            .map(|verified| *tokens = verified);
+        tokens
+            .distrusted
+            .extend(inbound.tokens.payload_headers().map(str::to_owned));
+        judged?;
+        let permit = apply_limits(
+            self.context.clock.monotonic(),
+            call.service,
+            inbound,
+            request,
+        )?;
+        if !inbound.authorizers.is_empty() {
+            let source = RequestSender {
+                address: call.caller.address,
+                caller: Some(call.caller),
+                protocol: protocol(call.service),
+                certificate: None,
+                local: Some(inbound.bind),
+                headers: HeaderChanges::default(),
+                trace: call.trace,
+            };
+            let services = (call.service, &inbound.authorizers[..]);
+            Box::pin(authorize_request(
+                self,
+                services,
+                (request, source),
+                downstream,
+                tokens,
+            ))
+            .await?;
+        }
+        Ok(permit)
+    }
+
+    /// Applies the intentions. Returns what follows from the tokens that they require.
+    async fn apply_intentions(
+        &self,
+        call: &InboundCall<'_>,
+        inbound: &InboundListener,
+        request: &ParsedRequest,
+    ) -> Result<VerifiedTokens, ErrorResponse> {
+        let InboundCall {
+            service,
+            caller,
+            notes,
+            ..
+        } = *call;
+        let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
+        if now > caller.not_after {
+            let detail = "the caller's certificate has expired";
+            return Err(ErrorResponse::new(403, "proxy.identity", detail));
+        }
+        let name = caller.service();
+        let (decision, tokens) = self
+            .tokens
+            .judge_request(service, inbound, name, request)
+            .await;
+        let is_audited = inbound.intentions.is_audited(&decision);
+        let result = match (decision.allowed || is_audited, tokens) {
+            (true, tokens) => Ok(tokens.unwrap_or_default()),
+            (false, Err(refusal)) => Err(refusal.into()),
+            (false, Ok(_)) => {
+                let detail = records::denial(&decision);
+                Err(ErrorResponse::new(403, decision.reason, detail))
+            }
+        };
+        notes.is_audited.set(is_audited);
+        notes.note(|| records::verdict(&decision, is_audited));
+        notes.decision.replace(Some(decision));
+        result
+    }
+}
+
+/// Applies the limits. Returns a permit for the duration of the request.
+fn apply_limits(
+    now: Duration,
+    service: &MeshService,
+    inbound: &InboundListener,
+    request: &ParsedRequest,
+) -> Result<ConcurrencyPermit, ErrorResponse> {
+    let mut rates = inbound.rates.iter();
+    let rate = rates.find(|rate| request.with_view(|seen| rate.applies_to(seen)));
+    if let Some(Err(early)) = rate.map(|rate| rate.take(now)) {
+        return Err(ErrorResponse::too_many(&service.name, early));
+    }
+    inbound.gate.try_acquire().ok_or_else(|| {
+        let detail = format!(
+            "{} has reached its limit of concurrent requests",
+            service.name
+        );
+        ErrorResponse::new(503, "proxy.limit", detail)
+    })
+}
+
+/// The peer's service for which a mesh gateway has routed the request; `None`: `caller` sends it for itself.
+pub(super) fn routed_caller(
+    service: &MeshService,
+    caller: &AuthenticatedCaller,
+    request: &ParsedRequest,
+) -> Result<Option<Rc<AuthenticatedCaller>>, ErrorResponse> {
+    if !caller.is_routing_gateway(service) {
+        return Ok(None);
+    }
+    let Some(named) = request.joined_values(PEER_CALLER) else {
+        return Ok(None);
+    };
+    let named = std::str::from_utf8(&named)
+        .ok()
+        .and_then(|text| text.split_once(' '));
+    let Some((peer, Ok(id))) = named.map(|(peer, id)| (peer, SpiffeId::parse(id))) else {
+        return Err(ErrorResponse::new(
+            403,
+            "proxy.identity",
+            "the mesh gateway has named an invalid caller",
+        ));
+    };
+    Ok(Some(Rc::new(AuthenticatedCaller {
+        peer: Some(peer.into()),
+        not_after: caller.not_after,
+        forwarded: Some(client_cert::element(&service.identity.spiffe, &[], &id)),
+        address: caller.address,
+        is_routed: true,
+        ..AuthenticatedCaller::here(id)
+    })))
+}
+
+/// HTTP version of the service's application.
+pub(super) fn protocol(service: &MeshService) -> &'static str {
+    let http = service.inbound.as_ref().and_then(|inbound| inbound.http);
+    match http.is_some_and(|http| http.uses_http2) {
+        true => "HTTP/2",
+        false => "HTTP/1.1",
+    }
+}
