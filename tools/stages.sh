@@ -10,7 +10,7 @@ IDLE=(rustdoc)
 # processors than a single process beside them.
 ALONE=(privileged kubernetes demo containers)
 # Side by side, the longest first.
-OTHERS=(packages ui migrate differential hashicorp observability clients diagnosis traffic docs explain mesh application powercut)
+OTHERS=(packages ui migrate differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
@@ -102,6 +102,9 @@ install_for() {
       need_conda oauth2-proxy 7.15.1 oauth2-proxy
       need_namespaces
       tools/setup-peers.sh mesh ;;
+    conversations)
+      need_deb python3:python3 pip3:python3-pip nft:nftables
+      need_namespaces ;;
     ui)
       need_deb chromium:chromium
       need_node
@@ -313,11 +316,15 @@ stage_mesh() {
 }
 
 journey_traffic() {
-  python_test traffic "$WEFT" filters tls paths
+  python_test traffic "$WEFT" filters tls paths authorization traces figures
 }
 
 stage_traffic() {
   python_test traffic "$WEFT"
+}
+
+stage_conversations() {
+  python_test conversations "$WEFT"
 }
 
 journey_demo() {

@@ -1,0 +1,124 @@
+"""Plays each scenario on all paths, and reports where a path differs from the direct connection or from weft's counts."""
+
+import asyncio
+import collections
+import time
+
+from ..harness import last_result_async
+from . import scenarios
+from .counts import MetricsReader, describe_counts, expected_counts, total
+from .differences import is_equivalent, may_be_repeated
+from .mesh import ROUTES, cut_links
+from .player import STALLED, play
+from .protocols.tcp import cancel
+from .script import PEER, describe
+
+# Each stall takes a whole timeout, so a protocol's part ends after this many scenarios with one.
+STALLS_MAX = 2
+
+
+async def compare_all(cluster, arguments):
+    """Returns the number of failures."""
+    routes = [route for route in ROUTES if route.protocol in arguments.protocol]
+    servers = [route.serve() for route in routes]
+    comparison = PathComparison(MetricsReader(cluster.agents.values()), arguments.part)
+    main, idle = ([route for route in routes if route.group == group] for group in ("main", "outage"))
+    remote = [route for route in main if route.path != "one-agent"]
+    seeds = range(arguments.seed, arguments.seed + arguments.count)
+
+    async with asyncio.TaskGroup() as tasks:
+        outage = when_all_wait(len(idle), lambda: cut_links(idle))
+        tasks.create_task(comparison.run_part("outage", idle, lambda protocol: [scenarios.outage(protocol)], outage))
+        await comparison.run_part("random", main, lambda protocol: (scenarios.seeded(protocol, seed) for seed in seeds))
+        await comparison.run_part("paused", main, scenarios.paused)
+    kill = when_all_wait(len(remote), lambda: asyncio.to_thread(cluster.agents["remote"].kill))
+    await comparison.run_part("killed", remote, lambda protocol: [scenarios.killed(protocol)], kill)
+    await cancel(*servers)
+    return comparison.failed
+
+
+def when_all_wait(count, action):
+    """A function that returns when this many tasks have called it, and the action has then run once."""
+    barrier = asyncio.Barrier(count)
+
+    async def wait():
+        if await barrier.wait() == 0:
+            await action()
+        await barrier.wait()
+
+    return wait
+
+
+class PathComparison:
+    def __init__(self, metrics, parts):
+        self.metrics, self.parts, self.failed = metrics, parts, 0
+        # By route: its counts after its last scenario.
+        self.counted = {}
+
+    async def run_part(self, part, routes, generate, interruption=None):
+        """Runs the protocols side by side. `generate` returns the scenarios of a protocol."""
+
+        async def run_protocol(protocol):
+            paths, stalls = [route for route in routes if route.protocol == protocol], 0
+            for scenario in generate(protocol):
+                stalls += await self.compare(scenario, paths, interruption)
+                if stalls == STALLS_MAX:
+                    print(f"      {part}: {protocol} has stalled {stalls} times; its other scenarios are skipped")
+                    return
+
+        if part in self.parts:
+            began = time.monotonic()
+            await asyncio.gather(*map(run_protocol, {route.protocol for route in routes}))
+            print(f"      {part}: {time.monotonic() - began:.0f} s", flush=True)
+
+    async def compare(self, scenario, routes, interruption):
+        """The first route is the direct one. Returns whether a conversation has stalled."""
+        routes = [route for route in routes if route.path not in scenario.skipped_paths]
+        results = await asyncio.gather(*(play(route, scenario, interruption) for route in routes))
+        await asyncio.gather(*(self.check(scenario, route, results[0], players) for route, players in zip(routes, results, strict=True)))
+        return any(STALLED in observed for players in results for player in players for observed in player.observed.values())
+
+    async def check(self, scenario, route, direct, players):
+        differing = [pair for pair in zip(direct, players, strict=True) if not is_same(*pair)]
+        repeated, route.repeated = [request for request in route.repeated if not may_be_repeated(request)], []
+        counted, expected = await self.new_counts(scenario, route, players)
+        details = []
+        if differing:
+            problem = f"{len(differing)} of {len(players)} conversations differ"
+        elif repeated:
+            problem = f"the server has received again: {repeated}"
+        elif counted != expected:
+            problem = "the counts differ"
+            details = [f"clients: {describe_counts(expected)}", f"weft:    {describe_counts(counted)}"]
+        else:
+            return
+        self.failed += 1
+        print_failure(scenario, problem, differing[0] if differing else (direct[0], players[0]), details)
+
+    async def new_counts(self, scenario, route, players):
+        """What weft has counted since the route's last scenario, and what the clients have."""
+        if route.path == "direct":
+            return None, None
+        expected = expected_counts(players, ["outbound"] if scenario.part == "killed" else ["outbound", "inbound"])
+        before = self.counted.get(route, collections.Counter())
+        # A proxy counts a request after its client has seen the end.
+        after = await last_result_async(lambda: self.metrics.counts(route), lambda now: total(now - before) >= total(expected))
+        self.counted[route] = after
+        return after - before, expected
+
+
+def is_same(direct, proxied):
+    protocol = direct.route.protocol
+    return not proxied.has_failed and all(is_equivalent(protocol, side, direct.observed[side], proxied.observed[side]) for side in PEER)
+
+
+def print_failure(scenario, problem, pair, details):
+    route = pair[1].route
+    lines = [
+        f"FAIL  {route.protocol}, {route.path}, {scenario.title}: {problem}",
+        f"conversation: {describe(pair[1].turns)}",
+        *(f"{side}, {player.route.path + ':':11} {'; '.join(player.observed[side]) or 'nothing'}" for side in PEER for player in pair),
+        *details,
+        f"repeat with: --protocol {route.protocol} --part {scenario.part} --seed {scenario.seed} --count 1",
+    ]
+    print("\n      ".join(lines), flush=True)
