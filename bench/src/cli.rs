@@ -75,7 +75,7 @@ struct BenchArguments {
         default_value = "one-node,watched,access-log"
     )]
     variants: Vec<String>,
-    /// Mesh, gateway, overload and agent rows to run, as prefixes of their names after the first dot [default: all].
+    /// Mesh, gateway, delay, overload and agent rows to run, as prefixes of their names after the first dot [default: all].
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// Path of weft-proxy's example `pair` [default: examples/pair beside this program].
@@ -141,10 +141,21 @@ enum BenchmarkGroup {
     Mesh,
     /// Calls of clients outside the mesh through a gateway; not part of `all`.
     Gateway,
+    /// Bulk transfers and small requests over a link with delay, compared with a direct connection; runs alone, weft only.
+    Delay,
 }
 
 pub(crate) fn main() -> Result<ExitCode> {
-    let arguments = BenchArguments::parse();
+    let mut arguments = BenchArguments::parse();
+    if arguments.what.contains(&BenchmarkGroup::Delay) {
+        if arguments.what.len() > 1 || arguments.weft.is_none() {
+            bail!("`delay` runs alone, and needs --weft PATH");
+        }
+        arguments.peers.clear();
+        if let Some(code) = mesh::delay::link::rerun_in_own_network()? {
+            return Ok(code);
+        }
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -239,6 +250,9 @@ impl BenchmarkRunner<'_> {
         let mut systems: Vec<_> = systems.iter().collect();
         let first = (round - 1) % systems.len();
         systems.rotate_left(first);
+        if self.arguments.what.contains(&BenchmarkGroup::Delay) {
+            return self.delays(round, &systems).await;
+        }
         if self.arguments.earlier.is_some() {
             // Two builds differ too little to be measured one after the other.
             let builds = systems
@@ -277,6 +291,19 @@ impl BenchmarkRunner<'_> {
             Err(error) => self.fail(system, &row, &error),
         };
         mesh::gateway::round(&plan, round, &data, weft, &mut found).await
+    }
+
+    /// Runs the rows with delay, for one build after the other.
+    async fn delays(&self, round: usize, builds: &[&BenchSystem]) -> Result<()> {
+        let plan = self.mesh_benchmark()?;
+        let mut found = |system, row: String, figures| match figures {
+            Ok(figures) => self.note(round, system, row, figures),
+            Err(error) => self.fail(system, &row, &error),
+        };
+        for build in builds {
+            mesh::delay::round(&plan, build, &self.data, &mut found).await;
+        }
+        Ok(())
     }
 
     fn mesh_benchmark(&self) -> Result<mesh::MeshBenchmark> {

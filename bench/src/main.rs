@@ -2,8 +2,8 @@
 //! results is the cost of one operation.
 //!
 //! Owns: starting and stopping its own servers, the load generator and the figures.
-//! Never: connects to anything but loopback addresses, runs without limits of count and time, or stops a process that
-//! it did not start.
+//! Never: connects to anything but loopback addresses and its own network namespaces, runs without limits of count and
+//! time, or stops a process that it did not start.
 #![forbid(unsafe_code)]
 
 mod acl;

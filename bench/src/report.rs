@@ -27,9 +27,11 @@ pub(crate) struct BenchmarkRun {
 }
 
 /// Columns: heading, name of the figure, number of decimals.
-const COLUMNS: [(&str, &str, usize); 63] = [
+const COLUMNS: [(&str, &str, usize); 67] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
+    ("direct p50 µs", "direct_p50_us", 0),
+    ("times the direct p50", "p50_times_direct", 2),
     ("p99 µs", "p99_us", 0),
     ("CPU µs/op", "cpu_us_per_op", 1),
     ("RSS MiB", "rss_mib", 1),
@@ -59,6 +61,8 @@ const COLUMNS: [(&str, &str, usize); 63] = [
     ("RSS after MiB", "rss_after_mib", 1),
     ("KiB/connection", "kib_per_connection", 1),
     ("MiB/s", "mib_per_s", 0),
+    ("direct MiB/s", "direct_mib_per_s", 0),
+    ("% of the direct rate", "rate_percent_of_direct", 0),
     ("CPU s/GiB", "cpu_s_per_gib", 2),
     ("effective ms", "effective_ms", 1),
     ("requests", "requests", 0),

@@ -1,7 +1,7 @@
 //! Mesh benchmarks: a pair of proxies between a caller and an application. Compares weft with Envoy, HAProxy and
 //! Consul's built-in proxy, which all run at the same time and take turns within each row.
 //!
-//! Owns: the rows and their order. `gateway` has rows of its own. Never: starts a proxy (see `proxies`), or accepts a row
+//! Owns: the rows and their order. `gateway` and `delay` have their own. Never: starts a proxy (see `proxies`), or accepts a row
 //! with failed calls.
 //!
 //! Every proxy uses one thread for traffic (Consul's has no such setting) and certificates of the same CA. weft, Envoy
@@ -9,6 +9,7 @@
 
 pub(crate) mod application;
 mod change;
+pub(crate) mod delay;
 pub(crate) mod gateway;
 mod http2;
 mod proxies;
@@ -39,7 +40,7 @@ pub(crate) struct MeshBenchmark {
     pub(crate) peers: PathBuf,
     /// Names of the proxies to compare weft with, and of its own other configurations.
     pub(crate) beside: Vec<String>,
-    /// Rows to measure, as prefixes of their names after `mesh.` or `gateway.`; empty for all.
+    /// Rows to measure, as prefixes of their names after the first dot; empty for all.
     pub(crate) rows: Vec<String>,
     /// Duration of each load row.
     pub(crate) time: Duration,
