@@ -234,7 +234,7 @@ pub struct ProxyResponse<'a> {
     pub closes: bool,
     /// Whether the client uses HTTP/1.0, where persistent connections must be confirmed.
     pub is_1_0: bool,
-    /// Status for gRPC clients; `None`: see [`grpc_status`].
+    /// Status for gRPC clients; `None`: see [`refusal_code`].
     pub grpc_status: Option<u8>,
     /// Headers that the request's route gives to all responses, with names in lower case.
     pub headers: &'a [(String, String)],
