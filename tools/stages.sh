@@ -10,13 +10,13 @@ IDLE=(rustdoc)
 # processors than a single process beside them.
 ALONE=(privileged kubernetes demo containers)
 # Side by side, the longest first.
-OTHERS=(packages ui migrate differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application powercut)
+OTHERS=(packages ui migrate handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
 LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers)
 LONG_OTHERS=(years pods diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
-  traffic docs ui packages differential hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
+  traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
 
 # Whatever `main` held at these commits counts as released.
@@ -138,6 +138,11 @@ install_for() {
       need_deb jq:jq
       tools/setup-peers.sh differential
       as_root bash -ec '. tools/lib.sh; . tools/machines.sh; trap machines_down EXIT; machines_prepare' ;;
+    handover)
+      need_deb python3:python3
+      need_namespaces
+      need_vault
+      tools/setup-peers.sh differential ;;
     hashicorp)
       need_nomad
       need_conda opentofu 1.11.5 tofu
@@ -263,6 +268,14 @@ stage_differential() {
 
 stage_migrate() {
   as_root tests/migrate/run.sh "$WEFT" "${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul"
+}
+
+stage_handover() {
+  python_test migration "$WEFT" "${PEERS:-$HOME/.cache/weft-peers}/consul/usr/bin/consul" "$TARGET/debug/weft-chaos" "$@"
+}
+
+journey_handover() {
+  stage_handover data
 }
 
 journey_hashicorp() {

@@ -8,6 +8,7 @@ mod agent;
 mod auto_encrypt;
 mod auto_reload;
 pub mod cloud_join;
+mod consul_data;
 mod containers;
 mod coordinate_reporter;
 mod datacenters;
@@ -39,6 +40,7 @@ mod tls;
 mod trusted_stream;
 mod watch;
 
+pub use consul_data::take_over_from_consul;
 pub use node::{CONSUL_VERSION, DataDirLock};
 pub use offline::{lock_data_dir, rpc_tls, server_settings};
 pub use start_check::check_start;

@@ -39,8 +39,9 @@ pub fn check_start(config: &RuntimeConfig) -> Result<(), String> {
 fn check_files(config: &RuntimeConfig) -> anyhow::Result<()> {
     enrolment::check_token(config)?;
     socket_owner::ids(&config.unix_sockets)?;
+    crate::consul_data::check_registrations(config)?;
     if let Some(settings) = config.mesh_ca.as_ref().filter(|_| config.server) {
-        weft_server::check_ca_settings(settings)?;
+        weft_server::check_ca_settings(settings, config.primary_datacenter == config.datacenter)?;
     }
     vault_sealing::settings(config)?;
     let file = key_file(config)?;

@@ -59,6 +59,7 @@ impl CatalogState {
             Command::RestoreBegin(_)
             | Command::RestoreChunk(_)
             | Command::RestoreCommit(_)
+            | Command::Migration(_)
             | Command::Coordinates(_) => true,
             _ => false,
         }

@@ -76,6 +76,8 @@ pub enum SnapshotRecord {
     RevokedNode(v1::RevokedNode),
     #[prost(message, tag = "32")]
     ClusterCa(v1::ClusterCa),
+    #[prost(message, tag = "33")]
+    Migration(v1::Migration),
 }
 
 /// A record of what is imported from a peer.
@@ -94,7 +96,7 @@ pub struct RecordMessage {
     /// `None` for a record type of a newer version.
     #[prost(
         oneof = "SnapshotRecord",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub record: Option<SnapshotRecord>,
 }

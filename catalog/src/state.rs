@@ -107,6 +107,8 @@ pub struct CatalogState {
     pub(crate) autopilot: Option<Arc<v1::AutopilotConfig>>,
     /// A user's restore only adds it if there is none.
     pub(crate) cluster_ca: Option<Arc<v1::ClusterCa>>,
+    /// A user's restore only adds it if there is none.
+    pub(crate) migration: Option<Arc<v1::Migration>>,
     /// By kind and folded name.
     pub(crate) config: HashedTable<NamePair, Arc<ParsedConfigEntry>>,
     /// By folded id.
@@ -264,6 +266,20 @@ impl CatalogState {
         self.cluster_ca.as_deref()
     }
 
+    /// The migration from Consul; `None`: there has been none.
+    #[must_use]
+    pub fn migration(&self) -> Option<&v1::Migration> {
+        self.migration.as_deref()
+    }
+
+    /// How far the migration from Consul is.
+    #[must_use]
+    pub fn migration_phase(&self) -> v1::MigrationPhase {
+        self.migration()
+            .map(v1::Migration::phase)
+            .unwrap_or_default()
+    }
+
     /// Id of the cluster (UUID text); empty before the first leader.
     #[must_use]
     pub fn cluster_id(&self) -> &str {
@@ -328,6 +344,9 @@ impl CatalogState {
         }
         if let Some(ca) = self.cluster_ca() {
             fold.bytes(&prost::Message::encode_to_vec(ca));
+        }
+        if let Some(migration) = self.migration() {
+            fold.bytes(&prost::Message::encode_to_vec(migration));
         }
         self.acl.digest(&mut fold);
         self.peerings.digest(&mut fold);

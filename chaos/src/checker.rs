@@ -268,6 +268,30 @@ mod tests {
     use super::*;
     use crate::history::KvRecord;
 
+    #[test]
+    fn a_lock_gets_another_holder_only_after_the_session_of_the_first_has_ended() {
+        let acquire = |at, session| {
+            operation(
+                (at, at + 1),
+                KvRequest::Acquire { value: at, session },
+                KvOutcome::Written(true),
+            )
+        };
+        for (session, at, expected) in [(1, 3, true), (1, 9, false), (2, 3, false)] {
+            let end = operation(
+                (at, at + 1),
+                KvRequest::EndSession { session },
+                KvOutcome::Written(true),
+            );
+            let verdict = check_key(&[acquire(1, 1), end, acquire(6, 2)], SEARCH_LIMIT);
+            assert_eq!(
+                verdict == KeyVerdict::Linearizable,
+                expected,
+                "{session} {at}"
+            );
+        }
+    }
+
     fn operation((start, end): (u64, u64), request: KvRequest, outcome: KvOutcome) -> KvOperation {
         KvOperation {
             client: 0,

@@ -68,6 +68,8 @@ impl<'a> KvClient<'a> {
         let (method, condition) = match request {
             KvRequest::Get => ("GET", String::new()),
             KvRequest::Delete => ("DELETE", String::new()),
+            // It is no request for a key, and only recorded histories have it.
+            KvRequest::EndSession { .. } => return (KvOutcome::Refused, None),
             KvRequest::Put { .. } => ("PUT", String::new()),
             KvRequest::Cas { index, .. } => ("PUT", format!("cas={index}")),
             KvRequest::Acquire { session: of, .. } => ("PUT", format!("acquire={}", session(of))),

@@ -3,8 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde::Deserialize;
+
 /// An existing key, as a read returned it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
 pub struct KvRecord {
     pub value: u64,
     /// `ModifyIndex`.
@@ -14,7 +16,7 @@ pub struct KvRecord {
 }
 
 /// A request for one key. Every write of a history has a value of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub enum KvRequest {
     Get,
     Put {
@@ -34,10 +36,14 @@ pub enum KvRequest {
         value: u64,
         session: usize,
     },
+    /// The session ends, which frees the key if it holds it.
+    EndSession {
+        session: usize,
+    },
 }
 
 /// The result of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub enum KvOutcome {
     /// No response, or one that leaves the result open. A write may take effect at any later time, or never.
     Unknown,
@@ -49,7 +55,7 @@ pub enum KvOutcome {
 }
 
 /// One request of a client. Times are relative to a common start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub struct KvOperation {
     pub client: usize,
     pub start: Duration,
@@ -63,7 +69,7 @@ impl KvRequest {
     #[must_use]
     pub fn value(&self) -> Option<u64> {
         match *self {
-            Self::Get | Self::Delete => None,
+            Self::Get | Self::Delete | Self::EndSession { .. } => None,
             Self::Put { value }
             | Self::Cas { value, .. }
             | Self::Acquire { value, .. }
@@ -86,6 +92,7 @@ impl fmt::Display for KvRequest {
             Self::Get => f.write_str("get"),
             Self::Put { value } => write!(f, "put {value}"),
             Self::Delete => f.write_str("delete"),
+            Self::EndSession { session } => write!(f, "end session {session}"),
             Self::Cas { value, index } => write!(f, "put {value} if the index is {index}"),
             Self::Acquire { value, session } => write!(f, "put {value}, lock by session {session}"),
             Self::Release { value, session } => {

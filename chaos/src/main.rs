@@ -2,12 +2,15 @@
 //!
 //! Exit code: 0 without a violation, 1 with one, 2 for wrong use or a missing tool, 3 if the test could not run.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{Parser, ValueEnum, value_parser};
+use weft_chaos::checker::{KeyVerdict, SEARCH_LIMIT, check_key};
+use weft_chaos::history::KvOperation;
 use weft_chaos::{ChaosPlan, FaultKind, FaultLengths, RATE_MAX, is_installed, run};
 
 /// Set for the process in the namespaces.
@@ -29,8 +32,11 @@ const TOOLS: [(&str, &str); 4] = [
 #[command(name = "weft-chaos")]
 struct ChaosArguments {
     /// The weft program to test.
-    #[arg(long, value_name = "PROGRAM")]
-    weft: PathBuf,
+    #[arg(long, value_name = "PROGRAM", required_unless_present = "check")]
+    weft: Option<PathBuf>,
+    /// Only check a history that other clients have recorded: a JSON object with the operations of each key.
+    #[arg(long, value_name = "FILE", conflicts_with = "weft")]
+    check: Option<PathBuf>,
     /// Number of servers: 3 or 5.
     #[arg(long, default_value = "3", value_parser = parse_servers)]
     servers: u8,
@@ -80,7 +86,9 @@ fn parse_servers(text: &str) -> Result<u8, String> {
 
 fn main() -> ExitCode {
     let arguments = ChaosArguments::parse();
-    let result = if std::env::var_os(INSIDE).is_some() {
+    let result = if let Some(file) = &arguments.check {
+        check_file(file)
+    } else if std::env::var_os(INSIDE).is_some() {
         end_with_starter();
         run_plan(&arguments)
     } else {
@@ -92,10 +100,35 @@ fn main() -> ExitCode {
     })
 }
 
+fn check_file(file: &Path) -> Result<ExitCode> {
+    let text = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
+    let history: BTreeMap<String, Vec<KvOperation>> =
+        serde_json::from_slice(&text).with_context(|| format!("parse {}", file.display()))?;
+    let mut code = 0;
+    for (key, operations) in &history {
+        match check_key(operations, SEARCH_LIMIT) {
+            KeyVerdict::Linearizable => {
+                println!("{key}: {} operations are linearizable", operations.len())
+            }
+            KeyVerdict::Violated(violation) => {
+                println!("{key}: {violation}");
+                code = VIOLATION;
+            }
+            KeyVerdict::Undecided => {
+                println!("{key}: the search has reached its limit");
+                if code == 0 {
+                    code = NOT_RUN;
+                }
+            }
+        }
+    }
+    Ok(ExitCode::from(code))
+}
+
 /// What prevents a run.
 fn obstacle(arguments: &ChaosArguments) -> Option<String> {
-    if !arguments.weft.is_file() {
-        return Some(format!("there is no program {}", arguments.weft.display()));
+    if let Some(weft) = arguments.weft.as_ref().filter(|weft| !weft.is_file()) {
+        return Some(format!("there is no program {}", weft.display()));
     }
     let missing = TOOLS.iter().find(|(tool, _)| !is_installed(tool));
     missing.map(|(tool, package)| format!("{tool} is missing; the package {package} has it"))
@@ -167,7 +200,11 @@ fn run_plan(arguments: &ChaosArguments) -> Result<ExitCode> {
         }
     };
     let plan = ChaosPlan {
-        weft: arguments.weft.canonicalize()?,
+        weft: arguments
+            .weft
+            .as_ref()
+            .context("--weft is missing")?
+            .canonicalize()?,
         servers: arguments.servers,
         length: Duration::from_secs(60 * arguments.minutes),
         history: Duration::from_secs(arguments.history_seconds),

@@ -76,6 +76,10 @@ impl KeyModel {
             KvRequest::Get => None,
             KvRequest::Put { value } => succeeds.then(|| self.changed(value, holder)),
             KvRequest::Delete => succeeds.then(|| self.deleted()),
+            KvRequest::EndSession { session } => {
+                let held = self.entry.filter(|_| holder == Some(session));
+                succeeds.then(|| held.map_or(self, |entry| self.changed(entry.value, None)))
+            }
             KvRequest::Cas { value, index } if succeeds => {
                 let expected = match self.entry {
                     None => (index == 0).then_some(self),

@@ -23,15 +23,16 @@ use crate::server_client::{ServerClient, ServerClientInner};
 
 /// The pause between attempts is random, up to the hold timeout divided by this number.
 const PAUSE_DIVISOR: u32 = 16;
-/// Reason ids that mean the server did not execute the request: it is starting or stopping, or has no leader. Retry
-/// with another server.
-const NOT_EXECUTED: [&str; 6] = [
+/// Reason ids that mean the server did not execute the request: it is starting or stopping, has no leader, or does not
+/// reach Consul during a migration. Retry with another server.
+const NOT_EXECUTED: [&str; 7] = [
     "raft.stopped",
     "server.starting",
     "raft.no_leader",
     "raft.read_timeout",
     "ca.no_leader",
     "ca.leadership",
+    "migration.unreachable",
 ];
 /// Reason id of a server whose clock differs from this agent's. Another server's clock may agree.
 const CLOCKS_DIFFER: &str = "ca.csr.clock";

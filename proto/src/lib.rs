@@ -13,6 +13,7 @@ pub mod duration_histogram;
 pub mod ids;
 pub mod json;
 pub mod locality;
+pub mod migration;
 mod observed_proxy;
 pub mod schema;
 

@@ -34,6 +34,7 @@ pub(crate) fn is_leader_only(command: &Command) -> bool {
 pub(crate) fn frees_space(command: &Command) -> bool {
     use v1::KvVerb;
     use v1::acl_command::Op;
+    use v1::migration_command::Step;
     match command {
         Command::Deregister(_)
         | Command::SessionDestroy(_)
@@ -46,6 +47,11 @@ pub(crate) fn frees_space(command: &Command) -> bool {
         Command::Kv(kv) => matches!(
             kv.verb(),
             KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree
+        ),
+        // A copy of keys may have filled the disk while requests are paused.
+        Command::Migration(migration) => matches!(
+            migration.step,
+            Some(Step::Resume(_) | Step::ResumeIfOverdue(_))
         ),
         Command::ConfigEntry(entry) => deletes(entry),
         Command::ConfigEntries(batch) => batch.changes.iter().all(deletes),

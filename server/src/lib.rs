@@ -83,9 +83,9 @@ pub use snapshot::{
 };
 pub use state_machine::published::PublishedState;
 pub use token_permissions::DefaultPermission;
+pub use transport::{AGENT_TOKEN_REASON, AgentCredential, REVOKED_REASON};
 pub use transport::{
     AcceptedTls, DatacenterServers, MovableSocket, RpcTls, ServerPortConnection, ServerTransport,
 };
-pub use transport::{AgentCredential, REVOKED_REASON};
 pub use upgrade::UPGRADED_AT_FILE;
 pub use writes::RIGHTS_OUTDATED;

@@ -287,6 +287,7 @@ pub(crate) fn command_name(stamped: &v1::Stamped) -> &'static str {
         Some(Command::JoinToken(_)) => "join_token",
         Some(Command::RevokeNode(_)) => "revoke_node",
         Some(Command::ClusterCa(_)) => "cluster_ca",
+        Some(Command::Migration(_)) => "migration",
         Some(Command::MeshCa(_)) => "mesh_ca",
         Some(Command::Acl(_)) => "acl",
         Some(Command::Acme(_)) => "acme",

@@ -383,6 +383,8 @@ pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
         weft_agent::check_start(&config).map_err(|why| CliFailure::new(CliExit::Config, why))?;
         return Err(CliFailure::exit_with(0));
     }
+    weft_agent::take_over_from_consul(&config)
+        .map_err(|why| CliFailure::new(CliExit::Config, format!("{why:#}")))?;
     let enrolled =
         weft_agent::enrolment::enrolled(&request, &local_machine(), &config).map_err(|cause| {
             CliFailure::new(CliExit::Negative, format!("joining by token: {cause:#}"))

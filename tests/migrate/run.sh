@@ -73,7 +73,7 @@ start_consul_server
 start_host h1 systemd
 start_host h2 shell
 admin c1 consul acl policy create -name=move -rules='agent_prefix "" { policy = "write" } node_prefix "" { policy = "write" }
-  service_prefix "" { policy = "read" } key_prefix "weft/migrate/" { policy = "read" }' >/dev/null
+  service_prefix "" { policy = "read" } session_prefix "" { policy = "read" } key_prefix "weft/migrate/" { policy = "read" }' >/dev/null
 MOVE_TOKEN=$(secret -policy-name=move)
 for host in h1 h2; do
   soon "Consul has healthy proxies for $host" 0 '^2$' eval "api $host GET '/health/connect/api?passing' | jq length"
@@ -104,9 +104,9 @@ start_bridge
 soon "the bridge runs" 0 'Hosts left in Consul: 3' admin w1 weft migrate status
 expect "a second bridge is refused" 6 'runs already' admin w1 weft migrate bridge $from
 admin c1 consul kv put app/color green >/dev/null
-soon "a key follows" 0 green admin w1 weft kv get app/color
+expect "weft has the keys of Consul" 0 green admin w1 weft kv get app/color
 machine c1 sh -c "CONSUL_HTTP_TOKEN=$MASTER setsid consul lock app/leader sleep 1000 </dev/null >lock.log 2>&1 &"
-soon "a lock is named" 0 'app/leader/.lock, held in Consul' admin w1 weft migrate status
+soon "and its locks" 0 '"Session"' api w1 GET /kv/app/leader/.lock
 machine c1 pkill -f '^consul lock'
 machine w1 ip route add unreachable 10.77.0.11/32
 machine w1 systemctl kill --signal=KILL bridge
@@ -134,7 +134,7 @@ expect "a service without an agent resolves" 0 10.77.0.99 dns h1 db.service.cons
 api c1 GET /connect/ca/roots | jq -r '.Roots[0].RootCert' | write h1 mesh-root.pem
 soon "HTTPS has a certificate of Consul's mesh CA" 0 10.77.0.12 machine h1 curl -sS --cacert mesh-root.pem https://localhost:8501/v1/status/leader
 admin c1 consul intention create -deny other api >/dev/null
-soon "an intention follows" 0 '"Action": ?"deny"' api h1 GET /connect/intentions
+soon "an intention follows" 0 '"SourceName": ?"other"' api h1 GET '/connect/intentions/match?by=destination&name=api'
 [ "$(consul_data)" = "$before" ] || die "weft has written into Consul's data directory"
 switch h1 "back to Consul" expect "h1 goes back" 0 'h1 runs Consul again' move h1 -undo
 soon "status shows it" 0 'h1 +consul +client +alive +4' admin w1 weft migrate status

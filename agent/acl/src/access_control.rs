@@ -15,7 +15,7 @@ use weft_catalog::acl::{
 };
 use weft_cluster::TokenDirectory;
 use weft_config::runtime::{AclDownPolicy, AclTokensConfig};
-use weft_identity::SecretFile;
+use weft_identity::{Secret, SecretFile};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
@@ -53,6 +53,8 @@ pub struct AccessControl {
 struct AccessState {
     defaults: AclDefaults,
     tokens: AgentTokens,
+    /// See [`AccessControl::offer_token`].
+    offered_token: parking_lot::Mutex<Option<Secret<String>>>,
     allow_all: Arc<dyn Authorizer>,
     /// `None`: ACLs are disabled, and every request is allowed.
     checks: Option<TokenChecks>,
@@ -123,6 +125,7 @@ impl AccessControl {
         let state = AccessState {
             defaults,
             tokens,
+            offered_token: parking_lot::Mutex::default(),
             allow_all: Arc::new(AllowAll),
             checks,
         };
@@ -232,7 +235,19 @@ impl AccessControl {
     /// Errors: the file could not be read or written, and the message names it. The token is in effect nevertheless, but
     /// only until the agent stops.
     pub fn set_token(&self, slot: TokenSlot, secret: &str) -> Result<(), io::Error> {
+        self.state.offered_token.lock().take();
         self.state.tokens.set(slot, secret)
+    }
+
+    /// Names a token with which the agent may connect if the servers refuse its own. It is used for nothing else.
+    pub fn offer_token(&self, secret: Secret<String>) {
+        *self.state.offered_token.lock() = Some(secret);
+    }
+
+    /// The token of [`Self::offer_token`], until one of the agent's own is set.
+    #[must_use]
+    pub fn offered_token(&self) -> Option<Secret<String>> {
+        self.state.offered_token.lock().clone()
     }
 
     /// Counts a request that only the default policy allowed ([`Self::report`]).

@@ -22,6 +22,7 @@ pub mod acl_rules;
 pub mod address_template;
 mod build;
 pub mod cloud_join;
+pub mod consul_data;
 #[cfg(test)]
 mod consul_keys;
 pub mod definition;

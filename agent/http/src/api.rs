@@ -24,6 +24,7 @@ use crate::endpoints::ui::observation_period::ObservationPeriod;
 use crate::metrics::consul_metrics::ConsulMetricNaming;
 use crate::metrics::http::HttpMetrics;
 use crate::metrics::quantiles::RecentHistograms;
+use crate::migration::consul_client::ConsulClient;
 use crate::overload::deferred_connection::RequestQueue;
 use crate::overload::rates::{HttpRateLimits, RateLimiter};
 use crate::overload::read_backlog::ReadBacklogs;
@@ -62,6 +63,8 @@ pub(super) struct HttpApi {
     pub(super) recent_histograms: Mutex<RecentHistograms>,
     /// Compiled regular expressions of the templates of prepared queries.
     pub(super) expressions: TemplateRegexCache,
+    /// Connections to Consul, during a migration.
+    pub(super) consul: Mutex<Option<Arc<ConsulClient>>>,
     /// Since when agents report.
     pub(super) observed: ObservationPeriod,
     /// Monotonic time when the API was started.
@@ -107,6 +110,7 @@ impl HttpApi {
             recent_histograms: Mutex::default(),
             expressions: TemplateRegexCache::default(),
             observed: ObservationPeriod::default(),
+            consul: Mutex::default(),
             metrics,
             started_at: deps.clock.monotonic(),
             stopping,

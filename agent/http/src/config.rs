@@ -154,6 +154,8 @@ pub struct HttpApiConfig {
     pub session_ttl_min: Duration,
     /// File in the data directory that allows another bootstrap of the ACL system; `None` on client agents.
     pub acl_reset_file: Option<PathBuf>,
+    /// Certificate and key that a server shows to Consul during a migration.
+    pub certificate_files: Option<(PathBuf, PathBuf)>,
     /// `acl.local_registration`.
     pub local_registration: bool,
     /// `default_intention_policy`: applies where no intention matches.
@@ -188,6 +190,7 @@ impl Default for HttpApiConfig {
             validate_kv_keys: true,
             session_ttl_min: Duration::from_secs(10),
             acl_reset_file: None,
+            certificate_files: None,
             local_registration: false,
             default_intention_policy: DefaultPolicy::Allow,
             ui: None,

@@ -29,6 +29,7 @@ mod endpoints;
 #[path = "../../../fuzz/checks/api.rs"]
 pub mod fuzz_checks;
 mod metrics;
+mod migration;
 mod overload;
 mod request;
 mod route;

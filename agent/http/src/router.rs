@@ -19,6 +19,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tower::{Service, service_fn};
 use weft_cluster::{ReadConsistency, RelayBody};
+use weft_proto::v1::MigrationPhase;
 
 use super::api::HttpApi;
 use super::route::ApiRoute;
@@ -26,11 +27,14 @@ use super::route::is_local;
 use super::routed_handler::RoutedHandler;
 use super::table::TABLE;
 use crate::auth::audit::AuditTrail;
+use crate::endpoints::acl::agent_token;
+use crate::migration::consul_client::FOR_CONSUL;
+use crate::migration::forward::{MigrationRequest, refuse_late_copy};
 use crate::request::cached_reads::AnswerSource;
 use crate::request::call::ApiCall;
 use crate::request::clean_path;
 use crate::request::error::ApiError;
-use crate::request::primary_datacenter::PrimaryChange;
+use crate::request::primary_datacenter::ForwardOutcome;
 use crate::request::query::QueryString;
 use crate::request::relay::take_origin;
 use crate::request::reply::ApiReply;
@@ -395,49 +399,109 @@ async fn dispatch(
             }
         }
     }
-    let body = match (api.deps.primary.as_deref(), source.body) {
-        (Some(primary), RelayBody::Streamed(body)) if head.method != Method::GET => {
-            let (request, origin) = ((&head, body), (client, is_forwarded));
-            let change = api.forward_to_primary(primary, route, request, &query, origin);
-            // Boxed, because it is large, and other requests do not need it.
-            match Box::pin(change).await? {
-                PrimaryChange::Made(reply) => {
-                    facts.is_relayed = true;
-                    return Ok(reply);
-                }
-                PrimaryChange::BelongsHere(body) => body,
-            }
+    let mut body = source.body;
+    let phase = api.migration_phase();
+    let is_migrating = phase.is_owned_by_consul();
+    if is_migrating {
+        let request = MigrationRequest {
+            api,
+            route,
+            head: &head,
+            query: &query,
+            client,
+            forwarded_by: source.forwarded_by.as_deref(),
+        };
+        // Boxed, because it is large, and other requests do not need it.
+        match Box::pin(forward_to_consul(request, body, facts)).await? {
+            ForwardOutcome::Answered(reply) => return Ok(reply),
+            ForwardOutcome::BelongsHere(kept) => body = kept,
         }
-        (_, body) => body,
-    };
+    } else if route.path == "/v1/agent/token/" {
+        body = Box::pin(agent_token::offer_for_admission(api, body)).await?;
+    } else if phase == MigrationPhase::Finished {
+        refuse_late_copy(route, &head)?;
+    }
+    let origin = (client, is_forwarded);
+    if let (Some(primary), false) = (api.deps.primary.as_deref(), head.method == Method::GET) {
+        let change = api.forward_to_primary(primary, route, (&head, body), &query, origin);
+        // Boxed, because it is large, and other requests do not need it.
+        match Box::pin(change).await? {
+            ForwardOutcome::Answered(reply) => {
+                facts.is_relayed = true;
+                return Ok(reply);
+            }
+            ForwardOutcome::BelongsHere(kept) => body = kept,
+        }
+    }
     api.check_audit_log(route)?;
     if api.deps.access.acl_index().is_some() && needs_current_tokens(route, &query) {
         api.deps.backend.barrier(ReadConsistency::Default).await?;
     }
     let caller = api
-        .resolve_caller(route, &query, &head.headers, (client, is_forwarded))
+        .resolve_caller(route, &query, &head.headers, origin)
         .await?;
     if let Some(trail) = &facts.trail {
         trail.set_caller(&caller.authorizer);
     }
     let other_key = clean_path::clean_key_path(&head.method, path)
         .and_then(|path| clean_path::redirect_to(&head.method, &path, head.uri.query()));
-    let request = (head, body);
     let origin = (client, source.forwarded_by);
     let caller = (caller, facts.trail.clone());
-    let mut call = ApiCall::new(Arc::clone(api), route, request, query, origin, caller);
+    let mut call = ApiCall::new(Arc::clone(api), route, (head, body), query, origin, caller);
     call.view = view;
     call.guard.reads_imports = call.peer().is_some();
     let node = &api.deps.info.node_name;
     call.guard.check_route(&call.path_name_bytes()?, node)?;
     let result = (routed.handler)(call).await;
+    if !is_migrating {
+        api.check_still_owner(route)?;
+    }
+    or_redirect(result, other_key)
+}
+
+/// Replaces a response with the status 404 by `redirect`, if there is one.
+fn or_redirect(
+    result: Result<ApiReply, ApiError>,
+    redirect: Option<ApiReply>,
+) -> Result<ApiReply, ApiError> {
     let status = result
         .as_ref()
         .map_or_else(|failure| failure.status, |reply| reply.status);
-    match other_key.filter(|_| status == StatusCode::NOT_FOUND) {
-        Some(redirect) => Ok(redirect),
-        None => result,
+    redirect
+        .filter(|_| status == StatusCode::NOT_FOUND)
+        .map_or(result, Ok)
+}
+
+/// Consul has no audit log, so this server records what it forwards.
+async fn forward_to_consul(
+    request: MigrationRequest<'_>,
+    body: RelayBody,
+    facts: &RequestFacts,
+) -> Result<ForwardOutcome, ApiError> {
+    let MigrationRequest {
+        api,
+        route,
+        head,
+        query,
+        ..
+    } = request;
+    if head.headers.contains_key(FOR_CONSUL) {
+        return Err(ApiError::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            "migration.unavailable",
+            "this is weft, not Consul",
+        ));
     }
+    api.check_audit_log(route)?;
+    let origin = (request.client, request.forwarded_by.is_some());
+    if let Some(trail) = &facts.trail
+        && let Ok(caller) = api
+            .resolve_caller(route, query, &head.headers, origin)
+            .await
+    {
+        trail.set_caller(&caller.authorizer);
+    }
+    request.forward(body).await
 }
 
 /// Whether a server must catch up before it resolves the token, because the request acts without a write to the log or a

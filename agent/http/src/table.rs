@@ -16,7 +16,7 @@ use crate::endpoints::agent::{
 use crate::endpoints::config::{canary, config_entry, config_txn, discovery_chain};
 use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
 use crate::endpoints::operator::{
-    autopilot, cluster_ca, join_token, keyring, replicated_rows, revoke, upgrade,
+    autopilot, cluster_ca, join_token, keyring, migration, replicated_rows, revoke, upgrade,
 };
 use crate::endpoints::ui::{internal_ui, observation, service_topology};
 use crate::endpoints::{
@@ -483,6 +483,12 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "The version of the cluster, and that of each machine.", "weft"),
     route(POST, "/v1/operator/upgrade/finalize", OPERATOR_WRITE, NONE, to!(upgrade::finalize),
         "Raises the cluster's version to that of its servers, which ends the way back.", "weft"),
+    route(GET, "/v1/status/migration", RequiredPermission::Public("it names only the phase, which every host must know before it goes back"), NONE, to!(migration::phase),
+        "Names the phase of a migration from Consul: `none`, `bridged`, `finishing` or `finished`.", "weft"),
+    route(GET, "/v1/internal/migration", OPERATOR_READ, NONE, to!(migration::read),
+        "Shows the state of a migration from Consul in protobuf, for `weft migrate`.", "weft"),
+    route(PUT, "/v1/internal/migration", MEMBERSHIP_WRITE, NONE, to!(migration::step),
+        "Takes a step of that migration.", "weft"),
     route(GET, "/v1/operator/tls/ca", OPERATOR_READ, NONE, to!(cluster_ca::status),
         "The CA of servers and agents, and the machines that do not use it yet.", "weft"),
     route(PUT, "/v1/operator/tls/ca", MEMBERSHIP_WRITE, NONE, to!(cluster_ca::set),

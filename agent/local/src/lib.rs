@@ -45,6 +45,7 @@ pub use local_state::LocalState;
 pub use maintenance::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 pub use metrics::{LocalMetrics, SyncKind};
 pub use node_id::node_id;
+pub use persisted::unusable_registrations;
 pub use pods::NodePods;
 pub use registration::{LocalCheck, LocalCounts, LocalService, RegisterOptions, ServiceHealth};
 pub use registration_tokens::{RegistrationTokenSource, RegistrationTokens};

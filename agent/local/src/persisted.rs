@@ -12,12 +12,15 @@ use weft_config::definition::CheckStatus;
 use weft_config::definition::check_json;
 use weft_config::definition::check_parse::parse_check;
 use weft_config::definition::{
-    CheckDefinition, CheckKind, ServiceDefinition, UnknownKeys, service_parse,
+    CheckDefinition, CheckKind, RegistrationSource, ScriptCheckPolicy, ServiceDefinition,
+    UnknownKeys, service_parse,
 };
 use weft_proto::ids::UnixMillis;
 
 use super::maintenance;
-use super::store::{RegistrationStore, SavedObjectKind, StoredRegistrations, completeness_marker};
+use super::store::{
+    RegistrationStore, SavedObjectKind, StoredRegistrations, completeness_marker, legacy_files,
+};
 use super::tags::{self, RegisteredTags};
 
 /// All saved data that could be read.
@@ -28,6 +31,8 @@ pub(super) struct PersistedRegistrations {
     pub(super) states: BTreeMap<String, SavedCheckState>,
     pub(super) sidecar_ports: BTreeMap<String, u16>,
     pub(super) tags: BTreeMap<String, RegisteredTags>,
+    /// The tags that services had in Consul's catalog, at the first start in its place.
+    pub(super) inherited_tags: BTreeMap<String, Vec<String>>,
     /// Registrations may be missing: the log was damaged or deleted, or `data_dir` is new.
     pub(super) lost: bool,
 }
@@ -125,6 +130,12 @@ pub(super) fn read(
             saved.tags.extend([tags]);
             continue;
         }
+        if let Some(tags) = tags::read_inherited(&object) {
+            saved.inherited_tags.extend([tags]);
+            // They are for this start only: afterwards the catalog has them.
+            drop(store.remove(kind, &id));
+            continue;
+        }
         let outcome = match kind {
             SavedObjectKind::Service => {
                 read_service(&object).map(|service| saved.services.push(service))
@@ -145,6 +156,26 @@ pub(super) fn read(
         }
     }
     saved
+}
+
+/// The services and checks in the data directory of Consul's agent that this agent would not run, each with the reason.
+///
+/// Errors: the directory cannot be read.
+pub fn unusable_registrations(
+    root: &Path,
+    scripts: ScriptCheckPolicy,
+) -> std::io::Result<Vec<String>> {
+    let found = legacy_files::read(root, id_of)?.unwrap_or_default();
+    let checks = found
+        .objects
+        .iter()
+        .filter(|((kind, _), _)| *kind == SavedObjectKind::Check);
+    let forbidden = checks.filter_map(|((_, id), text)| {
+        let check = read_check(&serde_json::from_str(text).ok()?).ok()?;
+        let why = scripts.admit(&check, RegistrationSource::Api).err()?;
+        Some(format!("{id}: {why}"))
+    });
+    Ok(forbidden.chain(found.unreadable).collect())
 }
 
 fn read_service(object: &Value) -> Result<ServiceDefinition, String> {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_config::consul_data::INHERITED_STATUS;
 use weft_config::definition::RegistrationSource;
 use weft_config::definition::ResultStreak;
 use weft_config::definition::ServiceDefinition;
@@ -75,7 +76,7 @@ impl CheckEntry {
         let saved = saved.filter(|saved| match &saved.validity {
             SavedCheckValidity::Until(_) => is_ttl,
             SavedCheckValidity::SameDefinition(kind) => {
-                !is_ttl && *kind == fingerprint(&definition)
+                !is_ttl && (kind == INHERITED_STATUS || *kind == fingerprint(&definition))
             }
         });
         let ttl_deadline = saved.as_ref().and_then(|saved| match saved.validity {
@@ -83,6 +84,8 @@ impl CheckEntry {
             SavedCheckValidity::SameDefinition(_) => None,
         });
         let restored = saved.is_some();
+        // A status from Consul is saved again, with the definition that it belongs to.
+        let is_inherited = saved.as_ref().is_some_and(|saved| matches!(&saved.validity, SavedCheckValidity::SameDefinition(kind) if kind == INHERITED_STATUS));
         let streak = if restored {
             ResultStreak::default()
         } else {
@@ -106,7 +109,7 @@ impl CheckEntry {
             output_due: None,
             revision,
             restored,
-            saved_status: restored.then_some(status),
+            saved_status: (restored && !is_inherited).then_some(status),
         }
     }
 }
@@ -224,6 +227,8 @@ impl LocalTable {
         self.tags.register(&service);
         if let Some(old) = self.services.get(id).filter(|_| self.tags.are_written(id)) {
             service.tags.clone_from(&old.local.service.tags);
+        } else if let Some(tags) = self.tags.take_inherited(id) {
+            service.tags = tags;
         }
         let local = LocalService {
             service,

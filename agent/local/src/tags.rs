@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use weft_config::consul_data::INHERITED_TAGS;
 use weft_proto::v1;
 
 use super::ids::{ById, lowercase_id};
@@ -34,12 +35,18 @@ pub(super) struct TagOverrides {
     unsaved: BTreeSet<String>,
     /// The configuration files have been read since the start.
     has_files: bool,
+    /// The tags that services had in Consul's catalog, until they are registered.
+    inherited: ById<Vec<String>>,
 }
 
 impl TagOverrides {
     /// Restores the data saved before a restart.
-    pub(super) fn restored(saved: BTreeMap<String, RegisteredTags>) -> Self {
+    pub(super) fn restored(
+        saved: BTreeMap<String, RegisteredTags>,
+        inherited: BTreeMap<String, Vec<String>>,
+    ) -> Self {
         Self {
+            inherited: inherited.into_iter().collect(),
             services: saved.into_iter().collect(),
             ..Self::default()
         }
@@ -63,6 +70,11 @@ impl TagOverrides {
         if service.enable_tag_override && !self.services.contains_key(&service.id) {
             self.put(service, true);
         }
+    }
+
+    /// The tags with which a service starts in place of its registered ones. They are returned once.
+    pub(super) fn take_inherited(&mut self, id: &str) -> Option<Vec<String>> {
+        self.inherited.remove(id)
     }
 
     fn put(&mut self, service: &v1::Service, is_written: bool) {
@@ -140,4 +152,15 @@ pub(super) fn read(object: &Value) -> Option<(String, RegisteredTags)> {
         is_written: object["Status"] == "passing",
     };
     Some((id.to_owned(), registered))
+}
+
+/// As [`read`], for the tags that a service had in Consul's catalog.
+pub(super) fn read_inherited(object: &Value) -> Option<(String, Vec<String>)> {
+    let id = object["ServiceID"]
+        .as_str()
+        .filter(|_| object["Kind"] == INHERITED_TAGS)?;
+    Some((
+        id.to_owned(),
+        serde_json::from_value(object["Tags"].clone()).ok()?,
+    ))
 }

@@ -139,7 +139,8 @@ impl ServerDialer for AgentDialer {
         let (transport, address) = (self.transport.clone(), address.to_owned());
         let own = self.gossip.get().map(|gossip| gossip.local());
         let access = self.access.as_ref().and_then(|access| access.get());
-        let greeting = v1::AgentGreeting {
+        let offered = access.and_then(AccessControl::offered_token);
+        let mut greeting = v1::AgentGreeting {
             token: access
                 .map(|access| access.token(TokenSlot::Agent).to_string())
                 .unwrap_or_default(),
@@ -148,15 +149,21 @@ impl ServerDialer for AgentDialer {
         };
         let revoked = self.revoked.clone();
         async move {
-            let (stream, _) = transport
-                .dial_agent(&address, &greeting)
-                .await
-                .inspect_err(|error| {
-                    let text = error.to_string();
-                    if text.contains(weft_server::REVOKED_REASON) {
-                        revoked.send_replace(Some(text));
-                    }
-                })?;
+            let mut dialed = transport.dial_agent(&address, &greeting).await;
+            if let Some(offered) = offered
+                && dialed
+                    .as_ref()
+                    .is_err_and(|error| error.to_string().contains(weft_server::AGENT_TOKEN_REASON))
+            {
+                greeting.token.clone_from(offered.reveal());
+                dialed = transport.dial_agent(&address, &greeting).await;
+            }
+            let (stream, _) = dialed.inspect_err(|error| {
+                let text = error.to_string();
+                if text.contains(weft_server::REVOKED_REASON) {
+                    revoked.send_replace(Some(text));
+                }
+            })?;
             Ok(Box::new(stream) as Box<dyn ServerStream>)
         }
         .boxed()

@@ -47,6 +47,9 @@ pub(crate) fn http_config(
         push: http_push(config),
         naming: http_naming(config),
         acl_reset_file: acl_reset_file(config),
+        certificate_files: [&config.tls.https, &config.tls.internal_rpc]
+            .iter()
+            .find_map(|tls| tls.cert_file.clone().zip(tls.key_file.clone())),
         ui: ui_settings(config),
         seed,
     })

@@ -14,6 +14,7 @@ pub(crate) mod intention;
 pub(crate) mod join_token;
 pub(crate) mod kv;
 pub(crate) mod mesh_ca;
+pub(crate) mod migration;
 pub(crate) mod peering;
 pub(crate) mod prepared_query;
 pub(crate) mod recover;
@@ -314,6 +315,7 @@ impl Catalog {
             Command::MeshCa(command) => mesh_ca::command(&mut change, command),
             Command::Acl(command) => acl::command(&mut change, now, command),
             Command::ClusterCa(command) => cluster::ca(&mut change, command),
+            Command::Migration(command) => migration::command(&mut change, now, command),
             Command::Acme(command) => acme::command(&mut change, command),
             Command::Peering(command) => peering::command(&mut change, now, command),
         }

@@ -164,13 +164,14 @@ pub(crate) fn commit(
         .rows
         .iter()
         .any(|query| !query.peer.is_empty());
-    let required = if restored.cluster_ca.is_some() || has_peer_query {
-        CLUSTER_CA_MIN_VERSION
-    } else if has_recovery_key || !restored.revoked_nodes.is_empty() {
-        super::RECOVERY_KEY_MIN_VERSION
-    } else {
-        0
-    };
+    let required =
+        if restored.cluster_ca.is_some() || restored.migration.is_some() || has_peer_query {
+            CLUSTER_CA_MIN_VERSION
+        } else if has_recovery_key || !restored.revoked_nodes.is_empty() {
+            super::RECOVERY_KEY_MIN_VERSION
+        } else {
+            0
+        };
     if change.state.cluster_version() < required {
         return Err(invalid(
             "restore.version",
@@ -242,6 +243,8 @@ fn install(
         restored.mesh_ca = ours.mesh_ca.clone();
     }
     restored.cluster_ca = ours.cluster_ca.clone().or(restored.cluster_ca.take());
+    // An older archive must not return the data to Consul.
+    restored.migration = ours.migration.clone().or(restored.migration.take());
     // A machine that was locked out since stays so.
     for (name, row) in ours.revoked_nodes.iter() {
         restored.revoked_nodes.insert(name.clone(), row.clone());

@@ -16,8 +16,8 @@ use crate::refusal::conflict;
 /// cluster time, and registrations that replace a node. Version 3 adds access control. Version 4 adds canaries,
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
 /// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
-/// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer, and
-/// allowed client networks.
+/// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer,
+/// allowed client networks, and migrations from Consul.
 /// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
@@ -163,6 +163,7 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::Acme(_) => ACME_MIN_VERSION,
         Command::Peering(_) => PEERING_MIN_VERSION,
         Command::ClusterCa(_) => CLUSTER_CA_MIN_VERSION,
+        Command::Migration(_) => 6,
     }
 }
 

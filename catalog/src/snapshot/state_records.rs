@@ -79,6 +79,7 @@ impl CatalogState {
                     .map(|row| SnapshotRecord::JoinToken(v1::JoinToken::clone(row))),
             )
             .chain(self.cluster_ca().cloned().map(SnapshotRecord::ClusterCa))
+            .chain(self.migration().cloned().map(SnapshotRecord::Migration))
             .chain(
                 self.revoked_nodes
                     .values()

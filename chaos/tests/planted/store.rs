@@ -158,6 +158,7 @@ impl PlantedStore {
                 return KvOutcome::Written(true);
             }
             KvRequest::Put { .. } => (true, holder),
+            KvRequest::EndSession { .. } => unreachable!("these clients keep their sessions"),
             KvRequest::Cas { index, .. } => (self.cas_is_met(key, index, start), holder),
             KvRequest::Acquire { session, .. } => {
                 let is_free = holder.is_none_or(|holder| holder == session);

@@ -100,6 +100,15 @@ impl IdOrNameArgs {
     }
 }
 
+/// During a migration, Consul gets the request, and versions before 1.17 refuse this list even if it is empty.
+fn request_body(record: &Value) -> String {
+    let mut record = record.clone();
+    if let Some(members) = record.as_object_mut() {
+        members.retain(|name, value| name != "TemplatedPolicies" || value.get(0).is_some());
+    }
+    record.to_string()
+}
+
 impl RecordTable {
     /// The whole id of a record. `beginning`: as much of it as is needed to recognize the record.
     pub(super) async fn id_of(
@@ -191,7 +200,7 @@ impl RecordTable {
         client: &AgentHttpClient,
         record: &Value,
     ) -> Result<Value, CliFailure> {
-        let created = client.put(self.one, &[], record.to_string()).await;
+        let created = client.put(self.one, &[], request_body(record)).await;
         let what = format!("Failed to create new {}", self.noun);
         created.map_err(|failure| failure.context(&what))?.json()
     }
@@ -204,7 +213,7 @@ impl RecordTable {
     ) -> Result<Value, CliFailure> {
         let id = field_text(record, self.id);
         let path = format!("{}/{id}", self.one);
-        let updated = client.put(&path, &[], record.to_string()).await;
+        let updated = client.put(&path, &[], request_body(record)).await;
         let what = format!("Error updating {} {id:?}", self.noun);
         updated.map_err(|failure| failure.context(&what))?.json()
     }

@@ -19,9 +19,11 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
+use weft_proto::migration::CLUSTER_HEADER;
 
+pub(crate) use settings::AgentAddress;
 pub use settings::ClientArgs;
-use settings::{AgentAddress, ClientSettings};
+use settings::ClientSettings;
 
 use super::failure::{CliExit, CliFailure};
 use super::output::OutputFormat;
@@ -49,8 +51,11 @@ const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
 const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_QUERY.remove(b'/');
 
 /// HTTP client of one agent.
+#[derive(Clone)]
 pub struct AgentHttpClient {
     settings: ClientSettings,
+    /// The cluster that is to answer during a migration; `None`: the owner of the data.
+    cluster: Option<&'static str>,
 }
 
 /// A complete response.
@@ -69,7 +74,20 @@ impl AgentHttpClient {
     pub(crate) fn new(args: &ClientArgs) -> Result<Self, CliFailure> {
         Ok(Self {
             settings: ClientSettings::resolve(args, &|name| std::env::var(name).ok())?,
+            cluster: None,
         })
+    }
+
+    /// A client of the same agent whose requests have this [`CLUSTER_HEADER`].
+    pub(crate) fn for_cluster(&self, cluster: &'static str) -> Self {
+        Self {
+            cluster: Some(cluster),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn address(&self) -> &AgentAddress {
+        &self.settings.target
     }
 
     pub fn format(&self) -> OutputFormat {
@@ -237,6 +255,9 @@ impl AgentHttpClient {
             .header(header::HOST, self.settings.target.host());
         if let Some(token) = &self.settings.token {
             request = request.header("X-Consul-Token", token);
+        }
+        if let Some(cluster) = self.cluster {
+            request = request.header(CLUSTER_HEADER, cluster);
         }
         if let Some(basic) = &self.settings.basic_auth {
             request = request.header(header::AUTHORIZATION, basic);

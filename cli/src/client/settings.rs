@@ -59,6 +59,7 @@ pub struct ClientArgs {
 }
 
 /// Address of the agent.
+#[derive(Clone)]
 pub(crate) enum AgentAddress {
     Tcp {
         host: String,
@@ -89,6 +90,7 @@ impl fmt::Display for AgentAddress {
 }
 
 /// Resolved settings of the client.
+#[derive(Clone)]
 pub(crate) struct ClientSettings {
     pub(crate) target: AgentAddress,
     pub(crate) token: Option<String>,

@@ -37,6 +37,7 @@ pub(crate) struct TlsFiles {
 pub(crate) struct AgentTlsConnector {
     connector: TlsConnector,
     name: ServerName<'static>,
+    pub(crate) files: TlsFiles,
 }
 
 impl AgentTlsConnector {
@@ -57,11 +58,8 @@ impl AgentTlsConnector {
                 ));
             }
         };
-        let roots = if files.verify {
-            roots(&files)?
-        } else {
-            RootCertStore::empty()
-        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(files.roots()?);
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         let mut config = client_config(provider, Arc::new(roots), identity).map_err(|error| {
             match &files.cert {
@@ -76,6 +74,7 @@ impl AgentTlsConnector {
         Ok(Self {
             connector: TlsConnector::from(Arc::new(config)),
             name,
+            files,
         })
     }
 
@@ -84,32 +83,38 @@ impl AgentTlsConnector {
     }
 }
 
-fn roots(files: &TlsFiles) -> Result<RootCertStore, CliFailure> {
-    let mut paths: Vec<PathBuf> = files.ca_file.iter().cloned().collect();
-    if let Some(directory) = &files.ca_path {
-        let entries =
-            std::fs::read_dir(directory).map_err(|error| unusable_file(directory, &error))?;
-        paths.extend(
-            entries
-                .filter_map(Result::ok)
-                .map(|entry| entry.path())
-                .filter(|path| path.is_file()),
-        );
+impl TlsFiles {
+    /// The CA certificates; none if the agent's certificate is not verified.
+    pub(crate) fn roots(&self) -> Result<Vec<CertificateDer<'static>>, CliFailure> {
+        if !self.verify {
+            return Ok(Vec::new());
+        }
+        let mut paths: Vec<PathBuf> = self.ca_file.iter().cloned().collect();
+        if let Some(directory) = &self.ca_path {
+            let entries =
+                std::fs::read_dir(directory).map_err(|error| unusable_file(directory, &error))?;
+            paths.extend(
+                entries
+                    .filter_map(Result::ok)
+                    .map(|entry| entry.path())
+                    .filter(|path| path.is_file()),
+            );
+        }
+        if paths.is_empty() {
+            let given = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
+            paths.extend(
+                given
+                    .into_iter()
+                    .chain(SYSTEM_ROOTS.map(PathBuf::from))
+                    .find(|path| path.is_file()),
+            );
+        }
+        let mut roots = Vec::new();
+        for path in &paths {
+            roots.extend(certificates(path)?);
+        }
+        Ok(roots)
     }
-    if paths.is_empty() {
-        let given = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-        paths.extend(
-            given
-                .into_iter()
-                .chain(SYSTEM_ROOTS.map(PathBuf::from))
-                .find(|path| path.is_file()),
-        );
-    }
-    let mut store = RootCertStore::empty();
-    for path in &paths {
-        store.add_parsable_certificates(certificates(path)?);
-    }
-    Ok(store)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliFailure> {

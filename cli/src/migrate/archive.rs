@@ -46,7 +46,11 @@ const DEPTH_MAX: usize = 128;
 const GO_EPOCH_SECONDS: i64 = 62_135_596_800;
 
 /// The records of an archive by their type, in JSON.
-pub(super) struct ConsulArchive(BTreeMap<u8, Vec<Value>>);
+pub(super) struct ConsulArchive {
+    records: BTreeMap<u8, Vec<Value>>,
+    /// The highest index that a client of Consul can have seen.
+    pub(super) last_index: u64,
+}
 
 impl ConsulArchive {
     /// Errors: why this is not a complete archive of Consul's community edition.
@@ -54,17 +58,15 @@ impl ConsulArchive {
         let state = verified_state(source)
             .map_err(|why| format!("it is incomplete, or no snapshot archive ({why})"))?;
         let mut rest = &state[..];
-        if !next_value(&mut rest).is_some_and(|header| header["LastIndex"].is_u64()) {
-            return Err(
-                "it is no archive of Consul; `weft snapshot restore` reads those of weft".into(),
-            );
-        }
+        let last_index = next_value(&mut rest)
+            .and_then(|header| header["LastIndex"].as_u64())
+            .ok_or("it is no archive of Consul; `weft snapshot restore` reads those of weft")?;
         let mut records = BTreeMap::<u8, Vec<Value>>::new();
         while let Some((&kind, after)) = rest.split_first() {
             rest = after;
             if (ENTERPRISE_MIN..128).contains(&kind) {
                 return Err(format!(
-                    "it comes from Consul Enterprise (records of type {kind}), and weft has no namespaces or partitions"
+                    "it comes from Consul Enterprise (records of type {kind}), and weft reads only those of the community edition"
                 ));
             }
             let record = next_value(&mut rest)
@@ -73,17 +75,22 @@ impl ConsulArchive {
                 records.entry(kind).or_default().push(record);
             }
         }
-        Ok(Self(records))
+        Ok(Self {
+            records,
+            last_index,
+        })
     }
 
     /// Removes and returns the records of a type.
     pub(super) fn take(&mut self, kind: u8) -> Vec<Value> {
-        self.0.remove(&kind).unwrap_or_default()
+        self.records.remove(&kind).unwrap_or_default()
     }
 
     /// The types that were not taken, with their numbers of records.
     pub(super) fn remaining(&self) -> impl Iterator<Item = (u8, usize)> {
-        self.0.iter().map(|(kind, records)| (*kind, records.len()))
+        self.records
+            .iter()
+            .map(|(kind, records)| (*kind, records.len()))
     }
 }
 
@@ -267,6 +274,7 @@ mod tests {
             read.take(CONFIG_ENTRY),
             [json!({"Kind": "service-intentions", "Name": "db", "Sources": sources})]
         );
+        assert_eq!(read.last_index, 9);
         assert_eq!(read.take(KEY)[0]["Value"], "/wA=");
         assert_eq!(read.remaining().collect::<Vec<_>>(), [(50, 1)]);
     }

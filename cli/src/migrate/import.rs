@@ -10,15 +10,21 @@ use std::path::PathBuf;
 use http::Method;
 use serde_json::{Value, json};
 use weft_proto::clock::{Clock as _, SystemClock, from_rfc3339};
+use weft_proto::v1::migration_command::Step;
+use weft_proto::v1::{MigrationPhase, Unit};
 
+use super::api::{self, change, get, has_all_rights, items, refusal};
 use super::archive::{self, ConsulArchive};
-use super::nodes::{self, CatalogNode, NODES_PATH, NodesByName};
+use super::import_report::ImportReport;
+use super::nodes::{self, CatalogNode, NodesByName};
 use super::portable::{contains, selected};
 use super::records::{RecordKind, RecordsById, intention_entries};
-use super::{ConsulSourceArgs, bridge, change, get, is_weft, items};
+use super::responses::{AgentDescription, ListedKey, ListedRoots};
+use super::state::{self, BRIDGE_KEY, take_step};
+use super::{ConsulSourceArgs, gossip_keys};
 use crate::client::{AgentHttpClient, ClientArgs};
-use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat, field_text, row};
+use crate::failure::{CliFailure, CliResult};
+use crate::output::field_text;
 
 /// Beginning of the ids of policies and tokens that every cluster has.
 const BUILT_IN_IDS: &str = "00000000-0000-0000-0000-";
@@ -45,19 +51,6 @@ pub(super) struct MigrateImportArgs {
     client: ClientArgs,
 }
 
-/// The comparison of both clusters.
-#[derive(Default)]
-struct ImportReport {
-    /// For each kind: how many Consul has, and how many of these weft has.
-    counts: Vec<(&'static str, usize, usize)>,
-    /// Kind, name and reason of what weft should have, but lacks.
-    missing: Vec<[String; 3]>,
-    /// Kind, name and reason of what cannot be copied.
-    left_out: Vec<[String; 3]>,
-    /// Made in weft, or deleted in Consul after an earlier import: these records stay.
-    only_in_weft: Vec<[String; 3]>,
-}
-
 pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
     crate::with_client(&args.client, async |weft: AgentHttpClient| {
         let mut archive = read_archive(args).await?;
@@ -65,6 +58,12 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
         let registrations = archive.take(archive::REGISTRATION);
         let records = take_records(&mut archive, &mut report);
         check_target(&weft, &registrations, &records).await?;
+        take_step(
+            &weft,
+            Step::RaiseIndex(archive.last_index.saturating_add(1)),
+        )
+        .await?;
+        take_step(&weft, Step::BeginImport(Unit {})).await?;
         // First, because services in the catalog could count as users of weft's own trust domain.
         report.import_ca(&weft, &mut archive).await?;
         // Without ACLs in Consul, weft may have none either, and would refuse to list them.
@@ -76,6 +75,10 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
             report.import_records(&weft, *kind, wanted).await?;
         }
         report.import_nodes(&weft, nodes_of(&registrations)).await?;
+        take_step(&weft, Step::EndImport(Unit {})).await?;
+        if let Some(consul) = args.source.client(&args.client)? {
+            gossip_keys::copy(&consul, &weft).await?;
+        }
         report.note_rest(archive);
         report.print(weft.format())
     })
@@ -105,12 +108,7 @@ async fn read_archive(args: &MigrateImportArgs) -> Result<ConsulArchive, CliFail
             )
         }
     };
-    read.map_err(|why| {
-        CliFailure::new(
-            CliExit::Negative,
-            format!("{name} cannot be imported: {why}; nothing was changed"),
-        )
-    })
+    read.map_err(|why| refusal(format!("{name} cannot be imported: {why}")))
 }
 
 fn take_records(
@@ -171,7 +169,7 @@ fn take_records(
                 RecordKind::Key => report.leave_out(
                     "lock",
                     id,
-                    "the key is copied, but its session holds it only in Consul",
+                    "the key is copied; the lock comes with `weft migrate bridge -finish`",
                 ),
                 _ => report.leave_out(kind.plural(), id, "it belongs to a session"),
             }
@@ -217,17 +215,12 @@ async fn check_target(
     registrations: &[Value],
     records: &BTreeMap<RecordKind, RecordsById>,
 ) -> CliResult {
-    let refuse = |why: String| {
-        Err(CliFailure::new(
-            CliExit::Negative,
-            format!("{why}; nothing was changed"),
-        ))
-    };
-    let agent = get(weft, "/v1/agent/self", &[]).await?;
-    if !is_weft(&agent) {
+    let refuse = |why: String| Err(refusal(why));
+    let agent: AgentDescription = get(weft, AgentDescription::PATH, &[]).await?;
+    if !agent.is_weft() {
         return refuse("-http-addr must be an agent of weft, but it is one of Consul".into());
     }
-    let here = field_text(&agent["Config"], "Datacenter");
+    let here = agent.config.datacenter;
     let server = registrations
         .iter()
         .find(|one| one["Service"]["Service"] == "consul");
@@ -239,20 +232,48 @@ async fn check_target(
             "Consul's datacenter is {there:?} and weft's is {here:?}: start weft's servers with the same name"
         ));
     }
-    if !bridge::has_all_rights(weft, "weft").await? && !records[&RecordKind::Token].is_empty() {
+    if !has_all_rights(weft, "weft").await? && !records[&RecordKind::Token].is_empty() {
         return refuse("Consul has ACLs and weft has none, so all data would be open: enable them in weft first".into());
     }
-    if bridge::has_run(weft).await? {
-        return refuse("a bridge has run, and the import would undo what was written in weft since: run `weft migrate bridge`, which copies all changes, or end it with -finish".into());
+    let phase = state::read(weft).await?.phase();
+    if phase == MigrationPhase::Finished {
+        return refuse(
+            "the move is finished, and the import would undo what was written in weft since".into(),
+        );
+    }
+    // The bridge of an earlier version has left only its key.
+    if phase.is_owned_by_consul()
+        || !get::<Vec<ListedKey>>(weft, &format!("/v1/kv/{BRIDGE_KEY}"), &[])
+            .await?
+            .is_empty()
+    {
+        return refuse("a bridge has run, so no further import is needed: `weft migrate bridge` and its -finish copy all changes".into());
     }
     Ok(())
 }
 
-impl ImportReport {
-    fn leave_out(&mut self, kind: &str, name: &str, why: &str) {
-        self.left_out.push([kind, name, why].map(str::to_owned));
+/// Accessor ids of the operator's token, and of weft's tokens whose secret Consul has under another accessor id.
+async fn tokens_in_use(
+    weft: &AgentHttpClient,
+    wanted: &RecordsById,
+    stored: &RecordsById,
+) -> Result<BTreeSet<String>, CliFailure> {
+    let renamed = wanted.iter().filter(|(id, _)| !stored.contains_key(*id));
+    let mut ids = BTreeSet::new();
+    for secret in renamed
+        .map(|(_, token)| token["SecretID"].as_str())
+        .chain([None])
+    {
+        ids.extend(
+            api::token(weft, secret)
+                .await?
+                .map(|token| token.accessor_id),
+        );
     }
+    Ok(ids)
+}
 
+impl ImportReport {
     async fn import_records(
         &mut self,
         weft: &AgentHttpClient,
@@ -262,7 +283,13 @@ impl ImportReport {
         let mut refusals = kind
             .write_all(weft, wanted, &kind.list(weft).await?)
             .await?;
-        let (mut stored, mut equal) = (kind.list(weft).await?, 0);
+        let mut stored = kind.list(weft).await?;
+        let mut equal = 0;
+        let needed = if kind == RecordKind::Token {
+            tokens_in_use(weft, wanted, &stored).await?
+        } else {
+            BTreeSet::new()
+        };
         for (id, record) in wanted {
             let mut stored = stored.remove(id);
             if kind.is_listed_in_part() && kind != RecordKind::Token {
@@ -295,12 +322,11 @@ impl ImportReport {
                 .as_str()
                 .filter(|_| kind != RecordKind::ConfigEntry)
                 .unwrap_or(id);
-            self.missing
-                .push([kind.plural().to_owned(), name.to_owned(), why]);
+            self.add_missing(kind.plural(), name, &why);
         }
         for (id, record) in stored
             .iter()
-            .filter(|(id, _)| !id.starts_with(BUILT_IN_IDS))
+            .filter(|(id, _)| !id.starts_with(BUILT_IN_IDS) && !needed.contains(*id))
         {
             let name = ["Description", "Name"]
                 .map(|field| field_text(record, field))
@@ -308,14 +334,10 @@ impl ImportReport {
                 .find(|text| !text.is_empty());
             let name = name.map_or_else(String::new, |name| format!("({name})"));
             let why = format!("made in weft, or deleted in Consul after an earlier import {name}");
-            self.only_in_weft.push([
-                kind.plural().to_owned(),
-                id.clone(),
-                why.trim_end().to_owned(),
-            ]);
+            self.add_only_in_weft(kind.plural(), id, why.trim_end());
         }
         if !wanted.is_empty() {
-            self.counts.push((kind.plural(), wanted.len(), equal));
+            self.count(kind.plural(), wanted.len(), equal);
         }
         Ok(())
     }
@@ -336,10 +358,8 @@ impl ImportReport {
             );
         }
         nodes.retain(|_, node| !node.has_agent() && !node.is_mirror());
-        let (known, mut refusals) = (
-            CatalogNode::all_of(&get(weft, NODES_PATH, &[]).await?),
-            BTreeMap::new(),
-        );
+        let known = CatalogNode::list(weft).await?;
+        let mut refusals = BTreeMap::new();
         for (name, node) in &nodes {
             let refusal = match known.get(name) {
                 Some(known) if known.has_agent() => {
@@ -349,7 +369,7 @@ impl ImportReport {
             };
             refusals.extend(refusal.map(|why| (name, why)));
         }
-        let stored = CatalogNode::all_of(&get(weft, NODES_PATH, &[]).await?);
+        let stored = CatalogNode::list(weft).await?;
         for (name, _) in nodes.iter().filter(|(name, node)| {
             !stored
                 .get(*name)
@@ -359,13 +379,10 @@ impl ImportReport {
                 .entry(name)
                 .or_insert_with(|| "weft has stored it differently".to_owned());
         }
-        self.counts
-            .push((KIND, nodes.len(), nodes.len() - refusals.len()));
-        self.missing.extend(
-            refusals
-                .into_iter()
-                .map(|(name, why)| [KIND.to_owned(), name.clone(), why]),
-        );
+        self.count(KIND, nodes.len(), nodes.len() - refusals.len());
+        for (name, why) in refusals {
+            self.add_missing(KIND, name, &why);
+        }
         Ok(())
     }
 
@@ -427,29 +444,23 @@ impl ImportReport {
                 return Ok(());
             }
             None if config["Provider"] == "vault" => {
-                let (ours, id) = (
-                    weft.get("/v1/connect/ca/roots", &[]).await?,
-                    field_text(&config, "ClusterID"),
-                );
-                let mut known = ours["Roots"].as_array().into_iter().flatten();
-                let is_shared =
-                    known.any(|root| field_text(root, "RootCert").trim() == certificate.trim());
-                (!is_shared || ours["TrustDomain"] != format!("{id}.consul")).then(|| {
+                let ours: ListedRoots = get(weft, ListedRoots::PATH, &[]).await?;
+                let id = field_text(&config, "ClusterID");
+                (!ours.trusts(&format!("{id}.consul"), &certificate)).then(|| {
                     format!("weft's servers must first start with Consul's root_pki_path, another intermediate_pki_path and cluster_id = {id:?} in connect.ca_config")
                 })
             }
             None => Some(format!("its key is in the provider {}", config["Provider"])),
         };
-        self.counts
-            .push(("mesh CA", 1, usize::from(refusal.is_none())));
+        self.count("mesh CA", 1, usize::from(refusal.is_none()));
         let domain = format!("{}.consul", field_text(&config, "ClusterID"));
-        self.missing.extend(refusal.map(|why| {
-            [
-                "mesh CA".to_owned(),
-                domain,
-                format!("{why}; the proxies of both clusters cannot call each other"),
-            ]
-        }));
+        if let Some(why) = refusal {
+            self.add_missing(
+                "mesh CA",
+                &domain,
+                &format!("{why}; the proxies of both clusters cannot call each other"),
+            );
+        }
         Ok(())
     }
 
@@ -459,7 +470,7 @@ impl ImportReport {
                 archive::SESSION,
                 "session",
                 "ID",
-                "its program creates a new one when its host moves",
+                "it stays in Consul until `weft migrate bridge -finish`",
             ),
             (
                 archive::PEERING,
@@ -485,62 +496,11 @@ impl ImportReport {
             }
         }
         for (number, count) in archive.remaining() {
-            self.missing.push([
-                format!("records of type {number}"),
-                count.to_string(),
-                "this version of weft does not know the type".to_owned(),
-            ]);
-        }
-    }
-
-    fn print(&self, format: OutputFormat) -> CliResult {
-        if format == OutputFormat::Json {
-            let list = |rows: &[[String; 3]]| {
-                rows.iter()
-                    .map(|[kind, name, why]| json!({"Kind": kind, "Name": name, "Why": why}))
-                    .collect::<Value>()
-            };
-            let counts: Value = self.counts.iter().map(|(kind, theirs, ours)| json!({"Kind": kind, "InConsul": theirs, "InWeft": ours})).collect();
-            output::json(
-                &json!({"Compared": counts, "Missing": list(&self.missing), "LeftOut": list(&self.left_out), "OnlyInWeft": list(&self.only_in_weft)}),
-            )?;
-        } else {
-            let counts = self
-                .counts
-                .iter()
-                .map(|(kind, theirs, ours)| row([kind, &theirs.to_string(), &ours.to_string()]));
-            output::table(
-                &[
-                    vec![row(["Kind", "In Consul", "The same in weft"])],
-                    counts.collect(),
-                ]
-                .concat(),
-            )?;
-            for (title, rows) in [
-                ("Left out", &self.left_out),
-                ("Only in weft", &self.only_in_weft),
-                ("Missing", &self.missing),
-            ]
-            .into_iter()
-            .filter(|(_, rows)| !rows.is_empty())
-            {
-                output::line("")?;
-                output::table(
-                    &[
-                        vec![row([title, "Name", "Why"])],
-                        rows.iter().map(|one| one.to_vec()).collect(),
-                    ]
-                    .concat(),
-                )?;
-            }
-        }
-        match self.missing.len() {
-            0 => Ok(()),
-            count => Err(CliFailure::new(
-                CliExit::Negative,
-                format!("{count} records are missing in weft; all others are copied"),
-            )
-            .hint("correct what the rows name, and run the command again")),
+            self.add_missing(
+                &format!("records of type {number}"),
+                &count.to_string(),
+                "this version of weft does not know the type",
+            );
         }
     }
 }

@@ -7,10 +7,13 @@
 use std::collections::BTreeMap;
 
 use http::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
+use weft_proto::migration::{AGENT_CHECK, MIRRORED_AGENT_CHECK};
 
+use super::api::{change, get, items};
 use super::portable::{contains, selected};
-use super::{change, items};
+use super::responses::ListedMember;
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
 use crate::output::field_text;
@@ -19,9 +22,7 @@ use crate::output::field_text;
 pub(super) const NODES_PATH: &str = "/v1/internal/ui/nodes";
 /// Key in the metadata of a mirror; its value is `server` or `host`.
 const MIRROR_MARK: &str = "weft-migrate-mirror";
-const AGENT_CHECK: &str = "serfHealth";
-/// [`AGENT_CHECK`] on a mirror. A leader would remove a node with that check if it is no member.
-pub(super) const MIRRORED_AGENT_CHECK: &str = "weft-migrate-agent";
+const DEAD_AGENT_OUTPUT: &str = "Agent not live or unreachable";
 
 /// What callers need of a service. Consul 1.8 refuses the fields of later versions.
 const CALLER_FIELDS: [&str; 9] = [
@@ -46,6 +47,28 @@ const CHECK_FIELDS: [&str; 5] = ["CheckID", "Name", "Output", "Notes", "ServiceI
 /// Nodes by their names in lower case.
 pub(super) type NodesByName = BTreeMap<String, CatalogNode>;
 
+/// A change of one node in a cluster.
+#[derive(Debug)]
+pub(super) enum NodeRequest {
+    Register(Value),
+    Deregister(Value),
+    /// Removes the mirror of this name, unless an agent has taken its place meanwhile.
+    RemoveMirror(String),
+    /// Removes the member of this name from the gossip pool, and with it its node.
+    Prune(String),
+}
+
+impl NodeRequest {
+    /// Gives a live member of Consul its `serfHealth`. If it joins within minutes after it was pruned, Consul's leader adds the
+    /// check only at its next reconciliation, up to a minute later.
+    pub(super) fn mark_alive(member: &ListedMember) -> Self {
+        let check = json!({"CheckID": AGENT_CHECK, "Name": "Serf Health Status", "Status": "passing", "Output": "Agent alive and reachable"});
+        Self::Register(
+            json!({"Node": member.name, "Address": member.addr, "SkipNodeUpdate": true, "Check": check}),
+        )
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CatalogNode {
     /// The node's own fields, as a registration has them.
@@ -57,6 +80,10 @@ pub(super) struct CatalogNode {
 }
 
 impl CatalogNode {
+    pub(super) async fn list(cluster: &AgentHttpClient) -> Result<NodesByName, CliFailure> {
+        Ok(Self::all_of(&get(cluster, NODES_PATH, &[]).await?))
+    }
+
     /// The nodes in a response of [`NODES_PATH`], without those that are imported from peers.
     pub(super) fn all_of(dump: &Value) -> NodesByName {
         let own = items(dump)
@@ -143,6 +170,7 @@ impl CatalogNode {
             service["Proxy"] = selected(&given["Proxy"], &PROXY_FIELDS);
             (id.clone(), service)
         });
+        let is_dead = self.has_agent() && !self.is_alive();
         let checks = self
             .checks
             .iter()
@@ -155,6 +183,11 @@ impl CatalogNode {
                 };
                 let mut check = selected(given, &CHECK_FIELDS);
                 (check["CheckID"], check["Status"]) = (id.into(), given["Status"].clone());
+                // Some clients, such as Fabio, look at no check of a node but `serfHealth`, which a mirror cannot have.
+                if is_dead && check.get("ServiceID").is_some() {
+                    check["Status"] = "critical".into();
+                    check["Output"] = DEAD_AGENT_OUTPUT.into();
+                }
                 (id.to_owned(), check)
             });
         Self {
@@ -165,9 +198,9 @@ impl CatalogNode {
         }
     }
 
-    /// The requests that turn `known` into this node: path and body. A service comes with its checks, and after those of the
+    /// The requests that turn `known` into this node. A service comes with its checks, and after those of the
     /// node, so that it is never healthy for lack of them.
-    pub(super) fn requests(&self, known: Option<&Self>) -> Vec<(&'static str, Value)> {
+    pub(super) fn requests(&self, known: Option<&Self>) -> Vec<NodeRequest> {
         let nothing = Self::default();
         let known = known.unwrap_or(&nothing);
         let differs = |known: Option<&Value>, wanted: &Value| {
@@ -182,13 +215,10 @@ impl CatalogNode {
         let register = |service: Option<&Value>, checks: Vec<Value>| {
             let mut body = self.record.clone();
             (body["Service"], body["Checks"]) = (service.cloned().into(), checks.into());
-            ("/v1/catalog/register", body)
+            NodeRequest::Register(body)
         };
         let deregister = |field: &str, id: &String| {
-            (
-                "/v1/catalog/deregister",
-                json!({"Node": self.record["Node"], field: id}),
-            )
+            NodeRequest::Deregister(json!({"Node": self.record["Node"], field: id}))
         };
         let mut requests = Vec::new();
         let of_node = changed_checks("");
@@ -230,24 +260,71 @@ impl CatalogNode {
             && has_all(&self.checks, &wanted.checks)
     }
 
-    pub(super) fn removal(&self) -> (&'static str, Value) {
-        (
-            "/v1/catalog/deregister",
-            json!({"Node": self.record["Node"]}),
-        )
+    pub(super) fn removal(&self) -> NodeRequest {
+        if self.is_mirror() && self.record.get("ID").is_none() {
+            return NodeRequest::RemoveMirror(self.name());
+        }
+        NodeRequest::Deregister(json!({"Node": self.record["Node"]}))
     }
 }
 
 /// Sends the requests for one node, and returns the first refusal. A refused service does not keep the others from being copied.
 pub(super) async fn send_all(
     client: &AgentHttpClient,
-    requests: &[(impl AsRef<str>, Value)],
+    requests: &[NodeRequest],
 ) -> Result<Option<String>, CliFailure> {
     let mut first = None;
-    for (path, body) in requests {
-        first = first.or(change(client, Method::PUT, path.as_ref(), &[], body).await?);
+    for request in requests {
+        let refusal = match request {
+            NodeRequest::Register(body) => {
+                change(client, Method::PUT, "/v1/catalog/register", &[], body).await?
+            }
+            NodeRequest::Deregister(body) => {
+                change(client, Method::PUT, "/v1/catalog/deregister", &[], body).await?
+            }
+            NodeRequest::RemoveMirror(name) => remove_mirror(client, name).await?,
+            NodeRequest::Prune(name) => {
+                change(
+                    client,
+                    Method::PUT,
+                    &format!("/v1/agent/force-leave/{name}"),
+                    &[("prune", "")],
+                    &Value::Null,
+                )
+                .await?
+                // weft refuses if it has forgotten the member already.
+                .filter(|why| !why.contains("no member is named"))
+            }
+        };
+        first = first.or(refusal);
     }
     Ok(first)
+}
+
+/// `/v1/catalog/node/NAME`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeLookup {
+    node: NodeVersion,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeVersion {
+    #[serde(rename = "ID")]
+    id: String,
+    modify_index: u64,
+}
+
+/// By compare-and-set: this happens just when the host's next agent registers, which gives the node an id.
+async fn remove_mirror(client: &AgentHttpClient, name: &str) -> Result<Option<String>, CliFailure> {
+    let found: Option<NodeLookup> = get(client, &format!("/v1/catalog/node/{name}"), &[]).await?;
+    let Some(NodeLookup { node }) = found.filter(|found| found.node.id.is_empty()) else {
+        return Ok(None);
+    };
+    let operations = json!([{"Node": {"Verb": "delete-cas", "Node": {"Node": name, "ModifyIndex": node.modify_index}}}]);
+    let refusal = change(client, Method::PUT, "/v1/txn", &[], &operations).await?;
+    Ok(refusal.filter(|why| !why.contains("index is stale")))
 }
 
 /// Each cluster sets these keys itself, and refuses them in requests.
@@ -262,4 +339,20 @@ fn without_reserved(map: &Value) -> Value {
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_instances_of_a_dead_host_are_critical_on_its_mirror() {
+        for status in ["passing", "critical"] {
+            let checks = json!([{"CheckID": AGENT_CHECK, "Status": status}, {"CheckID": "http", "ServiceID": "web", "Status": "passing"}]);
+            let mirror = CatalogNode::of(&json!({"Node": "a", "Checks": checks})).mirror();
+            assert_eq!(mirror.checks["http"]["Status"], status);
+            assert_eq!(mirror.checks[MIRRORED_AGENT_CHECK]["Status"], status);
+            assert!(mirror.is_mirror());
+        }
+    }
 }

@@ -6,7 +6,8 @@ use weft_proto::clock::from_rfc3339;
 use weft_proto::duration;
 
 /// Fields that each cluster computes for itself.
-const COMPUTED: [&str; 6] = [
+const COMPUTED: [&str; 7] = [
+    "TemplateID",
     "CreateIndex",
     "ModifyIndex",
     "Hash",
@@ -36,6 +37,8 @@ pub(super) fn pruned(value: &Value) -> Value {
         Value::Object(members) => {
             let is_kept = |name: &str, value: &Value| match value {
                 Value::Object(_) => true,
+                // The community edition fills it in, and has no other.
+                Value::String(text) if text == "default" && name == "Namespace" => false,
                 _ => !is_empty(value) || (value.is_number() && ZERO_COUNTS.contains(&name)),
             };
             let kept = members

@@ -7,39 +7,19 @@ use std::collections::BTreeMap;
 use http::Method;
 use serde_json::{Value, json};
 use weft_catalog::acl::ANONYMOUS_ACCESSOR;
+use weft_proto::migration::CONSUL_ENTRY_KINDS;
 
+use super::api::{change, get, items, send};
 use super::portable::{pruned, selected};
-use super::{change, get, items};
+use super::state::OWN_KEYS;
 use crate::acl::record::is_built_in;
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
 use crate::output::field_text;
 
-/// Keys of the bridge itself, in both clusters.
-pub(super) const OWN_KEYS: &str = "weft/migrate/";
 /// Limits of a transaction that writes keys.
 const BATCH_KEYS_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 256 << 10;
-
-/// The kinds of config entries that Consul's community edition can have, after those that they may refer to.
-pub(super) const ENTRY_KINDS: [&str; 16] = [
-    "proxy-defaults",
-    "mesh",
-    "service-defaults",
-    "service-resolver",
-    "service-splitter",
-    "service-router",
-    "jwt-provider",
-    "service-intentions",
-    "exported-services",
-    "ingress-gateway",
-    "terminating-gateway",
-    "inline-certificate",
-    "file-system-certificate",
-    "api-gateway",
-    "http-route",
-    "tcp-route",
-];
 
 /// In an order in which records refer only to earlier kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,14 +84,14 @@ impl RecordKind {
     /// The paths whose lists together have all records.
     pub(super) fn list_paths(self) -> Vec<String> {
         match self {
-            Self::ConfigEntry => ENTRY_KINDS
+            Self::ConfigEntry => CONSUL_ENTRY_KINDS
                 .map(|kind| format!("/v1/config/{kind}"))
                 .to_vec(),
             _ => vec![self.names().1.to_owned()],
         }
     }
 
-    pub(super) const fn list_query(self) -> &'static [(&'static str, &'static str)] {
+    const fn list_query(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Key => &[("recurse", "")],
             _ => &[],
@@ -163,6 +143,12 @@ impl RecordKind {
             ),
             _ => pruned(record),
         };
+        // A snapshot also has this field, which Consul derives from `Config` and hides in its API.
+        if record["Kind"] == "proxy-defaults"
+            && let Some(members) = record.as_object_mut()
+        {
+            members.remove("Protocol");
+        }
         if let Some(members) = record.as_object_mut().filter(|_| self.is_acl()) {
             members.retain(|name, _| {
                 name != "CreateTime"
@@ -193,7 +179,7 @@ impl RecordKind {
         client: &AgentHttpClient,
         id: &str,
     ) -> Result<Option<Value>, CliFailure> {
-        let response = super::send(
+        let response = send(
             client,
             Method::GET,
             &format!("{}{id}", self.names().2),
@@ -212,16 +198,21 @@ impl RecordKind {
 
     /// All records of weft, as its lists have them.
     pub(super) async fn list(self, weft: &AgentHttpClient) -> Result<RecordsById, CliFailure> {
-        let mut records = RecordsById::new();
+        let rows = self.rows(weft).await?;
+        Ok(self
+            .by_id(&rows)
+            .into_iter()
+            .map(|(id, row)| (id, self.portable(row)))
+            .collect())
+    }
+
+    /// As [`Self::list`], with their indexes.
+    pub(super) async fn rows(self, weft: &AgentHttpClient) -> Result<Vec<Value>, CliFailure> {
+        let mut rows = Vec::new();
         for path in self.list_paths() {
-            let rows = get(weft, &path, self.list_query()).await?;
-            records.extend(
-                self.by_id(items(&rows))
-                    .into_iter()
-                    .map(|(id, row)| (id, self.portable(row))),
-            );
+            rows.extend(get::<Vec<Value>>(weft, &path, self.list_query()).await?);
         }
-        Ok(records)
+        Ok(rows)
     }
 
     /// Writes records to weft. `known`: what weft has; only needed for tokens, auth methods and queries.
@@ -238,8 +229,11 @@ impl RecordKind {
         if self == Self::Key {
             pending = write_keys_in_batches(weft, pending).await?;
         }
-        pending
-            .sort_by_key(|(_, record)| ENTRY_KINDS.iter().position(|kind| record["Kind"] == *kind));
+        pending.sort_by_key(|(_, record)| {
+            CONSUL_ENTRY_KINDS
+                .iter()
+                .position(|kind| record["Kind"] == *kind)
+        });
         loop {
             let (count, mut refusals) = (pending.len(), RecordRefusals::new());
             for (id, record) in &pending {
@@ -371,4 +365,27 @@ pub(super) fn intention_entries(intentions: &[Value]) -> Vec<Value> {
         json!({"Kind": "service-intentions", "Name": name, "Sources": sources.collect::<Vec<_>>(), "ModifyIndex": version})
     });
     entries.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_catalog::config_entry::ParsedConfigEntry;
+
+    use super::*;
+
+    #[test]
+    fn the_hidden_fields_of_a_snapshot_are_left_out() {
+        let saved = json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}, "Protocol": "http", "Hash": 7});
+        let entry = RecordKind::ConfigEntry.portable(&saved);
+        assert!(ParsedConfigEntry::parse(&entry).is_ok(), "{entry}");
+        assert_eq!(entry["Config"]["protocol"], "http");
+        let of_service = json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"});
+        assert_eq!(RecordKind::ConfigEntry.portable(&of_service), of_service);
+        let token =
+            json!({"TemplatedPolicies": [{"TemplateName": "builtin/dns", "TemplateID": "5"}]});
+        assert_eq!(
+            RecordKind::Token.portable(&token),
+            json!({"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]})
+        );
+    }
 }

@@ -49,8 +49,10 @@ const PATHS: [&str; 17] = [
     "/v1/peerings",
     "/v1/query",
 ];
-/// Error text, with status 500, of a Consul version that does not know a kind of config entry.
-const UNKNOWN_KIND: &str = "invalid config entry kind";
+/// Error texts, with status 500, of a Consul that does not know a kind of config entry, or has no mesh.
+const NOT_IN_USE: [&str; 2] = ["invalid config entry kind", "Connect must be enabled"];
+/// The types of `auth_method` with which weft logs in to Vault.
+const VAULT_LOGINS: [&str; 4] = ["approle", "jwt", "kubernetes", "cert"];
 /// Names of all keys, without their values.
 const KEYS: &str = "/v1/kv/";
 
@@ -78,10 +80,7 @@ async fn scan(client: AgentHttpClient) -> CliResult {
             StatusCode::UNAUTHORIZED,
         ];
         let is_unknown = unknown.contains(&answer.status)
-            || answer
-                .failure_of_status()
-                .to_string()
-                .contains(UNKNOWN_KIND);
+            || NOT_IN_USE.iter().any(|text| answer.text().contains(text));
         if answer.status.is_success() {
             answers.extend(answer.json().ok().map(|value| (path, value)));
         } else if !is_unknown {
@@ -236,20 +235,8 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
         );
     }
     entries(answers, &mut say);
-    let provider = field_text(answer("/v1/connect/ca/configuration"), "Provider");
-    if provider == "vault" {
-        say(
-            MigrationEffect::Differs,
-            "certificates signed by vault".to_owned(),
-            "before weft's servers first start, give their connect.ca_config another intermediate_pki_path, and cluster_id: Consul's trust domain without .consul",
-        );
-    } else if !matches!(provider.as_str(), "" | "consul") {
-        say(
-            MigrationEffect::Missing,
-            format!("certificates signed by {provider}"),
-            "weft has its own CA, which can use your root certificate, and Vault (connect.ca_config)",
-        );
-    }
+    certificate_authority(answer("/v1/connect/ca/configuration"), &mut say);
+    other_editions(about, list("/v1/catalog/nodes"), &mut say);
     let proxies = answer("/v1/agent/services")
         .as_object()
         .into_iter()
@@ -273,6 +260,86 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
     }
     found.sort_by_key(|one| one.effect);
     found
+}
+
+/// The member of the CA's settings with this name. Consul returns the spelling and the lists of blocks that it was given.
+fn setting<'v>(block: &'v Value, name: &str) -> &'v Value {
+    let mut members = block
+        .get(0)
+        .unwrap_or(block)
+        .as_object()
+        .into_iter()
+        .flatten();
+    members
+        .find(|(key, _)| key.replace('_', "").eq_ignore_ascii_case(name))
+        .map_or(&Value::Null, |(_, value)| value)
+}
+
+fn certificate_authority(config: &Value, say: &mut impl FnMut(MigrationEffect, String, &str)) {
+    match field_text(config, "Provider").as_str() {
+        "" | "consul" => {}
+        "vault" => {
+            say(
+                MigrationEffect::Differs,
+                "certificates signed by vault".to_owned(),
+                "before weft's servers first start, give their connect.ca_config another intermediate_pki_path, and cluster_id: Consul's trust domain without .consul",
+            );
+            let login = setting(setting(&config["Config"], "AuthMethod"), "Type").as_str();
+            if let Some(login) = login.filter(|login| !VAULT_LOGINS.contains(login)) {
+                say(
+                    MigrationEffect::Missing,
+                    format!("login to Vault by {login}"),
+                    &format!(
+                        "use a token or one of {}; or let Vault Agent log in and forward weft's requests",
+                        VAULT_LOGINS.join(", ")
+                    ),
+                );
+            }
+        }
+        provider => say(
+            MigrationEffect::Missing,
+            format!("certificates signed by {provider}"),
+            "weft has its own CA, which can use your root certificate, and Vault (connect.ca_config)",
+        ),
+    }
+}
+
+/// Finds Consul Enterprise, and the workloads of consul-dataplane.
+fn other_editions(
+    agent: &Value,
+    nodes: &[Value],
+    say: &mut impl FnMut(MigrationEffect, String, &str),
+) {
+    let versions = [
+        &agent["Config"]["Version"],
+        &agent["Member"]["Tags"]["build"],
+    ];
+    if agent["DebugConfig"]["VersionMetadata"]
+        .as_str()
+        .is_some_and(|edition| edition.starts_with("ent"))
+        || versions
+            .iter()
+            .filter_map(|text| text.as_str())
+            .any(|text| text.contains("+ent"))
+    {
+        say(
+            MigrationEffect::Missing,
+            "Consul Enterprise".to_owned(),
+            "its snapshots cannot be imported: change to the community edition first",
+        );
+    }
+    // Consul on Kubernetes and on ECS marks the nodes that it registers for them.
+    let count = nodes
+        .iter()
+        .filter(|node| node["Meta"]["synthetic-node"] == "true")
+        .count();
+    if count > 0 {
+        say(
+            MigrationEffect::Missing,
+            format!("nodes of consul-dataplane: {count}"),
+            "it cannot connect to weft: install weft's chart, and move the pods before the finish",
+        );
+    }
 }
 
 /// Path of each list that can be moved, its name, and how to move it.
@@ -358,6 +425,46 @@ mod tests {
             .collect();
         let found = evaluate_responses(&answers).into_iter();
         found.map(|one| (one.effect, one.what)).collect()
+    }
+
+    #[test]
+    fn what_a_later_step_would_refuse_is_named() {
+        let vault = |config: Value| {
+            (
+                "/v1/connect/ca/configuration",
+                json!({"Provider": "vault", "Config": config}),
+            )
+        };
+        for (answer, expected) in [
+            (
+                vault(json!({"AuthMethod": {"Type": "aws"}})),
+                Some("login to Vault by aws"),
+            ),
+            (
+                vault(json!({"auth_method": [{"type": "gcp"}]})),
+                Some("login to Vault by gcp"),
+            ),
+            (vault(json!({"AuthMethod": {"Type": "approle"}})), None),
+            (
+                (
+                    "/v1/agent/self",
+                    json!({"Config": {"Version": "1.19.2+ent"}}),
+                ),
+                Some("Consul Enterprise"),
+            ),
+            (
+                (
+                    "/v1/catalog/nodes",
+                    json!([{"Meta": {"synthetic-node": "true"}}, {"Meta": null}]),
+                ),
+                Some("nodes of consul-dataplane: 1"),
+            ),
+        ] {
+            let missing = found(&[answer])
+                .into_iter()
+                .find(|(effect, _)| *effect == MigrationEffect::Missing);
+            assert_eq!(missing.map(|(_, what)| what).as_deref(), expected);
+        }
     }
 
     #[test]

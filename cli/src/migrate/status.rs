@@ -1,17 +1,19 @@
 //! `weft migrate status`: which hosts have moved, and what the bridge reports.
 
 use serde_json::json;
+use weft_proto::migration::WEFT;
+use weft_proto::v1::MigrationPhase;
 
 use super::bridge::lease;
-use super::get;
-use super::nodes::{CatalogNode, NODES_PATH};
+use super::nodes::CatalogNode;
+use super::{api, state};
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, row};
 
 /// Show which hosts still run Consul, and whether the bridge works
 ///
-/// The exit code is 1 if the bridge does not run or has a problem.
+/// It needs a management token. The exit code is 1 if the bridge does not run or has a problem.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft migrate status\n  weft migrate status -o json")]
 pub(super) struct MigrateStatusArgs {
@@ -22,18 +24,23 @@ pub(super) struct MigrateStatusArgs {
 pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
     crate::with_client(&args.client, async |weft: AgentHttpClient| {
         // A list without the rows that the token may not read would look like a finished move.
-        super::bridge::has_all_rights(&weft, "weft").await?;
-        let Some(seen) = lease::observe(&weft).await? else {
+        api::has_all_rights(&weft, "weft").await?;
+        let weft = weft.for_cluster(WEFT);
+        let phase = state::read(&weft).await?.phase();
+        if phase == MigrationPhase::Finished {
             return Err(CliFailure::new(
                 CliExit::Negative,
-                "no bridge has run in this cluster, or it has finished",
-            )
-            .hint("start it with weft migrate bridge -from=ADDRESS"));
+                "the move is finished, and weft owns the data",
+            ));
+        }
+        let Some(seen) = lease::observe(&weft).await? else {
+            return Err(
+                CliFailure::new(CliExit::Negative, "no move is under way in this cluster")
+                    .hint("start it with weft migrate bridge -from=ADDRESS"),
+            );
         };
-        let (report, nodes) = (
-            seen.report,
-            CatalogNode::all_of(&get(&weft, NODES_PATH, &[]).await?),
-        );
+        let report = seen.report;
+        let nodes = CatalogNode::list(&weft).await?;
         let hosts = nodes
             .values()
             .filter(|node| node.has_agent() || node.is_mirror());
@@ -42,7 +49,7 @@ pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
             let names =
                 |nodes: &[&CatalogNode]| nodes.iter().map(|node| node.name()).collect::<Vec<_>>();
             output::json(
-                &json!({"Running": seen.is_running, "Bridge": report, "Consul": names(&left), "Weft": names(&moved)}),
+                &json!({"Running": seen.is_running, "Phase": phase.name(), "Bridge": report, "Consul": names(&left), "Weft": names(&moved)}),
             )?;
         } else {
             let state = if seen.is_running {
@@ -56,6 +63,11 @@ pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
                 left.len(),
                 moved.len()
             ))?;
+            output::line(if phase.is_owned_by_consul() {
+                "Consul owns keys, sessions, ACLs and config entries; weft forwards requests for them.\n"
+            } else {
+                "Each cluster has keys and sessions of its own; no bridge of this version has started.\n"
+            })?;
             let mut rows = vec![row(["Node", "Runs", "Role", "Agent", "Services"])];
             for (program, node) in left
                 .iter()
@@ -77,10 +89,6 @@ pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
             output::table(&rows)?;
             let problems: Vec<_> = report.problems.values().flatten().cloned().collect();
             for (title, lines) in [
-                (
-                    "Locks that cannot span both clusters; move all hosts that compete for one together",
-                    &report.locks,
-                ),
                 (
                     "Only in weft; hosts that run Consul do not see these",
                     &report.only_in_weft,

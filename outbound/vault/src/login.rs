@@ -13,6 +13,19 @@ use weft_identity::Secret;
 use crate::settings::SettingFields;
 
 const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+/// Parameters of Vault Agent that are often copied along, and that Consul ignores too.
+const VAULT_AGENT_KEYS: [&str; 10] = [
+    "remove_secret_id_file_after_reading",
+    "secret_id_response_wrapping_path",
+    "remove_jwt_after_reading",
+    "remove_jwt_follows_symlinks",
+    "jwt_read_period",
+    "ca_cert",
+    "client_cert",
+    "client_key",
+    "reload",
+    "reload_period",
+];
 const FILE_BYTES_MAX: u64 = 32 << 10;
 
 /// An auth method with its parameters.
@@ -70,6 +83,7 @@ impl VaultLogin {
                 None => {}
             }
         }
+        written.ignore(&VAULT_AGENT_KEYS);
         written.finish().and_then(|()| fields.finish())?;
         Ok(Self {
             mount_path,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_identity::ca::{
-    RootKeyKind, SpiffeId, TrustDomain, WantedLeaf, common_name, split_certificates,
+    RootKeyKind, SpiffeId, TrustDomain, WantedLeaf, common_name, root_facts, split_certificates,
 };
 use weft_identity::pki::BACKDATED;
 use weft_proto::clock::Clock;
@@ -21,6 +21,7 @@ use crate::settings::{SettingFields, VaultSettings, folded};
 
 /// Vault may need this long for an RSA key.
 const KEY_TIMEOUT: Duration = Duration::from_secs(20);
+const ROOT_MISSING: &str = "root_pki_path is missing";
 const LEAF_ROLE: &str = "leaf-cert";
 /// The certificates of agents' ports are for servers only.
 const AGENT_ROLE: &str = "agent-cert";
@@ -29,7 +30,8 @@ const AGENT_ROLE: &str = "agent-cert";
 #[derive(Clone, Debug)]
 pub struct PkiSettings {
     connection: VaultSettings,
-    root: PkiMount,
+    /// A secondary datacenter needs none.
+    root: Option<PkiMount>,
     intermediate: PkiMount,
 }
 
@@ -64,10 +66,19 @@ impl PkiSettings {
         Self::KEYS.iter().any(|key| folded(key) == folded(name))
     }
 
+    /// Errors: these settings suffice only in a secondary datacenter.
+    pub fn require_root(&self) -> Result<(), String> {
+        self.root
+            .as_ref()
+            .map(drop)
+            .ok_or_else(|| ROOT_MISSING.to_owned())
+    }
+
     /// Errors: the key that is wrong.
     pub fn parse(json: &str) -> Result<Self, String> {
         let mut fields = SettingFields::parse(json)?;
         let connection = VaultSettings::take(&mut fields)?;
+        let has_root = fields.has("root_pki_path");
         let mut mount = |name: &str| {
             Ok::<_, String>(PkiMount {
                 path: fields.api_path(&format!("{name}_pki_path"), None)?,
@@ -76,8 +87,11 @@ impl PkiSettings {
                     .unwrap_or_default(),
             })
         };
-        let (root, intermediate) = (mount("root")?, mount("intermediate")?);
-        if root == intermediate {
+        let root = has_root.then(|| mount("root")).transpose()?;
+        let intermediate = mount("intermediate")?;
+        // It has no effect without the path.
+        fields.text("root_pki_namespace")?;
+        if root.as_ref() == Some(&intermediate) {
             return Err("root_pki_path and intermediate_pki_path must differ".to_owned());
         }
         fields.finish()?;
@@ -125,7 +139,7 @@ pub struct IntermediateKey {
 /// The two mounts of a mesh's CA. All methods fail with the [`VaultError`] of a request.
 pub struct VaultPki {
     pub client: VaultClient,
-    root: PkiMount,
+    root: Option<PkiMount>,
     intermediate: PkiMount,
 }
 
@@ -141,11 +155,11 @@ impl VaultPki {
 
     /// The CA of the root's mount, followed by those that have signed it, PEM; `None`: the mount has none yet.
     pub async fn root(&self) -> Result<Option<String>, VaultError> {
-        let mut chain = self.certificates(&self.root, "ca/pem").await?;
+        let mut chain = self.certificates(self.root_mount()?, "ca/pem").await?;
         if chain.is_empty() {
             return Ok(None);
         }
-        for certificate in self.certificates(&self.root, "ca_chain").await? {
+        for certificate in self.certificates(self.root_mount()?, "ca_chain").await? {
             if !chain.contains(&certificate) {
                 chain.push(certificate);
             }
@@ -159,13 +173,13 @@ impl VaultPki {
             Ok(Some(root)) => return Ok(root),
             Ok(None) => {}
             Err(why) if why.fault == VaultFault::NotFound => {
-                self.mount(&self.root, wanted.lifetime).await?
+                self.mount(self.root_mount()?, wanted.lifetime).await?
             }
             Err(why) => return Err(why),
         }
         let created = self
             .write(
-                &self.root,
+                self.root_mount()?,
                 "root/generate/internal",
                 &wanted.parameters("pri"),
             )
@@ -184,6 +198,18 @@ impl VaultPki {
                 self.mount(mount, wanted.lifetime).await?
             }
             Err(why) => return Err(why),
+            Ok(issuers)
+                if issuers
+                    .iter()
+                    .filter_map(|pem| root_facts(pem))
+                    .any(|issuer| is_issuer_of_consul(&issuer.common_name)) =>
+            {
+                let text = format!(
+                    "the mount {} has the intermediate of a Consul cluster, which could not sign any more if weft replaced it: set another intermediate_pki_path",
+                    mount.path
+                );
+                return Err(VaultError::new(VaultFault::Refused, text));
+            }
             Ok(_) => {
                 let (path, limit) = (
                     format!("sys/mounts/{}/tune", mount.path),
@@ -227,7 +253,7 @@ impl VaultPki {
         (parameters["csr"], parameters["max_path_length"]) = (csr.into(), 0.into());
         parameters["not_before_duration"] = seconds(backdated).into();
         let signed = self
-            .write(&self.root, "root/sign-intermediate", &parameters)
+            .write(self.root_mount()?, "root/sign-intermediate", &parameters)
             .await?;
         Ok(split_certificates(&data_text(&signed, "certificate")?).concat())
     }
@@ -336,7 +362,7 @@ impl VaultPki {
     pub async fn cross_sign(&self, root: &str) -> Result<String, VaultError> {
         let signed = self
             .write(
-                &self.root,
+                self.root_mount()?,
                 "root/sign-self-issued",
                 &json!({"certificate": root}),
             )
@@ -347,16 +373,20 @@ impl VaultPki {
     /// Checks that the token may sign leaf certificates and, `with_root`, the next intermediate.
     pub async fn check_policies(&self, with_root: bool) -> Result<(), VaultError> {
         let leaves = (&self.intermediate, format!("sign/{LEAF_ROLE}"));
-        let intermediates = (&self.root, "root/sign-intermediate".to_owned());
-        for (mount, path) in [Some(leaves), with_root.then_some(intermediates)]
-            .into_iter()
-            .flatten()
-        {
+        let root = with_root.then(|| self.root_mount()).transpose()?;
+        let intermediates = root.map(|root| (root, "root/sign-intermediate".to_owned()));
+        for (mount, path) in [Some(leaves), intermediates].into_iter().flatten() {
             self.client
                 .require_update(&mount.namespace, &format!("{}/{path}", mount.path))
                 .await?;
         }
         Ok(())
+    }
+
+    fn root_mount(&self) -> Result<&PkiMount, VaultError> {
+        self.root
+            .as_ref()
+            .ok_or_else(|| VaultError::new(VaultFault::Refused, ROOT_MISSING))
     }
 
     async fn certificates(&self, mount: &PkiMount, path: &str) -> Result<Vec<String>, VaultError> {
@@ -393,6 +423,15 @@ impl VaultPki {
         }
         self.client.json(request).await
     }
+}
+
+/// Whether Consul gives its intermediates such a name. The trust domain cannot tell, because weft takes it over in a migration.
+pub(crate) fn is_issuer_of_consul(common_name: &str) -> bool {
+    let has_prefix = ["pri-", "sec-"]
+        .iter()
+        .any(|prefix| common_name.starts_with(prefix));
+    (has_prefix && common_name.contains(".vault.ca."))
+        || common_name == "Vault CA Intermediate Authority"
 }
 
 fn seconds(span: Duration) -> String {

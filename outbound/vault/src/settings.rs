@@ -172,6 +172,10 @@ impl SettingFields {
         Self::of(&value).ok_or_else(|| "the settings must be a block".to_owned())
     }
 
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(&folded(name))
+    }
+
     fn take(&mut self, name: &str) -> Option<Value> {
         self.0.remove(&folded(name)).map(|(_, value)| value)
     }
@@ -219,6 +223,13 @@ impl SettingFields {
         let block = self.take(name).map(|value| Self::of(&value));
         let block = block.map(|block| block.ok_or_else(|| format!("{name} must be a block")));
         block.transpose()
+    }
+
+    /// Drops keys that have no effect here.
+    pub(crate) fn ignore(&mut self, names: &[&str]) {
+        for name in names {
+            self.take(name);
+        }
     }
 
     /// Refuses the keys that were not read.

@@ -173,11 +173,37 @@ async fn a_token_is_renewed_and_then_replaced_or_reported() {
 }
 
 #[test]
+fn only_the_primary_datacenter_needs_the_mount_of_the_root() {
+    let settings =
+        json!({"address": "https://vault:8200", "token": "t", "intermediate_pki_path": "int"});
+    let parsed = PkiSettings::parse(&settings.to_string()).unwrap();
+    assert_eq!(
+        parsed.require_root().unwrap_err(),
+        "root_pki_path is missing"
+    );
+}
+
+#[test]
+fn intermediates_of_consul_are_recognized_by_name() {
+    for (name, expected) in [
+        ("pri-1kq3x.vault.ca.7d3b1c52.consul", true),
+        ("sec-1kq3x.vault.ca.7d3b1c52.consul", true),
+        ("int-0a9e4f61.vault.ca.7d3b1c52.consul", false),
+    ] {
+        assert_eq!(crate::pki::is_issuer_of_consul(name), expected, "{name}");
+    }
+}
+
+#[test]
 fn a_wrong_setting_is_named() {
     for (more, expected) in [
         (json!({"token": "t"}), ""),
         (json!({"AuthMethod": {"Type": "cert"}}), ""),
         (json!({}), "a token or an auth_method"),
+        (
+            json!({"auth_method": {"type": "jwt", "params": {"path": "a", "remove_jwt_after_reading": false}}}),
+            "",
+        ),
         (
             json!({"token": "t", "auth_method": {"type": "cert"}}),
             "exclude each other",

@@ -124,8 +124,14 @@ pub struct CaSettingsError(String);
 /// Checks `connect.ca_config`, as JSON with `connect.ca_provider` as its member `Provider`.
 ///
 /// Errors: [`CaSettingsError`].
-pub fn check_ca_settings(settings: &Secret<String>) -> Result<(), CaSettingsError> {
-    parse_file_settings(settings).map(drop)
+pub fn check_ca_settings(
+    settings: &Secret<String>,
+    is_primary: bool,
+) -> Result<(), CaSettingsError> {
+    let vault = parse_file_settings(settings)?.vault.filter(|_| is_primary);
+    let pki = vault.and_then(|vault| config::pki_settings(&vault).ok());
+    pki.map_or(Ok(()), |pki| pki.require_root())
+        .map_err(CaSettingsError)
 }
 
 fn parse_file_settings(settings: &Secret<String>) -> Result<CaConfig, CaSettingsError> {

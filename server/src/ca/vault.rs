@@ -73,6 +73,11 @@ impl CertificateAuthority {
             None => {
                 let parsed = pki_settings(settings)
                     .map_err(|why| invalid_request(why.reason, why.to_string()))?;
+                if !self.is_secondary() {
+                    parsed
+                        .require_root()
+                        .map_err(|why| invalid_request("ca.config.vault", why))?;
+                }
                 let health = VaultHealth {
                     next_check: Duration::ZERO,
                     problem: None,

@@ -15,6 +15,8 @@ use crate::token_permissions::TokenPermissionReader;
 
 /// Reason id with which a revoked machine is refused.
 pub const REVOKED_REASON: &str = "rpc.revoked";
+/// Reason id with which an agent is refused whose token cannot replace a certificate.
+pub const AGENT_TOKEN_REASON: &str = "rpc.agent_token";
 
 /// Pause between two checks of an open connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,7 +81,7 @@ impl AgentAdmission {
                 if !permissions.allows(AclResource::Node, node, AclAccess::Write) {
                     let why = permissions.refusal(AclResource::Node, node, AclAccess::Write);
                     return Some((
-                        "rpc.agent_token",
+                        AGENT_TOKEN_REASON,
                         format!(
                             "an agent without a certificate needs auto_encrypt.tls, and an acl.tokens.agent that may write its node: {why}"
                         ),

@@ -129,6 +129,7 @@ impl KeyUser {
                     None => KvOutcome::Unknown,
                 };
             }
+            KvRequest::EndSession { .. } => unreachable!("these clients keep their sessions"),
             KvRequest::Put { .. } => KvVerb::Set,
             KvRequest::Delete => KvVerb::Delete,
             KvRequest::Cas { index, .. } => {

@@ -228,7 +228,7 @@ impl ConfigBuilder<'_> {
                 Some("add -data-dir=/var/lib/weft, or use -dev"),
             );
         }
-        path.map(PathBuf::from)
+        path.map(|path| crate::consul_data::own_directory(path.into()))
     }
 
     fn services(

@@ -51,6 +51,11 @@ struct PushLabels {
     outcome: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ConsulRequestLabels {
+    outcome: &'static str,
+}
+
 /// Handles of the registered metrics.
 #[derive(Debug)]
 pub(crate) struct HttpMetrics {
@@ -70,6 +75,7 @@ pub(crate) struct HttpMetrics {
     refused: Family<RefusedConnectionLabels, Counter>,
     limited: Family<RateLimitLabels, Counter>,
     pushes: Family<PushLabels, Counter>,
+    consul_requests: Family<ConsulRequestLabels, Counter>,
 }
 
 impl HttpMetrics {
@@ -93,6 +99,7 @@ impl HttpMetrics {
             refused: Family::default(),
             limited: Family::default(),
             pushes: Family::default(),
+            consul_requests: Family::default(),
             routes,
         };
         registry.register(
@@ -155,7 +162,19 @@ impl HttpMetrics {
             "Requests that exceeded a rate limit, by limit; with mode permissive they are not refused",
             metrics.limited.clone(),
         );
+        registry.register(
+            "weft_http_consul_requests",
+            "Requests that were forwarded to Consul during a migration, by outcome",
+            metrics.consul_requests.clone(),
+        );
         metrics
+    }
+
+    pub(crate) fn count_consul_request(&self, is_answered: bool) {
+        let outcome = if is_answered { "answered" } else { "failed" };
+        self.consul_requests
+            .get_or_create(&ConsulRequestLabels { outcome })
+            .inc();
     }
 
     /// Counts a request as in flight until the result is dropped.

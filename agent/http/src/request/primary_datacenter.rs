@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Uri};
-use hyper::body::Incoming;
+
 use serde_json::Value;
 use weft_catalog::acl::secret_hash;
 use weft_catalog::config_entry::Kind;
@@ -69,11 +69,11 @@ const PARTLY_SHARED: [&str; 13] = [
     "/v1/txn/config",
 ];
 
-/// What became of a request.
-pub(crate) enum PrimaryChange {
-    /// The primary datacenter has answered.
-    Made(ApiReply),
-    /// This datacenter answers.
+/// What became of a request for data that another cluster may own.
+pub(crate) enum ForwardOutcome {
+    /// That cluster has answered.
+    Answered(ApiReply),
+    /// This server answers.
     BelongsHere(RelayBody),
 }
 
@@ -83,15 +83,15 @@ impl HttpApi {
         &self,
         primary: &dyn RequestRelay,
         route: &ApiRoute,
-        (head, body): (&Parts, Incoming),
+        (head, body): (&Parts, RelayBody),
         query: &QueryString,
         (client, is_forwarded): (Option<IpAddr>, bool),
-    ) -> Result<PrimaryChange, ApiError> {
+    ) -> Result<ForwardOutcome, ApiError> {
         let is_partly_shared = PARTLY_SHARED.contains(&route.path);
         if !is_partly_shared && !SHARED.contains(&route.path) {
-            return Ok(PrimaryChange::BelongsHere(RelayBody::Streamed(body)));
+            return Ok(ForwardOutcome::BelongsHere(body));
         }
-        let body = self.read_whole(body).await?;
+        let body = self.read_whole(body, self.limits().max_body_bytes).await?;
         if is_partly_shared {
             let name = percent_decode(route.raw_name(head.uri.path()).as_bytes());
             let name = name.unwrap_or_default();
@@ -105,7 +105,7 @@ impl HttpApi {
                 token: sent_token(query, &head.headers),
             };
             if !change.is_shared(&self.deps.backend.state()) {
-                return Ok(PrimaryChange::BelongsHere(RelayBody::Whole(body)));
+                return Ok(ForwardOutcome::BelongsHere(RelayBody::Whole(body)));
             }
         }
         let info = &self.deps.info;
@@ -137,7 +137,7 @@ impl HttpApi {
             failure.text = text.into();
             failure
         })?;
-        Ok(PrimaryChange::Made(ApiReply::relayed(answer)))
+        Ok(ForwardOutcome::Answered(ApiReply::relayed(answer)))
     }
 
     /// The refusal of a request from a datacenter that takes this secondary one for the primary one.
@@ -149,13 +149,18 @@ impl HttpApi {
         ApiError::internal("dc.primary", text)
     }
 
-    async fn read_whole(&self, body: Incoming) -> Result<Bytes, ApiError> {
+    /// Reads a body of at most `max` bytes before there is an [`ApiCall`].
+    pub(crate) async fn read_whole(&self, body: RelayBody, max: u64) -> Result<Bytes, ApiError> {
+        let body = match body {
+            RelayBody::Whole(whole) => return Ok(whole),
+            RelayBody::Streamed(body) => body,
+        };
         let limits = self.limits();
         let mut body = PacedBody::new(body, self.deps.clock.clone(), limits.stall_timeout);
         let mut whole = BytesMut::new();
         while let Some(piece) = body.next().await {
             whole.extend_from_slice(&piece?);
-            let (size, max) = (whole.len() as u64, limits.max_body_bytes);
+            let size = whole.len() as u64;
             if size > max {
                 body.discard().await;
                 let knob = "limits.http_max_request_body_size";

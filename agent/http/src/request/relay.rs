@@ -137,7 +137,7 @@ impl HttpApi {
 
     /// Maximum wait for the response to a blocking query, even if the server's defaults are longer than those of the
     /// request.
-    fn longest_wait(&self, requested: Duration) -> Duration {
+    pub(crate) fn longest_wait(&self, requested: Duration) -> Duration {
         let most = self
             .config
             .max_query_time

@@ -28,4 +28,4 @@ mod serving;
 mod tokens;
 mod web_page;
 mod web_ui;
-mod world;
+pub(crate) mod world;

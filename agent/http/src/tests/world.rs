@@ -15,32 +15,32 @@ use crate::test_doubles::{TestBackend, TestCluster, TestObserver, deps};
 use crate::{HttpApiConfig, HttpServer, HttpStartError, ListenAddress};
 
 /// The API and its dependencies.
-pub(super) struct World {
-    pub(super) backend: Arc<TestBackend>,
-    pub(super) cluster: Arc<TestCluster>,
+pub(crate) struct World {
+    pub(crate) backend: Arc<TestBackend>,
+    pub(crate) cluster: Arc<TestCluster>,
     pub(super) tokens: Arc<TestTokens>,
-    pub(super) access: AccessControl,
+    pub(crate) access: AccessControl,
     pub(super) audit: Arc<TestAuditLog>,
-    pub(super) observer: Arc<TestObserver>,
-    pub(super) address: SocketAddr,
+    pub(crate) observer: Arc<TestObserver>,
+    pub(crate) address: SocketAddr,
     shutdown: CancellationToken,
     server: HttpServer,
 }
 
 impl World {
-    pub(super) async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         Self::with(|_| {}).await
     }
 
     /// Starts the API with changed settings.
-    pub(super) async fn with(change: impl FnOnce(&mut HttpApiConfig)) -> Self {
+    pub(crate) async fn with(change: impl FnOnce(&mut HttpApiConfig)) -> Self {
         let mut config = loopback();
         change(&mut config);
         Self::try_with(config).await.unwrap()
     }
 
     /// Starts the API with ACLs and these rules for requests without a token. Everything else is denied.
-    pub(super) async fn with_rules(rules: &str) -> Self {
+    pub(crate) async fn with_rules(rules: &str) -> Self {
         let world = Self::with_acls(AclDefaults {
             allow: false,
             key_list_policy: false,
@@ -51,13 +51,13 @@ impl World {
     }
 
     /// Starts the API with ACLs and an audit log. The anonymous token has no rules.
-    pub(super) async fn with_acls(defaults: AclDefaults) -> Self {
+    pub(crate) async fn with_acls(defaults: AclDefaults) -> Self {
         let world = Self::open(loopback(), Some(defaults)).await.unwrap();
         world.tokens.grant("", "");
         world
     }
 
-    pub(super) async fn try_with(config: HttpApiConfig) -> Result<Self, HttpStartError> {
+    pub(crate) async fn try_with(config: HttpApiConfig) -> Result<Self, HttpStartError> {
         Self::open(config, None).await
     }
 
@@ -98,27 +98,27 @@ impl World {
     }
 
     /// One request on a connection of its own: `PUT /v1/kv/a`, a body, more header lines.
-    pub(super) async fn send(&self, request: &str, body: &[u8], headers: &str) -> Answer {
+    pub(crate) async fn send(&self, request: &str, body: &[u8], headers: &str) -> Answer {
         let stream = TcpStream::connect(self.address).await.unwrap();
         exchange(stream, request, body, headers).await
     }
 
     /// Sends a request with a token.
-    pub(super) async fn ask_as(&self, token: &str, request: &str, body: &str) -> Answer {
+    pub(crate) async fn ask_as(&self, token: &str, request: &str, body: &str) -> Answer {
         let headers = format!("X-Consul-Token: {token}\r\n");
         self.send(request, body.as_bytes(), &headers).await
     }
 
-    pub(super) async fn ask(&self, request: &str, body: &str) -> Answer {
+    pub(crate) async fn ask(&self, request: &str, body: &str) -> Answer {
         self.send(request, body.as_bytes(), "").await
     }
 
-    pub(super) async fn get(&self, path: &str) -> Answer {
+    pub(crate) async fn get(&self, path: &str) -> Answer {
         self.ask(&format!("GET {path}"), "").await
     }
 
     /// Sends each request and compares status and body: `(request, body, status, answer)`.
-    pub(super) async fn check(&self, cases: &[(&str, &str, u16, &str)]) {
+    pub(crate) async fn check(&self, cases: &[(&str, &str, u16, &str)]) {
         for (request, body, status, expected) in cases {
             let answer = self.ask(request, body).await;
             assert_eq!(
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.shutdown.cancel();
         self.server.stopped().await;
     }
@@ -144,7 +144,7 @@ fn loopback() -> HttpApiConfig {
 }
 
 /// Sends a request and reads until the server closes the connection.
-pub(super) async fn exchange(
+pub(crate) async fn exchange(
     mut stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
     request: &str,
     body: &[u8],
@@ -165,10 +165,10 @@ pub(super) async fn exchange(
 
 /// A response, with the header names as they were spelled.
 #[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) status: u16,
-    pub(super) headers: BTreeMap<String, String>,
-    pub(super) body: Vec<u8>,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) headers: BTreeMap<String, String>,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Answer {
@@ -202,27 +202,27 @@ impl Answer {
         }
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    pub(super) fn json(&self) -> serde_json::Value {
+    pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
-    pub(super) fn header(&self, name: &str) -> &str {
+    pub(crate) fn header(&self, name: &str) -> &str {
         self.headers
             .get(name)
             .map(String::as_str)
             .unwrap_or_default()
     }
 
-    pub(super) fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         self.header("X-Consul-Index").parse().unwrap()
     }
 
-    pub(super) fn names(&self) -> BTreeSet<&str> {
+    pub(crate) fn names(&self) -> BTreeSet<&str> {
         self.headers.keys().map(String::as_str).collect()
     }
 }

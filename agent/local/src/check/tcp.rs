@@ -2,8 +2,11 @@
 //!
 //! Owns: one connection, with a TLS handshake if the check uses TLS. Never: sends data.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use weft_config::definition::CheckStatus;
 use weft_config::definition::TcpCheck;
+use weft_config::definition::{CheckDefinition, CheckKind};
 
 use super::connector::CheckConnector;
 use super::dial::host_of;
@@ -26,4 +29,18 @@ async fn connect(check: &TcpCheck, reach: &CheckConnector) -> Result<(), String>
         reach.secure(stream, &check.tls, host, &[]).await?;
     }
     Ok(())
+}
+
+/// The target of a TCP check, if it is on this machine's loopback interface.
+pub(crate) fn loopback_target(check: &CheckDefinition) -> Option<SocketAddr> {
+    let CheckKind::Tcp(tcp) = &check.kind else {
+        return None;
+    };
+    let address = match tcp.address.rsplit_once(':')? {
+        ("" | "localhost" | "0.0.0.0", port) => {
+            SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port.parse().ok()?)
+        }
+        _ => tcp.address.parse().ok()?,
+    };
+    address.ip().is_loopback().then_some(address)
 }

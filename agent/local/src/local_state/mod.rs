@@ -9,6 +9,7 @@ mod registrations;
 mod sidecar_ports;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use weft_proto::v1;
 
 use self::inner::LocalStateInner;
 use crate::check::runner::{CheckRunSettings, CheckRunner};
+use crate::check::tcp::loopback_target;
 use crate::config::LocalConfig;
 use crate::error::{LocalError, OpenError};
 use crate::ids::same_id;
@@ -472,6 +474,18 @@ impl LocalState {
         .await
     }
 
+    /// The loopback address at which a TCP check of this service expects its port, if there is such a check.
+    #[must_use]
+    pub fn checked_loopback_address(&self, service: &v1::Service) -> Option<IpAddr> {
+        let table = self.inner.table.lock();
+        let mut definitions = table.checks.values().map(|entry| &entry.definition);
+        definitions.find_map(|check| {
+            let address = loopback_target(check)?;
+            (same_id(&check.service_id, &service.id) && u32::from(address.port()) == service.port)
+                .then_some(address.ip())
+        })
+    }
+
     /// Totals of registrations, by type and status.
     #[must_use]
     pub fn counts(&self) -> LocalCounts {
@@ -515,7 +529,7 @@ fn restore(
         table.saved_states.insert(&id, state);
     }
     table.sidecar_ports = saved.sidecar_ports.into_iter().collect();
-    table.tags = TagOverrides::restored(saved.tags);
+    table.tags = TagOverrides::restored(saved.tags, saved.inherited_tags);
     table.assume_tags_written(&saved.services);
     for service in &saved.services {
         if let Err(error) = table.put_service(service, RegistrationSource::Api, false, now) {

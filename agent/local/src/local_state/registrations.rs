@@ -198,6 +198,10 @@ impl LocalStateInner {
         };
         self.run_check(&table, &check.id);
         self.touch(&table);
+        // The address at which a sidecar listens depends on such checks.
+        if crate::check::tcp::loopback_target(check).is_some() {
+            self.touch_services();
+        }
         Ok(wait
             .into_iter()
             .chain(forgotten.into_iter().flatten())

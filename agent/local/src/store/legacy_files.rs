@@ -13,6 +13,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use weft_config::consul_data::INHERITED_STATUS;
 
 use super::record::BODY_MAX_BYTES;
 use super::saved_object::{SavedObjectIdParser, SavedObjectKey, SavedObjectKind};
@@ -25,16 +26,16 @@ const DIRS: [(SavedObjectKind, &str); 3] = [
 
 /// The registrations found in the old files.
 #[derive(Default)]
-pub(super) struct LegacyRegistrations {
-    pub(super) objects: BTreeMap<SavedObjectKey, String>,
-    /// Number of unreadable services and checks. Their files are kept.
-    pub(super) corrupt: usize,
+pub(crate) struct LegacyRegistrations {
+    pub(crate) objects: BTreeMap<SavedObjectKey, String>,
+    /// The services and checks that cannot be read, each with its file and the reason. The files are kept.
+    pub(crate) unreadable: Vec<String>,
     /// `services/` or `checks/` is missing, so registrations may be lost.
     pub(super) incomplete: bool,
 }
 
 /// Reads the old files; `None` if neither directory exists.
-pub(super) fn read(
+pub(crate) fn read(
     root: &Path,
     id_of: SavedObjectIdParser,
 ) -> io::Result<Option<LegacyRegistrations>> {
@@ -51,16 +52,27 @@ pub(super) fn read(
             if !path.is_file() || path.extension().is_some() {
                 continue;
             }
-            match read_file(&path).and_then(|object| Ok((id_of(kind, &object)?, object))) {
-                Ok((id, object)) => drop(found.objects.insert((kind, id), object.to_string())),
-                Err(reason) => {
-                    found.corrupt += usize::from(kind != SavedObjectKind::State);
-                    tracing::error!(
-                        file.path = %path.display(),
-                        reason,
-                        "a saved registration cannot be read; register it again"
-                    );
+            let read = read_file(&path).and_then(|object| match id_of(kind, &object) {
+                Ok(id) => Ok((id, object)),
+                Err(why) => {
+                    let id = object["Check"]["CheckID"]
+                        .as_str()
+                        .or(object["Service"]["ID"].as_str());
+                    Err(format!("{}: {why}", id.unwrap_or("without an id")))
                 }
+            });
+            match read {
+                Ok((id, object)) => {
+                    let key = (kind, id);
+                    // Consul leaves the state of a former TTL check behind.
+                    if object["Kind"] == INHERITED_STATUS || !found.objects.contains_key(&key) {
+                        found.objects.insert(key, object.to_string());
+                    }
+                }
+                Err(why) if kind == SavedObjectKind::State => {
+                    tracing::warn!(file.path = %path.display(), reason = why, "the saved status of a check cannot be read")
+                }
+                Err(why) => found.unreadable.push(format!("{why} ({})", path.display())),
             }
         }
     }
@@ -124,11 +136,34 @@ fn from_consul(mut object: Value) -> Value {
                 definition[name] = check[name].clone();
             }
             definition["Token"] = object["Token"].clone();
+            keep_first_type(&mut definition);
             object["Check"] = definition;
         }
         _ => {}
     }
     object
+}
+
+/// Consul accepts a check with several types, and runs the first of them in this order.
+fn keep_first_type(definition: &mut Value) {
+    let is_set = |name: &&str| match &definition[*name] {
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        _ => false,
+    };
+    let types = [
+        "HTTP",
+        "TCP",
+        "UDP",
+        "GRPC",
+        "OSService",
+        "ScriptArgs",
+        "H2PING",
+    ];
+    let ignored: Vec<_> = types.into_iter().filter(is_set).skip(1).collect();
+    if let Value::Object(members) = definition {
+        members.retain(|name, _| !ignored.contains(&name.as_str()));
+    }
 }
 
 /// Checksum of an object without its `Sum` member. Keys are sorted, so the text is canonical.

@@ -10,7 +10,7 @@ pub(super) mod completeness_marker;
 #[cfg(any(test, fuzzing))]
 #[path = "../../../../fuzz/checks/registration_log.rs"]
 pub mod fuzz_checks;
-mod legacy_files;
+pub(super) mod legacy_files;
 mod log;
 mod record;
 mod saved_object;
@@ -216,7 +216,13 @@ fn open_log(
     let earlier = legacy_files::read(root, id_of)?;
     if let Some(earlier) = &earlier {
         let newer = |(key, body): (&SavedObjectKey, &String)| read.objects.get(key) != Some(body);
-        found.corrupt += earlier.corrupt;
+        found.corrupt += earlier.unreadable.len();
+        for reason in &earlier.unreadable {
+            tracing::error!(
+                reason,
+                "a saved registration cannot be read; register it again"
+            );
+        }
         // If both exist, either an earlier migration was interrupted, or an older version has run since. In the
         // second case its removals are not known.
         found.is_incomplete = if read.present {

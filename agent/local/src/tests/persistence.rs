@@ -274,6 +274,50 @@ async fn a_saved_ttl_runs_on_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn status_and_overridden_tags_continue_after_consul() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = json!({"ID": "db", "Service": "db", "Port": 21000, "Tags": ["replica"], "EnableTagOverride": true});
+    let saved_check = |kind: serde_json::Value| json!({"Check": {"CheckID": "port", "Name": "n", "ServiceID": "db"}, "ChkType": kind});
+    let save = |folder: &str, content: serde_json::Value| {
+        std::fs::create_dir_all(dir.path().join(folder)).unwrap();
+        std::fs::write(dir.path().join(folder).join("1"), content.to_string()).unwrap();
+    };
+    let unusable = || {
+        crate::unusable_registrations(
+            dir.path(),
+            weft_config::definition::ScriptCheckPolicy::Disabled,
+        )
+        .unwrap()
+    };
+    save("services", json!({"Service": service}));
+    for kind in [
+        json!({"HTTP": "db/health", "Interval": "1m"}),
+        json!({"ScriptArgs": ["true"], "Interval": "1m"}),
+    ] {
+        save("checks", saved_check(kind));
+        assert!(unusable()[0].starts_with("port: "), "{:?}", unusable());
+    }
+    save(
+        "checks",
+        saved_check(json!({"TCP": "localhost:21000", "GRPC": "localhost:2", "Interval": "1m"})),
+    );
+    assert_eq!(unusable(), [""; 0]);
+
+    let mut files = weft_config::consul_data::ConsulAgentFiles::read(dir.path(), None).unwrap();
+    files.add_status("port", "passing", "");
+    files.add_tags("db", &["primary".to_owned()]);
+    files.write(&dir.path().join("weft"), None).unwrap();
+    let local = open(Some(&dir.path().join("weft")));
+    let service = &local.services()["db"].service;
+    assert_eq!(local.check("port").unwrap().record.status, "passing");
+    assert_eq!(service.tags, ["primary"]);
+    assert_eq!(
+        local.checked_loopback_address(service),
+        Some([127, 0, 0, 1].into())
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn checks_that_consul_has_saved_are_taken_over() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("checks/state")).unwrap();

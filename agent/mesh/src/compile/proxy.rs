@@ -111,6 +111,27 @@ pub(crate) struct NodeContext {
     pub(crate) resolves_virtual_addresses: bool,
 }
 
+impl NodeContext {
+    /// The context of a sidecar whose check connects to this loopback address. Consul's sidecars listen on all addresses, and the
+    /// checks that it has saved rely on that. Sidecars without such a check stay closed to the other networks of the machine.
+    pub(crate) fn for_check_at(&self, checked: Option<IpAddr>) -> Self {
+        let bind = match checked {
+            Some(checked) if checked != self.bind && !self.bind.is_unspecified() => {
+                if checked.is_ipv4() && self.bind.is_ipv4() {
+                    IpAddr::from([0; 4])
+                } else {
+                    IpAddr::from([0_u16; 8])
+                }
+            }
+            _ => self.bind,
+        };
+        Self {
+            bind,
+            ..self.clone()
+        }
+    }
+}
+
 /// Like [`plan`], and also reports the registration's settings without effect.
 pub(crate) fn plan_with_notices(
     known: ProxyInputs<'_>,

@@ -96,7 +96,12 @@ impl MeshReconciler {
             endpoints: &seen.endpoints,
         };
         let of_intentions = [&known.intentions.exact, &known.intentions.any].map(Clone::clone);
-        let (mut plan, mut problems) = proxy::plan(known, &seen.node);
+        let (mut plan, mut problems) = proxy::plan(
+            known,
+            &seen
+                .node
+                .for_check_at(self.local.checked_loopback_address(service)),
+        );
         problems.extend(self.inputs.refused_views(registration));
         self.add_other_clusters(&mut plan, seen);
         self.apply_local_rules(&mut plan, &mut problems);

@@ -1,6 +1,6 @@
-//! Copies each change of Consul's keys, config entries, intentions, queries and ACLs to weft.
+//! Copies each change of Consul's config entries, intentions, queries and ACLs to weft, whose agents and proxies enforce them.
 //!
-//! Owns: the blocking queries to Consul, and the list of locks. Never: writes to Consul.
+//! Owns: the blocking queries to Consul. Never: writes to Consul.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -10,14 +10,14 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::Method;
 use serde_json::Value;
-use weft_config::stderr::note;
 
 use super::ledger::CopyLedger;
-use super::{ClusterBridge, WATCH_WAIT, shorten};
+use super::{ClusterBridge, WATCH_WAIT};
 use crate::client::AgentHttpClient;
-use crate::failure::CliFailure;
+use crate::failure::{CliExit, CliFailure};
+use crate::migrate::api::{self, index_of, parse, send, shortened};
 use crate::migrate::records::{RecordKind, RecordsById, intention_entries};
-use crate::migrate::{get, index_of, items, send};
+use crate::migrate::state;
 use crate::output::field_text;
 
 const INTENTION_ENTRIES: &str = "/v1/config/service-intentions";
@@ -30,7 +30,7 @@ const WATCH_BYTES_PER_MILLI: usize = 5_000;
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A list of Consul, as of an index.
-struct WatchedList {
+pub(super) struct WatchedList {
     kind: RecordKind,
     path: String,
     index: u64,
@@ -45,15 +45,10 @@ impl WatchedList {
     ) -> Result<(Self, Option<Vec<Value>>), CliFailure> {
         tokio::time::sleep(self.pause).await;
         let index = self.index.to_string();
-        let query = [
-            self.kind.list_query(),
-            &[("index", &index), ("wait", WATCH_WAIT)],
-        ]
-        .concat();
+        let query = [("index", &*index), ("wait", WATCH_WAIT), ("consistent", "")];
         let response = send(consul, Method::GET, &self.path, &query, &Value::Null).await?;
-        let rows = match response.status.as_u16() {
-            200 => response.json()?,
-            404 if self.kind == RecordKind::Key => Value::Null,
+        let rows: Vec<Value> = match response.status.as_u16() {
+            200 => parse(&response)?,
             401 if self.kind.is_acl() => return Ok((self, None)),
             400 | 500 if response.text().contains("invalid config entry kind") => {
                 return Ok((self, None));
@@ -64,11 +59,7 @@ impl WatchedList {
         // A list without an index cannot block.
         self.pause = WATCH_PAUSE * if self.index == 0 { 5 } else { 1 }
             + Duration::from_millis((response.body.len() / WATCH_BYTES_PER_MILLI) as u64);
-        let rows = if let Value::Array(rows) = rows {
-            rows
-        } else {
-            Vec::new()
-        };
+
         let rows = if self.path == OLD_INTENTIONS {
             intention_entries(&rows)
         } else {
@@ -86,75 +77,181 @@ struct FollowedKind {
     problems: Vec<String>,
 }
 
+pub(super) struct RecordFollower<'b> {
+    bridge: &'b ClusterBridge,
+    kinds: BTreeMap<RecordKind, FollowedKind>,
+}
+
 pub(super) async fn run(bridge: &ClusterBridge) -> Result<Infallible, CliFailure> {
-    let (mut kinds, mut watches) = (BTreeMap::new(), FuturesUnordered::new());
-    for kind in RecordKind::ALL {
-        let (mut lists, mut paths) = (BTreeMap::new(), kind.list_paths());
-        while let Some(path) = paths.pop() {
-            match (WatchedList {
-                kind,
-                path,
-                index: 0,
-                pause: Duration::ZERO,
-            })
-            .next(&bridge.consul)
-            .await?
-            {
-                (list, Some(rows)) => {
-                    lists.insert(list.path.clone(), rows);
-                    watches.push(list.next(&bridge.consul));
-                }
-                (list, None) if list.path == INTENTION_ENTRIES => {
-                    paths.push(OLD_INTENTIONS.to_owned())
-                }
-                (_, None) => {}
-            }
-        }
-        if !lists.is_empty() {
-            kinds.insert(
-                kind,
-                FollowedKind {
-                    lists,
-                    ledger: CopyLedger::load(&bridge.weft, kind.plural()).await?,
-                    problems: Vec::new(),
-                },
-            );
-        }
-    }
+    let (mut follower, lists) = RecordFollower::load(bridge).await?;
+    let mut watches: FuturesUnordered<_> = lists
+        .into_iter()
+        .map(|list| list.next(&bridge.consul))
+        .collect();
     let mut comparisons = tokio::time::interval(COMPARISON_INTERVAL);
     comparisons.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut is_first = true;
     loop {
         let changed = tokio::select! {
             biased;
             _ = comparisons.tick() => None,
-            Some(next) = watches.next() => {
-                let (list, rows) = next?;
-                let rows = rows.ok_or_else(|| CliFailure::new(crate::failure::CliExit::Negative, format!("Consul no longer has {}", list.path)))?;
-                let kind = list.kind;
-                kinds.entry(kind).and_modify(|followed| drop(followed.lists.insert(list.path.clone(), rows)));
-                watches.push(list.next(&bridge.consul));
-                Some(kind)
-            }
+            Some(next) = watches.next() => Some(next?),
         };
-        for (kind, followed) in &mut kinds {
+        let kind = changed.as_ref().map(|(list, _)| list.kind);
+        if let Some((list, rows)) = changed {
+            let rows = rows.ok_or_else(|| {
+                CliFailure::new(
+                    CliExit::Negative,
+                    format!("Consul no longer has {}", list.path),
+                )
+            })?;
+            if let Some(followed) = follower.kinds.get_mut(&list.kind) {
+                followed.lists.insert(list.path.clone(), rows);
+            }
+            watches.push(list.next(&bridge.consul));
+        }
+        bridge.set_problems("data", follower.copy_changes(kind).await?);
+        if kind.is_none() {
+            let only_in_weft = shortened(follower.only_in_weft().await?);
+            let mut report = bridge.report.borrow_mut();
+            report.only_in_weft = only_in_weft;
+            report.parts_in_step.insert("data");
+        }
+    }
+}
+
+impl<'b> RecordFollower<'b> {
+    /// Reads all lists of Consul, and returns them for the next blocking queries.
+    pub(super) async fn load(
+        bridge: &'b ClusterBridge,
+    ) -> Result<(Self, Vec<WatchedList>), CliFailure> {
+        let migration = state::read(&bridge.weft).await?;
+        let own_token = api::token(&bridge.weft, None)
+            .await?
+            .unwrap_or_default()
+            .accessor_id;
+        let mut kinds = BTreeMap::new();
+        let mut watched = Vec::new();
+        for kind in RecordKind::ALL
+            .into_iter()
+            .filter(|kind| *kind != RecordKind::Key)
+        {
+            let lists = read_lists(&bridge.consul, kind, &mut watched).await?;
+            if lists.is_empty() {
+                continue;
+            }
+            let mut ledger = CopyLedger::load(&bridge.weft, kind.plural()).await?;
+            let rows = kind.rows(&bridge.weft).await?;
+            let stored = kind.by_id(&rows);
+            // Consul may have deleted these between the import and the start of the bridge.
+            for (id, row) in &stored {
+                if migration.is_imported(index_of_row(row, "CreateIndex")) && *id != own_token {
+                    ledger.add_imported(id);
+                }
+            }
+            let lost: Vec<_> = ledger
+                .ids()
+                .filter(|id| !stored.contains_key(*id))
+                .cloned()
+                .collect();
+            for id in lost {
+                ledger.set(&id, None);
+            }
+            kinds.insert(
+                kind,
+                FollowedKind {
+                    lists,
+                    ledger,
+                    problems: Vec::new(),
+                },
+            );
+        }
+        Ok((Self { bridge, kinds }, watched))
+    }
+
+    /// Copies the changes of one kind, or of all. Returns what weft refuses.
+    pub(super) async fn copy_changes(
+        &mut self,
+        changed: Option<RecordKind>,
+    ) -> Result<Vec<String>, CliFailure> {
+        let mut problems = Vec::new();
+        for (kind, followed) in &mut self.kinds {
             // A refused record may have waited for one of another kind.
             if changed.is_none_or(|changed| changed == *kind) || !followed.problems.is_empty() {
-                followed.copy_changes(bridge, *kind).await?;
+                followed.copy_changes(self.bridge, *kind).await?;
             }
+            problems.extend_from_slice(&followed.problems);
         }
-        if changed.is_none() {
-            compare(bridge, &kinds).await?;
-        }
-        bridge.set_problems(
-            "data",
-            kinds
-                .values()
-                .flat_map(|followed| followed.problems.clone())
-                .collect(),
-        );
-        bridge.report.borrow_mut().parts_in_step += usize::from(std::mem::take(&mut is_first));
+        Ok(problems)
     }
+
+    /// A line for each prepared query whose copy would outlive its session.
+    pub(super) fn queries_of_sessions(&self) -> impl Iterator<Item = String> {
+        let queries = self
+            .kinds
+            .get(&RecordKind::Query)
+            .into_iter()
+            .flat_map(|followed| followed.lists.values().flatten());
+        let bound = queries.filter(|query| !field_text(query, "Session").is_empty());
+        bound.map(|query| {
+            format!(
+                "prepared queries: {} belongs to a session",
+                field_text(query, "ID")
+            )
+        })
+    }
+
+    async fn only_in_weft(&self) -> Result<Vec<String>, CliFailure> {
+        let mut lines = Vec::new();
+        // weft's servers have tokens of their own.
+        for (kind, followed) in self
+            .kinds
+            .iter()
+            .filter(|(kind, _)| **kind != RecordKind::Token)
+        {
+            let theirs = kind.by_id(followed.lists.values().flatten());
+            let ours = kind.list(&self.bridge.weft).await?.into_keys();
+            lines.extend(
+                ours.filter(|id| !theirs.contains_key(id))
+                    .map(|id| format!("{}: {id}", kind.plural())),
+            );
+        }
+        Ok(lines)
+    }
+}
+
+/// The rows of a kind by the path of their list. Adds the lists that Consul has to `watched`.
+async fn read_lists(
+    consul: &AgentHttpClient,
+    kind: RecordKind,
+    watched: &mut Vec<WatchedList>,
+) -> Result<BTreeMap<String, Vec<Value>>, CliFailure> {
+    let mut lists = BTreeMap::new();
+    let mut paths = kind.list_paths();
+    while let Some(path) = paths.pop() {
+        let unread = WatchedList {
+            kind,
+            path,
+            index: 0,
+            pause: Duration::ZERO,
+        };
+        match unread.next(consul).await? {
+            (list, Some(rows)) => {
+                lists.insert(list.path.clone(), rows);
+                watched.push(list);
+            }
+            (list, None) if list.path == INTENTION_ENTRIES => paths.push(OLD_INTENTIONS.to_owned()),
+            (_, None) => {}
+        }
+    }
+    Ok(lists)
+}
+
+/// Prepared queries have their indexes in a member of their own.
+fn index_of_row(row: &Value, name: &str) -> u64 {
+    row[name]
+        .as_u64()
+        .or_else(|| row["RaftIndex"][name].as_u64())
+        .unwrap_or_default()
 }
 
 impl FollowedKind {
@@ -164,31 +261,28 @@ impl FollowedKind {
         kind: RecordKind,
     ) -> Result<(), CliFailure> {
         let rows = kind.by_id(self.lists.values().flatten());
-        let version = |row: &Value| {
-            row["ModifyIndex"]
-                .as_u64()
-                .or_else(|| row["RaftIndex"]["ModifyIndex"].as_u64())
-                .unwrap_or_default()
-        };
+        let version = |row: &Value| index_of_row(row, "ModifyIndex");
         let mut wanted = RecordsById::new();
         for (id, row) in rows
             .iter()
             .filter(|(id, row)| self.ledger.version(id) != Some(version(row)))
         {
             let record = match kind {
-                RecordKind::Query if !field_text(row, "Session").is_empty() => None,
+                // weft does not have the session of a query. The copy ends when Consul deletes the query with its session.
+                RecordKind::Query => {
+                    let mut query = Value::clone(row);
+                    query["Session"] = Value::Null;
+                    Some(kind.portable(&query))
+                }
                 _ if kind.is_listed_in_part() => kind.read(&bridge.consul, id).await?,
                 _ => Some(kind.portable(row)),
             };
             wanted.extend(record.map(|record| (id.clone(), record)));
         }
-        // At the first start, most keys are there from the import.
-        let needs_known =
-            !wanted.is_empty() && (kind != RecordKind::Key || self.ledger.ids().next().is_none());
-        let known = if needs_known {
-            kind.list(&bridge.weft).await?
-        } else {
+        let known = if wanted.is_empty() {
             RecordsById::new()
+        } else {
+            kind.list(&bridge.weft).await?
         };
         let gone: Vec<_> = self
             .ledger
@@ -217,70 +311,4 @@ impl FollowedKind {
             .collect();
         self.ledger.save(&bridge.weft).await
     }
-}
-
-/// Reports the records that only weft has, and the locks of both clusters.
-async fn compare(
-    bridge: &ClusterBridge,
-    kinds: &BTreeMap<RecordKind, FollowedKind>,
-) -> Result<(), CliFailure> {
-    let (mut only_in_weft, mut holders) = (Vec::new(), BTreeMap::<String, Vec<&str>>::new());
-    for (kind, followed) in kinds {
-        let mut lists = Vec::new();
-        for path in kind.list_paths() {
-            lists.push(get(&bridge.weft, &path, kind.list_query()).await?);
-        }
-        let (theirs, ours) = (
-            kind.by_id(followed.lists.values().flatten()),
-            kind.by_id(lists.iter().flat_map(items)),
-        );
-        for (id, row) in &ours {
-            let is_changed =
-                |theirs: &&Value| *kind == RecordKind::Key && theirs["Value"] != row["Value"];
-            // weft's servers have tokens of their own.
-            if theirs.get(id).is_none_or(is_changed) && *kind != RecordKind::Token {
-                only_in_weft.push(format!(
-                    "{}: {id}{}",
-                    kind.plural(),
-                    if theirs.contains_key(id) {
-                        " (another value)"
-                    } else {
-                        ""
-                    }
-                ));
-            }
-        }
-        for (cluster, rows) in [("Consul", theirs), ("weft", ours)]
-            .into_iter()
-            .filter(|_| *kind == RecordKind::Key)
-        {
-            for (key, _) in rows
-                .into_iter()
-                .filter(|(_, row)| !field_text(row, "Session").is_empty())
-            {
-                holders.entry(key).or_default().push(cluster);
-            }
-        }
-    }
-    let twice = holders.iter().filter(|(_, clusters)| clusters.len() > 1);
-    bridge.set_problems(
-        "locks",
-        twice
-            .map(|(key, _)| {
-                format!("the lock {key} has a holder in each cluster: stop one of them")
-            })
-            .collect(),
-    );
-    let mut locks: Vec<_> = holders
-        .iter()
-        .map(|(key, clusters)| format!("{key}, held in {}", clusters.join(" and ")))
-        .collect();
-    shorten(&mut locks);
-    shorten(&mut only_in_weft);
-    let mut report = bridge.report.borrow_mut();
-    for lock in locks.iter().filter(|lock| !report.locks.contains(lock)) {
-        note!("a lock cannot span both clusters: {lock}");
-    }
-    (report.locks, report.only_in_weft) = (locks, only_in_weft);
-    Ok(())
 }

@@ -4,24 +4,22 @@
 //! comparing clocks, and a bridge that was killed can be started again at once.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
-use crate::migrate::{get, send};
-use crate::output::field_text;
+use crate::migrate::api::{json_key, send};
+use crate::migrate::state::BRIDGE_KEY;
 
-pub(in crate::migrate) const BRIDGE_KEY: &str = "weft/migrate/bridge";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// Time without a heartbeat after which a bridge counts as stopped.
-const SILENCE: &str = "3s";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Number of polls without a heartbeat after which a bridge counts as stopped.
+const SILENT_POLLS: u32 = 15;
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -32,12 +30,12 @@ pub(in crate::migrate) struct BridgeReport {
     heartbeat: u64,
     /// By the part that has them.
     pub(in crate::migrate) problems: BTreeMap<String, Vec<String>>,
-    /// Keys that a session holds in either cluster.
-    pub(in crate::migrate) locks: Vec<String>,
+    /// Locks that do not span both clusters. Only the bridge of an earlier version has any.
+    locks: Vec<String>,
     pub(in crate::migrate) only_in_weft: Vec<String>,
-    /// How many parts have completed their first round.
+    /// The parts that have completed their first round.
     #[serde(skip)]
-    pub(super) parts_in_step: usize,
+    pub(super) parts_in_step: BTreeSet<&'static str>,
 }
 
 pub(in crate::migrate) struct ObservedBridge {
@@ -46,36 +44,40 @@ pub(in crate::migrate) struct ObservedBridge {
     index: u64,
 }
 
-/// The JSON in the value of the first key of a response.
-pub(in crate::migrate) fn json_value(keys: &Value) -> Value {
-    let bytes = STANDARD
-        .decode(field_text(&keys[0], "Value"))
-        .unwrap_or_default();
-    serde_json::from_slice(&bytes).unwrap_or_default()
-}
-
 /// The report and its index; `None`: there is no key.
-async fn read(
-    weft: &AgentHttpClient,
-    query: &[(&str, &str)],
-) -> Result<Option<(BridgeReport, u64)>, CliFailure> {
-    let keys = get(weft, &format!("/v1/kv/{BRIDGE_KEY}"), query).await?;
-    Ok(keys[0]["ModifyIndex"].as_u64().map(|index| {
-        (
-            serde_json::from_value(json_value(&keys)).unwrap_or_default(),
-            index,
-        )
-    }))
+async fn read(weft: &AgentHttpClient) -> Result<Option<(BridgeReport, u64)>, CliFailure> {
+    Ok(json_key(weft, BRIDGE_KEY)
+        .await?
+        .map(|(key, report)| (report, key.modify_index)))
 }
 
-/// Waits for a heartbeat; `None`: no bridge has run.
+/// Waits for heartbeats; `None`: no bridge has run.
 pub(in crate::migrate) async fn observe(
     weft: &AgentHttpClient,
 ) -> Result<Option<ObservedBridge>, CliFailure> {
-    let Some((_, before)) = read(weft, &[]).await? else {
+    let Some((_, before)) = read(weft).await? else {
         return Ok(None);
     };
-    let after = read(weft, &[("index", &before.to_string()), ("wait", SILENCE)]).await?;
+    // A bridge that was killed may have had one heartbeat in flight.
+    match next_heartbeat(weft, before).await? {
+        Some(seen) if seen.is_running => next_heartbeat(weft, seen.index).await,
+        seen => Ok(seen),
+    }
+}
+
+async fn next_heartbeat(
+    weft: &AgentHttpClient,
+    before: u64,
+) -> Result<Option<ObservedBridge>, CliFailure> {
+    // Not a blocking query: the index of a response may be higher than that of the key.
+    let mut after = None;
+    for _ in 0..SILENT_POLLS {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        after = read(weft).await?;
+        if after.as_ref().is_none_or(|(_, index)| *index != before) {
+            break;
+        }
+    }
     Ok(after.map(|(report, index)| ObservedBridge {
         report,
         is_running: index != before,
@@ -94,7 +96,14 @@ pub(super) struct BridgeLease<'a> {
 impl<'a> BridgeLease<'a> {
     /// Errors: another bridge runs.
     pub(super) async fn take(weft: &'a AgentHttpClient) -> Result<Self, CliFailure> {
-        let seen = observe(weft).await?;
+        Self::take_from(weft, observe(weft).await?).await
+    }
+
+    /// As [`Self::take`], with the result of [`observe`].
+    pub(super) async fn take_from(
+        weft: &'a AgentHttpClient,
+        seen: Option<ObservedBridge>,
+    ) -> Result<Self, CliFailure> {
         let mut lease = Self {
             weft,
             run: weft_proto::ids::new_uuid(),
@@ -152,7 +161,7 @@ impl<'a> BridgeLease<'a> {
         )
         .await?;
         // The stored run decides: an earlier write may have succeeded although its response was lost.
-        match read(self.weft, &[]).await? {
+        match read(self.weft).await? {
             Some((stored, index)) if stored.run == self.run => {
                 self.index = index;
                 Ok(None)

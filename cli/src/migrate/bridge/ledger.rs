@@ -1,7 +1,7 @@
 //! Which records the bridge has copied from Consul, and in which version.
 //!
-//! By it the bridge tells a record that Consul has deleted from one that was created in weft, and leaves what was changed in
-//! weft alone. It is kept in weft's keys, so that a restart of the bridge misses no deletion.
+//! By it the bridge tells a record that Consul has deleted from one that was created in weft.
+//! It is kept in weft's keys, so that a restart of the bridge misses no deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,11 @@ use http::Method;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::lease::json_value;
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::migrate::records::OWN_KEYS;
-use crate::migrate::{change, get, items};
+use crate::migrate::api::{change, get};
+use crate::migrate::responses::ListedKey;
+use crate::migrate::state::OWN_KEYS;
 
 pub(super) struct CopyLedger {
     path: String,
@@ -30,9 +30,8 @@ impl CopyLedger {
             unsaved: BTreeSet::new(),
             path,
         };
-        for key in items(&get(weft, &ledger.path, &[("recurse", "")]).await?) {
-            let versions: BTreeMap<String, u64> =
-                serde_json::from_value(json_value(&json!([key]))).unwrap_or_default();
+        for key in get::<Vec<ListedKey>>(weft, &ledger.path, &[("recurse", "")]).await? {
+            let versions: BTreeMap<String, u64> = key.json()?;
             ledger.parts.extend(
                 versions
                     .keys()
@@ -50,6 +49,11 @@ impl CopyLedger {
 
     pub(super) fn ids(&self) -> impl Iterator<Item = &String> {
         self.parts.values().flat_map(BTreeMap::keys)
+    }
+
+    /// Records a copy that the import has made, in a version that is not known.
+    pub(super) fn add_imported(&mut self, id: &str) {
+        self.set(id, Some(self.version(id).unwrap_or_default()));
     }
 
     /// `None`: the record is no copy any more.

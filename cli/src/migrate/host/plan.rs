@@ -1,30 +1,28 @@
 //! What the switch of a host consists of. It is saved before anything is stopped, so that an interrupted switch can continue,
 //! and be undone.
 //!
-//! Owns: the checks before a switch, and weft's directory on the host.
+//! Owns: the command of the new agent, and weft's directory on the host.
 //! Never: writes into Consul's data directory.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use weft_base::durable_file;
+use weft_config::consul_data::{self, ConsulAgentFiles};
 
-use super::MigrateHostArgs;
 use super::process::{self, ProcessLaunch};
+use super::{MigrateHostArgs, preflight, readiness};
 use crate::client::AgentHttpClient;
-use crate::failure::{CliExit, CliFailure};
-use crate::migrate::bridge::lease::{BRIDGE_KEY, json_value};
-use crate::migrate::{get, items};
-use crate::output::field_text;
+use crate::failure::CliFailure;
+use crate::migrate::api::{get, refusal};
+use crate::migrate::responses::{AgentDescription, ListedService, ServicesOfNode};
+use crate::migrate::state::PhaseNotice;
 
 /// In weft's directory, which only its creator can write: the commands in this file are run with that user's rights.
 const PLAN_FILE: &str = "switch.json";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct SwitchPlan {
@@ -39,13 +37,34 @@ pub(super) struct SwitchPlan {
     pub(super) checks: Vec<String>,
     consul_data: PathBuf,
     pub(super) directory: PathBuf,
+    /// URLs of Consul's servers, for the way back while weft does not answer.
+    #[serde(default)]
+    pub(super) consul_servers: Vec<String>,
+    /// A bridge will show this host in Consul's catalog.
+    #[serde(default)]
+    pub(super) is_mirrored: bool,
+    /// Ids of the checks that were not critical. They are outdated if the command is repeated.
+    #[serde(skip)]
+    pub(super) healthy_checks: Vec<String>,
+    #[serde(default)]
+    inherited: UnsavedAgentState,
 }
 
-fn refusal(why: impl Into<String>) -> CliFailure {
-    CliFailure::new(
-        CliExit::Negative,
-        format!("{}; nothing was changed", why.into()),
-    )
+/// What Consul's agent had, but does not save.
+#[derive(Default, Deserialize, Serialize)]
+struct UnsavedAgentState {
+    /// By the id of the check.
+    results: BTreeMap<String, InheritedResult>,
+    /// By the id of the service.
+    tags: BTreeMap<String, Vec<String>>,
+    /// The operator has given weft another gossip key.
+    replaces_gossip_key: bool,
+}
+
+#[derive(Deserialize, Serialize)]
+struct InheritedResult {
+    status: String,
+    output: String,
 }
 
 /// The processes of Consul whose arguments begin with these words.
@@ -63,18 +82,22 @@ pub(super) fn consul_processes(words: &[&str]) -> Vec<u32> {
     })
 }
 
-/// The ids of the agent's `services` or `checks`.
-pub(super) async fn registered_ids(
+/// The tags of the services with `EnableTagOverride`. An agent learns of changes in the catalog only after up to a minute.
+pub(super) async fn overridden_tags(
     agent: &AgentHttpClient,
-    kind: &str,
-) -> Result<Vec<String>, CliFailure> {
-    let all = get(agent, &format!("/v1/agent/{kind}"), &[]).await?;
-    Ok(all
-        .as_object()
+    node: &str,
+) -> Result<BTreeMap<String, Vec<String>>, CliFailure> {
+    let listed: ServicesOfNode<ListedService> =
+        get(agent, &format!("/v1/catalog/node/{node}"), &[]).await?;
+    let overridden = listed
+        .services
         .into_iter()
-        .flatten()
-        .map(|(id, _)| id.clone())
-        .collect())
+        .filter(|(_, service)| service.enable_tag_override);
+    Ok(overridden.map(|(id, service)| (id, service.tags)).collect())
+}
+
+fn consul_files(consul: &ProcessLaunch, data: &Path) -> io::Result<ConsulAgentFiles> {
+    ConsulAgentFiles::read(data, Some(consul.user).filter(|user| *user != 0))
 }
 
 impl SwitchPlan {
@@ -88,59 +111,90 @@ impl SwitchPlan {
         let unreadable =
             |why: io::Error| refusal(format!("cannot read how Consul was started: {why}"));
         let consul = ProcessLaunch::of(pid).map_err(unreadable)?;
-        let about = get(agent, "/v1/agent/self", &[]).await?;
-        if crate::migrate::is_weft(&about) {
+        let about: AgentDescription = get(agent, AgentDescription::PATH, &[]).await?;
+        if about.is_weft() {
             return Err(refusal(
                 "the agent at -http-addr is one of weft; name the address of this host's Consul agent",
             ));
         }
-        let data = field_text(&about["DebugConfig"], "DataDir");
+        let data = about.debug_config.data_dir;
         if data.is_empty() {
             return Err(refusal(
                 "this agent has no data directory: it runs with -dev",
             ));
         }
-        let mut arguments = consul.arguments.clone();
-        if about["Config"]["Server"] == true {
-            check_server_may_go(agent).await?;
-            arguments = without_bootstrap(arguments);
+        let node = about.config.node_name;
+        let consul_data = consul.directory().join(data);
+        let files = consul_files(&consul, &consul_data)
+            .map_err(|why| refusal(format!("cannot read {why}")))?;
+        let notice = PhaseNotice::read(agent).await?;
+        let mut weft = consul.clone();
+        weft.program = std::env::current_exe().map_err(unreadable)?;
+        if about.config.server {
+            preflight::check_server_may_go(agent, &node, notice.as_ref()).await?;
+            weft.arguments = without_bootstrap(weft.arguments);
         }
-        arguments.push(format!("-data-dir={}", directory.join("data").display()));
-        arguments.extend(
-            servers(agent, args)
-                .await?
+        let services: BTreeMap<String, ListedService> =
+            get(agent, "/v1/agent/services", &[]).await?;
+        let target = preflight::target(
+            agent,
+            args,
+            notice.as_ref(),
+            services.values().any(ListedService::uses_mesh),
+        )
+        .await?;
+        let replaces_gossip_key =
+            target.replaces_gossip_key(files.gossip_key().as_deref(), &args.hcl)?;
+        weft.arguments.extend(
+            target
+                .servers
                 .iter()
                 .map(|address| format!("-retry-join={address}")),
         );
-        arguments.extend(args.hcl.iter().map(|text| format!("-hcl={text}")));
-        let mut weft = consul.clone();
-        (weft.program, weft.arguments) = (std::env::current_exe().map_err(unreadable)?, arguments);
-        let checked = weft.command().arg("-validate").output().map_err(|why| {
-            refusal(format!(
-                "Consul's user cannot run {}: {why}",
-                weft.program.display()
-            ))
-        })?;
-        if !checked.status.success() {
-            let why = format!(
-                "{}\nweft would not start with this configuration",
-                String::from_utf8_lossy(&checked.stderr).trim()
-            );
-            return Err(
-                CliFailure::new(CliExit::Config, format!("{why}; nothing was changed"))
-                    .hint("add settings that only weft gets with -hcl='KEY = VALUE'"),
-            );
+        weft.arguments
+            .extend(args.hcl.iter().map(|text| format!("-hcl={text}")));
+        // With Consul's data directory, so that it reads the saved registrations too.
+        preflight::validate(&weft)?;
+        weft.arguments
+            .push(format!("-data-dir={}", directory.join("data").display()));
+        if !notice.as_ref().is_some_and(PhaseNotice::is_finished) {
+            preflight::check_sessions(agent, &node, args.release_locks).await?;
         }
+        let checks = readiness::local_checks(agent).await?;
+        // Proxies are replaced too, so their checks start over.
+        let continuing = checks.values().filter(|check| {
+            check.kind != "ttl"
+                && services
+                    .get(&check.service_id)
+                    .is_none_or(|service| service.kind.is_empty())
+        });
+        let results = continuing.map(|check| {
+            (
+                check.id.clone(),
+                InheritedResult {
+                    status: check.status.clone(),
+                    output: check.output.clone(),
+                },
+            )
+        });
         Ok(Self {
-            node: field_text(&about["Config"], "NodeName"),
+            inherited: UnsavedAgentState {
+                results: results.collect(),
+                tags: overridden_tags(agent, &node).await?,
+                replaces_gossip_key,
+            },
+            healthy_checks: readiness::healthy_checks(checks.values()),
+            consul_servers: notice.map(|notice| notice.servers).unwrap_or_default(),
+            is_mirrored: args.join.is_empty(),
+            node,
             proxies: consul_processes(&["connect", "proxy"])
                 .into_iter()
                 .map(ProcessLaunch::of)
                 .collect::<Result<_, _>>()
                 .map_err(unreadable)?,
-            services: registered_ids(agent, "services").await?,
-            checks: registered_ids(agent, "checks").await?,
-            consul_data: consul.directory().join(data),
+            services: services.into_keys().collect(),
+            checks: checks.into_keys().collect(),
+            consul_data,
             directory: directory.to_owned(),
             consul,
             weft,
@@ -156,7 +210,7 @@ impl SwitchPlan {
 
     /// Begins a switch. Data of an earlier one is outdated.
     pub(super) fn save(&self) -> io::Result<()> {
-        self.remove_data()?;
+        self.set_data_aside()?;
         durable_file::write_with_mode(
             &self.directory.join(PLAN_FILE),
             &serde_json::to_vec_pretty(self)?,
@@ -165,143 +219,30 @@ impl SwitchPlan {
     }
 
     pub(super) fn remove(&self) -> io::Result<()> {
-        self.remove_data()?;
         durable_file::remove(&self.directory.join(PLAN_FILE))
     }
 
-    pub(super) fn remove_data(&self) -> io::Result<()> {
-        remove_directory(&self.directory.join("data"))
+    pub(super) fn set_data_aside(&self) -> io::Result<()> {
+        consul_data::set_aside(&self.directory.join("data"))
     }
 
-    /// Makes weft's data directory, unless it exists, with the node's id and what was registered or set through the API.
+    /// Makes weft's data directory, unless it exists, with all that Consul's agent had.
     pub(super) fn copy_data(&self) -> io::Result<()> {
-        let (target, staging) = (self.directory.join("data"), self.directory.join("data.new"));
+        let target = self.directory.join("data");
         if target.exists() {
             return Ok(());
         }
-        remove_directory(&staging)?;
-        let (mut files, folders) = (
-            vec![PathBuf::from("node-id"), "acl-tokens.json".into()],
-            ["", "services", "checks", "checks/state"],
-        );
-        for folder in folders {
-            fs::DirBuilder::new()
-                .mode(0o700)
-                .create(staging.join(folder))?;
-            let entries = fs::read_dir(self.consul_data.join(folder))
-                .into_iter()
-                .flatten()
-                .flatten();
-            files.extend(
-                entries
-                    .filter(|_| !folder.is_empty())
-                    .map(|entry| Path::new(folder).join(entry.file_name())),
-            );
+        let mut files = consul_files(&self.consul, &self.consul_data)?;
+        for (id, result) in &self.inherited.results {
+            files.add_status(id, &result.status, &result.output);
         }
-        let give = |path: &Path| lchown(path, Some(self.weft.user), Some(self.weft.group));
-        for file in files {
-            if let Some(content) = self.read_own_file(&self.consul_data.join(&file))? {
-                durable_file::write_with_mode(&staging.join(&file), &content, 0o600)?;
-                give(&staging.join(file))?;
-            }
+        for (id, tags) in &self.inherited.tags {
+            files.add_tags(id, tags);
         }
-        folders
-            .iter()
-            .rev()
-            .try_for_each(|folder| give(&staging.join(folder)))?;
-        fs::rename(staging, target)
-    }
-
-    /// `None`: it is no file of Consul's user, who could otherwise get any file by a link.
-    fn read_own_file(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        let mut file = match File::options()
-            .read(true)
-            .custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed())
-            .open(path)
-        {
-            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
-        };
-        let (facts, mut content) = (file.metadata()?, Vec::new());
-        if !facts.is_file() || !(facts.uid() == self.consul.user || self.consul.user == 0) {
-            return Ok(None);
+        if self.inherited.replaces_gossip_key {
+            files.remove_gossip_keys();
         }
-        file.read_to_end(&mut content)?;
-        Ok(Some(content))
-    }
-}
-
-fn remove_directory(path: &Path) -> io::Result<()> {
-    fs::remove_dir_all(path).or_else(|why| {
-        if why.kind() == io::ErrorKind::NotFound {
-            Ok(())
-        } else {
-            Err(why)
-        }
-    })
-}
-
-/// The gossip addresses of weft's servers: those of `-join`, or those that the bridge announces.
-async fn servers(
-    agent: &AgentHttpClient,
-    args: &MigrateHostArgs,
-) -> Result<Vec<String>, CliFailure> {
-    if !args.join.is_empty() {
-        return Ok(args.join.clone());
-    }
-    let key = get(agent, &format!("/v1/kv/{BRIDGE_KEY}"), &[]).await?;
-    if field_text(&key[0], "Session").is_empty() {
-        return Err(
-            refusal("no bridge runs, so this host would not see those that stay").hint(
-                "start `weft migrate bridge`; to move without one, name weft's servers with -join",
-            ),
-        );
-    }
-    let announced = json_value(&key);
-    let services = get(agent, "/v1/agent/services", &[]).await?;
-    let has_mesh = services
-        .as_object()
-        .into_iter()
-        .flatten()
-        .any(|(_, service)| {
-            !field_text(service, "Kind").is_empty() || service["Connect"]["Native"] == true
-        });
-    if has_mesh && announced["SharesCA"] != true {
-        return Err(
-            refusal("this host has mesh services, and weft does not have Consul's CA")
-                .hint("see `weft migrate status`"),
-        );
-    }
-    let addresses: Vec<_> = items(&announced["Join"])
-        .iter()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect();
-    for address in &addresses {
-        if let Ok(Ok(_)) =
-            tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await
-        {
-            return Ok(addresses);
-        }
-    }
-    Err(refusal(format!(
-        "this host reaches none of weft's servers: {}",
-        addresses.join(", ")
-    )))
-}
-
-/// Consul's servers go last, since the hosts that stay need their quorum.
-async fn check_server_may_go(agent: &AgentHttpClient) -> Result<(), CliFailure> {
-    let members = get(agent, "/v1/agent/members", &[]).await?;
-    match items(&members)
-        .iter()
-        .find(|member| member["Status"] == 1 && member["Tags"]["role"] != "consul")
-    {
-        Some(client) => Err(refusal(format!(
-            "this is one of Consul's servers, and the client agent {} still needs it",
-            client["Name"]
-        ))),
-        None => Ok(()),
+        files.write(&target, Some((self.weft.user, self.weft.group)))
     }
 }
 
@@ -321,6 +262,14 @@ fn without_bootstrap(arguments: Vec<String>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_plan_of_an_earlier_version_is_read() {
+        let launch = serde_json::json!({"program": "/bin/a", "arguments": [], "directory": "/", "environment": [], "user": 0, "group": 0, "unit": null});
+        let plan = serde_json::json!({"node": "h1", "consul": launch, "proxies": [], "weft": launch, "services": ["web"], "checks": [], "consul_data": "/c", "directory": "/w"});
+        let plan: super::SwitchPlan = serde_json::from_value(plan).unwrap();
+        assert_eq!(plan.services, ["web"]);
+    }
+
     #[test]
     fn a_server_loses_its_flags_for_a_new_cluster() {
         let given = [

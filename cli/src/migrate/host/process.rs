@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
@@ -128,22 +128,23 @@ impl ProcessLaunch {
     }
 
     /// Starts the process unless it runs: by its unit, or in the background with its output in `log`.
-    pub(super) fn start(&self, log: &Path) -> io::Result<()> {
+    pub(super) fn start(&self, log: &Path) -> io::Result<Option<Child>> {
         if let Some(name) = &self.unit {
-            return unit::control(&["start", "--no-block", name]).map(drop);
+            return unit::control(&["start", "--no-block", name]).map(|_| None);
         }
-        if self.running().is_empty() {
-            let log = File::options()
-                .create(true)
-                .append(true)
-                .mode(0o600)
-                .open(log)?;
-            self.command()
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .process_group(0)
-                .spawn()?;
+        if !self.running().is_empty() {
+            return Ok(None);
         }
-        Ok(())
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(log)?;
+        self.command()
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .process_group(0)
+            .spawn()
+            .map(Some)
     }
 }

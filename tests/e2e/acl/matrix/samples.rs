@@ -126,6 +126,9 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/txn", "", r#"[{"KV":{"Verb":"set","Key":"app/t","Value":"eA=="}}]"#, KEYS_WRITE),
     open("GET", "/v1/status/leader", ""),
     open("GET", "/v1/status/peers", ""),
+    open("GET", "/v1/status/migration", ""),
+    deny("GET", "/v1/internal/migration", "", "", OPERATOR_READ),
+    deny("PUT", "/v1/internal/migration", "", "", "operator = \"write\"\nacl = \"write\""),
     // The agent
     deny("GET", "/v1/agent/self", "", "", AGENT_READ),
     open("GET", "/v1/agent/version", ""),

@@ -6,15 +6,31 @@
 
 use weft_acl::{DefaultAllowed, TokenSlot};
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_cluster::RelayBody;
 use weft_identity::Secret;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
-use weft_proto::json::{DecodeError, JsonObject, JsonWriter};
+use weft_proto::json::{DecodeError, JsonObject, JsonWriter, decode};
 
 use super::endpoint::{decode_body, require_enabled};
+use crate::api::HttpApi;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
+
+/// Offers the token in a request to the servers, before the request is authorized. An agent with `auto_encrypt` whose own token
+/// has ended has no other way to a server, and so could not verify the token of the operator who replaces it.
+pub(crate) async fn offer_for_admission(
+    api: &HttpApi,
+    body: RelayBody,
+) -> Result<RelayBody, ApiError> {
+    let body = api.read_whole(body, api.limits().max_body_bytes).await?;
+    // The handler refuses an invalid body.
+    if let Ok(token) = decode::parse(&body).and_then(|body| secret(&JsonObject::root(&body)?)) {
+        api.deps.access.offer_token(token);
+    }
+    Ok(RelayBody::Whole(body))
+}
 
 pub(crate) async fn set(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;

@@ -1,0 +1,274 @@
+//! The data directory of a Consul agent that weft replaces.
+//!
+//! Owns: which of its files weft needs, and where weft keeps its own if both have the same `data_dir`.
+//! Never: changes a file of Consul, which must find all of them if it runs again.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use weft_base::durable_file;
+
+/// `Kind` of a saved status that applies to any definition of its check.
+pub const INHERITED_STATUS: &str = "status in Consul";
+/// `Kind` of a saved object with the tags that a service had in Consul's catalog.
+pub const INHERITED_TAGS: &str = "tags in Consul";
+
+/// weft's directory inside Consul's.
+const SUBDIRECTORY: &str = "weft-data";
+/// File in that directory with the [`last_run`] from which it was made.
+const ORIGIN_FILE: &str = "copied-from-consul";
+const KEYRING_FILE: &str = "serf/local.keyring";
+const WAN_KEYRING_FILE: &str = "serf/remote.keyring";
+const REGISTRATION_FOLDERS: [&str; 3] = ["services", "checks", "checks/state"];
+
+/// The directory that weft uses if `configured` is its `data_dir`.
+pub(crate) fn own_directory(configured: PathBuf) -> PathBuf {
+    let inside = configured.join(SUBDIRECTORY);
+    // Earlier versions have used Consul's directory itself.
+    let is_consuls =
+        || !configured.join("registrations").exists() && last_run(&configured).is_some();
+    if inside.join(ORIGIN_FILE).exists() || is_consuls() {
+        inside
+    } else {
+        configured
+    }
+}
+
+/// A value that changes whenever Consul's agent runs in the directory; `None`: it never has.
+fn last_run(directory: &Path) -> Option<String> {
+    let members = fs::read_to_string(directory.join("serf/local.snapshot")).ok()?;
+    // weft's file of this name has no such lines.
+    let is_consuls = members
+        .lines()
+        .any(|line| line.starts_with("clock: ") || line == "leave");
+    is_consuls.then(|| {
+        Sha256::digest(members)
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
+    })
+}
+
+/// Consul's directory around weft's `data_dir`, if Consul has run there later than weft.
+#[must_use]
+pub fn newer_consul_directory(data_dir: &Path) -> Option<&Path> {
+    let consul = data_dir
+        .parent()
+        .filter(|_| data_dir.ends_with(SUBDIRECTORY))?;
+    let run = last_run(consul)?;
+    let is_newer = fs::read_to_string(data_dir.join(ORIGIN_FILE))
+        .map_or_else(|_| !data_dir.exists(), |copied| copied != run);
+    is_newer.then_some(consul)
+}
+
+/// Makes `data_dir` from the files of [`newer_consul_directory`], if there is one.
+pub fn take_over(data_dir: &Path) -> io::Result<()> {
+    let Some(consul) = newer_consul_directory(data_dir) else {
+        return Ok(());
+    };
+    let mut files = ConsulAgentFiles::read(consul, None)?;
+    files.0.insert(
+        ORIGIN_FILE.into(),
+        last_run(consul).unwrap_or_default().into(),
+    );
+    set_aside(data_dir)?;
+    files.write(data_dir, None)
+}
+
+/// Renames an outdated data directory of weft, if it exists, to `NAME.previous`. It replaces the one before.
+pub fn set_aside(data_dir: &Path) -> io::Result<()> {
+    if !data_dir.exists() {
+        return Ok(());
+    }
+    let previous = data_dir.with_extension("previous");
+    unless_missing(fs::remove_dir_all(&previous))?;
+    fs::rename(data_dir, previous)
+}
+
+/// The node's id, its gossip keys, and what was registered or set through the API, by path in the data directory.
+pub struct ConsulAgentFiles(BTreeMap<PathBuf, Vec<u8>>);
+
+impl ConsulAgentFiles {
+    /// `owner`: the user to whom the files must belong, who could otherwise get any file of the machine by a link.
+    pub fn read(directory: &Path, owner: Option<u32>) -> io::Result<Self> {
+        let in_context = |name: &Path, why: io::Error| {
+            io::Error::new(
+                why.kind(),
+                format!("{}: {why}", directory.join(name).display()),
+            )
+        };
+        let mut names = ["node-id", "acl-tokens.json", KEYRING_FILE, WAN_KEYRING_FILE]
+            .map(PathBuf::from)
+            .to_vec();
+        for folder in REGISTRATION_FOLDERS.map(Path::new) {
+            let entries = unless_missing(fs::read_dir(directory.join(folder)))
+                .map_err(|why| in_context(folder, why))?;
+            for entry in entries.into_iter().flatten() {
+                names.push(folder.join(entry?.file_name()));
+            }
+        }
+        let mut files = BTreeMap::new();
+        for name in names {
+            let content =
+                read_file(&directory.join(&name), owner).map_err(|why| in_context(&name, why))?;
+            files.extend(content.map(|content| (name, content)));
+        }
+        Ok(Self(files))
+    }
+
+    /// The gossip key with which the agent sends. After a rotation, `encrypt` is an earlier one.
+    #[must_use]
+    pub fn gossip_key(&self) -> Option<String> {
+        let keys: Vec<String> =
+            serde_json::from_slice(self.0.get(Path::new(KEYRING_FILE))?).ok()?;
+        keys.into_iter().next()
+    }
+
+    /// Lets `encrypt` decide instead.
+    pub fn remove_gossip_keys(&mut self) {
+        self.0.remove(Path::new(KEYRING_FILE));
+        self.0.remove(Path::new(WAN_KEYRING_FILE));
+    }
+
+    /// Adds the status that a check has until its first result. Consul saves only that of TTL checks.
+    pub fn add_status(&mut self, check_id: &str, status: &str, output: &str) {
+        self.add_state(&json!({"Kind": INHERITED_STATUS, "CheckID": check_id, "Status": status, "Output": output}));
+    }
+
+    /// Adds the tags that have overridden the registered ones of a service.
+    pub fn add_tags(&mut self, service_id: &str, tags: &[String]) {
+        let id = format!("_tags_in_consul:{service_id}");
+        self.add_state(
+            &json!({"Kind": INHERITED_TAGS, "CheckID": id, "ServiceID": service_id, "Tags": tags}),
+        );
+    }
+
+    fn add_state(&mut self, object: &serde_json::Value) {
+        self.0.insert(
+            format!("checks/state/inherited-{}", self.0.len()).into(),
+            object.to_string().into(),
+        );
+    }
+
+    /// Creates the data directory `target`, all at once. `owner`: its user and group.
+    pub fn write(&self, target: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
+        let staging = target.with_extension("new");
+        unless_missing(fs::remove_dir_all(&staging))?;
+        let folders = ["", "serf"]
+            .into_iter()
+            .chain(REGISTRATION_FOLDERS)
+            .map(|name| staging.join(name));
+        let (user, group) = owner.unzip();
+        for folder in folders.clone() {
+            fs::DirBuilder::new().mode(0o700).create(folder)?;
+        }
+        for (name, content) in &self.0 {
+            durable_file::write_with_mode(&staging.join(name), content, 0o600)?;
+            lchown(staging.join(name), user, group)?;
+        }
+        folders
+            .rev()
+            .try_for_each(|folder| lchown(folder, user, group))?;
+        fs::rename(staging, target)
+    }
+}
+
+/// `None`: there is no regular file.
+fn read_file(path: &Path, owner: Option<u32>) -> io::Result<Option<Vec<u8>>> {
+    // Opening a pipe would block.
+    let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
+    let Some(mut file) = unless_missing(File::options().read(true).custom_flags(flags).open(path))?
+    else {
+        return Ok(None);
+    };
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
+        return Ok(None);
+    }
+    if owner.is_some_and(|owner| metadata.uid() != owner) {
+        return Err(io::Error::other(
+            "it does not belong to Consul's user; change its owner",
+        ));
+    }
+    let mut content = Vec::new();
+    file.read_to_end(&mut content)?;
+    Ok(Some(content))
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(root: &Path, name: &str, content: &str) {
+        fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+        fs::write(root.join(name), content).unwrap();
+    }
+
+    #[test]
+    fn weft_and_consul_take_turns_on_one_volume() {
+        let volume = tempfile::tempdir().unwrap();
+        let root = volume.path();
+        let start = || {
+            let own = own_directory(root.to_owned());
+            take_over(&own).unwrap();
+            fs::read_to_string(own.join("services/web")).unwrap()
+        };
+        write(root, "serf/local.snapshot", "clock: 3\n");
+        write(root, "services/web", "first");
+        assert_eq!(start(), "first");
+        write(root, "weft-data/services/web", "changed by weft");
+        assert_eq!(start(), "changed by weft");
+        assert_eq!(
+            fs::read_to_string(root.join("services/web")).unwrap(),
+            "first"
+        );
+
+        write(root, "serf/local.snapshot", "clock: 3\nclock: 9\n");
+        write(root, "services/web", "changed by Consul");
+        assert_eq!(start(), "changed by Consul");
+        assert!(root.join("weft-data.previous/services/web").exists());
+
+        for folder in ["serf", "services"] {
+            fs::remove_dir_all(root.join(folder)).unwrap();
+        }
+        assert_eq!(start(), "changed by Consul");
+    }
+
+    #[test]
+    fn a_directory_that_weft_has_used_stays_in_use() {
+        for (members, other) in [
+            ("incarnation: 7\n", "services/web"),
+            ("clock: 3\n", "registrations/log"),
+        ] {
+            let volume = tempfile::tempdir().unwrap();
+            write(volume.path(), "serf/local.snapshot", members);
+            write(volume.path(), other, "");
+            assert_eq!(own_directory(volume.path().to_owned()), volume.path());
+        }
+    }
+
+    #[test]
+    fn a_file_of_another_user_is_refused_by_name() {
+        let volume = tempfile::tempdir().unwrap();
+        write(volume.path(), KEYRING_FILE, r#"["new", "old"]"#);
+        let user = volume.path().metadata().unwrap().uid();
+        let files = ConsulAgentFiles::read(volume.path(), Some(user)).unwrap();
+        assert_eq!(files.gossip_key().as_deref(), Some("new"));
+        let why = ConsulAgentFiles::read(volume.path(), Some(user + 1))
+            .err()
+            .unwrap();
+        assert!(why.to_string().contains(KEYRING_FILE), "{why}");
+    }
+}

@@ -1,0 +1,179 @@
+//! Which cluster answers a request while Consul owns the data.
+//!
+//! Owns: that decision, and the changes that Consul needs in a request of a moved host. Never: sends a request.
+
+use bytes::Bytes;
+use http::Method;
+use serde_json::json;
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_proto::json::{JsonObject, decode, input};
+use weft_proto::migration::{AGENT_CHECK, CONSUL_ENTRY_KINDS, MIRRORED_AGENT_CHECK};
+
+use crate::request::error::ApiError;
+use crate::route::ApiRoute;
+
+/// Routes of ACLs that change nothing, and whose responses have no index for a later compare-and-set.
+const LOCAL_ACL_ROUTES: [&str; 4] = [
+    "/v1/acl/token/self",
+    "/v1/acl/why",
+    "/v1/acl/replication",
+    "/v1/acl/templated-",
+];
+
+/// What a route reads or writes, as far as Consul owns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConsulData {
+    /// Keys, sessions, and snapshots of them. weft has no current copy.
+    Keys,
+    Acls,
+    ConfigEntries,
+    Intentions,
+    Queries,
+    Nodes,
+    /// The route would work on an outdated copy, or make the clusters differ, and Consul cannot take its place.
+    Unavailable,
+}
+
+impl ConsulData {
+    pub(crate) fn of(route: &ApiRoute) -> Option<Self> {
+        let is_read = route.method == Method::GET;
+        Some(match route.path {
+            "/v1/kv/" | "/v1/txn" => Self::Keys,
+            "/v1/snapshot" if is_read => Self::Keys,
+            "/v1/config" | "/v1/config/" => Self::ConfigEntries,
+            "/v1/connect/intentions"
+            | "/v1/connect/intentions/"
+            | "/v1/connect/intentions/exact" => Self::Intentions,
+            "/v1/query" | "/v1/query/" => Self::Queries,
+            "/v1/catalog/register"
+            | "/v1/catalog/deregister"
+            | "/v1/catalog/node/"
+            | "/v1/catalog/node-services/"
+            | "/v1/health/node/" => Self::Nodes,
+            "/v1/snapshot"
+            | "/v1/txn/config"
+            | "/v1/canary/start/"
+            | "/v1/agent/explain/lock/"
+            | "/v1/operator/ca/rotate" => Self::Unavailable,
+            "/v1/connect/ca/configuration" if !is_read => Self::Unavailable,
+            path if path.starts_with("/v1/session/") => Self::Keys,
+            path if path.starts_with("/v1/acl/")
+                && !LOCAL_ACL_ROUTES.iter().any(|local| path.starts_with(local)) =>
+            {
+                Self::Acls
+            }
+            _ => return None,
+        })
+    }
+
+    /// Whether Consul owns the record that a request names in its path, or else in its body.
+    pub(super) fn includes(self, name: &str, body: &[u8], state: &CatalogState) -> bool {
+        let named = |field: &str| {
+            if !name.is_empty() {
+                return name.to_owned();
+            }
+            let body = decode::parse(body).unwrap_or_default();
+            JsonObject::root(&body)
+                .and_then(|body| body.text(field))
+                .unwrap_or_default()
+        };
+        match self {
+            Self::Keys | Self::Intentions | Self::Unavailable => true,
+            Self::Acls => state
+                .migration()
+                .and_then(|migration| migration.consul.as_ref())
+                .is_some_and(|consul| consul.has_acls),
+            Self::ConfigEntries => {
+                let path = named("Kind");
+                let kind = path.split('/').next().unwrap_or_default();
+                CONSUL_ENTRY_KINDS
+                    .iter()
+                    .any(|known| known.eq_ignore_ascii_case(kind))
+            }
+            // Executions need the instances and the network coordinates of this cluster.
+            Self::Queries => !name.ends_with("/execute") && !name.ends_with("/explain"),
+            Self::Nodes => !is_node_of_weft(state, &named("Node")),
+        }
+    }
+}
+
+fn has_agent(state: &CatalogState, node: &str) -> bool {
+    let trace = ReadTrace::off();
+    let checks = state.read(&trace).checks_of_node(node).rows;
+    checks.iter().any(|check| check.id == AGENT_CHECK)
+}
+
+/// Whether the node has an agent of weft, or was registered in weft before the bridge started.
+fn is_node_of_weft(state: &CatalogState, name: &str) -> bool {
+    let trace = ReadTrace::off();
+    let known = state.read(&trace).node(name).rows.zip(state.migration());
+    known.is_some_and(|(node, migration)| {
+        has_agent(state, &node.name)
+            || (node.create_index < migration.bridged_index
+                && !migration.is_imported(node.create_index))
+    })
+}
+
+/// The body with which Consul creates the session for a client of `agent_node`. Its own default is the node of its server,
+/// and its mirror of a moved host has the health of the agent under another id.
+pub(super) fn session_for_consul(
+    body: &[u8],
+    agent_node: &str,
+    state: &CatalogState,
+) -> Result<Bytes, ApiError> {
+    let body = if body.is_empty() {
+        json!({})
+    } else {
+        decode::parse(body)?
+    };
+    let mut session = input::session(&JsonObject::root(&body)?, String::new(), agent_node)?;
+    if session.node.eq_ignore_ascii_case(agent_node) || has_agent(state, &session.node) {
+        for check in session
+            .node_checks
+            .iter_mut()
+            .filter(|check| *check == AGENT_CHECK)
+        {
+            MIRRORED_AGENT_CHECK.clone_into(check);
+        }
+    }
+    let service_checks: Vec<_> = session
+        .service_checks
+        .iter()
+        .map(|id| json!({"ID": id}))
+        .collect();
+    let body = json!({
+        "Name": session.name, "Node": session.node, "Behavior": session.behavior, "TTL": session.ttl,
+        "LockDelay": format!("{}ms", session.lock_delay_millis), "NodeChecks": session.node_checks, "ServiceChecks": service_checks,
+    });
+    Ok(body.to_string().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_of_a_moved_host_depends_on_its_mirror() {
+        for (body, node, checks) in [
+            ("", "h1", vec![MIRRORED_AGENT_CHECK]),
+            (r#"{"checks": []}"#, "h1", vec![]),
+            (
+                r#"{"Checks": ["disk", "serfHealth"]}"#,
+                "h1",
+                vec!["disk", MIRRORED_AGENT_CHECK],
+            ),
+            (r#"{"Node": "not-moved"}"#, "not-moved", vec![AGENT_CHECK]),
+        ] {
+            let sent = session_for_consul(body.as_bytes(), "h1", &CatalogState::default())
+                .ok()
+                .unwrap();
+            let sent = decode::parse(&sent).unwrap();
+            assert_eq!(
+                (&sent["Node"], &sent["NodeChecks"]),
+                (&json!(node), &json!(checks)),
+                "{body}"
+            );
+            assert_eq!(sent["LockDelay"], "15000ms");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Holds the key in Consul from which `weft migrate host` learns that the bridge works, and where weft's servers are.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{ClusterBridge, RETRY_PAUSE, forwarding};
+use crate::client::AgentHttpClient;
+use crate::failure::{CliFailure, CliResult};
+use crate::migrate::api::{get, parse, send, write};
+use crate::migrate::gossip_keys;
+use crate::migrate::responses::{ListedMember, ListedRoots, ListedSession, RecordWithId};
+use crate::migrate::state::{BRIDGE_KEY, BridgeAnnouncement};
+
+const SESSION_NAME: &str = "weft migrate bridge";
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(bridge: &ClusterBridge) -> Result<Infallible, CliFailure> {
+    let consul = &bridge.consul;
+    forwarding::update(bridge).await?;
+    forwarding::resume(bridge).await?;
+    // Not in the loop, because it queries every member.
+    let gossip_keys = gossip_keys::fingerprints(&bridge.weft).await;
+    // Hosts may move once both other parts have made a round.
+    while bridge.report.borrow().parts_in_step.len() < 2 {
+        tokio::time::sleep(RETRY_PAUSE / 10).await;
+    }
+    withdraw(consul).await?;
+    let session =
+        json!({"Name": SESSION_NAME, "TTL": "10s", "Behavior": "delete", "LockDelay": "0s"});
+    let session: RecordWithId =
+        parse(&send(consul, Method::PUT, "/v1/session/create", &[], &session).await?)?;
+    let mut announced = None;
+    loop {
+        let members: Vec<ListedMember> = get(&bridge.weft, ListedMember::PATH, &[]).await?;
+        let wanted = BridgeAnnouncement {
+            join: ListedMember::server_addresses(&members),
+            shares_ca: shares_ca(bridge).await?,
+            gossip_keys: gossip_keys.clone(),
+        };
+        let problem = (!wanted.shares_ca).then(|| "the clusters have different CAs, so their proxies cannot call each other: the import must come before the bridge, and no root may be rotated during the move".to_owned());
+        bridge.set_problems("announcement", problem.into_iter().collect());
+        if announced.as_ref() != Some(&wanted) {
+            let response = send(
+                consul,
+                Method::PUT,
+                &format!("/v1/kv/{BRIDGE_KEY}"),
+                &[("acquire", &session.id)],
+                &json!(wanted),
+            )
+            .await?;
+            announced = parse::<bool>(&response)?.then_some(wanted);
+        }
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+        write(
+            consul,
+            Method::PUT,
+            &format!("/v1/session/renew/{}", session.id),
+            &[],
+            &Value::Null,
+        )
+        .await?;
+        forwarding::update(bridge).await?;
+    }
+}
+
+/// Ends the sessions of bridges, also of one that was killed. Their key ends with them.
+pub(super) async fn withdraw(consul: &AgentHttpClient) -> CliResult {
+    let sessions: Vec<ListedSession> = get(consul, "/v1/session/list", &[]).await?;
+    for session in sessions
+        .iter()
+        .filter(|session| session.name == SESSION_NAME)
+    {
+        // It may have expired meanwhile.
+        send(
+            consul,
+            Method::PUT,
+            &format!("/v1/session/destroy/{}", session.id),
+            &[],
+            &Value::Null,
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Whether weft trusts Consul's active root, or Consul has no mesh.
+async fn shares_ca(bridge: &ClusterBridge) -> Result<bool, CliFailure> {
+    let response = send(
+        &bridge.consul,
+        Method::GET,
+        ListedRoots::PATH,
+        &[],
+        &Value::Null,
+    )
+    .await?;
+    if response.text().contains("must be enabled") {
+        return Ok(true);
+    }
+    let theirs: ListedRoots = parse(&response)?;
+    let Some(active) = theirs.roots.iter().find(|root| root.active) else {
+        return Ok(true);
+    };
+    let ours: ListedRoots = get(&bridge.weft, ListedRoots::PATH, &[]).await?;
+    Ok(ours.trusts(&theirs.trust_domain, &active.root_cert))
+}

@@ -1,0 +1,209 @@
+//! Whether a catalog shows a host as it was before its switch.
+
+use std::collections::BTreeMap;
+use std::process::Child;
+use std::time::Duration;
+
+use weft_proto::migration::{AGENT_CHECK, MIRRORED_AGENT_CHECK};
+
+use crate::client::AgentHttpClient;
+use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::migrate::api::get;
+use crate::migrate::nodes::{NodeRequest, send_all};
+use crate::migrate::responses::{AgentDescription, ListedCheck, ListedService, ServicesOfNode};
+use crate::migrate::state::UNDO_REASON;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub(super) struct ExpectedNode {
+    pub(super) name: String,
+    pub(super) runs_weft: bool,
+    /// The catalog is that of the other cluster.
+    pub(super) is_mirror: bool,
+    pub(super) services: Vec<String>,
+    pub(super) checks: Vec<String>,
+    /// Ids of the checks that must not be critical.
+    pub(super) healthy: Vec<String>,
+}
+
+impl ExpectedNode {
+    pub(super) fn of_consul(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// `started`: the agent, if it is a child of this process. Nothing but its exit status counts as proof that it has ended.
+    pub(super) async fn wait(
+        &self,
+        agent: &AgentHttpClient,
+        mut started: Option<Child>,
+        timeout: Duration,
+    ) -> CliResult {
+        let mut lacking = "it does not answer".to_owned();
+        let waiting = async {
+            loop {
+                match self.read_difference(agent).await {
+                    Ok(None) => return Ok(()),
+                    Ok(Some(why)) => lacking = why,
+                    Err(why) => lacking = why.to_string(),
+                }
+                if let Some(status) = started.as_mut().and_then(|child| child.try_wait().ok()?) {
+                    return Err(CliFailure::new(
+                        CliExit::Negative,
+                        format!("the agent has ended ({status})"),
+                    ));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let result = tokio::time::timeout(timeout, waiting).await;
+        result.unwrap_or_else(|_| {
+            Err(CliFailure::new(
+                CliExit::Timeout,
+                format!("the host is not registered as before after {timeout:?}: {lacking}"),
+            ))
+        })
+    }
+
+    async fn read_difference(&self, agent: &AgentHttpClient) -> Result<Option<String>, CliFailure> {
+        let description: AgentDescription = get(agent, AgentDescription::PATH, &[]).await?;
+        if description.is_weft() != self.runs_weft {
+            return Ok(Some(
+                "the other program answers; something has started it again".to_owned(),
+            ));
+        }
+        let checks: Vec<ListedCheck> =
+            get(agent, &format!("/v1/health/node/{}", self.name), &[]).await?;
+        if self.runs_weft && checks.iter().any(|check| check.notes == UNDO_REASON) {
+            // The way back was interrupted.
+            agent
+                .put("/v1/agent/maintenance", &[("enable", "false")], "")
+                .await?;
+        }
+        // Consul's agent has joined, or it could not have read the catalog.
+        if !self.runs_weft && !checks.iter().any(|check| check.id == AGENT_CHECK) {
+            send_all(agent, &[NodeRequest::mark_alive(&description.member)]).await?;
+        }
+        let listed: ServicesOfNode<ListedService> =
+            get(agent, &format!("/v1/catalog/node/{}", self.name), &[]).await?;
+        Ok(self.difference(&listed.services, &checks))
+    }
+
+    fn difference(
+        &self,
+        services: &BTreeMap<String, ListedService>,
+        checks: &[ListedCheck],
+    ) -> Option<String> {
+        let find = |id: &str| checks.iter().find(|check| check.id == id);
+        let agent_check = if self.is_mirror {
+            MIRRORED_AGENT_CHECK
+        } else {
+            AGENT_CHECK
+        };
+        if find(agent_check).is_none_or(ListedCheck::is_critical) {
+            return Some("it is no live node of the catalog".to_owned());
+        }
+        let missing_service = self.services.iter().find(|id| !services.contains_key(*id));
+        if let Some(id) = missing_service.or_else(|| {
+            self.checks
+                .iter()
+                .chain(&self.healthy)
+                .find(|id| find(id).is_none())
+        }) {
+            return Some(format!("{id} is not in the catalog"));
+        }
+        let failing = self
+            .healthy
+            .iter()
+            .filter_map(|id| find(id))
+            .find(|check| check.is_critical())?;
+        Some(format!(
+            "the check {} is critical: {:?}",
+            failing.id, failing.output
+        ))
+    }
+}
+
+pub(super) async fn local_checks(
+    agent: &AgentHttpClient,
+) -> Result<BTreeMap<String, ListedCheck>, CliFailure> {
+    get(agent, "/v1/agent/checks", &[]).await
+}
+
+/// Ids of the checks that the next agent must find healthy too. It has no influence on a TTL check.
+pub(super) fn healthy_checks<'c>(checks: impl Iterator<Item = &'c ListedCheck>) -> Vec<String> {
+    checks
+        .filter(|check| !check.is_critical() && check.kind != "ttl")
+        .map(|check| check.id.clone())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+    use crate::client::ClientArgs;
+
+    #[test]
+    fn a_host_is_ready_when_its_healthy_checks_pass_again() {
+        let expected = ExpectedNode {
+            checks: vec!["down".into()],
+            healthy: vec!["up".into()],
+            ..ExpectedNode::of_consul("h1")
+        };
+        for (checks, difference) in [
+            (
+                "weft-migrate-agent=passing up=passing down=critical",
+                "no live node",
+            ),
+            (
+                "serfHealth=passing up=passing",
+                "down is not in the catalog",
+            ),
+            (
+                "serfHealth=passing up=critical down=critical",
+                "up is critical",
+            ),
+            ("serfHealth=passing up=warning down=critical", "none"),
+        ] {
+            let pairs = checks.split(' ').filter_map(|pair| pair.split_once('='));
+            let checks: Vec<_> = pairs
+                .map(|(id, status)| ListedCheck {
+                    id: id.into(),
+                    status: status.into(),
+                    ..ListedCheck::default()
+                })
+                .collect();
+            let found = expected
+                .difference(&BTreeMap::new(), &checks)
+                .unwrap_or("none".into());
+            assert!(found.contains(difference), "{found}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_agent_that_does_not_answer_yet_has_not_ended() {
+        let directory = tempfile::tempdir().unwrap();
+        let http_addr = Some(format!("unix://{}/none", directory.path().display()));
+        let agent = AgentHttpClient::new(&ClientArgs {
+            http_addr,
+            ..ClientArgs::default()
+        })
+        .unwrap();
+        for (program, timeout, expected) in [
+            ("cat", 3 * POLL_INTERVAL, "not registered"),
+            ("false", Duration::from_mins(1), "has ended"),
+        ] {
+            let child = Command::new(program).stdin(Stdio::piped()).spawn().ok();
+            let why = ExpectedNode::of_consul("h1")
+                .wait(&agent, child, timeout)
+                .await
+                .unwrap_err();
+            assert!(why.to_string().contains(expected), "{why}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Ends agents and proxies, and waits until they have ended.
+
+use std::time::Duration;
+
+use http::Method;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::process::{self, ProcessLaunch};
+use super::unit;
+use crate::client::AgentHttpClient;
+use crate::failure::CliResult;
+use crate::migrate::api::send;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time for a process to end before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Makes an agent leave its cluster, and waits for its end.
+pub(super) async fn leave(
+    agent: &AgentHttpClient,
+    launch: &ProcessLaunch,
+    is_consul: bool,
+) -> CliResult {
+    let running = launch.running();
+    match send(agent, Method::PUT, "/v1/agent/leave", &[], &Value::Null).await {
+        Ok(response) if response.status.is_client_error() => {
+            return Err(response.failure_of_status());
+        }
+        // Consul has saved everything and answers nothing any more, but would keep its ports for seconds.
+        Ok(response) if response.status.is_success() && is_consul => {
+            launch
+                .unit
+                .as_deref()
+                .map(|name| unit::control(&["stop", "--no-block", name]))
+                .transpose()?;
+            end(&running, Signal::KILL).await;
+        }
+        // The agent may end before it has answered.
+        _ => {}
+    }
+    if !have_ended(&running, STOP_TIMEOUT).await {
+        end(&running, Signal::INT).await;
+    }
+    // Keeps systemd from starting it again by itself.
+    stop(launch).await
+}
+
+pub(super) async fn stop(launch: &ProcessLaunch) -> CliResult {
+    match &launch.unit {
+        Some(name) => drop(unit::control(&["stop", name])?),
+        None => end(&launch.running(), Signal::TERM).await,
+    }
+    Ok(())
+}
+
+pub(super) async fn end(processes: &[u32], first: Signal) {
+    for signal in [first, Signal::KILL] {
+        processes
+            .iter()
+            .for_each(|pid| process::signal(*pid, signal));
+        if have_ended(processes, STOP_TIMEOUT).await {
+            return;
+        }
+    }
+}
+
+async fn have_ended(processes: &[u32], limit: Duration) -> bool {
+    let waiting = async {
+        while processes.iter().any(|pid| process::is_running(*pid)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(limit, waiting).await.is_ok()
+}

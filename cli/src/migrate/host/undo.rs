@@ -1,0 +1,268 @@
+//! The way back to Consul.
+//!
+//! Owns: the proof that Consul still has the data. Never: deletes the data directory of the agent that it stops.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use http::Method;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use weft_config::stderr::note;
+use weft_proto::v1::MigrationPhase;
+
+use super::local_changes::AgentContents;
+use super::plan::{SwitchPlan, overridden_tags};
+use super::readiness::{self, ExpectedNode};
+use super::stop::{end, leave, stop};
+use super::{MigrateHostArgs, preflight, process, unit};
+use crate::child::ForwardedSignals;
+use crate::client::{AgentHttpClient, ClientArgs};
+use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::migrate::api::{get, refusal, write};
+use crate::migrate::responses::ServicesOfNode;
+use crate::migrate::state::{self, PhaseNotice, UNDO_REASON};
+use crate::output;
+
+/// Time for other hosts to stop calling this one. Consul's agent waits as long when it leaves.
+const DRAIN_TIME: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(
+    agent: &AgentHttpClient,
+    plan: &SwitchPlan,
+    args: &MigrateHostArgs,
+) -> CliResult {
+    let _signals = ForwardedSignals::listen();
+    let check_owner = async || {
+        if args.force {
+            Ok(())
+        } else {
+            require_consul_owns(phase(agent, plan, &args.client).await.as_deref())
+        }
+    };
+    check_owner().await?;
+    // An agent that does not answer is stopped all the same.
+    let before = if plan.weft.running().is_empty() {
+        None
+    } else {
+        AgentContents::read(agent).await.ok()
+    };
+    let mut tags = BTreeMap::new();
+    if let Some(before) = &before {
+        // The way back must be open while weft's servers are down.
+        if let Ok(overridden) = overridden_tags(agent, &plan.node).await {
+            tags = overridden;
+            preflight::check_sessions(agent, &plan.node, args.release_locks).await?;
+        }
+        note!("{} leaves weft's cluster", plan.node);
+        agent
+            .put(
+                "/v1/agent/maintenance",
+                &[("enable", "true"), ("reason", UNDO_REASON)],
+                "",
+            )
+            .await?;
+        tokio::time::sleep(DRAIN_TIME).await;
+        // A `-finish` that begins later sees the maintenance mode.
+        if let Err(refused) = check_owner().await {
+            if !before.maintenance().contains_key("") {
+                agent
+                    .put("/v1/agent/maintenance", &[("enable", "false")], "")
+                    .await?;
+            }
+            return Err(refused);
+        }
+    }
+    go_back(agent, plan, args.timeout).await?;
+    let mut lost = BTreeSet::new();
+    let mut warnings = Vec::new();
+    if let Some(before) = before {
+        let after = AgentContents::read(agent).await?;
+        lost = before.lost_in(&after);
+        for change in before.changes_for(&after) {
+            let result = write(
+                agent,
+                Method::PUT,
+                &change.path,
+                &change.query,
+                &Value::Null,
+            )
+            .await;
+            warnings.extend(
+                result
+                    .err()
+                    .map(|why| format!("{} was not repeated in Consul: {why}", change.path)),
+            );
+        }
+        let restored = restore_in_catalog(agent, &plan.node, &before, tags, args.timeout).await;
+        warnings.extend(restored.err().map(|why| why.to_string()));
+    } else {
+        warnings.push("weft's agent did not answer, so services and maintenance modes are as they were before the move".to_owned());
+    }
+    let mut text = format!("{} runs Consul again.", plan.node);
+    if !lost.is_empty() {
+        text.push_str(&format!(
+            "\nThese were registered or changed only with weft, and must register again: {}",
+            Vec::from_iter(lost.clone()).join(", ")
+        ));
+    }
+    text.extend(warnings.iter().map(|why| format!("\nwarning: {why}")));
+    output::print_result(
+        agent.format(),
+        text,
+        json!({"Node": plan.node, "Runs": "consul", "OnlyInWeft": lost, "Warnings": warnings}),
+    )
+}
+
+/// Waits until Consul's catalog has the tags and the health that the host had `before`.
+async fn restore_in_catalog(
+    agent: &AgentHttpClient,
+    node: &str,
+    before: &AgentContents,
+    tags: BTreeMap<String, Vec<String>>,
+    timeout: Duration,
+) -> CliResult {
+    let now = AgentContents::read(agent).await?;
+    let mut expected = ExpectedNode {
+        services: now.services.into_keys().collect(),
+        ..ExpectedNode::of_consul(node)
+    };
+    expected.wait(agent, None, timeout).await?;
+    restore_tags(agent, node, tags).await?;
+    // Consul's agent begins with critical checks, and the next host must not go before these pass.
+    expected.healthy = readiness::healthy_checks(
+        before
+            .checks
+            .values()
+            .filter(|check| now.checks.contains_key(&check.id)),
+    );
+    expected.wait(agent, None, timeout).await
+}
+
+/// The phase of the migration, from weft or else from Consul; `None`: neither answers.
+async fn phase(agent: &AgentHttpClient, plan: &SwitchPlan, args: &ClientArgs) -> Option<String> {
+    if let Ok(phase) = state::phase_name(agent).await {
+        return Some(phase);
+    }
+    let servers = plan.consul_servers.iter().filter_map(|address| {
+        AgentHttpClient::new(&ClientArgs {
+            http_addr: Some(address.clone()),
+            ..args.clone()
+        })
+        .ok()
+    });
+    // After an interruption, Consul's agent may run already.
+    let own = (!plan.consul.running().is_empty()).then(|| agent.clone());
+    for consul in own.into_iter().chain(servers) {
+        if let Ok(Some(notice)) = PhaseNotice::read(&consul).await {
+            return Some(notice.phase);
+        }
+    }
+    None
+}
+
+fn require_consul_owns(phase: Option<&str>) -> CliResult {
+    let why = match phase {
+        Some(phase) if phase == MigrationPhase::Bridged.name() => return Ok(()),
+        Some(phase) if phase == MigrationPhase::WritesPaused.name() => {
+            "`weft migrate bridge -finish` has begun to take the keys over"
+        }
+        Some(_) => "weft owns the keys and locks, and this host would get Consul's outdated ones",
+        None => {
+            "neither cluster answers, so it is not known whether Consul still owns the keys and locks"
+        }
+    };
+    Err(refusal(why)
+        .hint("-force goes back all the same; what was written in weft then stays behind"))
+}
+
+async fn restore_tags(
+    agent: &AgentHttpClient,
+    node: &str,
+    tags: BTreeMap<String, Vec<String>>,
+) -> CliResult {
+    let mut listed: ServicesOfNode<Value> =
+        get(agent, &format!("/v1/catalog/node/{node}"), &[]).await?;
+    for (id, tags) in tags {
+        let Some(mut service) = listed
+            .services
+            .remove(&id)
+            .filter(|service| service["Tags"] != json!(tags))
+        else {
+            continue;
+        };
+        service["Tags"] = json!(tags);
+        let body = json!({"Node": node, "SkipNodeUpdate": true, "Service": service});
+        write(agent, Method::PUT, "/v1/catalog/register", &[], &body)
+            .await
+            .map_err(|why| {
+                why.context(&format!(
+                    "{id} has its registered tags again, instead of {tags:?}"
+                ))
+            })?;
+    }
+    Ok(())
+}
+
+pub(super) async fn go_back(
+    agent: &AgentHttpClient,
+    plan: &SwitchPlan,
+    timeout: Duration,
+) -> CliResult {
+    plan.consul
+        .unit
+        .as_deref()
+        .map(unit::restore_program)
+        .transpose()?;
+    if !plan.weft.running().is_empty() && leave(agent, &plan.weft, false).await.is_err() {
+        // This signal also ends its proxies.
+        end(&plan.weft.running(), Signal::INT).await;
+        stop(&plan.weft).await?;
+    }
+    // Proxies outlive an agent that was killed, and would keep their ports.
+    let of_weft = |first: &[&str]| {
+        process::find(|program, arguments| {
+            program == plan.weft.program
+                && arguments
+                    .get(..first.len())
+                    .is_some_and(|begin| begin == first)
+        })
+    };
+    if of_weft(&["agent"]).is_empty() {
+        end(&of_weft(&["proxy", "run"]), Signal::TERM).await;
+    }
+    if !plan.weft.running().is_empty() {
+        return Err(CliFailure::new(
+            CliExit::Negative,
+            "weft's agent still runs; its data is unchanged",
+        ));
+    }
+    plan.set_data_aside()?;
+    let log = plan.directory.join("consul.log");
+    let started = plan.consul.start(&log)?;
+    ExpectedNode::of_consul(&plan.node)
+        .wait(agent, started, timeout)
+        .await?;
+    for proxy in &plan.proxies {
+        proxy
+            .unit
+            .as_deref()
+            .map(|name| unit::control(&["enable", name]))
+            .transpose()?;
+        proxy.start(&log)?;
+    }
+    Ok(plan.remove()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_goes_back_only_while_consul_is_known_to_own_the_data() {
+        assert!(require_consul_owns(Some("bridged")).is_ok());
+        for phase in [None, Some("none"), Some("finishing"), Some("finished")] {
+            assert!(require_consul_owns(phase).is_err(), "{phase:?}");
+        }
+    }
+}
