@@ -240,9 +240,10 @@ fn a_client_of_the_log_gets_a_line_at_once() {
         let head = format!("GET /v1/agent/monitor{query} HTTP/1.0\r\n\r\n");
         stream.write_all(head.as_bytes()).unwrap();
         let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
-        let body = lines.by_ref().skip_while(|line| !line.is_empty()).nth(1);
-        let first = body.expect("a line");
-        assert!(first.starts_with(begin), "{query}: {first}");
-        assert!(first.contains("a client follows the log"), "{first}");
+        // Another thread may log between the subscription and its confirmation.
+        let confirmation = lines
+            .find(|line| line.contains("a client follows the log"))
+            .expect("a line");
+        assert!(confirmation.starts_with(begin), "{query}: {confirmation}");
     }
 }
