@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::{TableTopic, TopicSet, WatchTopic};
 use weft_proto::v1;
 
 use crate::state_machine::published::PublishedState;
@@ -105,11 +106,15 @@ impl AgentAdmission {
         greeting: v1::AgentGreeting,
         credential: AgentCredential,
     ) {
+        // A revocation must not wait for the next check: the agent would register again, and replace its leaf certificates.
+        let mut revocations = TopicSet::default();
+        revocations.add(WatchTopic::Table(TableTopic::Operator));
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            let changed = self.published.hub().watch(&revocations);
             if let Some((reason, error)) = self.refusal(&greeting, &credential) {
                 return tracing::warn!(reason, node.name = %greeting.node_name, error, "closing the connection of an agent");
             }
+            let _ = tokio::time::timeout(CHECK_INTERVAL, changed).await;
         }
     }
 }

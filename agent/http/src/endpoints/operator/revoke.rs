@@ -33,8 +33,10 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
         services,
         undo: false,
     };
-    call.write(Command::RevokeNode(command)).await?;
+    call.write(Command::RevokeNode(command.clone())).await?;
     let tokens = delete_tokens(&call, &node).await?;
+    // A registration that was in flight may have created the node again.
+    call.write(Command::RevokeNode(command)).await?;
     let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
     let rows = state.read(&trace).revoked_nodes().rows;
     let row = rows.iter().find(|row| row.node.eq_ignore_ascii_case(&node));
