@@ -94,7 +94,7 @@ pub fn set_aside(data_dir: &Path) -> io::Result<()> {
 pub struct ConsulAgentFiles(BTreeMap<PathBuf, Vec<u8>>);
 
 impl ConsulAgentFiles {
-    /// `owner`: the user to whom the files must belong, who could otherwise get any file of the machine by a link.
+    /// `owner`: the required user id of the files. Without it, a link could expose any file of the machine.
     pub fn read(directory: &Path, owner: Option<u32>) -> io::Result<Self> {
         let in_context = |name: &Path, why: io::Error| {
             io::Error::new(

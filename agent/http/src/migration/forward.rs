@@ -41,7 +41,7 @@ use crate::route::ApiRoute;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Consul writes a whole snapshot before it responds.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
-/// Longest wait for the end of a pause: longer than one that nobody extends.
+/// Longest wait for the end of a pause: it outlasts the pause of a killed `-finish`.
 const HOLD_MAX: Duration = Duration::from_millis(MIGRATION_PAUSE_MILLIS + 2_000);
 /// Longest wait for the bridge to copy a new token or check.
 const COPY_WAIT: Duration = Duration::from_secs(3);
