@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 use weft_acl::{AccessControl, TokenSlot};
 use weft_config::RuntimeConfig;
 use weft_containers::{
-    ConfigEntryApi, ContainerStatuses, ContainerWatcher, WatcherConfig, remove_registrations,
+    AgentHttpApi, ContainerStatuses, ContainerWatcher, WatcherConfig, remove_registrations,
 };
 use weft_http::InProcessApi;
 use weft_local::LocalState;
@@ -21,6 +21,8 @@ use weft_proto::clock::Clock;
 use crate::in_process_request::{get_request, send_request};
 
 const ENGINE_SOCKET: &str = "/var/run/docker.sock";
+/// In the data directory.
+const NAMES_FILE: &str = "container-names.json";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Pause between two starts of a helper that fails.
@@ -43,11 +45,15 @@ pub(crate) fn follow(
             .token
             .as_ref()
             .map(|token| Arc::from(token.reveal().as_str()));
-        let api = Arc::new(ContainerRequests {
-            api,
-            access: access.clone(),
-            own,
-        });
+        let with_token = |own, slot| {
+            Arc::new(ContainerRequests {
+                api: api.clone(),
+                access: access.clone(),
+                own,
+                slot,
+            })
+        };
+        let api = with_token(own, TokenSlot::ConfigFileServiceRegistration);
         let of_variable = || {
             Some(PathBuf::from(
                 std::env::var("DOCKER_HOST").ok()?.strip_prefix("unix://")?,
@@ -68,6 +74,12 @@ pub(crate) fn follow(
             helper_socket,
             token: Box::new(move || requests.token()),
             api,
+            dns_api: with_token(None, TokenSlot::Dns),
+            mirrors_projects: docker.namespaces,
+            names_file: config
+                .data_dir
+                .as_ref()
+                .map(|folder| folder.join(NAMES_FILE)),
             local: local.clone(),
             statuses,
             clock,
@@ -120,26 +132,29 @@ struct ContainerRequests {
     access: AccessControl,
     /// `docker.token`.
     own: Option<Arc<str>>,
+    /// The token to use without that.
+    slot: TokenSlot,
 }
 
 impl ContainerRequests {
     fn token(&self) -> Arc<str> {
         self.own
             .clone()
-            .unwrap_or_else(|| self.access.token(TokenSlot::ConfigFileServiceRegistration))
+            .unwrap_or_else(|| self.access.token(self.slot))
     }
 }
 
 #[async_trait]
-impl ConfigEntryApi for ContainerRequests {
+impl AgentHttpApi for ContainerRequests {
     async fn send(
         &self,
         method: Method,
         path: &str,
         body: String,
     ) -> Result<(StatusCode, String), String> {
-        let mut request =
-            get_request(path, std::iter::empty(), &self.token())?.map(|_| body.into());
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let mut request = get_request(path, query.split_once('=').into_iter(), &self.token())?
+            .map(|_| body.into());
         *request.method_mut() = method;
         let response = tokio::time::timeout(
             REQUEST_TIMEOUT,

@@ -5,21 +5,53 @@
 //! Never: reads entries from the state by itself ([`StateReader::intention_decision`] does that and traces it); decides
 //! about requests: a source with permissions never allows a whole connection ([`IntentionRule::action`]).
 //! Source: Consul docs, "Intentions", "Precedence and match order".
+//!
+//! All names are keys ([`ServiceName`]). The source `*` allows only its own namespace. Unlike in Consul, an entry that
+//! restricts all callers of its own namespace also denies those of others, unless one of its sources matches them: a new
+//! namespace must not open a service that `* deny` has closed.
 
+#[cfg(test)]
+mod namespace_tests;
 pub mod requests;
 pub mod token;
 
 use std::sync::Arc;
 
+use weft_proto::service_name::ServiceName;
+use weft_proto::v1;
+
 use crate::config_entry::intentions::{
     IntentionPermission, IntentionSource, JwtRequirement, ServiceIntentionsEntry, precedence,
 };
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
-use crate::keys;
 use crate::read::{IndexedResult, StateReader};
 
-/// Wildcard for all services, as a source or destination.
+/// Wildcard for all services of a namespace, as a source or destination. As a key it stands for those of `default`.
 pub const ANY_SERVICE: &str = "*";
+/// Wildcard for all services of all namespaces.
+pub const EVERY_SERVICE: &str = "*/*";
+
+/// The entries that apply to a destination, in the order of [`entry_names`].
+pub type IntentionEntries<'a> = [Option<&'a ParsedConfigEntry>; 3];
+
+/// Names of the entries that apply to a destination: its own, that of its namespace, and that of all namespaces.
+#[must_use]
+pub fn entry_names(destination: &str) -> [String; 3] {
+    let of_namespace = ServiceName::parse(destination).sibling(ANY_SERVICE).key();
+    [destination, &of_namespace, EVERY_SERVICE].map(str::to_owned)
+}
+
+/// Whether a source or destination stands for more than one service.
+#[must_use]
+pub fn is_wildcard(name: &str) -> bool {
+    ServiceName::parse(name).name() == ANY_SERVICE
+}
+
+/// Whether a source, with its peer, applies to a caller. The case of names does not matter.
+fn source_matches((source, peer): (&str, &str), caller: CallingService<'_>) -> bool {
+    peer.eq_ignore_ascii_case(caller.peer)
+        && ServiceName::parse(source).covers(ServiceName::parse(caller.service))
+}
 
 /// Key and value in the `Meta` of an entry that turn audit mode on.
 const AUDIT_MODE: (&str, &str) = ("weft-mode", "audit");
@@ -35,7 +67,7 @@ pub fn is_in_audit_mode(entry: &ParsedConfigEntry) -> bool {
 /// The calling service, and the peered cluster that it belongs to (empty: the local cluster).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallingService<'a> {
-    /// Name of the service; case does not matter.
+    /// Key of the service; case does not matter.
     pub service: &'a str,
     /// Name of the peered cluster.
     pub peer: &'a str,
@@ -79,7 +111,9 @@ pub enum IntentionAction<'a> {
 pub struct IntentionRule<'a> {
     pub entry: &'a ParsedConfigEntry,
     pub source: &'a IntentionSource,
-    /// 9, 8, 6 or 5; the rule with the highest precedence decides.
+    /// Whether this is the denial of other namespaces that follows from `source`, and not what `source` says itself.
+    pub is_implied: bool,
+    /// From 9 to 1; the rule with the highest precedence decides.
     pub precedence: u32,
     /// The JSON Web Token that the entry requires for every request.
     pub token: Option<&'a JwtRequirement>,
@@ -89,6 +123,9 @@ impl<'a> IntentionRule<'a> {
     /// What the rule allows.
     #[must_use]
     pub fn action(&self) -> IntentionAction<'a> {
+        if self.is_implied {
+            return IntentionAction::Deny;
+        }
         if !self.source.permissions.is_empty() {
             return IntentionAction::Requests(&self.source.permissions);
         }
@@ -103,9 +140,25 @@ impl<'a> IntentionRule<'a> {
     /// Whether the rule applies to this caller. The case of names does not matter.
     #[must_use]
     pub fn matches(&self, caller: CallingService<'_>) -> bool {
-        let peer = keys::fold(&self.source.peer) == keys::fold(caller.peer);
-        peer && (self.source.name == ANY_SERVICE
-            || keys::fold(&self.source.name) == keys::fold(caller.service))
+        source_matches((self.callers(), &self.source.peer), caller)
+    }
+
+    /// The key of the services to which the rule applies, unless one with a higher precedence does.
+    #[must_use]
+    pub fn callers(&self) -> &'a str {
+        match self.is_implied {
+            true => EVERY_SERVICE,
+            false => &self.source.name,
+        }
+    }
+
+    /// An implied denial is shown as the source that it follows from, which is the one that users find in the entry.
+    fn matched(&self) -> MatchedIntention {
+        MatchedIntention {
+            source: self.source.name.clone(),
+            destination: self.entry.name.clone(),
+            precedence: self.precedence,
+        }
     }
 }
 
@@ -127,41 +180,82 @@ pub struct IntentionDecision {
 /// The intention that decided.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MatchedIntention {
-    /// As written; may be `*`.
+    /// A key; may be a wildcard.
     pub source: String,
-    /// As written; may be `*`.
+    /// A key; may be a wildcard.
     pub destination: String,
-    /// 9, 8, 6 or 5.
+    /// From 9 to 1.
     pub precedence: u32,
 }
 
-/// The rules for a destination, highest precedence first. `exact` is the destination's own entry, `any` the entry for
-/// all services. Entries of other kinds are ignored.
-pub fn rules<'a>(
-    exact: Option<&'a ParsedConfigEntry>,
-    any: Option<&'a ParsedConfigEntry>,
-) -> impl Iterator<Item = IntentionRule<'a>> {
-    let mut rules: Vec<IntentionRule<'a>> = [exact, any]
-        .into_iter()
-        .flatten()
-        .flat_map(entry_rules)
-        .collect();
-    // The sort is stable: rules of equal precedence keep the order in which they were written.
+/// The rules for a destination, highest precedence first. Entries of other kinds are ignored.
+pub fn rules(entries: IntentionEntries<'_>) -> impl Iterator<Item = IntentionRule<'_>> {
+    let entries = entries.into_iter().flatten();
+    let mut rules: Vec<IntentionRule<'_>> = entries.flat_map(entry_rules).collect();
+    // The sort is stable: rules of equal precedence keep their order, so a source `*/*` comes before an implied denial.
     rules.sort_by_key(|rule| std::cmp::Reverse(rule.precedence));
     rules.into_iter()
 }
 
-fn entry_rules(entry: &ParsedConfigEntry) -> Vec<IntentionRule<'_>> {
-    let Some(intentions) = intentions(entry) else {
-        return Vec::new();
-    };
-    let rule = |source| IntentionRule {
+/// The sources of an entry, and then the denials that they imply.
+fn entry_rules(entry: &ParsedConfigEntry) -> impl Iterator<Item = IntentionRule<'_>> {
+    let body = intentions(entry);
+    let sources = body.into_iter().flat_map(|body| &body.sources);
+    let written = sources.map(move |source| IntentionRule {
         entry,
         source,
+        is_implied: false,
         precedence: precedence(&source.name, &entry.name),
-        token: intentions.jwt.as_ref(),
+        token: body.and_then(|body| body.jwt.as_ref()),
+    });
+    let own_namespace = ServiceName::parse(&entry.name).sibling(ANY_SERVICE);
+    let restrictions = written.clone().filter(move |rule| {
+        rule.source.name.ends_with(ANY_SERVICE)
+            && ServiceName::parse(&rule.source.name) == own_namespace
+            && (rule.action() != IntentionAction::Allow || rule.token.is_some())
+    });
+    written.chain(restrictions.map(|rule| IntentionRule {
+        is_implied: true,
+        precedence: precedence(EVERY_SERVICE, &rule.entry.name),
+        ..rule
+    }))
+}
+
+/// An entry of `default` for a version without namespaces, which refuses all callers of other ones and cannot parse their
+/// wildcards. It decides the same about callers in `default`. `None`: nothing of the entry is about them.
+#[must_use]
+pub fn without_namespaces(entry: &Arc<ParsedConfigEntry>) -> Option<Arc<ParsedConfigEntry>> {
+    let is_in_default = |source: &IntentionSource| ServiceName::parse(&source.name).is_in_default();
+    let Some(body) = intentions(entry).filter(|body| !body.sources.iter().all(is_in_default))
+    else {
+        return Some(entry.clone());
     };
-    intentions.sources.iter().map(rule).collect()
+    let is_hidden = |source: &IntentionSource| {
+        let mut others = body.sources.iter();
+        others
+            .any(|other| other.name == ANY_SERVICE && other.peer.eq_ignore_ascii_case(&source.peer))
+    };
+    // The text is changed instead of validating the entry again: an error would make its denials vanish.
+    let mut json: serde_json::Value = serde_json::from_str(entry.json()).ok()?;
+    let mut sources = body.sources.iter();
+    let written = json["Sources"].as_array_mut()?;
+    written.retain_mut(|written| {
+        sources.next().is_some_and(|source| {
+            let is_for_all = source.name == EVERY_SERVICE && !is_hidden(source);
+            if is_for_all {
+                written["Name"] = ANY_SERVICE.into();
+            }
+            is_for_all || is_in_default(source)
+        })
+    });
+    if written.is_empty() && body.jwt.is_none() {
+        return None;
+    }
+    let row = v1::ConfigEntry {
+        json: json.to_string(),
+        ..entry.row()
+    };
+    ParsedConfigEntry::from_row(&row).ok().map(Arc::new)
 }
 
 /// The content of a `service-intentions` entry; `None` for other kinds.
@@ -173,12 +267,12 @@ pub const fn intentions(entry: &ParsedConfigEntry) -> Option<&ServiceIntentionsE
     }
 }
 
-/// Decides whether `caller` may open a connection to the destination of the entries `exact` and `any`. The matching
+/// Decides whether `caller` may open a connection to the destination of `entries`. The matching
 /// rule with the highest precedence decides, or `default` if there is none. In that case the result has the index
 /// `floor`: the last change of entries of this kind.
 #[must_use]
 pub fn decide(
-    (exact, any): (Option<&ParsedConfigEntry>, Option<&ParsedConfigEntry>),
+    entries: IntentionEntries<'_>,
     caller: CallingService<'_>,
     default: DefaultPolicy,
     floor: u64,
@@ -192,12 +286,12 @@ pub fn decide(
             index: floor,
         };
     }
-    let Some(rule) = rules(exact, any).find(|rule| rule.matches(caller)) else {
+    let Some(rule) = rules(entries).find(|rule| rule.matches(caller)) else {
         let (allowed, reason) = match default {
             DefaultPolicy::Allow => (true, "intention.default_allow"),
             DefaultPolicy::Deny => (false, "intention.default_deny"),
         };
-        if let Some(token) = token::token_of_unmatched(exact, any).filter(|_| allowed) {
+        if let Some(token) = token::token_of_unmatched(entries).filter(|_| allowed) {
             return token.verdict((allowed, reason)).without_token();
         }
         return IntentionDecision {
@@ -216,29 +310,26 @@ pub fn decide(
     IntentionDecision {
         allowed,
         reason,
-        matched: Some(MatchedIntention {
-            source: rule.source.name.clone(),
-            destination: rule.entry.name.clone(),
-            precedence: rule.precedence,
-        }),
+        matched: Some(rule.matched()),
         index: rule.entry.modify_index,
     }
 }
 
 impl<'a> StateReader<'a> {
-    /// The entries that apply to a destination: its own, and the one for all services. Scope: both entries, whether
-    /// they exist or not.
+    /// The entries that apply to a destination, in the order of [`entry_names`]. Scope: all three, whether they exist or
+    /// not.
     #[must_use]
     pub fn intentions_of(
         &self,
         destination: &str,
-    ) -> IndexedResult<[Option<&'a Arc<ParsedConfigEntry>>; 2]> {
-        let exact = self.config_entry(Kind::ServiceIntentions, destination);
-        let any = self.config_entry(Kind::ServiceIntentions, ANY_SERVICE);
-        self.answer(
-            exact.index.get().max(any.index.get()),
-            [exact.rows, any.rows],
-        )
+    ) -> IndexedResult<[Option<&'a Arc<ParsedConfigEntry>>; 3]> {
+        let mut index = 0;
+        let entries = entry_names(destination).map(|name| {
+            let found = self.config_entry(Kind::ServiceIntentions, &name);
+            index = found.index.get().max(index);
+            found.rows
+        });
+        self.answer(index, entries)
     }
 
     /// Runs [`decide`] with the entries of this state.
@@ -250,8 +341,8 @@ impl<'a> StateReader<'a> {
         default: DefaultPolicy,
     ) -> IndexedResult<IntentionDecision> {
         let found = self.intentions_of(destination);
-        let [exact, any] = found.rows.map(|entry| entry.map(|entry| &**entry));
-        let decision = decide((exact, any), caller, default, found.index.get());
+        let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
+        let decision = decide(entries, caller, default, found.index.get());
         self.answer(found.index.get(), decision)
     }
 }
@@ -287,7 +378,7 @@ mod tests {
                 .find(|entry| entry.name.eq_ignore_ascii_case(name))
         };
         let decision = decide(
-            (of(destination), of("*")),
+            entry_names(destination).map(|name| of(&name)),
             CallingService::local(caller),
             default,
             99,
@@ -437,7 +528,7 @@ mod tests {
         let json = r#"{"Kind":"service-intentions","Name":"db","JWT":{"Providers":[{"Name":"okta"}]},"Sources":[{"Name":"web","Action":"allow"}]}"#;
         let entry = ParsedConfigEntry::parse(&serde_json::from_str(json).unwrap()).unwrap();
         let decision = decide(
-            (Some(&entry), None),
+            [Some(&entry), None, None],
             CallingService::local("web"),
             DefaultPolicy::Allow,
             0,
@@ -457,7 +548,7 @@ mod tests {
         );
         let ask = |service, peer| {
             decide(
-                (Some(&peered), None),
+                [Some(&peered), None, None],
                 CallingService { service, peer },
                 DefaultPolicy::Allow,
                 0,

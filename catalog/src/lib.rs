@@ -54,6 +54,7 @@ pub use apply::join_token::{JOIN_TOKEN_TTL_MILLIS_MAX, JOIN_TOKENS_MAX};
 pub use apply::kv::{KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 pub use apply::mesh_ca::{MESH_CA_BYTES_MAX, MESH_CUT_OFFS_MAX, MESH_ROOTS_MAX};
 pub use apply::migration::MIGRATION_PAUSE_MILLIS;
+pub use apply::namespace::NAMESPACES_MAX;
 pub use apply::peering::{
     PEER_IMPORT_BYTES_MAX, PEER_INSTANCES_MAX, PEER_SERVICES_MAX, PEERING_BYTES_MAX,
     PEERING_NAME_BYTES_MAX, PEERINGS_MAX,

@@ -6,6 +6,7 @@
 
 pub(crate) mod address;
 pub mod registration;
+pub mod server_name;
 
 pub use address::{imported_address, is_imported_address};
 
@@ -13,6 +14,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use weft_proto::service_name::{ServiceName, WILDCARD};
 use weft_proto::v1;
 
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
@@ -20,8 +22,6 @@ use crate::keys::{self, FoldedName};
 
 /// Service kind of sidecar proxies.
 pub const CONNECT_PROXY: &str = "connect-proxy";
-/// Wildcard for all services in a gateway's config entry.
-pub(crate) const EVERY_SERVICE: &str = "*";
 /// Key of the scope "instances that offer a service to the mesh"; the scopes of gateways use the kind of gateway
 /// instead.
 pub(crate) const CONNECT_SCOPE: &str = "connect";
@@ -86,7 +86,27 @@ pub(crate) fn offered_service(service: &v1::Service) -> Option<FoldedName> {
     is_native(service).then(|| keys::name(&service.name))
 }
 
-/// Folded names of the services in a gateway's config entry, including [`EVERY_SERVICE`]. Empty for other kinds.
+/// Whether a name in a config entry stands for all services of a namespace: `*` for those of `default`, or `shop/*`.
+#[must_use]
+pub fn is_wildcard(key: &str) -> bool {
+    ServiceName::parse(key).name() == WILDCARD
+}
+
+/// Whether a name in a config entry is that of this service, or a wildcard for it. Both are keys.
+#[must_use]
+pub fn stands_for(written: &str, service: &str) -> bool {
+    ServiceName::parse(written).covers(ServiceName::parse(service))
+}
+
+/// Whether `caller` reaches hosts outside the mesh through `destination`, which stands for them. Both are keys. A
+/// `Destination` applies in its own namespace, and one in `default` in all.
+#[must_use]
+pub fn is_destination_for(destination: &str, caller: &str) -> bool {
+    let destination = ServiceName::parse(destination);
+    destination.is_in_default() || destination.is_in(ServiceName::parse(caller).namespace())
+}
+
+/// Folded names of the services in a gateway's config entry, including wildcards. Empty for other kinds.
 pub(crate) fn linked_services(entry: &ParsedConfigEntry) -> BTreeSet<FoldedName> {
     let names: Vec<&str> = match &entry.body {
         ConfigEntryBody::TerminatingGateway(gateway) => gateway
@@ -143,7 +163,7 @@ pub fn needs_mesh_write(service: &v1::Service, stored: Option<&v1::Service>) -> 
 /// Whether Nomad has registered the service with this id. Its proxy is a task of the job, usually in a network of its own.
 #[must_use]
 pub fn is_of_nomad(id: &str) -> bool {
-    id.starts_with("_nomad-task-")
+    ServiceName::parse(id).name().starts_with("_nomad-task-")
 }
 
 /// Whether a proxy or gateway runs in the network of its Nomad job, and never in the agent's. Only the job itself can give

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use prost::Message as _;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
+use crate::config_entry::namespaces::STORED_NAMESPACE;
 use crate::config_entry::{Kind, ParsedConfigEntry};
 use crate::digest::WordHasher;
 use crate::exported_routes::followed_by_peers;
@@ -29,8 +31,6 @@ pub(crate) const EXPORTED_KINDS: [Kind; 4] = [
     Kind::ServiceSplitter,
     Kind::ServiceRouter,
 ];
-/// Stands for every service in an `exported-services` entry.
-const EVERY_SERVICE: &str = "*";
 /// The service of the servers, which is never exported.
 const SERVERS: &str = "consul";
 /// Length of an instance's label in bytes of its hash.
@@ -49,8 +49,18 @@ pub fn instance_label(node: &str, service_id: &str) -> String {
     hex::encode(&hasher.finalize()[..LABEL_BYTES])
 }
 
-/// Folded names of the services that are exported to a peer. `*` stands for all that are registered; services with a name
-/// of their own in the config entry need not be. The servers, proxies and gateways are never exported.
+/// The name behind the key of an exported or imported service. Only its instances show that `team/api` is in `default`.
+#[must_use]
+pub fn name_of_key<'k>(state: &CatalogState, key: &'k str) -> ServiceName<'k> {
+    let group = state.instances_by_service.get(&*keys::fold(key));
+    match group.and_then(|group| group.values().next()) {
+        Some(row) if row.service.namespace.is_empty() => ServiceName::new("", key),
+        _ => ServiceName::parse(key),
+    }
+}
+
+/// Folded keys of the services that are exported to a peer. A wildcard stands for all that are registered in its namespace;
+/// services with a name of their own in the config entry need not be. The servers, proxies and gateways are never exported.
 #[must_use]
 pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>> {
     let trace = ReadTrace::off();
@@ -60,9 +70,11 @@ pub fn exported_services(state: &CatalogState, peer: &str) -> BTreeSet<Arc<str>>
         if !consumers.any(|consumer| consumer.peer.eq_ignore_ascii_case(peer)) {
             continue;
         }
-        if service.name == EVERY_SERVICE {
+        if mesh::is_wildcard(&service.name) {
+            let wildcard = ServiceName::parse(&service.name);
             let registered = state.instances_by_service.keys();
-            names.extend(registered.cloned());
+            let covered = registered.filter(|key| wildcard.covers(name_of_key(state, key)));
+            names.extend(covered.cloned());
         } else {
             names.insert(keys::name(&service.name));
         }
@@ -154,6 +166,7 @@ fn exported_instance(
         service_id: service.id.clone(),
         service_name: service.name.clone(),
         service_tags: service.tags.clone(),
+        namespace: service.namespace.clone(),
         ..v1::Check::default()
     };
     v1::PeerInstance {
@@ -185,10 +198,15 @@ fn exported_entries(
     let trace = ReadTrace::off();
     let protocol = state.read(&trace).protocol(name).rows;
     let kind = Kind::ServiceDefaults.as_str();
+    let mut content = json!({"Kind": kind, "Name": &**name, "Protocol": protocol});
+    let service = name_of_key(state, name);
+    if !service.is_in_default() {
+        content[STORED_NAMESPACE] = service.namespace().into();
+    }
     let defaults = v1::ConfigEntry {
         kind: kind.to_owned(),
         name: name.to_string(),
-        json: json!({"Kind": kind, "Name": &**name, "Protocol": protocol}).to_string(),
+        json: content.to_string(),
         ..v1::ConfigEntry::default()
     };
     let others = stored_entries(state, name);

@@ -4,17 +4,20 @@
 //! that refuses requests belongs here.
 //! Never: knows which version a machine runs.
 
+use weft_proto::service_name::{ServiceName, WILDCARD};
 use weft_proto::v1;
 
 use crate::config_entry::api_gateway::{ConfigEntryReference, HttpFilters};
 use crate::config_entry::authorization::{EXTENSION, SIDECARS};
 use crate::config_entry::service::EnvoyExtension;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
-use crate::{CatalogState, ReadTrace, keys, mesh};
+use crate::{CatalogState, ReadTrace, mesh};
 
 /// Agents that support this cluster version enforce all protections.
 pub const ENFORCES_ALL_VERSION: u32 = 6;
-const KINDS: [Kind; 5] = [
+const KINDS: [Kind; 7] = [
+    Kind::IngressGateway,
+    Kind::ServiceIntentions,
     Kind::ServiceDefaults,
     Kind::ProxyDefaults,
     Kind::HttpRoute,
@@ -26,6 +29,10 @@ const KINDS: [Kind; 5] = [
 type Protection = (&'static str, u32);
 
 const CLIENT_NETWORKS: Protection = ("AllowedClientNetworks", 6);
+/// An older gateway would send the requests for another namespace to a service of `default` with a wider host or path.
+const OTHER_NAMESPACE: Protection = ("a Namespace", 6);
+/// The name of all services of all namespaces in intentions.
+const ALL_NAMESPACES: &str = "*/*";
 
 impl CatalogState {
     /// A protection in `entry` that `proxy` would ignore on an agent of `version`, as "SETTING of KIND NAME".
@@ -64,9 +71,33 @@ impl CatalogState {
             parents.iter().any(|parent| is_gateway(&parent.name))
         };
         match &entry.body {
+            ConfigEntryBody::Intentions(_) if restricts_all_namespaces(entry) => {
+                let takes_calls =
+                    [SIDECARS, Kind::TerminatingGateway.as_str()].contains(&&*proxy.kind);
+                let is_meant = [WILDCARD, ALL_NAMESPACES].contains(&&*entry.name)
+                    || self.represents(proxy, &entry.name);
+                Vec::from_iter((takes_calls && is_meant).then_some(("the Namespace \"*\"", 6)))
+            }
             ConfigEntryBody::ProxyDefaults(body) => of_extensions(&body.envoy_extensions, proxy),
             ConfigEntryBody::ServiceDefaults(body) if self.represents(proxy, &entry.name) => {
                 of_extensions(&body.envoy_extensions, proxy)
+            }
+            ConfigEntryBody::IngressGateway(gateway)
+                if proxy.kind == Kind::IngressGateway.as_str()
+                    && self.represents(proxy, &entry.name) =>
+            {
+                let services = gateway
+                    .listeners
+                    .iter()
+                    .flat_map(|listener| &listener.services);
+                let others =
+                    services.filter(|service| !ServiceName::parse(&service.name).is_in_default());
+                others.map(|_| OTHER_NAMESPACE).collect()
+            }
+            ConfigEntryBody::HttpRoute(route)
+                if is_parent(&route.parents) && !entry.service_name().is_in_default() =>
+            {
+                vec![OTHER_NAMESPACE]
             }
             ConfigEntryBody::ApiGateway(gateway) if is_gateway(&entry.name) => {
                 let lists = gateway
@@ -109,9 +140,27 @@ impl CatalogState {
         let linked = entry
             .map(|entry| mesh::linked_services(entry))
             .unwrap_or_default();
-        ["*", service]
-            .iter()
-            .any(|name| linked.contains(&keys::name(name)))
+        linked.iter().any(|name| mesh::stands_for(name, service))
+    }
+}
+
+/// Whether intentions restrict calls within `default` by a wildcard for all namespaces. An older version takes that for the
+/// name of a service, and would allow these calls.
+#[must_use]
+pub fn restricts_all_namespaces(entry: &ParsedConfigEntry) -> bool {
+    let ConfigEntryBody::Intentions(body) = &entry.body else {
+        return false;
+    };
+    let mut restricting = body
+        .sources
+        .iter()
+        .filter(|source| source.action != "allow");
+    match entry.name == ALL_NAMESPACES {
+        true => body.jwt.is_some() || restricting.next().is_some(),
+        false => {
+            entry.service_name().is_in_default()
+                && restricting.any(|source| source.name == ALL_NAMESPACES)
+        }
     }
 }
 
@@ -163,12 +212,21 @@ mod tests {
             proxy(SIDECARS, "web"),
             proxy("api-gateway", "edge"),
             proxy("", "db"),
+            proxy("ingress-gateway", "front"),
         ];
         let authorizer = json!({"HttpService": {"Target": {"URI": "127.0.0.1:9000"}}});
         let extensions = json!([{"Name": EXTENSION, "Arguments": {"Config": authorizer}}]);
         let route = |parent, filters| {
             json!({"Kind": "http-route", "Name": "r", "Parents": [{"Name": parent}],
             "Rules": [{"Filters": filters, "Services": [{"Name": "db"}]}]})
+        };
+        let intentions = |(namespace, name): (&str, &str), callers: &str, action: &str| {
+            json!({"Kind": "service-intentions", "Namespace": namespace, "Name": name,
+            "Sources": [{"Namespace": callers, "Name": "*", "Action": action}]})
+        };
+        let ingress = |namespace: &str| {
+            json!({"Kind": "ingress-gateway", "Name": "front",
+            "Listeners": [{"Port": 1, "Services": [{"Namespace": namespace, "Name": "db"}]}]})
         };
         for (entry, expected) in [
             (
@@ -189,6 +247,18 @@ mod tests {
                 "edge",
             ),
             (route("other", json!({"ExtAuthz": authorizer})), ""),
+            (ingress("shop"), "front"),
+            (ingress("default"), ""),
+            (
+                json!({"Kind": "http-route", "Namespace": "shop", "Name": "r", "Parents": [{"Name": "default/edge"}]}),
+                "edge",
+            ),
+            (intentions(("*", "*"), "default", "deny"), "db web"),
+            (intentions(("default", "*"), "*", "deny"), "db web"),
+            (intentions(("default", "db"), "*", "deny"), "db"),
+            (intentions(("default", "db"), "*", "allow"), ""),
+            (intentions(("default", "db"), "default", "deny"), ""),
+            (intentions(("shop", "*"), "*", "deny"), ""),
             (route("edge", json!({})), ""),
             (
                 route("edge", json!({"AllowedClientNetworks": ["10.0.0.0/8"]})),

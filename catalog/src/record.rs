@@ -78,6 +78,8 @@ pub enum SnapshotRecord {
     ClusterCa(v1::ClusterCa),
     #[prost(message, tag = "33")]
     Migration(v1::Migration),
+    #[prost(message, tag = "34")]
+    Namespace(v1::Namespace),
 }
 
 /// A record of what is imported from a peer.
@@ -96,7 +98,7 @@ pub struct RecordMessage {
     /// `None` for a record type of a newer version.
     #[prost(
         oneof = "SnapshotRecord",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
     )]
     pub record: Option<SnapshotRecord>,
 }

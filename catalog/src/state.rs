@@ -118,6 +118,8 @@ pub struct CatalogState {
     /// By id. A user's restore does not replace them, because tokens in an archive may have been used since.
     pub(crate) join_tokens: HashedTable<FoldedName, Arc<v1::JoinToken>>,
     pub(crate) revoked_nodes: HashedTable<FoldedName, Arc<v1::RevokedNode>>,
+    /// Without `default`.
+    pub(crate) namespaces: HashedTable<FoldedName, Arc<v1::Namespace>>,
     /// At most one row, with the key [`MESH_CA_KEY`]. A user's restore only adds it if there is none.
     pub(crate) mesh_ca: HashedTable<FoldedName, Arc<v1::MeshCa>>,
     /// Behind one pointer, so that clusters without access control pay for one when the state is cloned.
@@ -191,6 +193,8 @@ pub struct RowCounts {
     /// Config entries of all kinds.
     pub config_entries: usize,
     pub prepared_queries: usize,
+    /// Without `default`.
+    pub namespaces: usize,
     pub coordinates: usize,
     pub acl_tokens: usize,
     pub acl_policies: usize,
@@ -342,6 +346,9 @@ impl CatalogState {
         if !self.revoked_nodes.is_empty() {
             fold.word(self.revoked_nodes.sum());
         }
+        if !self.namespaces.is_empty() {
+            fold.word(self.namespaces.sum());
+        }
         if let Some(ca) = self.cluster_ca() {
             fold.bytes(&prost::Message::encode_to_vec(ca));
         }
@@ -409,6 +416,7 @@ impl CatalogState {
             sessions: self.sessions.len(),
             config_entries: self.config.len(),
             prepared_queries: self.queries.len(),
+            namespaces: self.namespaces.len(),
             coordinates: self.coordinates.len(),
             acl_tokens: self.acl.tokens.len(),
             acl_policies: self.acl.policies.len(),

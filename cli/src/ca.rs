@@ -219,8 +219,9 @@ async fn rotate(client: AgentHttpClient, how: &'static str) -> CliResult {
 async fn revoke_leaf_certificates(client: AgentHttpClient, service: &str) -> CliResult {
     let path = format!(
         "/v1/operator/ca/cut-off/{}",
-        super::require_path_segment(service)?
+        client.key(super::require_path_segment(service)?)
     );
+    let client = client.without_namespace();
     let answer = client.put(&path, &[], Bytes::new()).await?.json()?;
     print_ca_report(&client, &answer)
 }

@@ -143,9 +143,17 @@ pub fn run(args: CanaryArgs) -> CliResult {
     }
 }
 
-fn path(verb: &str, service: &str) -> Result<String, CliFailure> {
-    let service = super::require_path_segment(service)?;
-    Ok(format!("/v1/canary/{verb}/{service}"))
+/// The path for a service, and the client that sends it.
+fn path(
+    client: &AgentHttpClient,
+    verb: &str,
+    service: &str,
+) -> Result<(AgentHttpClient, String), CliFailure> {
+    let service = client.key(super::require_path_segment(service)?);
+    Ok((
+        client.without_namespace(),
+        format!("/v1/canary/{verb}/{service}"),
+    ))
 }
 
 async fn start(client: AgentHttpClient, args: &CanaryStartArgs) -> CliResult {
@@ -168,7 +176,7 @@ async fn start(client: AgentHttpClient, args: &CanaryStartArgs) -> CliResult {
     let body: Map<String, Value> = fields
         .filter_map(|(name, value)| Some((name.to_owned(), value?)))
         .collect();
-    let path = path("start", &args.service)?;
+    let (client, path) = path(&client, "start", &args.service)?;
     let answer = client.put(&path, &[], Value::Object(body).to_string());
     let canary = answer.await?.json()?;
     if client.format() == OutputFormat::Json {
@@ -194,7 +202,8 @@ async fn change_canary(
     service: &str,
     query: &[(&str, &str)],
 ) -> CliResult {
-    let answer = client.put(&path(verb, service)?, query, "").await?;
+    let (client, path) = path(&client, verb, service)?;
+    let answer = client.put(&path, query, "").await?;
     let canary = answer.json()?;
     output::print_result(client.format(), summary(&canary), canary.clone())
 }
@@ -222,7 +231,7 @@ async fn list(client: AgentHttpClient) -> CliResult {
 }
 
 async fn status(client: AgentHttpClient, args: &CanaryStatusArgs) -> CliResult {
-    let path = path("status", &args.service)?;
+    let (client, path) = path(&client, "status", &args.service)?;
     if args.watch {
         return watch(&client, &path).await;
     }

@@ -1,10 +1,12 @@
 //! `weft catalog nodes|services|datacenters`.
 
 use serde_json::Value;
+use weft_proto::service_name::WILDCARD;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliFailure, CliResult};
 use super::output::{self, OutputFormat, field_text, row};
+use super::service_names::{key_of, locate};
 
 /// List nodes, services and datacenters in the catalog
 #[derive(clap::Args)]
@@ -30,7 +32,7 @@ enum CatalogSubcommand {
     Nodes(CatalogNodesArgs),
     /// List services
     #[command(
-        after_help = "Examples:\n  weft catalog services -tags\n  weft catalog services -node=vm-7"
+        after_help = "Examples:\n  weft catalog services -tags\n  weft catalog services -node=vm-7\n  weft catalog services -namespace='*'"
     )]
     Services(CatalogServicesArgs),
 }
@@ -122,9 +124,12 @@ async fn nodes(client: AgentHttpClient, args: &CatalogNodesArgs) -> CliResult {
         .collect();
     query.extend(args.near.as_deref().map(|near| ("near", near)));
     query.extend(args.filter.as_deref().map(|filter| ("filter", filter)));
-    let path = match &args.service {
-        Some(service) => format!("/v1/catalog/service/{service}"),
-        None => "/v1/catalog/nodes".into(),
+    let (client, path) = match &args.service {
+        Some(service) => {
+            let (client, key) = locate(&client, service).await;
+            (client, format!("/v1/catalog/service/{key}"))
+        }
+        None => (client, "/v1/catalog/nodes".into()),
     };
     let answer = client.get(&path, &query).await?;
     let mut nodes: Vec<Value> = answer.as_array().cloned().unwrap_or_default();
@@ -204,6 +209,7 @@ async fn services(client: AgentHttpClient, args: &CatalogServicesArgs) -> CliRes
             &client
                 .get(&format!("/v1/catalog/node/{node}"), &query)
                 .await?,
+            client.namespace(),
         ),
         None => client.get("/v1/catalog/services", &query).await?,
     };
@@ -235,7 +241,7 @@ async fn services(client: AgentHttpClient, args: &CatalogServicesArgs) -> CliRes
 }
 
 /// Converts a node's services to the format of `/v1/catalog/services`: names with their tags.
-fn services_of_node(answer: &Value) -> Value {
+fn services_of_node(answer: &Value, namespace: &str) -> Value {
     let mut out: std::collections::BTreeMap<String, Vec<Value>> = std::collections::BTreeMap::new();
     for service in answer["Services"]
         .as_object()
@@ -243,7 +249,11 @@ fn services_of_node(answer: &Value) -> Value {
         .flatten()
         .map(|(_, service)| service)
     {
-        let tags = out.entry(field_text(service, "Service")).or_default();
+        let name = match namespace {
+            WILDCARD => key_of(service, "Service"),
+            _ => field_text(service, "Service"),
+        };
+        let tags = out.entry(name).or_default();
         for tag in service["Tags"].as_array().into_iter().flatten() {
             if !tags.contains(tag) {
                 tags.push(tag.clone());

@@ -5,15 +5,25 @@
 
 use bytes::Bytes;
 use http::Method;
+use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use super::client::AgentHttpClient;
 
-/// Wildcard for all services.
-const ANY_SERVICE: &str = "*";
-
 /// Warns about each service that is not in the catalog, on standard error. Prints nothing if the catalog cannot be read, or
-/// if the token may not see all services.
+/// if the token may not see all services. `services` are keys.
 pub(crate) async fn warn_if_unknown(client: &AgentHttpClient, services: &[&str]) {
+    let namespaces = services
+        .iter()
+        .map(|key| ServiceName::parse(key).namespace());
+    for namespace in namespaces.collect::<std::collections::BTreeSet<_>>() {
+        if namespace != WILDCARD {
+            warn_if_unknown_in(&client.in_namespace(namespace), services).await;
+        }
+    }
+}
+
+/// As [`warn_if_unknown`], for those in the client's namespace.
+async fn warn_if_unknown_in(client: &AgentHttpClient, services: &[&str]) {
     let path = "/v1/catalog/services";
     let Ok(answer) = client.send(Method::GET, path, &[], Bytes::new()).await else {
         return;
@@ -28,14 +38,17 @@ pub(crate) async fn warn_if_unknown(client: &AgentHttpClient, services: &[&str])
         return;
     };
     let known: Vec<&str> = known.keys().map(String::as_str).collect();
-    for warning in services.iter().filter_map(|name| warning(name, &known)) {
+    let services = services.iter().map(|key| ServiceName::parse(key));
+    let services = services.filter(|service| service.is_in(client.namespace()));
+    for warning in services.filter_map(|service| warning(service, &known)) {
         weft_config::stderr::note!("warning: {warning}");
     }
 }
 
 /// The warning for a name, unless it is in the catalog.
-fn warning(name: &str, known: &[&str]) -> Option<String> {
-    if name == ANY_SERVICE || known.iter().any(|known| known.eq_ignore_ascii_case(name)) {
+fn warning(service: ServiceName<'_>, known: &[&str]) -> Option<String> {
+    let name = service.name();
+    if name == WILDCARD || known.iter().any(|known| known.eq_ignore_ascii_case(name)) {
         return None;
     }
     let known = known
@@ -43,8 +56,8 @@ fn warning(name: &str, known: &[&str]) -> Option<String> {
         .map(|known| (known.to_ascii_lowercase(), known));
     Some(
         match weft_base::nearest_name(&name.to_ascii_lowercase(), known, 1 + name.len() / 4) {
-            Some(nearest) => format!("no service {name}; {nearest}?"),
-            None => format!("no service {name} in the catalog"),
+            Some(nearest) => format!("no service {service}; {}?", service.sibling(nearest)),
+            None => format!("no service {service} in the catalog"),
         },
     )
 }
@@ -56,7 +69,11 @@ mod tests {
     #[test]
     fn a_misspelled_service_is_named_with_the_nearest_one() {
         let known = ["consul", "db", "payments", "web"];
-        let check = |name: &str| warning(name, &known);
+        let check = |name: &str| warning(ServiceName::parse(name), &known);
+        assert_eq!(
+            check("shop/bd").as_deref(),
+            Some("no service shop/bd; shop/db?")
+        );
         assert_eq!(check("bd").as_deref(), Some("no service bd; db?"));
         assert_eq!(
             check("Paymets").as_deref(),
@@ -66,7 +83,7 @@ mod tests {
         assert_eq!(check("invoices").as_deref(), Some(expected));
         assert_eq!((check("*"), check("DB")), (None, None));
         assert_eq!(
-            warning("db", &[]).as_deref(),
+            warning(ServiceName::parse("db"), &[]).as_deref(),
             Some("no service db in the catalog")
         );
     }

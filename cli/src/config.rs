@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_catalog::config_entry::Kind;
+use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use super::client::{AgentHttpClient, AgentResponse, ClientArgs};
 use super::config_chain::{self, ConfigChainArgs};
@@ -10,8 +12,9 @@ use super::config_plan::{self, ConfigPlanArgs};
 use super::config_txn;
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::object_file;
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat, field_in_any_case, field_text};
 use super::proxy_wait::{self, ProxyRollout, ProxyWaitArgs};
+use super::service_names::{KnownNamespaces, key_of, locate, set_name};
 
 /// Read and write config entries, the mesh's settings for services, proxies and gateways
 #[derive(clap::Args)]
@@ -146,11 +149,8 @@ pub fn run(args: ConfigEntryArgs) -> CliResult {
 
 async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResult {
     check_cas(args.cas, args.modify_index)?;
-    let entries = args
-        .files
-        .iter()
-        .map(|file| object_file::read(file, CliExit::Negative));
-    let entries = entries.collect::<Result<Vec<_>, _>>()?;
+    let entries = read_entries(&client, &args.files).await?;
+    let client = client.without_namespace();
     if args.cas && entries.len() > 1 {
         return Err(CliFailure::usage("-cas is for one file"));
     }
@@ -195,6 +195,71 @@ async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResul
     )
 }
 
+/// Reads files with an entry each, and gives each its namespace.
+pub(super) async fn read_entries(
+    client: &AgentHttpClient,
+    files: &[String],
+) -> Result<Vec<Value>, CliFailure> {
+    let entries = files
+        .iter()
+        .map(|file| object_file::read(file, CliExit::Negative));
+    let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
+    place_entries(client, &mut entries).await;
+    Ok(entries)
+}
+
+/// Sets `Namespace` in the entries that have none: that of a name such as `shop/db`, or that of `-namespace`.
+pub(super) async fn place_entries(client: &AgentHttpClient, entries: &mut [Value]) {
+    let has_slash = |entry: &Value| field_in_any_case(entry, "Name").contains('/');
+    let known = match entries.iter().any(has_slash) {
+        true => KnownNamespaces::read(client).await,
+        false => KnownNamespaces::default(),
+    };
+    for entry in entries {
+        place_entry(entry, client.namespace(), &known);
+    }
+}
+
+fn place_entry(entry: &mut Value, own: &str, known: &KnownNamespaces) {
+    let [kind, written, namespace] =
+        ["Kind", "Name", "Namespace"].map(|field| field_in_any_case(entry, field));
+    if !namespace.is_empty() || !has_namespaces(&kind) {
+        return;
+    }
+    let name = match Kind::parse(&kind) {
+        // No service in the mesh has a slash in its name.
+        Ok(Kind::ServiceIntentions) => ServiceName::parse_in(own, &written),
+        _ => known.parse_in(own, &written),
+    };
+    if name != ServiceName::new("", &written)
+        && let Some(members) = entry.as_object_mut()
+    {
+        members.retain(|key, _| {
+            !["Name", "Namespace"]
+                .iter()
+                .any(|field| key.eq_ignore_ascii_case(field))
+        });
+        set_name(entry, name);
+    }
+}
+
+/// Entries about the whole mesh are in `default`, whatever `-namespace` is.
+fn has_namespaces(kind: &str) -> bool {
+    Kind::parse(kind).ok().is_none_or(Kind::has_namespaces)
+}
+
+/// The key of the entry that `-kind` and `-name` select, and a client for its namespace.
+async fn locate_entry(
+    client: &AgentHttpClient,
+    kind: &str,
+    name: &str,
+) -> (AgentHttpClient, String) {
+    match has_namespaces(kind) {
+        true => locate(client, name).await,
+        false => (client.without_namespace(), name.to_owned()),
+    }
+}
+
 /// Writes an entry; with an index, only if the stored one has it still (0: if there is none). Prints warnings about settings
 /// without effect.
 pub(super) async fn put_entry(
@@ -208,6 +273,7 @@ pub(super) async fn put_entry(
     let index = index.iter().map(|index| ("cas", index.as_str()));
     let query: Vec<(&str, &str)> = index.chain(wait.query()).collect();
     let answer = client
+        .without_namespace()
         .put("/v1/config", &query, entry.to_string())
         .await
         .map_err(|failure| failure.context(&format!("Error writing config entry {what}")))?;
@@ -221,7 +287,7 @@ pub(super) async fn put_entry(
 
 /// Kind and name of an entry, as in its path.
 pub(super) fn entry_name(entry: &Value) -> String {
-    let [kind, name] = ["Kind", "Name"].map(|field| field_in_any_case(entry, field));
+    let (kind, name) = (field_in_any_case(entry, "Kind"), key_of(entry, "Name"));
     match name.is_empty() {
         true => kind,
         false => format!("{kind}/{name}"),
@@ -263,25 +329,12 @@ pub(super) fn print_change(
     proxy_wait::print_change(client.format(), text, object, proxies)
 }
 
-/// The text of a field, with its name in any case.
-pub(super) fn field_in_any_case(entry: &Value, name: &str) -> String {
-    let members = entry.as_object().into_iter().flatten();
-    let mut found = members.filter(|(key, _)| key.eq_ignore_ascii_case(name));
-    found
-        .next()
-        .and_then(|(_, value)| value.as_str())
-        .unwrap_or_default()
-        .to_owned()
-}
-
 async fn read(client: AgentHttpClient, args: &ConfigEntryReadArgs) -> CliResult {
-    let path = path(&args.kind, &args.name)?;
+    let (client, name) = locate_entry(&client, &args.kind, &args.name).await;
+    let path = path(&args.kind, &name)?;
     let answer = client.call(Method::GET, &path, &[], Bytes::new()).await;
     let answer = answer.map_err(|failure| {
-        failure.context(&format!(
-            "Error reading config entry {}/{}",
-            args.kind, args.name
-        ))
+        failure.context(&format!("Error reading config entry {}/{name}", args.kind))
     })?;
     print_warnings(&answer);
     output::json(&answer.json()?)
@@ -299,6 +352,10 @@ async fn list(client: AgentHttpClient, args: &ConfigEntryListArgs) -> CliResult 
     let path = format!("/v1/config/{}", super::require_path_segment(&args.kind)?);
     let filter = args.filter.iter().map(|filter| ("filter", filter.as_str()));
     let query: Vec<(&str, &str)> = filter.collect();
+    let client = match has_namespaces(&args.kind) {
+        true => client,
+        false => client.without_namespace(),
+    };
     let entries = client.get(&path, &query).await.map_err(|failure| {
         failure.context(&format!(
             "Error listing config entries for kind {:?}",
@@ -309,15 +366,19 @@ async fn list(client: AgentHttpClient, args: &ConfigEntryListArgs) -> CliResult 
         return output::json(&entries);
     }
     for entry in entries.as_array().into_iter().flatten() {
-        output::line(field_text(entry, "Name"))?;
+        output::line(match client.namespace() {
+            WILDCARD => key_of(entry, "Name"),
+            _ => field_text(entry, "Name"),
+        })?;
     }
     Ok(())
 }
 
 async fn delete(client: AgentHttpClient, args: &ConfigEntryDeleteArgs) -> CliResult {
     check_cas(args.cas, args.modify_index)?;
-    let what = format!("{}/{}", args.kind, args.name);
-    let path = path(&args.kind, &args.name)?;
+    let (client, name) = locate_entry(&client, &args.kind, &args.name).await;
+    let what = format!("{}/{name}", args.kind);
+    let path = path(&args.kind, &name)?;
     let index = args.cas.then(|| args.modify_index.to_string());
     let index = index.iter().map(|index| ("cas", index.as_str()));
     let query: Vec<(&str, &str)> = index.chain(args.wait.query()).collect();
@@ -334,4 +395,56 @@ async fn delete(client: AgentHttpClient, args: &ConfigEntryDeleteArgs) -> CliRes
         return Err(cas_failure(&format!("Config entry not deleted: {what}")));
     }
     print_change(&client, &what, "deleted", outcome.proxies.as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_without_a_namespace_gets_that_of_its_name_or_the_flag() {
+        let known = KnownNamespaces(vec!["shop".to_owned()]);
+        for (own, mut entry, name, namespace) in [
+            (
+                "mail",
+                json!({"kind": "service-defaults", "name": "db"}),
+                "db",
+                "mail",
+            ),
+            (
+                "mail",
+                json!({"Kind": "service-defaults", "Name": "db", "Namespace": "shop"}),
+                "db",
+                "shop",
+            ),
+            (
+                "mail",
+                json!({"Kind": "proxy-defaults", "Name": "global"}),
+                "global",
+                "",
+            ),
+            (
+                "default",
+                json!({"Kind": "service-defaults", "Name": "shop/db"}),
+                "db",
+                "shop",
+            ),
+            (
+                "default",
+                json!({"Kind": "service-defaults", "Name": "team/api"}),
+                "team/api",
+                "",
+            ),
+            (
+                "default",
+                json!({"Kind": "service-intentions", "Name": "*/*"}),
+                "*",
+                "*",
+            ),
+        ] {
+            place_entry(&mut entry, own, &known);
+            let placed = ["Name", "Namespace"].map(|field| field_in_any_case(&entry, field));
+            assert_eq!(placed, [name, namespace]);
+        }
+    }
 }

@@ -19,7 +19,8 @@ pub(super) struct ConfigChainArgs {
 }
 
 pub(super) async fn show(client: AgentHttpClient, args: &ConfigChainArgs) -> CliResult {
-    let service = super::require_path_segment(&args.service)?;
+    let service = client.key(super::require_path_segment(&args.service)?);
+    let client = client.without_namespace();
     if client.format() == OutputFormat::Json {
         let path = format!("/v1/discovery-chain/{service}");
         let answer = client

@@ -7,10 +7,10 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::client::{AgentHttpClient, AgentResponse, ClientArgs};
-use super::config::{entry_name, field_in_any_case, path};
+use super::config::{entry_name, path, read_entries};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::object_file;
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat, field_in_any_case, field_text};
+use super::service_names::key_of;
 
 /// Query parameters of a write that changes nothing. No entry has this index, so that servers of an older version, which
 /// ignore `dry-run`, write nothing either.
@@ -38,9 +38,8 @@ enum PlannedEntry {
 }
 
 pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliResult {
-    let entries = args.files.iter();
-    let entries = entries.map(|file| object_file::read(file, CliExit::Negative));
-    let entries = entries.collect::<Result<Vec<Value>, _>>()?;
+    let entries = read_entries(&client, &args.files).await?;
+    let client = client.without_namespace();
     let (mut plans, mut refused) = (Vec::new(), 0);
     for (file, entry) in args.files.iter().zip(&entries) {
         let name = entry_name(entry);
@@ -69,11 +68,12 @@ async fn plan_entry(
     deletes: bool,
 ) -> Result<PlannedEntry, CliFailure> {
     let answer = if deletes {
-        let [kind, name] = ["Kind", "Name"].map(|field| field_in_any_case(entry, field));
+        let (kind, name) = (field_in_any_case(entry, "Kind"), key_of(entry, "Name"));
         // The entry `mesh` needs no name: it has that of its kind.
         let name = if name.is_empty() { &kind } else { &name };
         let path = path(&kind, name)?;
         client
+            .in_namespace(&field_in_any_case(entry, "Namespace"))
             .send(Method::DELETE, &path, &DRY_RUN, Bytes::new())
             .await?
     } else {
@@ -104,7 +104,8 @@ fn is_refusal(answer: &AgentResponse) -> bool {
     let reason = answer.headers.get("x-weft-reason");
     let reason = reason.and_then(|reason| reason.to_str().ok());
     answer.status != StatusCode::FORBIDDEN
-        && reason.is_some_and(|reason| reason.starts_with("config."))
+        && reason
+            .is_some_and(|reason| reason.starts_with("config.") || reason == "namespace.unknown")
 }
 
 /// The changes for people: removed routes begin with `-`, added ones with `+`.

@@ -36,6 +36,7 @@ async fn send(
     query: &[(&str, &str)],
 ) -> Result<AgentResponse, CliFailure> {
     let answer = client
+        .without_namespace()
         .send(
             Method::PUT,
             "/v1/txn/config",

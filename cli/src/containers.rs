@@ -15,7 +15,7 @@ pub struct ContainersArgs {
 }
 
 pub fn run(args: ContainersArgs) -> CliResult {
-    super::with_client(&args.client, list)
+    super::with_client(&args.client, |client| list(client.without_namespace()))
 }
 
 async fn list(client: AgentHttpClient) -> CliResult {

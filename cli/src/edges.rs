@@ -69,8 +69,12 @@ pub fn edges(args: EdgesArgs) -> CliResult {
 
 pub fn stat(args: StatArgs) -> CliResult {
     super::with_client(&args.client, |client| async move {
+        let service = args.service.as_deref().map(|name| client.key(name));
+        let client = service
+            .as_deref()
+            .map_or(client.clone(), |key| client.in_namespace_of(key));
         let mut answer = fetch_edges(&client, &args.window.window, "service").await?;
-        if let (Some(wanted), Some(rows)) = (&args.service, answer["Edges"].as_array_mut()) {
+        if let (Some(wanted), Some(rows)) = (&service, answer["Edges"].as_array_mut()) {
             rows.retain(|row| local_service(row).eq_ignore_ascii_case(wanted));
         }
         show(&client, &answer, || service_rows(&answer))

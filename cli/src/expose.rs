@@ -7,12 +7,14 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_proto::service_name::ServiceName;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, field_text};
 use super::proxy_wait::ProxyWaitArgs;
-use super::{config, require_path_segment};
+use super::service_names::{empty_entry, referenced_key, set_reference};
+use super::{config, intention, require_path_segment};
 
 const INTENTION: &str = "/v1/connect/intentions/exact";
 
@@ -51,17 +53,21 @@ pub fn run(args: ExposeArgs) -> CliResult {
 
 async fn expose(client: AgentHttpClient, args: &ExposeArgs) -> CliResult {
     let (service, gateway) = (
-        require_path_segment(&args.service)?,
-        require_path_segment(&args.ingress_gateway)?,
+        &client.key(require_path_segment(&args.service)?),
+        &client.key(require_path_segment(&args.ingress_gateway)?),
     );
+    let client = client.without_namespace();
     let path = config::path("ingress-gateway", gateway)?;
-    let answer = client.send(Method::GET, &path, &[], Bytes::new()).await?;
+    let answer = client
+        .in_namespace_of(gateway)
+        .send(Method::GET, &path, &[], Bytes::new())
+        .await?;
     let mut entry = match answer.status {
         StatusCode::OK => answer.json()?,
-        StatusCode::NOT_FOUND => json!({"Kind": "ingress-gateway", "Name": gateway}),
+        StatusCode::NOT_FOUND => empty_entry("ingress-gateway", ServiceName::parse(gateway)),
         _ => return Err(answer.failure_of_status()),
     };
-    add_service(&mut entry, args)?;
+    add_service(&mut entry, service, args)?;
     let index = entry["ModifyIndex"].as_u64().unwrap_or_default();
     config::put_entry(&client, &entry, Some(index), &ProxyWaitArgs::default()).await?;
     let is_new = allow(&client, gateway, service).await?;
@@ -78,7 +84,8 @@ async fn expose(client: AgentHttpClient, args: &ExposeArgs) -> CliResult {
 }
 
 /// Adds the service to the listener with the port, or changes its hosts there. The listener is created if it is missing.
-fn add_service(entry: &mut Value, args: &ExposeArgs) -> CliResult {
+fn add_service(entry: &mut Value, key: &str, args: &ExposeArgs) -> CliResult {
+    let namespace = field_text(entry, "Namespace");
     let protocol = args.protocol.to_ascii_lowercase();
     let listeners = member_list(entry, "Listeners");
     let at = listeners
@@ -96,13 +103,15 @@ fn add_service(entry: &mut Value, args: &ExposeArgs) -> CliResult {
         return Err(CliFailure::new(CliExit::Negative, text).hint(hint));
     }
     let services = member_list(listener, "Services");
-    let is_it = |service: &&mut Value| {
-        let name = service["Name"].as_str().unwrap_or_default();
-        name.eq_ignore_ascii_case(&args.service)
-    };
+    let is_it =
+        |service: &&mut Value| referenced_key(&namespace, service).eq_ignore_ascii_case(key);
     match services.iter_mut().find(is_it) {
         Some(service) => service["Hosts"] = json!(args.host),
-        None => services.push(json!({"Name": args.service, "Hosts": args.host})),
+        None => {
+            let mut service = json!({"Hosts": args.host});
+            set_reference(&mut service, &namespace, ServiceName::parse(key));
+            services.push(service);
+        }
     }
     Ok(())
 }
@@ -128,9 +137,8 @@ async fn allow(client: &AgentHttpClient, gateway: &str, service: &str) -> Result
         StatusCode::OK | StatusCode::NOT_FOUND => {}
         _ => return Err(known.failure_of_status()),
     }
-    let intention = json!({
-        "SourceName": gateway, "DestinationName": service, "SourceType": "consul", "Action": "allow",
-    });
+    let mut intention = json!({"SourceType": "consul", "Action": "allow"});
+    intention::set_ends(&mut intention, gateway, service);
     client.put(INTENTION, &pair, intention.to_string()).await?;
     Ok(true)
 }
@@ -150,7 +158,7 @@ mod tests {
             client: ClientArgs::default(),
         };
         let mut entry = entry.clone();
-        let added = add_service(&mut entry, &args);
+        let added = add_service(&mut entry, "web", &args);
         added.map(|()| entry).map_err(|failure| failure.to_string())
     }
 

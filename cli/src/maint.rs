@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliFailure, CliResult};
 use super::output::{self, OutputFormat, field_text};
+use super::service_names::{key_of, locate};
 
 const OF_NODE: &str = "_node_maintenance";
 const OF_SERVICE: &str = "_service_maintenance:";
@@ -51,7 +52,14 @@ async fn maint(client: AgentHttpClient, args: &MaintArgs) -> CliResult {
     if !args.reason.is_empty() {
         query.push(("reason", &args.reason));
     }
-    let path = match &args.service {
+    let (client, service) = match &args.service {
+        Some(id) => {
+            let (client, key) = locate(&client, id).await;
+            (client, Some(key))
+        }
+        None => (client, None),
+    };
+    let path = match &service {
         Some(service) => format!(
             "/v1/agent/service/maintenance/{}",
             super::require_path_segment(service)?
@@ -60,11 +68,11 @@ async fn maint(client: AgentHttpClient, args: &MaintArgs) -> CliResult {
     };
     client.put(&path, &query, "").await?;
     let now = if args.enable { "enabled" } else { "disabled" };
-    let summary = match &args.service {
+    let summary = match &service {
         Some(service) => format!("Service maintenance is now {now} for {service:?}"),
         None => format!("Node maintenance is now {now}"),
     };
-    let shown = json!({"service": args.service, "reason": args.reason, "maintenance": args.enable});
+    let shown = json!({"service": service, "reason": args.reason, "maintenance": args.enable});
     output::print_result(client.format(), summary, shown)
 }
 
@@ -86,7 +94,7 @@ async fn show(client: AgentHttpClient) -> CliResult {
         let (head, label, name) = if field_text(check, "CheckID") == OF_NODE {
             ("Node", "Name", field_text(check, "Node"))
         } else {
-            ("Service", "ID", field_text(check, "ServiceID"))
+            ("Service", "ID", key_of(check, "ServiceID"))
         };
         output::line(format!(
             "{head}:\n  {:<7} {name}\n  Reason: {}\n",

@@ -137,6 +137,17 @@ pub fn field_text(value: &Value, name: &str) -> String {
     }
 }
 
+/// The text of a field, with its name in any case.
+pub(crate) fn field_in_any_case(entry: &Value, name: &str) -> String {
+    let members = entry.as_object().into_iter().flatten();
+    let mut found = members.filter(|(key, _)| key.eq_ignore_ascii_case(name));
+    found
+        .next()
+        .and_then(|(_, value)| value.as_str())
+        .unwrap_or_default()
+        .to_owned()
+}
+
 /// A duration in the unit that keeps it short: `1.2ms`, `40ms`, `2.5s`.
 pub(crate) fn short_millis(millis: f64) -> String {
     match millis {

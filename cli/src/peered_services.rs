@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_catalog::filter::{self, Selectable, SelectedValue, SelectorType};
+use weft_proto::service_name::ServiceName;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::config;
@@ -15,6 +16,7 @@ use super::expose::member_list;
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat, field_text, row};
 use super::proxy_wait::ProxyWaitArgs;
+use super::service_names::{key_of, set_name};
 
 /// The entry with all exports.
 const ENTRY: &str = "/v1/config/exported-services/default";
@@ -128,7 +130,7 @@ impl From<Value> for ExportedServiceRow {
         let peers = value["Consumers"]["Peers"].as_array();
         let peers = peers.into_iter().flatten().filter_map(Value::as_str);
         Self {
-            name: field_text(&value, "Service"),
+            name: key_of(&value, "Service"),
             peers: peers.map(str::to_owned).collect(),
             value,
         }
@@ -162,7 +164,7 @@ struct ImportedServiceRow {
 impl From<Value> for ImportedServiceRow {
     fn from(value: Value) -> Self {
         Self {
-            name: field_text(&value, "Service"),
+            name: key_of(&value, "Service"),
             peer: field_text(&value, "SourcePeer"),
             value,
         }
@@ -189,7 +191,8 @@ async fn add_export(client: AgentHttpClient, args: &ExportArgs) -> CliResult {
         CliFailure::new(CliExit::Negative, text)
     };
     let name = args.name.as_deref().filter(|name| !name.is_empty());
-    let name = name.ok_or_else(|| missing("-name"))?;
+    let name = &client.key(name.ok_or_else(|| missing("-name"))?);
+    let client = client.without_namespace();
     if args.consumer_peers.is_empty() {
         return Err(missing("-consumer-peers"));
     }
@@ -225,9 +228,11 @@ fn add_consumers(entry: &mut Value, service: &str, peers: &[String]) -> bool {
     let services = member_list(entry, "Services");
     let known = services
         .iter()
-        .position(|one| is_same(&one["Name"], service));
+        .position(|one| key_of(one, "Name").eq_ignore_ascii_case(service));
     let at = known.unwrap_or_else(|| {
-        services.push(json!({"Name": service}));
+        let mut new = json!({});
+        set_name(&mut new, ServiceName::parse(service));
+        services.push(new);
         services.len() - 1
     });
     let consumers = member_list(&mut services[at], "Consumers");

@@ -110,12 +110,10 @@ pub fn run(args: RedirectArgs) -> CliResult {
 }
 
 async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
+    let (id, client) = (client.key(&args.proxy_id), client.without_namespace());
     if args.cleanup {
         // The agent may not be running any more, so try both possible ids.
-        let ids = [
-            args.proxy_id.clone(),
-            format!("{}-sidecar-proxy", args.proxy_id),
-        ];
+        let ids = [id.clone(), format!("{id}-sidecar-proxy")];
         let all: String = ids
             .iter()
             .map(|id| delete_table_rule(&table_name(id)))
@@ -123,7 +121,7 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
         apply_rules(args.netns.as_deref(), &all)?;
         return output::line("The rules of this proxy were removed.");
     }
-    let (id, ports) = read_redirect_ports(&client, args).await?;
+    let (id, ports) = read_redirect_ports(&client, id, args).await?;
     let outside = OutsideTargets::read(&client, args, ports.outbound).await?;
     let rules = rules(&id, args, &ports, &outside);
     if args.print {
@@ -167,12 +165,13 @@ struct RedirectPorts {
 /// Reads the proxy's ports from the agent. Returns them with the proxy's id.
 async fn read_redirect_ports(
     client: &AgentHttpClient,
+    id: String,
     args: &RedirectArgs,
 ) -> Result<(String, RedirectPorts), CliFailure> {
     let path = |id: &str| format!("/v1/agent/connect/proxies/config/{id}");
-    let sidecar = format!("{}-sidecar-proxy", args.proxy_id);
-    let (id, answer) = match client.get(&path(&args.proxy_id), &[]).await {
-        Ok(answer) => (args.proxy_id.clone(), answer),
+    let sidecar = format!("{id}-sidecar-proxy");
+    let (id, answer) = match client.get(&path(&id), &[]).await {
+        Ok(answer) => (id, answer),
         Err(failure) => match client.get(&path(&sidecar), &[]).await {
             Ok(answer) => (sidecar, answer),
             Err(_) => return Err(failure),
@@ -206,7 +205,9 @@ async fn read_redirect_ports(
 
 /// Checks that no other proxy uses the port: calls would get that proxy's identity.
 async fn check_port_is_unique(client: &AgentHttpClient, id: &str, port: u16) -> CliResult {
-    let proxies = client.get("/v1/agent/connect/proxies", &[]).await?;
+    let proxies = client
+        .get_in_all_namespaces("/v1/agent/connect/proxies", &[])
+        .await?;
     let ids = proxies.as_array().into_iter().flatten();
     let ids = ids.filter_map(|proxy| proxy["ID"].as_str());
     for other in ids.filter(|other| *other != id) {

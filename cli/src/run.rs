@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use weft_config::stderr::note;
+use weft_proto::service_name::{ServiceName, key_in};
 
 use super::child::{ChildCommand, ChildInput, ChildProcess, ForwardedSignals};
 use super::client::{AgentHttpClient, AgentResponse, ClientArgs};
@@ -32,7 +33,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
     after_help = "Examples:\n  weft run -service web -port 8080 -upstream db:5432 -- ./server\n  weft run -service api -port 9000 -check /health -meta version=v2 -- ./api"
 )]
 pub struct RunArgs {
-    /// Name of the service
+    /// Name of the service, or NAMESPACE/NAME. Upstreams without a namespace are in its own
     #[arg(long, value_name = "NAME")]
     service: String,
     /// Port of the program on 127.0.0.1
@@ -73,6 +74,8 @@ pub fn run(args: RunArgs) -> CliResult {
 
 async fn supervise(client: AgentHttpClient, args: &RunArgs) -> CliResult {
     let mut signals = ForwardedSignals::listen();
+    let name = ServiceName::parse_in(client.namespace(), &args.service);
+    let client = client.in_namespace(name.namespace());
     let upstreams = upstreams(&client, &args.upstream).await?;
     // The registration may then belong to that program, and must stay.
     if is_in_use(args.port) {
@@ -179,11 +182,10 @@ async fn upstreams(
             ));
             continue;
         }
+        let key = client.key(super::require_path_segment(flag)?);
         let instances = client
-            .get(
-                &format!("/v1/catalog/service/{}", super::require_path_segment(flag)?),
-                &[],
-            )
+            .without_namespace()
+            .get(&format!("/v1/catalog/service/{key}"), &[])
             .await
             .unwrap_or_default();
         let own = instances[0]["ServicePort"]
@@ -266,7 +268,7 @@ impl RunningService {
         args: &RunArgs,
         upstreams: &[(String, u16)],
     ) -> Result<Self, CliFailure> {
-        let name = super::require_path_segment(&args.service)?;
+        let name = super::require_path_segment(ServiceName::parse(&args.service).name())?;
         let port = args.port;
         let id = args.id.clone().unwrap_or_else(|| format!("{name}-{port}"));
         let meta = args.meta.iter().map(|pair| {
@@ -294,8 +296,8 @@ impl RunningService {
             None => registration["Check"]["TCP"] = format!("127.0.0.1:{port}").into(),
         }
         Ok(Self {
+            id: key_in(client.namespace(), &id),
             client,
-            id,
             registration: registration.to_string().into(),
         })
     }

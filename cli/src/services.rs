@@ -4,11 +4,13 @@ use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
 use weft_config::FileService;
+use weft_proto::service_name::key_in;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat};
+use super::output::{self, OutputFormat, field_in_any_case};
 use super::peered_services::{self, ExportArgs, PeeredServicesArgs};
+use super::service_names::{KnownNamespaces, locate};
 
 /// Register and deregister services of the agent, and share them with peers
 #[derive(clap::Args)]
@@ -136,7 +138,8 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
     };
     let mut done: Vec<String> = Vec::new();
     for service in services {
-        let sent = client.put(
+        let (service, in_namespace) = placed(&client, service).await;
+        let sent = in_namespace.put(
             "/v1/agent/service/register",
             &[],
             service.registration.to_string(),
@@ -153,6 +156,38 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
     print_service_ids(&client, &done, "registered")
 }
 
+/// The service with the keys of its name and id, and a client for its namespace: that of its definition, of a name such as
+/// `shop/db`, or of `-namespace`. An older agent refuses the client's parameter, instead of registering in `default`.
+async fn placed(
+    client: &AgentHttpClient,
+    mut service: FileService,
+) -> (FileService, AgentHttpClient) {
+    let written = field_in_any_case(&service.registration, "Namespace");
+    if !written.is_empty() {
+        return (service, client.in_namespace(&written));
+    }
+    let known = match service.name.contains('/') {
+        true => KnownNamespaces::read(client).await,
+        false => KnownNamespaces::default(),
+    };
+    let written = service.name.clone();
+    let name = known.parse_in(client.namespace(), &written);
+    if name.name() != written {
+        let members = service.registration.as_object_mut().into_iter().flatten();
+        for (key, value) in members {
+            if key.eq_ignore_ascii_case("Name") {
+                *value = name.name().into();
+            }
+        }
+    }
+    service.name = name.key().into_owned();
+    service.id = match service.id == written {
+        true => service.name.clone(),
+        false => key_in(name.namespace(), &service.id),
+    };
+    (service, client.in_namespace(name.namespace()))
+}
+
 /// Adds the services that were registered before the agent refused one.
 fn with_registered_services(failure: CliFailure, done: &[String]) -> CliFailure {
     if done.is_empty() {
@@ -162,7 +197,7 @@ fn with_registered_services(failure: CliFailure, done: &[String]) -> CliFailure 
 }
 
 async fn deregister(client: AgentHttpClient, args: &ServiceDeregisterArgs) -> CliResult {
-    let ids: Vec<String> = match (&args.id, args.files.is_empty()) {
+    let services = match (&args.id, args.files.is_empty()) {
         (None, true) => {
             return Err(CliFailure::new(
                 CliExit::Negative,
@@ -175,13 +210,18 @@ async fn deregister(client: AgentHttpClient, args: &ServiceDeregisterArgs) -> Cl
                 "Service deregistration requires arguments or -id, not both.",
             ));
         }
-        (Some(id), true) => vec![id.clone()],
+        (Some(id), true) => vec![locate(&client, id).await],
         (None, false) => {
             let services = from_files(&client, &args.files)?;
-            services.into_iter().map(|service| service.id).collect()
+            let mut located = Vec::new();
+            for service in services {
+                let (service, client) = placed(&client, service).await;
+                located.push((client, service.id));
+            }
+            located
         }
     };
-    for id in &ids {
+    for (client, id) in &services {
         client
             .put(
                 &format!(
@@ -196,6 +236,7 @@ async fn deregister(client: AgentHttpClient, args: &ServiceDeregisterArgs) -> Cl
             output::line(format!("Deregistered service: {id}"))?;
         }
     }
+    let ids: Vec<_> = services.into_iter().map(|(_, id)| id).collect();
     print_service_ids(&client, &ids, "deregistered")
 }
 

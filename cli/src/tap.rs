@@ -63,9 +63,13 @@ pub fn run(args: TapArgs) -> CliResult {
 
 impl TapArgs {
     /// The query parameters that select requests.
-    fn filter(&self) -> Vec<(&'static str, String)> {
-        let mut filter = vec![("destination", self.service.clone())];
-        filter.extend(self.from.clone().map(|source| ("source", source)));
+    fn filter(&self, client: &AgentHttpClient) -> Vec<(&'static str, String)> {
+        let mut filter = vec![("destination", client.key(&self.service))];
+        filter.extend(
+            self.from
+                .iter()
+                .map(|source| ("source", client.key(source))),
+        );
         filter.extend(self.method.clone().map(|method| ("method", method)));
         filter.extend(self.path.clone().map(|prefix| ("path-prefix", prefix)));
         let status = self.status_min.map(|status| status.to_string());
@@ -77,14 +81,16 @@ impl TapArgs {
 
 async fn tap(client: AgentHttpClient, args: &TapArgs) -> CliResult {
     let mut signals = ForwardedSignals::listen();
-    let mut reader = RequestTapReader::new(&client, args.filter());
+    let (filter, service) = (args.filter(&client), client.key(&args.service));
+    let client = client.without_namespace();
+    let mut reader = RequestTapReader::new(&client, filter);
     let mut log = TappedRequests::default();
     let first = tokio::select! {
         first = reader.start() => first?,
         _ = signals.stop_requested() => return Ok(()),
     };
     observation::note_missing(&first);
-    catalog_names::warn_if_unknown(&client, &[args.service.as_str()]).await;
+    catalog_names::warn_if_unknown(&client, &[&service]).await;
     if client.format() == OutputFormat::Table {
         let header = row([
             "Time", "Source", "Method", "Path", "Status", "Took", "Reason",
@@ -250,6 +256,13 @@ mod tests {
             ("failures", ""),
         ];
         let expected = expected.map(|(name, value)| (name, value.to_owned()));
-        assert_eq!(args.filter(), expected);
+        assert_eq!(
+            args.filter(
+                &AgentHttpClient::new(&args.client)
+                    .unwrap()
+                    .without_namespace()
+            ),
+            expected
+        );
     }
 }

@@ -14,6 +14,7 @@ use super::child::{ChildCommand, ChildInput, ChildProcess, ForwardedSignals};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output;
+use super::service_names::locate;
 
 /// Show current data of the cluster, or run a command whenever it changes
 #[derive(clap::Args)]
@@ -66,9 +67,15 @@ pub struct WatchArgs {
 }
 
 pub fn run(args: WatchArgs) -> CliResult {
-    let plan = WatchPlan::new(args.watch_parameters())
-        .map_err(|error| CliFailure::usage(error.to_string()))?;
-    super::with_client(&args.client, |client| watch(client, &args, plan))
+    super::with_client(&args.client, async |mut client| {
+        let mut parameters = args.watch_parameters();
+        if let Some(service) = &mut parameters.service {
+            (client, *service) = locate(&client, service).await;
+        }
+        let plan =
+            WatchPlan::new(parameters).map_err(|error| CliFailure::usage(error.to_string()))?;
+        watch(client, &args, plan).await
+    })
 }
 
 impl WatchArgs {

@@ -18,7 +18,7 @@ const GOSSIP_CHECK: &str = "serfHealth";
 pub struct CatalogRight {
     /// [`AclResource::Node`], [`AclResource::Service`], or for a mesh gateway [`AclResource::Mesh`].
     pub resource: AclResource,
-    /// Name of the node or service.
+    /// Name of the node, or qualified name of the service.
     pub name: String,
 }
 
@@ -44,7 +44,7 @@ impl CatalogRight {
         if check.service_id.is_empty() {
             Self::node(&check.node)
         } else {
-            Self::service(&check.service_name)
+            Self::service(&check.qualified_service_name())
         }
     }
 }
@@ -82,9 +82,9 @@ fn service_rights(
 ) -> Vec<CatalogRight> {
     let replaced = reader.txn_service(node, service);
     let names = [
-        Some(service.name.clone()),
+        Some(service.qualified_name().into_owned()),
         mesh::destination(service),
-        replaced.map(|row| row.name.clone()),
+        replaced.map(|row| row.qualified_name().into_owned()),
     ];
     let names = names.iter().flatten();
     let mesh = CatalogRight {
@@ -115,7 +115,7 @@ fn check_rights(
         .filter(|service| id_of(service).eq_ignore_ascii_case(id))
         .or_else(|| reader.txn_service(node, &by_id).map(|row| &**row));
     let owner = match service {
-        Some(service) if !id.is_empty() => CatalogRight::service(&service.name),
+        Some(service) if !id.is_empty() => CatalogRight::service(&service.qualified_name()),
         // A check of the node, or of an unknown service, which the catalog refuses.
         _ => CatalogRight::node(node),
     };
@@ -193,7 +193,7 @@ pub fn deregistration_rights(
             ..v1::Service::default()
         };
         let service = reader.txn_service(&deregister.node, &by_id)?;
-        Some(CatalogRight::service(&service.name))
+        Some(CatalogRight::service(&service.qualified_name()))
     } else if !deregister.check_id.is_empty() {
         let check = reader.txn_check(&v1::Check {
             node: deregister.node.clone(),

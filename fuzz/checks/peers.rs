@@ -96,7 +96,7 @@ fn import(catalog: &mut Catalog, index: u64, export: v1::PeerExport) {
     let import = v1::PeerImport {
         peer: PEER.to_owned(),
         id: PEERING_ID.to_owned(),
-        services: valid_services(export.services, |_, _| {}),
+        services: valid_services(export.services, true, |_, _| {}),
         removed: export.removed,
     };
     let before = imported_services(catalog.state(), PEER);

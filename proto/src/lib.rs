@@ -2,7 +2,7 @@
 //!
 //! Owns: the protobuf records of [`v1`] and their maps ([`compact_map`]), distinct types for terms and indexes ([`ids`]), the time source ([`clock`]),
 //! network coordinates ([`coordinate`]), the locality of nodes ([`locality`]), Go's duration text ([`duration`]), a histogram of durations ([`duration_histogram`])
-//! and Consul's JSON forms ([`json`]).
+//! names of services with their namespace ([`service_name`]), and Consul's JSON forms ([`json`]).
 //! Never: does IO, spawns a task, or contains rules of the domain.
 
 pub mod clock;
@@ -16,6 +16,7 @@ pub mod locality;
 pub mod migration;
 mod observed_proxy;
 pub mod schema;
+pub mod service_name;
 
 /// Records, commands and RPC as compiled from `proto/weft/v1/*.proto`.
 #[allow(

@@ -6,7 +6,7 @@
 //! Owns: these numbers, and removing later fields from a record.
 //! Never: needs a change when a field is added: the table is generated from the `.proto` files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message;
@@ -49,11 +49,16 @@ const VERSION_4: [(&str, u32); 22] = [
     ("Weights", 2),
 ];
 
-/// The fields that an agent knows. The default is all of this version.
+/// Number of the field `namespace` of `Service`.
+const NAMESPACE_FIELD: u32 = 18;
+
+/// The fields that an agent knows, and the namespaces that it may have. The default is all of this version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RecordSchema {
     /// The last known field of each message of which this version has more.
     shorter: Arc<BTreeMap<&'static str, u32>>,
+    /// Besides `default`; `None`: all.
+    namespaces: Option<Arc<BTreeSet<String>>>,
 }
 
 impl RecordSchema {
@@ -83,7 +88,34 @@ impl RecordSchema {
         });
         Self {
             shorter: Arc::new(shorter.collect()),
+            namespaces: None,
         }
+    }
+
+    /// Whether the agent is of a version with namespaces. An older one gets none of their rows, to which it would apply the
+    /// ACL rules of `default`.
+    #[must_use]
+    pub fn knows_namespaces(&self) -> bool {
+        let last = self.shorter.get("Service");
+        last.is_none_or(|last| *last >= NAMESPACE_FIELD)
+    }
+
+    /// This schema without the rows of other namespaces than these and `default`.
+    #[must_use]
+    pub fn only_namespaces(&self, mut namespaces: BTreeSet<String>) -> Self {
+        namespaces.retain(|namespace| self.has_namespace(namespace));
+        Self {
+            shorter: self.shorter.clone(),
+            namespaces: Some(Arc::new(namespaces)),
+        }
+    }
+
+    /// Whether the agent gets the rows of a namespace.
+    #[must_use]
+    pub fn has_namespace(&self, namespace: &str) -> bool {
+        let mut only = self.namespaces.iter();
+        crate::service_name::is_default(namespace)
+            || (self.knows_namespaces() && only.all(|only| only.contains(namespace)))
     }
 
     /// `record` without the fields that the agent does not know; `None` if it has none of them. `name`: of its message.

@@ -24,8 +24,9 @@ use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::token::RequestVerdict;
 use weft_catalog::intention::{
-    self, ANY_SERVICE, CallingService, DefaultPolicy, IntentionDecision,
+    self, CallingService, DefaultPolicy, IntentionDecision, IntentionEntries,
 };
+use weft_catalog::mesh::server_name::MeshServerName;
 use weft_catalog::request_conditions::RequestAttributes;
 
 use crate::balance::{Endpoint, EndpointBalancer};
@@ -358,10 +359,8 @@ pub const AUDITED: &str = "intention.audited";
 /// Intentions for one destination service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DestinationIntentions {
-    /// Entry for the service's name.
-    pub exact: Option<Arc<ParsedConfigEntry>>,
-    /// Entry for the wildcard `*`.
-    pub any: Option<Arc<ParsedConfigEntry>>,
+    /// The entries of the service, of its namespace and of all namespaces.
+    pub entries: [Option<Arc<ParsedConfigEntry>>; 3],
     /// Applies if no intention matches.
     pub default: DefaultPolicy,
     /// Catalog index of the intentions; `None`: not known yet, and every caller is denied.
@@ -380,14 +379,19 @@ impl DestinationIntentions {
         index: 0,
     };
 
+    /// The entries, borrowed.
+    #[must_use]
+    pub fn entries(&self) -> IntentionEntries<'_> {
+        self.entries.each_ref().map(Option::as_deref)
+    }
+
     /// Whether `caller` may connect.
     #[must_use]
     pub fn decide(&self, caller: CallingService<'_>) -> IntentionDecision {
         let Some(floor) = self.index else {
             return Self::UNKNOWN;
         };
-        let entries = (self.exact.as_deref(), self.any.as_deref());
-        intention::decide(entries, caller, self.default, floor)
+        intention::decide(self.entries(), caller, self.default, floor)
     }
 
     /// Whether a denial is only recorded, and the connection or request passes. That is never so without a proven
@@ -399,11 +403,11 @@ impl DestinationIntentions {
             return false;
         }
         let entry = decision.matched.as_ref();
-        let entry = entry.and_then(|matched| match matched.destination.as_str() {
-            ANY_SERVICE => self.any.as_ref(),
-            _ => self.exact.as_ref(),
+        let entry = entry.and_then(|matched| {
+            let mut entries = self.entries().into_iter().flatten();
+            entries.find(|entry| entry.name == matched.destination)
         });
-        self.audits_all || entry.is_some_and(|entry| intention::is_in_audit_mode(entry))
+        self.audits_all || entry.is_some_and(intention::is_in_audit_mode)
     }
 }
 
@@ -563,10 +567,8 @@ impl UpstreamTarget {
         let ServerName::DnsName(name) = &self.server_name else {
             return None;
         };
-        let name: &str = name.as_ref();
-        // The only namespace is `default`.
-        let service = name.find(&format!(".{}.default.", self.service))?;
-        Some(&name[..service])
+        let (subset, service) = MeshServerName::parse(name.as_ref())?.subset_and_key()?;
+        (*service == *self.service).then_some(subset)
     }
 
     /// The target for people: `db`, or `subset v2 of db`.
@@ -675,8 +677,7 @@ mod tests {
     #[test]
     fn audit_mode_covers_what_its_intentions_deny() {
         let intentions = |own: &str, any: &str, audits_all, index| DestinationIntentions {
-            exact: entry("db", DENY_WEB, own),
-            any: entry("*", DENY_ALL, any),
+            entries: [entry("db", DENY_WEB, own), entry("*", DENY_ALL, any), None],
             default: DefaultPolicy::Deny,
             index,
             audits_all,
@@ -692,6 +693,7 @@ mod tests {
             let is_audited =
                 |name: &str| intentions.is_audited(&intentions.decide(CallingService::local(name)));
             assert_eq!((is_audited("web"), is_audited("api")), (web, api));
+            assert_eq!(is_audited("shop/web"), api);
         }
         let all = intentions("audit", "audit", true, known);
         let decision = |allowed, reason| IntentionDecision {

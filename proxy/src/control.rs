@@ -11,6 +11,7 @@ use std::time::Duration;
 use weft_catalog::config_entry::filters::RouteFilters;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_identity::ca::SpiffeId;
+use weft_proto::service_name::ServiceName;
 
 pub(crate) use self::generated::control_message::Kind as ControlMessageKind;
 pub(crate) use self::generated::control_request::Kind as ControlRequestKind;
@@ -27,6 +28,12 @@ pub(crate) fn socket(text: &str) -> io::Result<SocketAddr> {
 
 pub(crate) fn spiffe(text: &str) -> io::Result<SpiffeId> {
     SpiffeId::parse(text).map_err(|why| invalid_value(text, &why))
+}
+
+/// Whether versions without namespaces can parse the id.
+pub(crate) fn is_in_default(id: &SpiffeId) -> bool {
+    id.service_name()
+        .is_none_or(|key| ServiceName::parse(key).is_in_default())
 }
 
 pub(crate) fn nanos(time: Duration) -> u64 {

@@ -672,10 +672,7 @@ fn inbound_of(plan: &InboundPlan, open: &ConcurrencyLimit) -> InboundListener {
         },
         intentions: plan.intentions.clone(),
         // Also without HTTP: a caller on this node may hand over requests whatever the protocol here is.
-        rules: RequestRules::new(
-            plan.intentions.exact.as_deref(),
-            plan.intentions.any.as_deref(),
-        ),
+        rules: RequestRules::new(plan.intentions.entries()),
         http: plan.http,
         rates: plan.rates.iter().map(RequestRateLimit::new).collect(),
         plaintext: plan.plaintext,

@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::server::Acceptor;
+use weft_catalog::mesh::is_destination_for;
+use weft_proto::service_name::ServiceName;
 
 use crate::control::{self, invalid_value};
 use crate::gateway::host_table::normalized_host;
@@ -69,14 +71,21 @@ impl EgressPolicy {
         Self { plan, by_host }
     }
 
-    /// The service that stands for a host name or IP address at this port. Those behind a gateway come first.
+    /// The service that stands for a host name or IP address at this port, for the service `caller`. Those behind a
+    /// gateway come first, then those of its own namespace.
     #[must_use]
-    pub fn destination(&self, host: &str, port: u16) -> Option<&EgressDestination> {
+    pub fn destination(&self, caller: &str, host: &str, port: u16) -> Option<&EgressDestination> {
         let places = self.by_host.get(&host_key(host))?;
         let found = places.iter().map(|at| &self.plan.destinations[*at]);
-        let found = found.filter(|destination| destination.port == port);
+        let found =
+            found.filter(|one| one.port == port && is_destination_for(&one.service, caller));
         // `min_by_key` returns the first of several.
-        found.min_by_key(|destination| destination.address.is_none())
+        found.min_by_key(|one| {
+            (
+                one.address.is_none(),
+                ServiceName::parse(&one.service).is_in_default(),
+            )
+        })
     }
 
     /// Whether the name of a call to this port can make a difference.
@@ -97,7 +106,8 @@ impl EgressPolicy {
             return Ok(to.ip());
         }
         let mut hosts = called.hosts.iter();
-        let sibling = hosts.find_map(|host| self.destination(host, to.port())?.address);
+        let sibling =
+            hosts.find_map(|host| self.destination(&called.service, host, to.port())?.address);
         sibling.ok_or_else(|| {
             format!(
                 "{} stands for {} at port {}, not at port {}",
@@ -401,6 +411,8 @@ mod tests {
                 destination("bank", "API.bank.example.", 443, Some(1)),
                 destination("bank-admin", "api.bank.example", 8443, Some(2)),
                 destination("ledger", "2001:DB8:0::1", 5432, Some(3)),
+                destination("shop/bank", "api.bank.example", 443, Some(4)),
+                destination("shop/plain", "api.bank.example", 80, Some(5)),
             ],
         }));
         for (host, port, service) in [
@@ -410,8 +422,16 @@ mod tests {
             ("bank.example", 443, None),
             ("2001:db8::1", 5432, Some("ledger")),
         ] {
-            let found = policy.destination(host, port);
+            let found = policy.destination("web", host, port);
             assert_eq!(found.map(|one| &*one.service), service, "{host} {port}");
+        }
+        for (caller, port, service) in [
+            ("shop/web", 443, "shop/bank"),
+            ("shop/web", 8443, "bank-admin"),
+            ("mail/web", 443, "bank"),
+        ] {
+            let found = policy.destination(caller, "api.bank.example", port);
+            assert_eq!(&*found.unwrap().service, service);
         }
         for (to, serves) in [
             ("240.0.0.1:443", Some("240.0.0.1")),

@@ -59,6 +59,10 @@ pub(crate) fn frees_space(command: &Command) -> bool {
             intention.change,
             Some(v1::intention_command::Change::Remove(_))
         ),
+        Command::Namespace(namespace) => matches!(
+            namespace.verb(),
+            v1::NamespaceVerb::Delete | v1::NamespaceVerb::DeleteWithEntries
+        ),
         Command::PreparedQuery(query) => query.verb() == v1::PreparedQueryVerb::Delete,
         Command::Acl(acl) => matches!(
             acl.op,

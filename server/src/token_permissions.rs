@@ -18,6 +18,7 @@ use weft_catalog::acl::{
 };
 use weft_cluster::permission_denied_text;
 use weft_proto::clock::Clock;
+use weft_proto::service_name::DEFAULT_NAMESPACE;
 use weft_proto::v1;
 
 use crate::state_machine::published::PublishedState;
@@ -68,12 +69,19 @@ impl TokenPermissions {
         }
     }
 
-    /// Whether everything of a kind may be read.
+    /// Whether everything of a kind in `default` may be read.
     pub(crate) fn may_read_all(&self, resource: AclResource) -> bool {
+        self.may_read_all_in(DEFAULT_NAMESPACE, resource)
+    }
+
+    /// Whether everything of a kind in a namespace may be read; `*`: in all.
+    pub(crate) fn may_read_all_in(&self, namespace: &str, resource: AclResource) -> bool {
         match self {
             Self::Unrestricted => true,
             Self::UnknownToken => false,
-            Self::Token(authorizer) => authorizer.allows_all(resource, AclAccess::Read),
+            Self::Token(authorizer) => {
+                authorizer.allows_all_in(namespace, resource, AclAccess::Read)
+            }
         }
     }
 

@@ -24,11 +24,6 @@ const MISSING: &[MissingCommand] = &[
         "`weft operator usage instances` counts services and their instances",
     ),
     (
-        "namespace",
-        ENTERPRISE,
-        "weft has the one namespace \"default\"",
-    ),
-    (
         "operator area",
         ENTERPRISE,
         "weft has the one pool of a datacenter: `weft members`",

@@ -30,8 +30,8 @@ use weft_cli::output::{self, OutputFormat};
 use weft_cli::{
     acl, acme, apply, argv, audit, ca, canary, catalog, changes, config, debug, edges, event,
     explain, force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave,
-    lock, login, maint, members, migrate, monitor, operator, peering, reload, revoke, rtt, run,
-    services, session, tap, tls, validate, views, watch,
+    lock, login, maint, members, migrate, monitor, namespace, operator, peering, reload, revoke,
+    rtt, run, services, session, tap, tls, validate, views, watch,
 };
 
 use version::ProgramName;
@@ -108,6 +108,7 @@ enum TopLevelCommand {
     Members(members::MembersArgs),
     Migrate(migrate::MigrateArgs),
     Monitor(monitor::MonitorArgs),
+    Namespace(namespace::NamespaceArgs),
     Operator(operator::OperatorArgs),
     Peering(peering::PeeringArgs),
     Proxy(proxy::ProxyCommandArgs),
@@ -310,6 +311,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Members(args) => members::run(args),
         TopLevelCommand::Migrate(args) => migrate::run(args),
         TopLevelCommand::Monitor(args) => monitor::run(args),
+        TopLevelCommand::Namespace(args) => namespace::run(args),
         TopLevelCommand::Operator(args) => operator::run(args),
         TopLevelCommand::Peering(args) => peering::run(args),
         TopLevelCommand::Proxy(args) => proxy::run(args),

@@ -76,7 +76,8 @@ pub(crate) fn run(args: ProxyCommandArgs) -> CliResult {
 }
 
 async fn config(client: AgentHttpClient, args: &ProxyConfigArgs) -> CliResult {
-    let id = weft_cli::require_path_segment(&args.id)?;
+    let id = &client.key(weft_cli::require_path_segment(&args.id)?);
+    let client = client.without_namespace();
     let path = |id: &str| format!("/v1/agent/connect/proxies/config/{id}");
     let answer = match client.get(&path(id), &[]).await {
         Ok(answer) => answer,
@@ -176,10 +177,13 @@ async fn status(client: AgentHttpClient) -> CliResult {
     }
     // Config entries that concern no proxy of this agent. Skip them without a server, because the proxies are known
     // anyway.
-    let Ok(entries) = client.get("/v1/config/", &[]).await else {
+    let Ok(entries) = client.get_in_all_namespaces("/v1/config/", &[]).await else {
         return Ok(());
     };
-    let about = client.get("/v1/agent/self", &[]).await?;
+    let about = client
+        .without_namespace()
+        .get("/v1/agent/self", &[])
+        .await?;
     let datacenter = field_text(&about["Config"], "Datacenter");
     let ignored = warnings_without_proxy(&proxies, settings_without_effect(&entries, &datacenter));
     if !ignored.is_empty() {

@@ -213,12 +213,16 @@ fn verify(args: &SnapshotVerifyArgs) -> CliResult {
         ("configuration entries", counts.config_entries),
         ("prepared queries", counts.prepared_queries),
     ];
+    let namespaces = (counts.namespaces > 0).then_some(("namespaces", counts.namespaces));
+    let rows: Vec<_> = rows.into_iter().chain(namespaces).collect();
     if args.format.output == OutputFormat::Json {
-        let counts = rows.map(|(name, count)| (name.replace(' ', "_"), json!(count)));
+        let counts = rows
+            .iter()
+            .map(|(name, count)| (name.replace(' ', "_"), json!(count)));
         return output::json(&json!({
             "file": args.file,
             "index": meta.index,
-            "restored": Value::Object(counts.into_iter().collect()),
+            "restored": Value::Object(counts.collect()),
         }));
     }
     output::line(format!(

@@ -35,6 +35,8 @@ fn consuls_own_lines_are_understood() {
         "weft config delete -kind service-router -name web -cas -modify-index 4",
         "weft operator autopilot state -format=json",
         "weft operator usage instances",
+        "consul namespace create -name team-1 -description d -meta a=b -show-meta -format=pretty",
+        "consul namespace read -meta team-1",
         "weft maint",
         "weft monitor -log-level=debug -log-json",
         "weft maint -enable -reason=kernel -service web-1",

@@ -8,3 +8,4 @@ mod cluster;
 mod clusters;
 mod gateway;
 mod mesh;
+mod namespaces;

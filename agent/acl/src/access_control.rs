@@ -450,9 +450,13 @@ fn diagnostics_authorizer(defaults: AclDefaults) -> Arc<dyn Authorizer> {
     ]
     .map(|resource| rule(resource, true));
     let whole = [Resource::Operator, Resource::Acl].map(|resource| rule(resource, false));
+    let namespaces = v1::AclRule {
+        namespace_prefix: true,
+        ..rule(Resource::NamespacedService, true)
+    };
     let source = v1::AclRuleSource {
         name: "diagnostics".to_owned(),
-        rules: named.into_iter().chain(whole).collect(),
+        rules: named.into_iter().chain(whole).chain([namespaces]).collect(),
         ..Default::default()
     };
     let token = v1::AclResolvedToken {

@@ -5,11 +5,14 @@
 //! Source: Consul docs, "ACL rules".
 
 #[cfg(test)]
+mod namespace_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
 use weft_base::{likely_edits, nearest_name};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, InvalidNamespace, parse_namespace};
 use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
 
 use super::hcl::tree::{HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText};
@@ -47,13 +50,7 @@ const ACCESS_LEVELS: [(&str, AclRuleAccess); 4] = [
 ];
 
 /// Blocks that only Consul Enterprise has.
-const ENTERPRISE: [&str; 5] = [
-    "namespace",
-    "namespace_prefix",
-    "partition",
-    "partition_prefix",
-    "sentinel",
-];
+const ENTERPRISE: [&str; 3] = ["partition", "partition_prefix", "sentinel"];
 
 /// The text is not a list of valid rules. The message contains what to write instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,9 +109,17 @@ pub fn parse(text: &str) -> Result<Vec<AclRule>, AclRulesError> {
 #[derive(Default)]
 struct RulesParser {
     rules: Vec<AclRule>,
-    /// Resource, whether the label is a prefix, and label of each rule.
-    /// Positions in `rules`.
-    seen: BTreeMap<(i32, bool, String), usize>,
+    /// Positions in `rules`, by namespace, resource and label.
+    seen: BTreeMap<(Option<RuleLabel>, i32, RuleLabel), usize>,
+    /// The head of the block `namespace` or `namespace_prefix` that is being read.
+    namespace: Option<RuleLabel>,
+}
+
+/// The text in quotes after a key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RuleLabel {
+    text: String,
+    is_prefix: bool,
 }
 
 impl RulesParser {
@@ -128,6 +133,9 @@ impl RulesParser {
             Some(name) => (name, true),
             None => (key.as_str(), false),
         };
+        if name == "namespace" {
+            return self.namespaces(entry, &key, prefix);
+        }
         let resource = find(&LABELLED, name).ok_or_else(|| unknown_rule(entry, &key))?;
         let without_label = |span: &SourceSpan| {
             let message =
@@ -151,6 +159,96 @@ impl RulesParser {
         Ok(())
     }
 
+    /// Reads all blocks `namespace`, or all blocks `namespace_prefix`.
+    fn namespaces(
+        &mut self,
+        entry: &HclEntry,
+        key: &str,
+        is_prefix: bool,
+    ) -> Result<(), AclRulesError> {
+        let invalid = |span: &SourceSpan| {
+            let message = format!(
+                "write {key} \"NAME\" {{ service_prefix \"\" {{ policy = \"read\" }} }}, outside other blocks"
+            );
+            AclRulesError::at(span, message)
+        };
+        let heads = blocks(&entry.node).filter(|_| self.namespace.is_none());
+        for (_, labels) in heads.ok_or_else(|| invalid(&entry.span))? {
+            for label in labels.entries() {
+                let bodies = blocks(&label.node).ok_or_else(|| invalid(&label.span))?;
+                let text = label.key.to_ascii_lowercase();
+                // A prefix may be empty, or end with a hyphen.
+                let whole = if is_prefix {
+                    format!("{text}x")
+                } else {
+                    text.clone()
+                };
+                if whole.is_empty() || parse_namespace(&whole).is_err() {
+                    return Err(AclRulesError::at(
+                        &label.span,
+                        InvalidNamespace(text).to_string(),
+                    ));
+                }
+                self.namespace = Some(RuleLabel { text, is_prefix });
+                for inner in bodies.into_iter().flat_map(|(_, body)| body.entries()) {
+                    match inner.key.eq_ignore_ascii_case("policy") {
+                        true => self.whole_namespace(inner)?,
+                        false => self.entry(inner)?,
+                    }
+                }
+            }
+        }
+        self.namespace = None;
+        Ok(())
+    }
+
+    /// Reads `policy` in a namespace's block, which is about all its services and their intentions.
+    fn whole_namespace(&mut self, entry: &HclEntry) -> Result<(), AclRulesError> {
+        let access = access_level("namespace policy", &entry.node, false)?;
+        if access == AclRuleAccess::Unspecified {
+            return Ok(());
+        }
+        let rule = AclRule {
+            resource: AclRuleResource::Service.into(),
+            prefix: true,
+            access: access.into(),
+            intentions: access.into(),
+            ..AclRule::default()
+        };
+        self.add(rule, "service_prefix", &entry.span)
+    }
+
+    /// Applies the block that is being read to a rule in it.
+    fn in_namespace(
+        &self,
+        rule: AclRule,
+        key: &str,
+        span: &SourceSpan,
+    ) -> Result<AclRule, AclRulesError> {
+        let Some(RuleLabel { text, is_prefix }) = &self.namespace else {
+            return Ok(rule);
+        };
+        let is_default = !is_prefix && text == DEFAULT_NAMESPACE;
+        let covers_default = is_default || (*is_prefix && DEFAULT_NAMESPACE.starts_with(text));
+        match rule.resource() {
+            AclRuleResource::Service if !is_default => Ok(AclRule {
+                resource: AclRuleResource::NamespacedService.into(),
+                namespace: text.clone(),
+                namespace_prefix: *is_prefix,
+                ..rule
+            }),
+            _ if covers_default => Ok(rule),
+            // Discovery needs the nodes of instances, so Consul allows this in every namespace.
+            AclRuleResource::Node if rule.access() == AclRuleAccess::Read => Ok(rule),
+            _ => Err(AclRulesError::at(
+                span,
+                format!(
+                    "only services are in namespaces: write the rule for {key} outside the block of {text:?}"
+                ),
+            )),
+        }
+    }
+
     fn unlabelled(
         &mut self,
         entry: &HclEntry,
@@ -170,7 +268,17 @@ impl RulesParser {
     }
 
     fn add(&mut self, rule: AclRule, key: &str, span: &SourceSpan) -> Result<(), AclRulesError> {
-        let identity = (rule.resource, rule.prefix, rule.label.clone());
+        let rule = self.in_namespace(rule, key, span)?;
+        let is_namespaced = rule.resource() == AclRuleResource::NamespacedService;
+        let label = RuleLabel {
+            text: rule.label.clone(),
+            is_prefix: rule.prefix,
+        };
+        let identity = (
+            self.namespace.clone().filter(|_| is_namespaced),
+            rule.resource,
+            label,
+        );
         if let Some(&at) = self.seen.get(&identity) {
             // Policies that are put together from parts repeat rules.
             if self.rules[at] == rule {
@@ -270,7 +378,10 @@ fn unknown_rule(entry: &HclEntry, key: &str) -> AclRulesError {
     }
     let prefixes = LABELLED.map(|(name, _)| format!("{name}_prefix"));
     let exact = LABELLED.iter().chain(&UNLABELLED).map(|(name, _)| *name);
-    let names: Vec<&str> = exact.chain(prefixes.iter().map(String::as_str)).collect();
+    let names: Vec<&str> = exact
+        .chain(["namespace", "namespace_prefix"])
+        .chain(prefixes.iter().map(String::as_str))
+        .collect();
     let advice = match most_similar(key, &names) {
         Some(near) => format!("did you mean \"{near}\"?"),
         None => {
@@ -305,9 +416,7 @@ fn unknown_setting(
 fn enterprise(entry: &HclEntry, key: &str) -> AclRulesError {
     let advice = match key {
         "sentinel" => "remove it",
-        _ => {
-            "write the rules in it at the top level, because weft has one namespace and one partition"
-        }
+        _ => "write the rules in it at the top level, because weft has one partition",
     };
     let message = format!("{key} belongs to Consul Enterprise and is not supported: {advice}");
     AclRulesError::at(&entry.span, message)

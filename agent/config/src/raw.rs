@@ -376,7 +376,7 @@ raw! {
     RawProxy { in_process: bool, socket: String, user: String }
 }
 raw! {
-    RawDocker { capture_socket: String, enabled: bool, socket: String, token: String }
+    RawDocker { capture_socket: String, enabled: bool, namespaces: bool, socket: String, token: String }
 }
 raw! {
     RawKubernetes { cluster: String, token: String }

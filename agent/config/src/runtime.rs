@@ -715,6 +715,8 @@ pub struct DockerConfig {
     pub socket: Option<PathBuf>,
     /// Socket of `weft capture`; `None`: its default.
     pub capture_socket: Option<PathBuf>,
+    /// Whether each Compose project is a namespace.
+    pub namespaces: bool,
     /// Registers containers, and writes what their labels declare; `None`: the token for services from files.
     pub token: Option<Secret<String>>,
 }

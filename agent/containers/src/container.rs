@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 use weft_config::definition::CheckStatus;
 
+use crate::placement::namespace_of;
+
 /// A container in any state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Container {
@@ -21,11 +23,10 @@ pub(crate) struct Container {
 }
 
 impl Container {
-    /// Its Compose project; empty: none.
-    pub(crate) fn project(&self) -> &str {
-        self.labels
-            .get("com.docker.compose.project")
-            .map_or("", String::as_str)
+    /// Its Compose project, in the form of a namespace; empty: none.
+    pub(crate) fn project(&self) -> String {
+        let project = self.labels.get("com.docker.compose.project");
+        project.map(|name| namespace_of(name)).unwrap_or_default()
     }
 }
 

@@ -1,104 +1,127 @@
 //! Writes the intentions, the protocol and the route that the labels of a service declare.
 //!
-//! Owns: the marks by which it recognizes what labels have written. Never: changes what others have written, or removes anything because a
-//! container has stopped: the service may run on another host. It writes only when the labels here change, so two hosts do not take turns.
+//! Owns: the marks by which it recognizes what labels have written. Never: changes what others have written, or takes the route of
+//! another project.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-use async_trait::async_trait;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use weft_config::definition::PROJECT_META;
+use weft_proto::service_name::{ServiceName, WILDCARD};
 
+use crate::api::{AgentHttpApi, in_path, lacks_namespaces};
 use crate::labels::DeclaredEntries;
 
 /// Description of an intention from labels.
 const MARK: &str = "(labels of a container)";
 /// Key and value in the metadata of an entry from labels.
 const META_MARK: (&str, &str) = ("weft-applied-by", "container-labels");
-const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// Key in the metadata of a route; the value is its gateway, host and path.
+const ROUTE_META: &str = "weft-route";
+/// Key in the metadata of an entry that a resource of Kubernetes has made.
+const KUBERNETES_META: &str = "weft-cluster";
+const ALL_NAMESPACES: &str = "*/*";
 
-/// Requests to the agent's HTTP API, with the token for containers.
-#[async_trait]
-pub trait ConfigEntryApi: Send + Sync {
-    /// The status and the body of the response.
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: String,
-    ) -> Result<(StatusCode, String), String>;
+/// What the labels of a service mean.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WantedEntries {
+    /// With the keys of the callers.
+    pub(crate) declared: DeclaredEntries,
+    pub(crate) project: Option<String>,
+    pub(crate) is_shared: bool,
 }
 
-/// Follows `declared`, and keeps in `errors` why the entries of a service are not written.
-pub(crate) async fn follow(
-    api: Arc<dyn ConfigEntryApi>,
-    mut declared: watch::Receiver<BTreeMap<String, DeclaredEntries>>,
-    errors: watch::Sender<BTreeMap<String, String>>,
-) {
-    let (mut written, mut pause) = (BTreeMap::new(), RETRY_INTERVALS.0);
-    loop {
-        let wanted = declared.borrow_and_update().clone();
-        written.retain(|service, was| wanted.get(service) == Some(was));
-        let mut failed = BTreeMap::new();
-        for (service, entries) in wanted {
-            if written.get(&service) == Some(&entries) {
-                continue;
-            }
-            match write(&*api, &service, &entries).await {
-                Ok(()) => _ = written.insert(service, entries),
-                Err(why) => _ = failed.insert(service, why),
-            }
-        }
-        let has_failed = !failed.is_empty();
-        errors.send_if_modified(|was| std::mem::replace(was, failed.clone()) != failed);
-        pause = if has_failed {
-            (pause * 2).min(RETRY_INTERVALS.1)
-        } else {
-            RETRY_INTERVALS.0
-        };
-        tokio::select! {
-            changed = declared.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(pause), if has_failed => {}
-        }
+impl WantedEntries {
+    /// The project that the service belongs to.
+    fn owner(&self) -> Option<&str> {
+        self.project.as_deref().filter(|_| !self.is_shared)
+    }
+
+    /// The other project whose labels have written an entry.
+    fn other_owner<'e>(&self, entry: &'e Value) -> Option<&'e str> {
+        let owner = entry["Meta"][PROJECT_META].as_str();
+        owner.filter(|owner| self.owner().is_some_and(|own| own != *owner))
     }
 }
 
-async fn write(
-    api: &dyn ConfigEntryApi,
+/// Brings the entries of the service with this key in line.
+pub(crate) async fn write(
+    api: &dyn AgentHttpApi,
     service: &str,
-    declared: &DeclaredEntries,
+    wanted: &WantedEntries,
 ) -> Result<(), String> {
+    let declared = &wanted.declared;
     let needs_nothing = *declared == DeclaredEntries::default();
-    let gateway = match (&declared.route, &declared.gateway) {
-        (None, _) => None,
-        (_, Some(name)) => Some(name.clone()),
-        (_, None) => Some(only_gateway(&read(api, "api-gateway", false).await?)?),
+    let mut gateway = match declared.route {
+        Some(_) => Some(find_gateway(api, wanted).await?),
+        None => None,
     };
     let stored = EntriesOfService {
-        intentions: read(api, &format!("service-intentions/{service}"), needs_nothing).await?,
-        defaults: read(api, &format!("service-defaults/{service}"), needs_nothing).await?,
+        intentions: read(
+            api,
+            &format!("service-intentions/{}", in_path(service)),
+            needs_nothing,
+        )
+        .await?,
+        defaults: read(
+            api,
+            &format!("service-defaults/{}", in_path(service)),
+            needs_nothing,
+        )
+        .await?,
         route: read(
             api,
-            &format!("http-route/{service}-labels"),
+            &format!("http-route/{}", in_path(&format!("{service}-labels"))),
             declared.route.is_none(),
         )
         .await?,
     };
-    let operations = operations(service, declared, gateway.as_deref(), stored);
+    let mut conflict = None;
+    if let Some(declaration) = route_declaration(declared, gateway.as_deref())
+        && stored.route["Meta"][ROUTE_META] != declaration.as_str()
+        && wanted.owner().is_some()
+    {
+        let routes = read(api, "http-route?ns=*", true).await?;
+        let routes = routes.as_array().into_iter().flatten();
+        let mut same = routes.filter(|route| route["Meta"][ROUTE_META] == declaration.as_str());
+        conflict = same.find_map(|route| {
+            Some(format!(
+                "the project {} has the same route: choose another weft.route, or run weft config delete -kind http-route -name {}",
+                wanted.other_owner(route)?,
+                key_of(route, "")
+            ))
+        });
+        gateway = gateway.filter(|_| conflict.is_none());
+    }
+    send(
+        api,
+        service,
+        operations(service, wanted, gateway.as_deref(), &stored),
+    )
+    .await?;
+    // The name has changed hands. Other entries may need the old protocol, and that must not hold up the intentions.
+    if wanted.other_owner(&stored.defaults).is_some()
+        && declared.protocol.is_none()
+        && declared.route.is_none()
+    {
+        let entry = with_protocol(stored.defaults.clone(), "tcp", wanted);
+        send(
+            api,
+            service,
+            vec![operation("set", entry, &stored.defaults)],
+        )
+        .await?;
+    }
+    conflict.map_or(Ok(()), Err)
+}
+
+async fn send(api: &dyn AgentHttpApi, service: &str, operations: Vec<Value>) -> Result<(), String> {
     if operations.is_empty() {
         return Ok(());
     }
-    match api
-        .send(
-            Method::PUT,
-            "/v1/txn/config",
-            Value::from(operations).to_string(),
-        )
-        .await?
-    {
+    let body = Value::from(operations).to_string();
+    match api.send(Method::PUT, "/v1/txn/config", body).await? {
         (status, _) if status.is_success() => {
             tracing::info!(
                 service.name = service,
@@ -111,7 +134,7 @@ async fn write(
 }
 
 /// `Null`: there is none. `is_optional`: also if the token may not read it, because labels cannot have written it then.
-async fn read(api: &dyn ConfigEntryApi, path: &str, is_optional: bool) -> Result<Value, String> {
+async fn read(api: &dyn AgentHttpApi, path: &str, is_optional: bool) -> Result<Value, String> {
     match api
         .send(Method::GET, &format!("/v1/config/{path}"), String::new())
         .await?
@@ -119,6 +142,7 @@ async fn read(api: &dyn ConfigEntryApi, path: &str, is_optional: bool) -> Result
         (StatusCode::OK, body) => serde_json::from_str(&body).map_err(|error| error.to_string()),
         (StatusCode::NOT_FOUND, _) => Ok(Value::Null),
         (StatusCode::FORBIDDEN, _) if is_optional => Ok(Value::Null),
+        (status, _) if is_optional && lacks_namespaces(path, status) => Ok(Value::Null),
         refused => Err(refusal(refused)),
     }
 }
@@ -132,15 +156,83 @@ fn refusal((status, body): (StatusCode, String)) -> String {
     format!("{}{remedy}", body.trim())
 }
 
-fn only_gateway(gateways: &Value) -> Result<String, String> {
-    match gateways.as_array().map(Vec::as_slice).unwrap_or_default() {
-        [only] => Ok(only["Name"].as_str().unwrap_or_default().to_owned()),
-        [] => Err(
+/// The key of the route's gateway: the project's own, or else a machine's in `default`.
+async fn find_gateway(api: &dyn AgentHttpApi, wanted: &WantedEntries) -> Result<String, String> {
+    let label = wanted.declared.gateway.as_deref();
+    if let Some(text) = label
+        && let gateway = ServiceName::parse(text)
+        && (gateway.name() != text || wanted.project.is_none())
+    {
+        return Ok(gateway.key().into_owned());
+    }
+    let named = |list: Value| -> Vec<Value> {
+        let all = list.as_array().into_iter().flatten();
+        all.filter(|one| label.is_none_or(|name| one["Name"] == name))
+            .cloned()
+            .collect()
+    };
+    let mut gateways = match &wanted.project {
+        Some(project) => named(read(api, &format!("api-gateway?ns={project}"), true).await?),
+        None => Vec::new(),
+    };
+    if gateways.is_empty() {
+        gateways = named(read(api, "api-gateway", label.is_some()).await?);
+        let is_of_pods = |one: &Value| !one["Meta"][KUBERNETES_META].is_null();
+        if let [only] = &gateways[..]
+            && wanted.project.is_some()
+            && is_of_pods(only)
+        {
+            let name = key_of(only, "");
+            return Err(format!(
+                "the gateway {name} belongs to Kubernetes: set weft.gateway=default/{name} to use it"
+            ));
+        }
+    }
+    match (&gateways[..], label) {
+        ([only], _) => Ok(key_of(only, "")),
+        (_, Some(name)) => Ok(name.to_owned()),
+        ([], _) => Err(
             "weft.route needs an api-gateway entry, and the token for containers sees none"
                 .to_owned(),
         ),
         _ => Err("there are several API gateways: name one with weft.gateway".to_owned()),
     }
+}
+
+/// The key of an entry, or of a reference in an entry of the namespace `own`.
+pub(crate) fn key_of(object: &Value, own: &str) -> String {
+    let namespace = object["Namespace"].as_str().filter(|name| !name.is_empty());
+    let name = object["Name"].as_str().unwrap_or_default();
+    ServiceName::new(namespace.unwrap_or(own), name)
+        .key()
+        .into_owned()
+}
+
+/// The inverse of [`key_of`].
+fn reference(key: &str, own: &str) -> Value {
+    let name = ServiceName::parse(key);
+    match name.is_in(own) {
+        true => json!({"Name": name.name()}),
+        false => json!({"Name": name.name(), "Namespace": name.namespace()}),
+    }
+}
+
+fn route_declaration(declared: &DeclaredEntries, gateway: Option<&str>) -> Option<String> {
+    let (host, path) = declared.route.as_ref()?;
+    Some(format!("{} {host}{path}", gateway?))
+}
+
+fn with_protocol(mut entry: Value, protocol: &str, wanted: &WantedEntries) -> Value {
+    entry["Protocol"] = protocol.into();
+    if let Some(owner) = wanted.owner() {
+        entry["Meta"][PROJECT_META] = owner.into();
+    }
+    entry
+}
+
+/// An item for `/v1/txn/config`. It fails if the entry has changed since it `was` read.
+fn operation(verb: &str, entry: Value, was: &Value) -> Value {
+    json!({"Verb": verb, "Entry": entry, "Index": was["ModifyIndex"].as_u64().unwrap_or_default()})
 }
 
 /// Each is `Null` if it does not exist.
@@ -151,21 +243,25 @@ struct EntriesOfService {
     route: Value,
 }
 
-/// The items for `/v1/txn/config`. Each fails if its entry has changed meanwhile.
 fn operations(
     service: &str,
-    declared: &DeclaredEntries,
+    wanted: &WantedEntries,
     gateway: Option<&str>,
-    stored: EntriesOfService,
+    stored: &EntriesOfService,
 ) -> Vec<Value> {
-    let (key, value) = META_MARK;
+    let ((key, value), declared) = (META_MARK, &wanted.declared);
+    let namespace = ServiceName::parse(service).namespace();
     let mut operations = Vec::new();
-    let mut push = |verb: &str, entry: Value, was: &Value| {
-        operations.push(json!({"Verb": verb, "Entry": entry, "Index": was["ModifyIndex"].as_u64().unwrap_or_default()}))
+    let mut push =
+        |verb: &str, entry: Value, was: &Value| operations.push(operation(verb, entry, was));
+    let new = |kind: &str, name: &str| {
+        let mut entry = reference(name, "");
+        entry["Kind"] = kind.into();
+        entry
     };
     let or_new = |was: &Value, kind: &str| {
         if was.is_null() {
-            json!({"Kind": kind, "Name": service})
+            new(kind, service)
         } else {
             was.clone()
         }
@@ -175,13 +271,23 @@ fn operations(
         .protocol
         .as_deref()
         .or((declared.route.is_some() && is_tcp).then_some("http"));
-    if let Some(protocol) = protocol.filter(|name| stored.defaults["Protocol"] != *name) {
-        let mut entry = or_new(&stored.defaults, "service-defaults");
-        entry["Protocol"] = protocol.into();
+    let is_inherited = wanted.other_owner(&stored.defaults).is_some();
+    if let Some(protocol) =
+        protocol.filter(|name| is_inherited || stored.defaults["Protocol"] != *name)
+    {
+        let entry = with_protocol(
+            or_new(&stored.defaults, "service-defaults"),
+            protocol,
+            wanted,
+        );
         push("set", entry, &stored.defaults);
     }
-    if let Some(sources) = changed_sources(&stored.intentions, declared.allowed.as_deref(), gateway)
-    {
+    if let Some(sources) = changed_sources(
+        namespace,
+        &stored.intentions,
+        declared.allowed.as_deref(),
+        gateway,
+    ) {
         let (verb, mut entry) = (
             if sources.is_empty() { "delete" } else { "set" },
             or_new(&stored.intentions, "service-intentions"),
@@ -189,19 +295,26 @@ fn operations(
         entry["Sources"] = sources.into();
         push(verb, entry, &stored.intentions);
     }
-    let mut route = json!({"Kind": "http-route", "Name": format!("{service}-labels")});
+    let mut route = new("http-route", &format!("{service}-labels"));
     match (&declared.route, gateway) {
         (Some((host, path)), Some(gateway)) => {
-            let declaration = format!("{gateway} {host}{path}");
-            if stored.route["Meta"]["weft-route"] != declaration.as_str() {
-                route["Meta"] = json!({key: value, "weft-route": declaration});
-                route["Parents"] = json!([{"Name": gateway}]);
+            let mut meta =
+                json!({key: value, ROUTE_META: route_declaration(declared, Some(gateway))});
+            if let Some(owner) = wanted.owner() {
+                meta[PROJECT_META] = owner.into();
+            }
+            if [ROUTE_META, PROJECT_META]
+                .iter()
+                .any(|key| stored.route["Meta"][key] != meta[key])
+            {
+                route["Meta"] = meta;
+                route["Parents"] = json!([reference(gateway, namespace)]);
                 route["Hostnames"] = [host]
                     .into_iter()
                     .filter(|host| !host.is_empty())
                     .cloned()
                     .collect();
-                route["Rules"] = json!([{"Matches": [{"Path": {"Match": "prefix", "Value": path}}], "Services": [{"Name": service}]}]);
+                route["Rules"] = json!([{"Matches": [{"Path": {"Match": "prefix", "Value": path}}], "Services": [reference(service, namespace)]}]);
                 push("set", route, &stored.route);
             }
         }
@@ -211,20 +324,31 @@ fn operations(
     operations
 }
 
-/// The sources that the intentions need; `None`: they have them.
+/// The sources that the intentions of a service in `namespace` need; `None`: they have them.
 fn changed_sources(
+    namespace: &str,
     stored: &Value,
     allowed: Option<&[String]>,
     gateway: Option<&str>,
 ) -> Option<Vec<Value>> {
-    let mut wanted: BTreeMap<&str, &str> = allowed.map(|_| ("*", "deny")).into_iter().collect();
+    let own = ServiceName::new(namespace, WILDCARD);
+    let allows = |key: &str| allowed.into_iter().flatten().any(|one| one == key);
+    // Denying the own namespace also denies the others. If it is allowed, they need a source of their own.
+    let denied = match allows(&own.key()) && !own.is_in_default() {
+        true => ALL_NAMESPACES.into(),
+        false => own.key(),
+    };
+    let denied = allowed
+        .filter(|_| !allows(ALL_NAMESPACES))
+        .map(|_| (denied.into_owned(), "deny"));
+    let mut wanted: BTreeMap<String, &str> = denied.into_iter().collect();
     wanted.extend(
         allowed
             .into_iter()
             .flatten()
             .map(String::as_str)
             .chain(gateway)
-            .map(|name| (name, "allow")),
+            .map(|name| (name.to_owned(), "allow")),
     );
     let (ours, mut sources): (Vec<_>, Vec<_>) = stored["Sources"]
         .as_array()
@@ -235,12 +359,13 @@ fn changed_sources(
     // What an operator has decided stays.
     wanted.retain(|name, _| {
         !sources.iter().any(|source| {
-            source["Name"] == *name && source["Peer"].as_str().unwrap_or_default().is_empty()
+            key_of(source, namespace) == *name
+                && source["Peer"].as_str().unwrap_or_default().is_empty()
         })
     });
     let has: BTreeMap<_, _> = ours
         .iter()
-        .filter_map(|source| source["Name"].as_str().zip(source["Action"].as_str()))
+        .filter_map(|source| Some((key_of(source, namespace), source["Action"].as_str()?)))
         .collect();
     if has == wanted {
         return None;
@@ -249,11 +374,11 @@ fn changed_sources(
         // Only servers may write these.
         source.retain(|name, _| !name.starts_with("Legacy"));
     }
-    sources.extend(
-        wanted
-            .into_iter()
-            .map(|(name, action)| json!({"Name": name, "Action": action, "Description": MARK})),
-    );
+    sources.extend(wanted.into_iter().map(|(key, action)| {
+        let mut source = reference(&key, namespace);
+        (source["Action"], source["Description"]) = (action.into(), MARK.into());
+        source
+    }));
     Some(sources)
 }
 
@@ -267,7 +392,7 @@ mod tests {
         let check = |allowed: Option<&[&str]>| {
             let allowed: Option<Vec<_>> =
                 allowed.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
-            let sources = changed_sources(&stored, allowed.as_deref(), None)?;
+            let sources = changed_sources("", &stored, allowed.as_deref(), None)?;
             Some(
                 sources
                     .iter()
@@ -287,24 +412,51 @@ mod tests {
     }
 
     #[test]
+    fn all_that_a_label_does_not_allow_is_denied_in_every_namespace() {
+        for (allowed, expected) in [
+            ("web", "shop/*=deny web=allow"),
+            ("shop/*", "*/*=deny shop/*=allow"),
+            ("*/*", "*/*=allow"),
+        ] {
+            let allowed = [allowed.to_owned()];
+            let sources = changed_sources("shop", &Value::Null, Some(&allowed), None).unwrap();
+            let words = sources
+                .iter()
+                .map(|one| format!("{}={}", key_of(one, "shop"), one["Action"]));
+            assert_eq!(
+                words.collect::<Vec<_>>().join(" ").replace('"', ""),
+                expected
+            );
+            assert_eq!(
+                changed_sources("shop", &json!({"Sources": sources}), Some(&allowed), None),
+                None
+            );
+        }
+    }
+
+    #[test]
     fn a_route_brings_its_protocol_and_its_intention_and_is_written_once() {
         let declared = DeclaredEntries {
             route: Some((String::new(), "/api".to_owned())),
             ..DeclaredEntries::default()
         };
-        let written = operations("api", &declared, Some("edge"), EntriesOfService::default());
+        let declared = WantedEntries {
+            declared,
+            ..WantedEntries::default()
+        };
+        let written = operations("api", &declared, Some("edge"), &EntriesOfService::default());
         let [defaults, intentions, route] = [0, 1, 2].map(|at| written[at]["Entry"].clone());
         assert_eq!(
             (&defaults["Protocol"], &intentions["Sources"][0]["Name"]),
             (&json!("http"), &json!("edge"))
         );
-        let stored = || EntriesOfService {
-            intentions: intentions.clone(),
-            defaults: defaults.clone(),
-            route: route.clone(),
+        let stored = EntriesOfService {
+            intentions,
+            defaults,
+            route,
         };
-        assert!(operations("api", &declared, Some("edge"), stored()).is_empty());
-        let removed = operations("api", &DeclaredEntries::default(), None, stored());
+        assert!(operations("api", &declared, Some("edge"), &stored).is_empty());
+        let removed = operations("api", &WantedEntries::default(), None, &stored);
         assert_eq!(
             removed.iter().map(|one| &one["Verb"]).collect::<Vec<_>>(),
             ["delete", "delete"]

@@ -1,6 +1,6 @@
 //! Decides what each running container becomes: which registrations, and whether it is captured or closed.
 //!
-//! Owns: addresses and ports of instances, which project a name belongs to, and the former addresses of services.
+//! Owns: addresses and ports of instances, and the former addresses of services.
 //! Never: does any IO.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,11 +11,16 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use weft_capture::CaptureRules;
 use weft_config::definition::{
-    CheckKind, ContainerNetwork, ContainerOrigin, ServiceDefinition, UnknownKeys,
+    CheckKind, ContainerNetwork, ContainerOrigin, ContainerProject, PROJECT_META,
+    ServiceDefinition, UnknownKeys,
 };
+use weft_proto::service_name::{ServiceName, key_in};
+use weft_proto::v1;
 
 use crate::container::{Container, RunningContainer};
-use crate::labels::{self, DeclaredEntries, LabelledService};
+use crate::declarations::{ContainerEntries, DeclarationResults, HostDeclarations, NameClaim};
+use crate::labels::{self, LabelledService};
+use crate::placement::{Placement, Placements};
 use crate::registrator;
 
 /// An instance turns critical if the engine has said nothing about it for this long.
@@ -31,168 +36,247 @@ pub(crate) struct PlannedContainer {
     pub(crate) asks_for_mesh: bool,
     /// `None`: it is closed if it asks for the mesh.
     pub(crate) capture: Option<CaptureRules>,
-    pub(crate) entries: Option<(String, DeclaredEntries)>,
     /// Why it has no instance.
     pub(crate) refusal: Option<String>,
     /// What does not work, although it has one.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Id of the check that has the health from the engine.
-pub(crate) fn health_check_id(instance: &str) -> String {
-    format!("container:{instance}")
+/// Key of the check that has the health from the engine.
+pub(crate) fn health_check_id(instance: &v1::Service) -> String {
+    key_in(
+        &instance.namespace,
+        &format!("container:{}", instance.short_id()),
+    )
 }
 
-/// Id of the check of a port that the image does not expose.
-pub(crate) fn port_check_id(instance: &str) -> String {
-    format!("container:{instance}:port")
+/// Key of the check of a port that the image does not expose.
+pub(crate) fn port_check_id(instance: &v1::Service) -> String {
+    format!("{}:port", health_check_id(instance))
+}
+
+/// The running containers, oldest first.
+pub(crate) type PlannedContainers<'a> =
+    Vec<(&'a Container, &'a RunningContainer, PlannedContainer)>;
+
+/// A container with the services that its labels ask for.
+struct LabelledContainer<'a> {
+    container: &'a Container,
+    /// In the form of a namespace; empty: none.
+    project: String,
+    services: Result<Vec<LabelledService>, String>,
+}
+
+impl LabelledContainer<'_> {
+    /// The service that needs a placement. Only weft's labels ask for one, and they declare a single service.
+    fn claim(&self) -> Option<ServiceName<'_>> {
+        let service = self.services.iter().flatten().next()?;
+        (!service.is_shared && !self.project.is_empty())
+            .then(|| ServiceName::new(&self.project, &service.name))
+    }
 }
 
 pub(crate) struct InstancePlanner {
     helper: PathBuf,
-    /// The service of the mesh that an address has last belonged to. Programs such as nginx look a name up only once.
-    services_by_address: BTreeMap<IpAddr, String>,
-    /// The Compose project that a service name belongs to.
-    owners: BTreeMap<String, String>,
-    /// Ids of the containers that an earlier agent has registered. Their projects keep their names.
-    inherited: BTreeSet<String>,
+    mirrors_projects: bool,
+    /// The key and the project of the service of the mesh that an address has last belonged to. Programs such as nginx look a name up only once.
+    services_by_address: BTreeMap<IpAddr, (String, Option<String>)>,
+    /// Where an earlier agent has registered containers, by their id.
+    inherited: BTreeMap<String, Placement>,
 }
 
 impl InstancePlanner {
-    /// `known`: the addresses of the services that an earlier agent has registered.
-    pub(crate) fn new(
+    /// `registered`: the instances that an earlier agent has made of containers.
+    pub(crate) fn new<'a>(
         helper: PathBuf,
-        known: BTreeMap<IpAddr, String>,
-        inherited: BTreeSet<String>,
+        mirrors_projects: bool,
+        registered: impl IntoIterator<Item = (&'a v1::Service, &'a ContainerOrigin)>,
     ) -> Self {
+        let (mut services_by_address, mut inherited) = (BTreeMap::new(), BTreeMap::new());
+        for (service, origin) in registered {
+            let placement = match service.namespace.is_empty() {
+                true => Placement::Default,
+                false => Placement::Namespace,
+            };
+            inherited.insert(origin.id.clone(), placement);
+            let project = service.meta.get(PROJECT_META).map(ToString::to_string);
+            for address in origin.network.iter().flat_map(|network| &network.addresses) {
+                services_by_address.insert(*address, (service.name.clone(), project.clone()));
+            }
+        }
         Self {
             helper,
-            services_by_address: known,
-            owners: BTreeMap::new(),
+            mirrors_projects,
+            services_by_address,
             inherited,
         }
     }
 
-    /// Plans the running containers, oldest first. `token`: that of their registrations.
+    /// Plans the running containers by the `results` of earlier declarations, and returns the current ones. `token`: that of their
+    /// registrations.
     pub(crate) fn plan<'a>(
         &mut self,
         containers: &'a [Container],
+        results: &DeclarationResults,
         token: &str,
-    ) -> Vec<(&'a Container, &'a RunningContainer, PlannedContainer)> {
-        let mut all: Vec<_> = containers
+    ) -> (PlannedContainers<'a>, HostDeclarations) {
+        let labelled = containers.iter().map(|container| LabelledContainer {
+            container,
+            project: container.project(),
+            services: wanted_services(container),
+        });
+        let mut all: Vec<_> = labelled.collect();
+        all.sort_by_key(|one| (one.container.created, &one.container.name));
+        let host = self.declarations(&all);
+        let running = all
             .iter()
-            .map(|container| (container, wanted_services(container)))
-            .collect();
-        all.sort_by_key(|(container, _)| (container.created, &container.name));
-        self.choose_owners(&all);
-        let mut running = Vec::new();
-        for (container, wanted) in all {
-            let Some(state) = &container.running else {
-                continue;
-            };
-            let wanted = wanted.and_then(|services| self.admit(container, state, services));
-            let in_mesh = wanted
+            .filter_map(|one| Some((one, one.container.running.as_ref()?)));
+        let mut taken = BTreeSet::new();
+        for (one, state) in running.clone() {
+            let in_mesh = one
+                .services
                 .iter()
                 .flatten()
                 .find(|service| service.mesh.is_some());
+            let key = in_mesh.zip(self.namespace(one, &results.placements));
+            let key = key.map(|(service, namespace)| key_in(namespace, &service.name));
             for address in &state.addresses {
-                match in_mesh {
-                    Some(service) => self
-                        .services_by_address
-                        .insert(*address, service.name.clone()),
+                taken.insert(*address);
+                match &key {
+                    Some(key) => {
+                        let owner = one.claim().map(|_| one.project.clone());
+                        self.services_by_address
+                            .insert(*address, (key.clone(), owner))
+                    }
                     None => self.services_by_address.remove(address),
                 };
             }
-            running.push((container, state, wanted));
         }
-        let taken: BTreeSet<_> = running
-            .iter()
-            .flat_map(|(_, state, _)| state.addresses.iter().copied())
-            .collect();
         if self.services_by_address.len() > taken.len() + FORMER_ADDRESSES_MAX {
             self.services_by_address
                 .retain(|address, _| taken.contains(address));
         }
-        let planned = running.into_iter().map(|(container, state, wanted)| {
-            let planned = wanted
-                .and_then(|services| self.plan_one((container, state), &services, &taken, token));
+        let planned = running.map(|(one, state)| {
+            let services = one.services.as_ref().map_err(Clone::clone);
+            let planned = services.and_then(|services| {
+                let name = services.first().map_or("", |service| &service.name);
+                let problems = results.problems.get(&key_in(&one.project, name));
+                let problems = problems.cloned().unwrap_or_default();
+                let Some(namespace) = self.namespace(one, &results.placements) else {
+                    return waiting(services, state, problems);
+                };
+                let project = self.project(one, &host, &results.placements);
+                let mut planned =
+                    self.plan_one((one, state), (namespace, project), &taken, token)?;
+                planned.warnings.extend(problems);
+                Ok(planned)
+            });
             let planned = planned.unwrap_or_else(|why| PlannedContainer {
                 refusal: Some(why),
                 ..PlannedContainer::default()
             });
+            let asks_for_mesh = labels::asks_for_mesh(&one.container.labels);
             (
-                container,
+                one.container,
                 state,
                 PlannedContainer {
-                    asks_for_mesh: labels::asks_for_mesh(&container.labels),
+                    asks_for_mesh,
                     ..planned
                 },
             )
         });
-        planned.collect()
+        (planned.collect(), host)
     }
 
-    /// A name stays with its project as long as that has a container for it, also a stopped one; then the oldest running one gets it.
-    fn choose_owners(&mut self, all: &[(&Container, Result<Vec<LabelledService>, String>)]) {
-        let claims = all.iter().flat_map(|(container, wanted)| {
-            wanted
-                .iter()
-                .flatten()
-                .map(move |service| (*container, service))
-        });
-        let mut claims: Vec<_> = claims
-            .filter(|(container, service)| !service.is_shared && !container.project().is_empty())
-            .collect();
-        claims.sort_by_key(|(container, _)| !self.inherited.contains(&container.id));
-        self.owners.retain(|name, project| {
-            claims
-                .iter()
-                .any(|(container, service)| service.name == *name && container.project() == project)
-        });
-        for (container, service) in claims
-            .into_iter()
-            .filter(|(container, _)| container.running.is_some())
-        {
-            self.owners
-                .entry(service.name.clone())
-                .or_insert_with(|| container.project().to_owned());
+    fn declarations(&self, all: &[LabelledContainer<'_>]) -> HostDeclarations {
+        let mut host = HostDeclarations::default();
+        for one in all {
+            // Registrator's services have no project, and declare nothing.
+            let first = one.services.iter().flatten().next();
+            let Some(labelled) =
+                first.filter(|service| service.mesh.is_some() || !service.is_shared)
+            else {
+                continue;
+            };
+            let service = key_in(&one.project, &labelled.name);
+            let state = one.container.running.as_ref();
+            let is_running = state.is_some_and(|state| check_network(labelled, state).is_ok());
+            host.projects.insert(one.project.clone());
+            if let Some((_, declared)) = labelled.mesh.as_ref().filter(|_| is_running) {
+                host.entries.push(ContainerEntries {
+                    service: service.clone(),
+                    is_claimed: one.claim().is_some(),
+                    declared: declared.clone(),
+                });
+            }
+            if one.claim().is_some() {
+                let inherited = self.inherited.get(&one.container.id).copied();
+                host.claims.push(NameClaim {
+                    service,
+                    is_running,
+                    inherited,
+                });
+            } else {
+                host.shared.insert(service);
+            }
         }
+        host
     }
 
-    fn admit(
+    /// The namespace of a container's services; `None`: not decided yet.
+    fn namespace<'c>(
         &self,
-        container: &Container,
-        state: &RunningContainer,
-        services: Vec<LabelledService>,
-    ) -> Result<Vec<LabelledService>, String> {
-        for service in &services {
-            let project = container.project();
-            if let Some(owner) = self
-                .owners
-                .get(&service.name)
-                .filter(|owner| *owner != project && !project.is_empty() && !service.is_shared)
-            {
-                return Err(format!(
-                    "the name {} belongs to the project {owner}: choose another weft.service, or set weft.shared=true",
-                    service.name
-                ));
-            }
-            if service.mesh.is_some() && (state.namespace.is_none() || state.addresses.is_empty()) {
-                return Err("the mesh needs a container with a network and an address of its own: remove its network_mode".to_owned());
-            }
+        one: &'c LabelledContainer<'_>,
+        placements: &Placements,
+    ) -> Option<&'c str> {
+        let Some(service) = one.claim() else {
+            return Some("");
+        };
+        let inherited = self.inherited.get(&one.container.id).copied();
+        match placements.get(service).or(inherited)? {
+            Placement::Default => Some(""),
+            Placement::Namespace => Some(&one.project),
+            Placement::FormerlyNamespace => None,
         }
-        Ok(services)
+    }
+
+    fn project(
+        &self,
+        one: &LabelledContainer<'_>,
+        host: &HostDeclarations,
+        placements: &Placements,
+    ) -> Option<ContainerProject> {
+        let claimed = host
+            .claims
+            .iter()
+            .map(|claim| ServiceName::parse(&claim.service));
+        // In `default`, a service of the project and one of a machine with its name are the same.
+        let in_namespace = claimed.filter(|service| {
+            service.is_in(&one.project)
+                && (self.mirrors_projects || placements.get(*service) == Some(Placement::Namespace))
+        });
+        (!one.project.is_empty()).then(|| ContainerProject {
+            name: one.project.clone(),
+            namespace: one.project.clone(),
+            services: in_namespace
+                .map(|service| service.name().to_owned())
+                .collect(),
+            is_shared: one.claim().is_none(),
+        })
     }
 
     fn plan_one(
         &self,
-        (container, state): (&Container, &RunningContainer),
-        services: &[LabelledService],
+        (one, state): (&LabelledContainer<'_>, &RunningContainer),
+        (namespace, project): (&str, Option<ContainerProject>),
         taken: &BTreeSet<IpAddr>,
         token: &str,
     ) -> Result<PlannedContainer, String> {
+        let (container, services) = (one.container, one.services.as_ref()?);
+        let owner = one.claim().map(ServiceName::namespace);
         let mut planned = PlannedContainer::default();
         for service in services {
+            check_network(service, state)?;
             let suffix = service
                 .port
                 .filter(|_| services.len() > 1)
@@ -202,11 +286,15 @@ impl InstancePlanner {
                 .id
                 .clone()
                 .unwrap_or_else(|| format!("docker-{}{suffix}", container.name));
-            let mut definition = ServiceDefinition::parse(
-                &registration(&id, service, state, token),
-                UnknownKeys::Ignore,
-            )
-            .map_err(|why| why.to_string())?;
+            let mut body = registration(&id, service, state, token);
+            if !namespace.is_empty() {
+                body["Namespace"] = namespace.into();
+            }
+            if let Some(owner) = owner {
+                body["Meta"][PROJECT_META] = owner.into();
+            }
+            let mut definition = ServiceDefinition::parse(&body, UnknownKeys::Ignore)
+                .map_err(|why| why.to_string())?;
             let mut origin = ContainerOrigin {
                 id: container.id.clone(),
                 network: None,
@@ -215,7 +303,11 @@ impl InstancePlanner {
                 let former = self
                     .services_by_address
                     .iter()
-                    .filter(|(address, name)| **name == service.name && !taken.contains(address));
+                    .filter(|(address, (key, of))| {
+                        *key == definition.service.name
+                            && of.as_deref().is_none_or(|of| Some(of) == owner)
+                            && !taken.contains(address)
+                    });
                 let addresses = state
                     .addresses
                     .iter()
@@ -227,12 +319,10 @@ impl InstancePlanner {
                     namespace: namespace.clone(),
                     resolver: state.resolver,
                     addresses,
+                    project: project.clone(),
                     pod: None,
                 });
-                planned.capture = Some(CaptureRules {
-                    resolver: state.resolver,
-                    ..rules.clone()
-                });
+                planned.capture = Some(capture_rules(rules, state));
                 if definition.service.port == 0
                     && (entries.route.is_some()
                         || entries
@@ -244,7 +334,6 @@ impl InstancePlanner {
                         .warnings
                         .push("it has callers, but no port: add expose or weft.port".to_owned());
                 }
-                planned.entries = Some((service.name.clone(), entries.clone()));
                 let closed = state
                     .ports
                     .iter()
@@ -264,6 +353,39 @@ impl InstancePlanner {
             planned.instances.push(definition);
         }
         Ok(planned)
+    }
+}
+
+/// A container whose service is not placed yet. In the mesh it is held like one that waits for its proxy.
+fn waiting(
+    services: &[LabelledService],
+    state: &RunningContainer,
+    problems: Vec<String>,
+) -> Result<PlannedContainer, String> {
+    services
+        .iter()
+        .try_for_each(|service| check_network(service, state))?;
+    let mesh = services.iter().find_map(|service| service.mesh.as_ref());
+    match problems.into_iter().next() {
+        Some(why) => Err(why),
+        None => Ok(PlannedContainer {
+            capture: mesh.map(|(rules, _)| capture_rules(rules, state)),
+            ..PlannedContainer::default()
+        }),
+    }
+}
+
+fn capture_rules(labelled: &CaptureRules, state: &RunningContainer) -> CaptureRules {
+    CaptureRules {
+        resolver: state.resolver,
+        ..labelled.clone()
+    }
+}
+
+fn check_network(service: &LabelledService, state: &RunningContainer) -> Result<(), String> {
+    match service.mesh.is_some() && (state.namespace.is_none() || state.addresses.is_empty()) {
+        true => Err("the mesh needs a container with a network and an address of its own: remove its network_mode".to_owned()),
+        false => Ok(()),
     }
 }
 
@@ -305,13 +427,13 @@ fn registration(
     let target = std::net::SocketAddr::new(address.unwrap_or([127, 0, 0, 1].into()), port);
     let interval = service.check_interval.as_deref().unwrap_or(CHECK_INTERVAL);
     let mut checks =
-        vec![json!({"CheckID": health_check_id(id), "Name": "Container", "TTL": HEALTH_TTL})];
+        vec![json!({"CheckID": format!("container:{id}"), "Name": "Container", "TTL": HEALTH_TTL})];
     if let Some(path) = &service.check_path {
         let url = format!("http://{target}/{}", path.trim_start_matches('/'));
         checks.push(json!({"CheckID": format!("container:{id}:http"), "Name": "HTTP", "HTTP": url, "Interval": interval}));
     }
     if service.checks_port || (service.port.is_some() && !state.ports.contains_key(&own)) {
-        checks.push(json!({"CheckID": port_check_id(id), "Name": "Port", "TCP": target.to_string(), "Interval": interval}));
+        checks.push(json!({"CheckID": format!("container:{id}:port"), "Name": "Port", "TCP": target.to_string(), "Interval": interval}));
     }
     let address = address
         .map(|address| address.to_string())
@@ -330,11 +452,11 @@ fn registration(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::labels::written;
 
-    fn container(number: u8, labels: &str, ports: &[(u16, &str)]) -> Container {
+    pub(crate) fn container(number: u8, labels: &str, ports: &[(u16, &str)]) -> Container {
         Container {
             id: format!("id{number}"),
             name: format!("c{number}"),
@@ -353,16 +475,20 @@ mod tests {
         }
     }
 
-    fn plan(planner: &mut InstancePlanner, containers: &[Container]) -> Vec<PlannedContainer> {
+    pub(crate) fn plan(
+        planner: &mut InstancePlanner,
+        containers: &[Container],
+    ) -> Vec<PlannedContainer> {
         planner
-            .plan(containers, "")
+            .plan(containers, &DeclarationResults::default(), "")
+            .0
             .into_iter()
             .map(|(.., planned)| planned)
             .collect()
     }
 
     fn planner() -> InstancePlanner {
-        InstancePlanner::new(PathBuf::new(), BTreeMap::new(), BTreeSet::new())
+        InstancePlanner::new(PathBuf::new(), false, [])
     }
 
     #[test]
@@ -396,49 +522,47 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stays_with_its_project_while_that_replaces_its_containers() {
-        let of = |number, project: &str| {
-            container(
-                number,
-                &format!("weft.service=db weft.mesh=true com.docker.compose.project={project}"),
-                &[],
-            )
-        };
-        let refused = |planned: Vec<PlannedContainer>| {
-            planned
-                .iter()
-                .map(|one| one.asks_for_mesh && one.capture.is_none() && one.instances.is_empty())
-                .collect::<Vec<_>>()
-        };
-        let mut planner = planner();
+    fn a_container_of_a_project_is_held_until_its_service_is_placed() {
+        let labels = "weft.service=db weft.mesh=true weft.port=1 com.docker.compose.project=shop";
+        let containers = [container(2, labels, &[])];
+        let waiting = plan(&mut planner(), &containers).remove(0);
+        assert!(
+            waiting.instances.is_empty() && waiting.capture.is_some() && waiting.refusal.is_none()
+        );
+        let mut results = DeclarationResults::default();
+        results
+            .placements
+            .set(ServiceName::parse("shop/db"), Placement::Namespace);
+        let (planned, _) = planner().plan(&containers, &results, "");
+        let ServiceDefinition {
+            service,
+            checks,
+            container,
+            ..
+        } = &planned[0].2.instances[0];
         assert_eq!(
-            refused(plan(&mut planner, &[of(2, "shop"), of(3, "mail")])),
-            [false, true]
+            (&*service.id, &*service.name),
+            ("shop/docker-c2", "shop/db")
         );
         assert_eq!(
-            refused(plan(
-                &mut planner,
-                &[
-                    Container {
-                        running: None,
-                        ..of(2, "shop")
-                    },
-                    of(3, "mail")
-                ]
-            )),
-            [true]
+            service
+                .meta
+                .get(PROJECT_META)
+                .map(ToString::to_string)
+                .unwrap(),
+            "shop"
         );
-        assert_eq!(
-            refused(plan(&mut planner, &[of(3, "mail"), of(4, "shop")])),
-            [true, false]
-        );
-        assert_eq!(refused(plan(&mut planner, &[of(3, "mail")])), [false]);
-        let mut restarted =
-            InstancePlanner::new(PathBuf::new(), BTreeMap::new(), ["id4".to_owned()].into());
-        assert_eq!(
-            refused(plan(&mut restarted, &[of(3, "mail"), of(4, "shop")])),
-            [true, false]
-        );
+        let ids: Vec<_> = checks.iter().map(|check| check.id.clone()).collect();
+        assert_eq!(ids, [health_check_id(service), port_check_id(service)]);
+        let project = container
+            .as_ref()
+            .unwrap()
+            .network
+            .clone()
+            .unwrap()
+            .project
+            .unwrap();
+        assert_eq!(project.services, ["db".to_owned()].into());
     }
 
     #[test]

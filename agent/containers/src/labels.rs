@@ -8,6 +8,10 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_base::nearest_name;
 use weft_capture::CaptureRules;
+use weft_config::definition::PROJECT_META;
+use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
+
+use crate::placement::namespace_of;
 
 const PREFIX: &str = "weft.";
 const META: &str = "weft.meta.";
@@ -47,7 +51,7 @@ pub(crate) struct LabelledService {
     pub(crate) check_path: Option<String>,
     pub(crate) checks_port: bool,
     pub(crate) check_interval: Option<String>,
-    /// Whether other Compose projects may have instances of it.
+    /// Whether it belongs to no project, and so is in `default`.
     pub(crate) is_shared: bool,
     /// `None`: it is not in the mesh.
     pub(crate) mesh: Option<(CaptureRules, DeclaredEntries)>,
@@ -102,6 +106,9 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
             Some(known) => format!("there is no label {name}; did you mean {known}?"),
             None => format!("there is no label {name}"),
         });
+    }
+    if labels.contains_key(&format!("{META}{PROJECT_META}")) {
+        return Err(format!("weft sets the metadata {PROJECT_META} itself"));
     }
     let get = |name: &str| labels.get(name).map(|value| value.trim().to_owned());
     let is_in_mesh = flag(labels, MESH)?;
@@ -167,12 +174,9 @@ fn capture_rules(labels: &Labels) -> Result<CaptureRules, String> {
 }
 
 fn declared_entries(labels: &Labels) -> Result<DeclaredEntries, String> {
-    let caller = |name: &String| {
-        if name == "*" {
-            Ok(name.clone())
-        } else {
-            service_name("weft.allow", name)
-        }
+    let caller = |text: &String| match text.strip_suffix(WILDCARD) {
+        Some("" | "*/") => Ok(text.clone()),
+        _ => reference("weft.allow", text, true),
     };
     let allowed = labels
         .get("weft.allow")
@@ -205,7 +209,7 @@ fn declared_entries(labels: &Labels) -> Result<DeclaredEntries, String> {
     };
     let gateway = labels
         .get("weft.gateway")
-        .map(|name| service_name("weft.gateway", name))
+        .map(|name| reference("weft.gateway", name, false))
         .transpose()?;
     Ok(DeclaredEntries {
         allowed,
@@ -213,6 +217,23 @@ fn declared_entries(labels: &Labels) -> Result<DeclaredEntries, String> {
         route,
         gateway,
     })
+}
+
+/// `NAME` or `NAMESPACE/NAME`. A project with underscores may be written as Compose has it.
+fn reference(label: &str, text: &str, may_be_all: bool) -> Result<String, String> {
+    let parsed = ServiceName::parse(text);
+    let name = match parsed.name() {
+        WILDCARD if may_be_all => WILDCARD.to_owned(),
+        name => service_name(label, name)?,
+    };
+    if parsed.name() == text {
+        return Ok(name);
+    }
+    let written = service_name(label, parsed.namespace())?;
+    match parse_namespace(&written) {
+        Ok(_) => Ok(format!("{written}/{name}")),
+        Err(_) => Ok(format!("{}/{name}", namespace_of(&written))),
+    }
 }
 
 pub(crate) fn service_name(label: &str, name: &str) -> Result<String, String> {
@@ -314,6 +335,7 @@ mod tests {
             ),
             ("weft.mesh=true", "weft.service is missing", true),
             ("weft.service=a weft.port=0", "is not a port", false),
+            ("weft.service=a weft.meta.weft-project=b", "itself", false),
             ("weft.service=a/b", "is not a name", false),
             (
                 "weft.service=a weft.colour=red",
@@ -325,6 +347,25 @@ mod tests {
             let found = parse(&labels).unwrap_err();
             assert!(found.contains(error), "{words}: {found}");
             assert_eq!(asks_for_mesh(&labels), is_closed, "{words}");
+        }
+    }
+
+    #[test]
+    fn a_caller_may_have_a_namespace() {
+        let allowed = |text: &str| {
+            Some(
+                declared_entries(&written(&format!("weft.allow={text}")))
+                    .ok()?
+                    .allowed?
+                    .join(","),
+            )
+        };
+        assert_eq!(
+            allowed("Web,*,Shop/Web,shop/*,*/*,default/web,my_shop/web,my--shop/*").unwrap(),
+            "web,*,shop/web,shop/*,*/*,default/web,my--shop/web,my--shop/*"
+        );
+        for text in ["*/web", "/web", "shop/", "a/b/c", "a.b/web", "web*"] {
+            assert_eq!(allowed(text), None, "{text}");
         }
     }
 

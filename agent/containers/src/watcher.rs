@@ -15,11 +15,12 @@ use weft_config::definition::{CheckStatus, RegistrationSource, ServiceDefinition
 use weft_local::{LocalState, RegisterOptions};
 use weft_proto::clock::Clock;
 
+use crate::api::AgentHttpApi;
 use crate::container::{BridgeNetwork, Container, RunningContainer};
+use crate::declarations::{DeclarationResults, DeclarationWriter, HostDeclarations};
 use crate::engine::{ContainerEngine, EngineEvent};
-use crate::entries::{self, ConfigEntryApi};
 use crate::instances::{InstancePlanner, PlannedContainer, health_check_id, port_check_id};
-use crate::labels::{DeclaredEntries, asks_for_mesh};
+use crate::labels::asks_for_mesh;
 use crate::protection::{ContainerProtection, ProtectionState};
 use crate::status::{ContainerStatus, ContainerStatuses};
 
@@ -43,7 +44,14 @@ pub struct WatcherConfig {
     pub token: Box<dyn Fn() -> Arc<str> + Send + Sync>,
     /// Called while no helper answers.
     pub start_helper: Box<dyn FnMut() + Send + Sync>,
-    pub api: Arc<dyn ConfigEntryApi>,
+    /// With that secret.
+    pub api: Arc<dyn AgentHttpApi>,
+    /// With the agent's token for DNS.
+    pub dns_api: Arc<dyn AgentHttpApi>,
+    /// Whether each Compose project is a namespace.
+    pub mirrors_projects: bool,
+    /// Keeps which project each name belongs to.
+    pub names_file: Option<PathBuf>,
     pub local: LocalState,
     pub statuses: ContainerStatuses,
     pub clock: Arc<dyn Clock>,
@@ -64,8 +72,8 @@ pub struct ContainerWatcher {
     /// When a container was sent its stop signal, by id.
     stopping: BTreeMap<String, Duration>,
     registered: BTreeMap<String, RegisteredInstance>,
-    declared: watch::Sender<BTreeMap<String, DeclaredEntries>>,
-    entry_errors: watch::Receiver<BTreeMap<String, String>>,
+    declared: watch::Sender<Option<HostDeclarations>>,
+    results: watch::Receiver<DeclarationResults>,
 }
 
 struct RegisteredInstance {
@@ -79,35 +87,23 @@ impl ContainerWatcher {
     /// Runs until it is dropped. Registrations and rules stay, for the next agent.
     pub fn run(config: WatcherConfig) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let ((declared, to_write), (errors, entry_errors)) = (
-                watch::channel(BTreeMap::new()),
-                watch::channel(BTreeMap::new()),
+            let (declared, to_write) = watch::channel(None);
+            let (writer, results) = DeclarationWriter::new(
+                (config.api.clone(), config.dns_api.clone()),
+                config.mirrors_projects,
+                config.names_file.clone(),
             );
             let services = config.local.services();
-            let networks = services
+            let registered = services
                 .values()
                 .filter(|local| !local.is_sidecar)
-                .filter_map(|local| {
-                    Some((
-                        local.container.as_ref()?.network.as_ref()?,
-                        &local.service.name,
-                    ))
-                });
-            let known = networks
-                .flat_map(|(network, name)| {
-                    network
-                        .addresses
-                        .iter()
-                        .map(|address| (*address, name.clone()))
-                })
-                .collect();
-            let inherited = services
-                .values()
-                .filter_map(|local| Some(local.container.as_ref()?.id.clone()))
-                .collect();
-            let writing = entries::follow(config.api.clone(), to_write, errors);
+                .filter_map(|local| Some((&local.service, local.container.as_deref()?)));
             let mut watcher = Self {
-                planner: InstancePlanner::new(config.helper_socket.clone(), known, inherited),
+                planner: InstancePlanner::new(
+                    config.helper_socket.clone(),
+                    config.mirrors_projects,
+                    registered,
+                ),
                 protection: ContainerProtection::new(config.helper_socket.clone()),
                 config,
                 containers: Vec::new(),
@@ -118,9 +114,9 @@ impl ContainerWatcher {
                 stopping: BTreeMap::new(),
                 registered: BTreeMap::new(),
                 declared,
-                entry_errors,
+                results,
             };
-            tokio::join!(writing, async {
+            tokio::join!(writer.follow(to_write), async {
                 loop {
                     let error = watcher.follow_engine().await;
                     watcher.engine_error = Some(format!(
@@ -160,7 +156,7 @@ impl ContainerWatcher {
                 .min(next_full_read.saturating_sub(self.config.clock.monotonic()));
             let mut next = tokio::select! {
                 event = events.next() => Some(event),
-                _ = self.entry_errors.changed() => None,
+                _ = self.results.changed() => None,
                 () = tokio::time::sleep(pause) => None,
             };
             while let Some(event) = next {
@@ -246,7 +242,12 @@ impl ContainerWatcher {
             return RETRY_PAUSE;
         }
         let containers = self.containers.clone();
-        let mut planned = self.planner.plan(&containers, &(self.config.token)());
+        let results = self.results.borrow_and_update().clone();
+        let (mut planned, declared) =
+            self.planner
+                .plan(&containers, &results, &(self.config.token)());
+        self.declared
+            .send_if_modified(|was| was.replace(declared.clone()) != Some(declared));
         self.register(&mut planned).await;
         let now = self.config.clock.monotonic();
         let in_mesh = planned.iter().filter(|(.., one)| one.asks_for_mesh);
@@ -261,13 +262,6 @@ impl ContainerWatcher {
         if self.engine_error.is_none() {
             self.protection.admit(&containers, &self.bridges, now).await;
         }
-        // The newest container of a service decides.
-        let declared: BTreeMap<_, _> = planned
-            .iter()
-            .filter_map(|(.., one)| one.entries.clone())
-            .collect();
-        self.declared
-            .send_if_modified(|was| std::mem::replace(was, declared.clone()) != declared);
         let needs_helper = containers
             .iter()
             .any(|container| asks_for_mesh(&container.labels));
@@ -404,14 +398,14 @@ impl ContainerWatcher {
             }
         }
         let report = Some((health.clone(), self.read_at));
-        for id in planned
+        for service in planned
             .instances
             .iter()
-            .map(|definition| &definition.service.id)
+            .map(|definition| &definition.service)
         {
             let Some(instance) = self
                 .registered
-                .get_mut(id)
+                .get_mut(&service.id)
                 .filter(|instance| instance.health != report)
             else {
                 continue;
@@ -420,7 +414,7 @@ impl ContainerWatcher {
             if self
                 .config
                 .local
-                .update_ttl(&health_check_id(id), health.0, &health.1)
+                .update_ttl(&health_check_id(service), health.0, &health.1)
                 .await
                 .is_ok()
             {
@@ -452,7 +446,10 @@ impl ContainerWatcher {
             Some((ProtectionState::Closed, _)) if planned.capture.is_none() => "closed",
             Some((ProtectionState::Closed, since)) if now < *since + STARTING_MAX => "starting",
             Some((ProtectionState::Closed, _)) => {
-                problems.push("its proxy does not listen; weft proxy status shows why".to_owned());
+                problems.push(match planned.instances.is_empty() {
+                    true => "it waits for the servers to say whether its name is free".to_owned(),
+                    false => "its proxy does not listen; weft proxy status shows why".to_owned(),
+                });
                 "closed"
             }
             Some((ProtectionState::Unknown(why), _)) => {
@@ -477,10 +474,7 @@ impl ContainerWatcher {
             {
                 continue;
             }
-            let check = self
-                .config
-                .local
-                .check(&port_check_id(&definition.service.id));
+            let check = self.config.local.check(&port_check_id(&definition.service));
             let failed = check.filter(|check| check.record.output.contains("refused"));
             problems.extend(failed.map(|_| {
                 format!(
@@ -490,11 +484,6 @@ impl ContainerWatcher {
                 )
             }));
         }
-        let error = planned
-            .entries
-            .as_ref()
-            .and_then(|(service, _)| self.entry_errors.borrow().get(service).cloned());
-        problems.extend(error.map(|why| format!("what its labels declare is not written: {why}")));
         Some(ContainerStatus {
             id: container.id.clone(),
             name: container.name.clone(),

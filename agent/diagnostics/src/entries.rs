@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use weft_base::shell_word;
+use weft_catalog::intention::is_wildcard;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CHAIN, CheckFacts, ENTRIES};
@@ -64,7 +65,7 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
     let known = KnownServices::read(facts)?;
     let entries = facts.rows(ENTRIES)?.into_iter();
     let entries = entries.filter(|entry| entry["Kind"] == "service-intentions");
-    let is_unknown = |name: &str| name != "*" && !known.contains(name);
+    let is_unknown = |name: &str| !is_wildcard(name) && !known.contains(name);
     let mut unknown = BTreeSet::new();
     for entry in entries {
         let destination = field_text(entry, "Name");

@@ -11,9 +11,11 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use weft_proto::clock::{Clock, rfc3339};
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::WILDCARD;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::local_test::{LocalTest, LocalTestResult};
+use super::namespaces;
 use super::source::FactSource;
 use super::verdict::CheckVerdict;
 
@@ -342,7 +344,27 @@ fn scope_of(path: &str) -> CheckScope {
     }
 }
 
+/// Sends a request, for all namespaces if it has any.
 async fn send(
+    source: &dyn FactSource,
+    path: &str,
+    query: &[(&str, &str)],
+) -> Result<Value, String> {
+    if !namespaces::LISTS.contains(&path) {
+        return send_unchanged(source, path, query).await;
+    }
+    match send_unchanged(source, path, &[query, &[("ns", WILDCARD)]].concat()).await {
+        Ok(mut answer) => {
+            namespaces::use_keys(path, &mut answer);
+            Ok(answer)
+        }
+        // Older agents and servers refuse the parameter.
+        Err(why) if why.contains(" 400") => send_unchanged(source, path, query).await,
+        Err(why) => Err(why),
+    }
+}
+
+async fn send_unchanged(
     source: &dyn FactSource,
     path: &str,
     query: &[(&str, &str)],

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use weft_proto::service_name::ServiceName;
+
 use super::facts::{CheckFacts, ENTRIES, OVERVIEW};
 use super::text::field_text;
 use super::verdict::CheckVerdict;
@@ -40,10 +42,24 @@ impl KnownServices {
         self.names.contains_key(&name.to_ascii_lowercase())
     }
 
-    /// The most similar name, if it is similar enough to be a plausible correction.
+    /// A plausible correction: this name in another namespace, or a similar one in its own.
     pub(crate) fn most_similar(&self, name: &str) -> Option<&str> {
         let wanted = name.to_ascii_lowercase();
-        weft_base::nearest_name(&wanted, &self.names, weft_base::likely_edits(name))
+        let wanted = ServiceName::parse(&wanted);
+        let names = self
+            .names
+            .iter()
+            .map(|(key, name)| (ServiceName::parse(key), name));
+        let elsewhere = names
+            .clone()
+            .find(|(other, _)| other.name() == wanted.name());
+        let siblings = names.filter(|(other, _)| other.is_in(wanted.namespace()));
+        let siblings = siblings.map(|(other, name)| (other.name(), name));
+        let edits = weft_base::likely_edits(wanted.name());
+        let nearest = weft_base::nearest_name(wanted.name(), siblings, edits);
+        elsewhere
+            .map(|(_, name)| name)
+            .or(nearest)
             .map(String::as_str)
     }
 

@@ -26,6 +26,7 @@ mod locks;
 mod mesh;
 mod mesh_proxies;
 mod metrics;
+mod namespaces;
 mod other_agents;
 mod own_tokens;
 mod run;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use weft_proto::service_name::ServiceName;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, ENTRIES, PROXIES, SELF, SERVICES};
@@ -244,7 +245,7 @@ fn settings(facts: &CheckFacts) -> CheckResult {
 
 /// Whether the addresses of a proxy can be tested from the agent's network.
 fn is_in_host_network(proxy: &&Value) -> bool {
-    !weft_catalog::mesh::is_of_nomad(&field_text(proxy, "ID"))
+    !weft_catalog::mesh::is_of_nomad(ServiceName::parse(&field_text(proxy, "ID")).name())
 }
 
 /// Address of the service behind a registered sidecar.
@@ -265,12 +266,10 @@ fn services(facts: &CheckFacts) -> CheckResult {
     let checks = facts.response(crate::facts::CHECKS)?;
     // Its ports refuse every connection from here.
     let is_container = |proxy: &Value| {
-        checks
-            .get(format!(
-                "container:{}",
-                field_text(&proxy["Proxy"], "DestinationServiceID")
-            ))
-            .is_some()
+        let key = field_text(&proxy["Proxy"], "DestinationServiceID");
+        let instance = ServiceName::parse(&key);
+        let id = format!("container:{}", instance.name());
+        checks.get(&*instance.sibling(&id).key()).is_some()
     };
     let tests = services.filter(|proxy| !is_container(proxy)).filter_map(|service| {
         let address = application_address(service)?;

@@ -35,7 +35,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "views.refused",
         condition: "no server refuses a view",
-        hint: "see weft views; a server of an older version may not support the kind of view",
+        hint: "see weft views; give the agent's token the right that is named, or upgrade a server that does not know the kind of view",
         evaluate: |facts| {
             let refused = facts.rows(VIEWS)?.into_iter();
             let refused =

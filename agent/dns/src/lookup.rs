@@ -3,6 +3,7 @@
 //! Owns: which instances are healthy enough and may be shown, and the reason for an empty response.
 //! Never: creates DNS records.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use weft_catalog::prepared_query::{TemplateRegexCache, render, select};
 use weft_catalog::{CatalogState, InstanceHealth, InstanceHealthRef, ReadTrace, StateReader};
 use weft_cluster::distance::{NEAR_CLIENT, nearest_first};
 use weft_proto::duration;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1::{Check, Node, PreparedQuery, Service};
 
 use super::metrics::EmptyResponseCause;
@@ -33,6 +35,8 @@ pub(crate) enum LookupResult<'a> {
     Address(IpAddr),
     /// Virtual address of a service, and the name of the service, which determines the TTL.
     Virtual(IpAddr, String),
+    /// The projects of a service's instances; `-` stands for the instances without one.
+    Projects(BTreeSet<&'a str>),
     /// Names for a reverse lookup.
     Names(Vec<String>),
     /// The name has no records, but longer names that end in it do ("empty non-terminal", RFC 8020).
@@ -116,6 +120,9 @@ pub(crate) fn find<'a>(
             Some(_) => LookupResult::NoName(EmptyResponseCause::Denied),
             None => LookupResult::NoName(EmptyResponseCause::UnknownNode),
         },
+        QueriedName::Service { name, tag, .. } if tag.as_deref() == Some("_projects") => {
+            projects(&read, name, rules)
+        }
         QueriedName::Service {
             name, tag, port, ..
         } => {
@@ -163,6 +170,19 @@ pub(crate) fn find<'a>(
         QueriedName::Reverse(ip) => reverse_names(*ip, state, rules, trace),
         QueriedName::Invalid => LookupResult::NoName(EmptyResponseCause::NotAName),
         QueriedName::Foreign => LookupResult::Foreign,
+    }
+}
+
+/// The proxy of a container or pod queries this before it lets a name lead to `default`. Unhealthy instances count too.
+fn projects<'a>(read: &StateReader<'a>, name: &str, rules: &LookupRules<'_>) -> LookupResult<'a> {
+    let services = read.health_rows(name).map(|row| row.service);
+    let projects: BTreeSet<_> = services
+        .filter(|service| rules.reader.shows_service(&service.qualified_name()))
+        .map(|service| service.meta.get("weft-project").map_or("-", |name| name))
+        .collect();
+    match projects.is_empty() {
+        true => LookupResult::NoName(EmptyResponseCause::UnknownService),
+        false => LookupResult::Projects(projects),
     }
 }
 
@@ -398,15 +418,20 @@ fn reverse_names<'a>(
     let node_names = nodes
         .iter()
         .map(|node| format!("{}.node.{}.{}.", node.name, rules.datacenter, rules.domain));
-    let service_names = services.iter().map(|i| {
-        format!(
-            "{}.service.{}.{}.",
-            i.service.name, rules.datacenter, rules.domain
-        )
-    });
+    let full_name = |service: ServiceName<'_>, kind: &str| {
+        let (name, namespace) = (service.name(), service.namespace());
+        let (datacenter, domain) = (rules.datacenter, rules.domain);
+        match service.is_in_default() {
+            true => format!("{name}.{kind}.{datacenter}.{domain}."),
+            false => format!("{name}.{kind}.{namespace}.ns.{datacenter}.dc.{domain}."),
+        }
+    };
+    let service_names = services
+        .iter()
+        .map(|one| full_name(one.service.service_name(), "service"));
     let virtual_name = virtual_service
         .filter(|service| rules.reader.shows_service(service))
-        .map(|service| format!("{service}.virtual.{}.{}.", rules.datacenter, rules.domain));
+        .map(|service| full_name(ServiceName::parse(service), "virtual"));
     let mut names: Vec<String> = node_names
         .chain(service_names)
         .chain(virtual_name)

@@ -7,8 +7,14 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use hickory_proto::rr::Name;
+use weft_proto::service_name::{ServiceName, parse_namespace};
 
-/// What a queried name refers to. All text is in lower case.
+/// The labels that follow the name of a service, node, address or query.
+const KINDS: [&str; 7] = [
+    "service", "node", "addr", "query", "connect", "ingress", "virtual",
+];
+
+/// What a queried name refers to. All text is in lower case. With `<namespace>.ns`, the name of a service is its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueriedName {
     /// The domain itself.
@@ -71,6 +77,22 @@ impl QueriedName {
                     .filter(|domain| !domain.trim_matches('.').is_empty()),
             ),
         )
+    }
+
+    /// Nodes and prepared queries exist only in `default`.
+    fn in_namespace(mut self, namespace: &str) -> Self {
+        match &mut self {
+            Self::Service { name, .. } | Self::Mesh { name, .. } | Self::Virtual { name, .. } => {
+                *name = ServiceName::new(namespace, name).key().into_owned();
+            }
+            Self::Imported { target, .. } => match target.clone().in_namespace(namespace) {
+                Self::Invalid => return Self::Invalid,
+                moved => **target = moved,
+            },
+            Self::EmptyNonTerminal { .. } => {}
+            _ => return Self::Invalid,
+        }
+        self
     }
 
     /// Removes the datacenter from the name of a prepared query; other names are returned unchanged.
@@ -174,10 +196,30 @@ pub(crate) fn normalize_domains<'d>(domains: impl Iterator<Item = &'d String>) -
 
 fn parse_labels(rest: &str) -> QueriedName {
     let labels: Vec<&str> = rest.split('.').collect();
-    let kinds = [
-        "service", "node", "addr", "query", "connect", "ingress", "virtual",
-    ];
-    if let Some(at) = labels.iter().rposition(|label| kinds.contains(label)) {
+    let Some(at) = namespace_position(&labels) else {
+        return parse_in_default(&labels);
+    };
+    let without = [&labels[..at], &labels[at + 2..]].concat();
+    parse_in_default(&without).in_namespace(labels[at])
+}
+
+/// Where a name has `<namespace>.ns`, other than `default.ns`. It follows the kind, before or after the datacenter.
+fn namespace_position(labels: &[&str]) -> Option<usize> {
+    let at = labels
+        .iter()
+        .rposition(|label| *label == "ns")?
+        .checked_sub(1)?;
+    let (before, after) = (&labels[..at], &labels[at + 2..]);
+    // In `db.ns.service`, `db` is a tag. In `db.service.ns`, `ns` is a datacenter.
+    let follows_kind = !after.iter().any(|label| KINDS.contains(label))
+        && (!KINDS.contains(&labels[at])
+            || before.last().is_some_and(|label| KINDS.contains(label)));
+    let is_other = parse_namespace(labels[at]).is_ok_and(|namespace| !namespace.is_empty());
+    (follows_kind && is_other).then_some(at)
+}
+
+fn parse_in_default(labels: &[&str]) -> QueriedName {
+    if let Some(at) = labels.iter().rposition(|label| KINDS.contains(label)) {
         if let [peer, "peer"] = without_default_scope(&labels[at + 1..]) {
             return imported(labels[at], &labels[..at], peer);
         }
@@ -209,7 +251,7 @@ fn parse_labels(rest: &str) -> QueriedName {
         };
     }
     // In `_service._proto[.<dc>]`, the label `service` is optional.
-    match labels.as_slice() {
+    match labels {
         [name, proto, after @ ..] if is_rfc2782(name, proto) => match datacenter(after) {
             Some(datacenter) => service(&labels[..2], datacenter),
             None => QueriedName::Invalid,
@@ -259,7 +301,7 @@ fn parse_non_terminal(labels: &[&str]) -> Option<Option<String>> {
 }
 
 /// Parses the end of a name: empty, `<dc>` or `<dc>.dc`; `None` for anything else. `default.ns` and `default.ap` before
-/// it are ignored, since there is one namespace and one partition.
+/// it are ignored.
 #[expect(
     clippy::option_option,
     reason = "outer: is it well formed; inner: was one given"
@@ -381,6 +423,47 @@ mod tests {
             expected,
             "{name}"
         );
+    }
+
+    #[test]
+    fn a_namespace_follows_the_kind() {
+        let imported = QueriedName::Imported {
+            peer: "east".to_owned(),
+            target: Box::new(svc("shop/db", None, None)),
+        };
+        for (name, expected) in [
+            ("db.service.Shop.ns.consul", svc("shop/db", None, None)),
+            (
+                "v1.db.service.shop.ns.dc2.dc.consul",
+                svc("shop/db", Some("v1"), Some("dc2")),
+            ),
+            (
+                "db.service.shop.ns.default.ap.dc2.dc.consul",
+                svc("shop/db", None, Some("dc2")),
+            ),
+            (
+                "_db._tcp.service.shop.ns.consul",
+                svc("shop/db", None, None),
+            ),
+            ("db.service.node.ns.consul", svc("node/db", None, None)),
+            ("db.service.ns.ns.consul", svc("ns/db", None, None)),
+            ("db.service.shop.ns.east.peer.consul", imported),
+            // As before there were namespaces.
+            ("shop.ns.service.consul", svc("ns", Some("shop"), None)),
+            ("db.service.ns.consul", svc("db", None, Some("ns"))),
+            ("n1.node.shop.ns.consul", QueriedName::Invalid),
+            ("geo.query.shop.ns.consul", QueriedName::Invalid),
+            (
+                "service.shop.ns.consul",
+                QueriedName::EmptyNonTerminal { datacenter: None },
+            ),
+            (
+                "shop.ns.consul",
+                QueriedName::EmptyNonTerminal { datacenter: None },
+            ),
+        ] {
+            check(name, &expected);
+        }
     }
 
     fn svc(name: &str, tag: Option<&str>, dc: Option<&str>) -> QueriedName {

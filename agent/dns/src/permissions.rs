@@ -68,7 +68,7 @@ impl<'a> DnsPermissions<'a> {
 
     /// Whether a response may contain an instance, which has the addresses of its node and its service.
     pub(crate) fn shows_instance(&self, node: &Node, service: &Service) -> bool {
-        self.shows_service(&service.name) && self.shows_node(&node.name)
+        self.shows_service(&service.qualified_name()) && self.shows_node(&node.name)
     }
 
     fn may_read(&self, resource: AclResource, name: &str) -> bool {

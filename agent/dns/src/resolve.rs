@@ -22,12 +22,13 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use weft_acl::{AccessControl, TokenError, TokenSlot};
-use weft_catalog::acl::Authorizer;
+use weft_catalog::acl::{AclAccess, AclResource, Authorizer};
 use weft_catalog::prepared_query::TemplateRegexCache;
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_cluster::{CatalogView, CatalogViewState, DatacenterDirectory};
 use weft_proto::clock::Clock;
+use weft_proto::service_name::ServiceName;
 
 use self::topic::topic_of;
 use super::alias;
@@ -320,6 +321,21 @@ impl DnsResolver {
             .observe_duration(kind, self.clock.monotonic().saturating_sub(begun));
     }
 
+    /// Containers look a name up in their project's namespace first. If the token may not read it, the servers would
+    /// refuse its view.
+    fn is_in_hidden_namespace(&self, target: &QueriedName) -> bool {
+        let (QueriedName::Service { name, .. } | QueriedName::Virtual { name, .. }) = target else {
+            return false;
+        };
+        if !self.access.is_enabled() || ServiceName::parse(name).is_in_default() {
+            return false;
+        }
+        let token = QueriedToken::Agent(self.access.token(TokenSlot::Dns));
+        let (service, read) = (AclResource::Service, AclAccess::Read);
+        let known = token.known_authorizer(&self.access);
+        known.is_some_and(|token| !token.allows(service, name.as_bytes(), read).allowed)
+    }
+
     /// With the `packet` of the question, the response may be kept.
     fn reply(
         &self,
@@ -345,7 +361,10 @@ impl DnsResolver {
         if target == QueriedName::Foreign {
             return self.answer_foreign(question, compiled, source, progress, rng);
         }
-        let target = self.with_peer(target, &compiled.options.datacenter);
+        let target = match self.with_peer(target, &compiled.options.datacenter) {
+            target if self.is_in_hidden_namespace(&target) => QueriedName::Invalid,
+            target => target,
+        };
         let own = compiled;
         let Some(compiled) = self.options_for(&target, qtype, &own) else {
             return self.servfail(&question, &own, EmptyResponseCause::NoView);

@@ -64,7 +64,8 @@ impl DnsSubject {
 #[must_use]
 pub fn explain_dns(facts: &DnsFacts<'_>) -> Explanation {
     let mut steps = named_steps(facts);
-    let is_answered = crate::dns_probe::compare(&facts.cluster, &mut steps);
+    let subject = DnsSubject::of_name(facts.name, facts.domains);
+    let is_answered = crate::dns_probe::compare(&facts.cluster, &subject, &mut steps);
     steps.extend(resolver(&facts.cluster));
     let answer = steps.iter().find(|step| step.kind == ANSWER.id);
     let success = answer.map_or_else(String::new, |step| step.text.clone());
@@ -251,6 +252,16 @@ fn domain<'a>(facts: &DnsFacts<'a>) -> &'a str {
     first.map_or("consul", |domain| domain.trim_matches('.'))
 }
 
+/// The DNS name of a service, such as `db.service.shop.ns.consul`. `kind`: `service`, `connect`, `ingress` or `virtual`.
+fn name_of(facts: &DnsFacts<'_>, key: &str, kind: &str) -> String {
+    let service = facts.cluster.reader.service_name(key);
+    let (name, domain) = (service.name(), domain(facts));
+    match service.is_in_default() {
+        true => format!("{name}.{kind}.{domain}"),
+        false => format!("{name}.{kind}.{}.ns.{domain}", service.namespace()),
+    }
+}
+
 /// The query for a better name. Agents answer at port 8600 on every machine.
 fn dig(name: &str) -> String {
     let name = name.trim_end_matches('.');
@@ -301,7 +312,7 @@ fn unknown_service(facts: &DnsFacts<'_>, name: &str, kind: &str) -> ExplainStep 
         ),
     };
     let remedy = match similar.first() {
-        Some(meant) => dig(&format!("{meant}.{kind}.{}", domain(facts))),
+        Some(meant) => dig(&name_of(facts, meant, kind)),
         None => format!("register {name}: weft services register FILE"),
     };
     TARGET
@@ -329,7 +340,7 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
             .copied();
         let remedy = dig(&match meant.or(known.first().copied()) {
             Some(label) => place(label),
-            None => format!("{name}.service.{}", domain(facts)),
+            None => name_of(facts, name, "service"),
         });
         let known = match known.is_empty() {
             true => "none".to_owned(),
@@ -341,7 +352,7 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         let tags = rows.iter().flat_map(|row| &row.service.tags);
         let tags = sorted(tags.map(String::as_str));
         let (known, remedy) = labels(tag, tags, &|label| {
-            format!("{label}.{name}.service.{}", domain(facts))
+            format!("{label}.{}", name_of(facts, name, "service"))
         });
         let text = format!("no instance of {name} has the tag {tag}: there is {known}");
         let step = TARGET.failed(text).because("dns.no_such_tag");
@@ -351,7 +362,7 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         let ports = rows.iter().flat_map(|row| &row.service.ports);
         let ports = sorted(ports.map(|port| port.name.as_str()));
         let (known, remedy) = labels(port, ports, &|label| {
-            format!("{label}.port.{name}.service.{}", domain(facts))
+            format!("{label}.port.{}", name_of(facts, name, "service"))
         });
         let text = format!("no instance of {name} has a port named {port}: there is {known}");
         let step = TARGET.failed(text).because("dns.no_such_port");
@@ -531,7 +542,7 @@ fn not_in_mesh(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {
             "{name} is not part of the mesh, because it has no sidecar"
         ))
         .because("dns.not_in_mesh")
-        .mended_by(dig(&format!("{name}.service.{}", domain(facts))))
+        .mended_by(dig(&name_of(facts, name, "service")))
 }
 
 fn virtual_address(facts: &DnsFacts<'_>, name: &str) -> ExplainStep {

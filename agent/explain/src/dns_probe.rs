@@ -1,14 +1,20 @@
 //! Compares what an agent has answered to a DNS query with what the catalog has.
 
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
+use crate::dns::DnsSubject;
 use crate::explanation::{ExplainStep, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::remedy::on_node;
 use crate::step_kind::{ANSWER, PROBE};
 
 /// Corrects the steps of the catalog by the probe. Returns whether the agent has answered with records.
-pub(crate) fn compare(cluster: &ClusterFacts<'_>, steps: &mut Vec<ExplainStep>) -> bool {
+pub(crate) fn compare(
+    cluster: &ClusterFacts<'_>,
+    subject: &DnsSubject,
+    steps: &mut Vec<ExplainStep>,
+) -> bool {
     let Some((node, result)) = cluster
         .probes()
         .find_map(|(node, result)| Some((node, result.dns.as_ref()?)))
@@ -50,7 +56,7 @@ pub(crate) fn compare(cluster: &ClusterFacts<'_>, steps: &mut Vec<ExplainStep>) 
             for step in steps.iter_mut().filter(|step| step.kind == ANSWER.id) {
                 *step = ANSWER.skipped("the catalog has records for the name");
             }
-            missing_answer(&seen, &node, result)
+            missing_answer(&seen, &node, subject, result)
         }
     };
     steps.push(step);
@@ -58,7 +64,12 @@ pub(crate) fn compare(cluster: &ClusterFacts<'_>, steps: &mut Vec<ExplainStep>) 
 }
 
 /// The catalog has records that the agent does not return.
-fn missing_answer(seen: &str, node: &str, result: &v1::DnsProbeResult) -> ExplainStep {
+fn missing_answer(
+    seen: &str,
+    node: &str,
+    subject: &DnsSubject,
+    result: &v1::DnsProbeResult,
+) -> ExplainStep {
     let why = match (result.is_token_gone, result.has_token) {
         (true, _) => "its token for DNS does not exist any more",
         _ if result.reads_service && result.reads_all_nodes => {
@@ -74,9 +85,34 @@ fn missing_answer(seen: &str, node: &str, result: &v1::DnsProbeResult) -> Explai
         (false, true) if result.reads_service => "its token for DNS may not read the nodes",
         (false, true) => "its token for DNS may not read the service",
     };
-    let command = "weft acl token create -templated-policy=builtin/dns | sed -n 's/^SecretID: *//p' | weft acl set-agent-token dns -";
     PROBE
         .failed(format!("{seen}, because {why}"))
         .because("dns.token")
-        .mended_by(on_node(command, node))
+        .mended_by(on_node(&token_command(subject), node))
+}
+
+/// The command that gives an agent a token for DNS that may read `subject`.
+fn token_command(subject: &DnsSubject) -> String {
+    const CREATE: &str = "weft acl token create -templated-policy=builtin/dns";
+    const INSTALL: &str = "sed -n 's/^SecretID: *//p' | weft acl set-agent-token dns -";
+    // The template covers only the default namespace.
+    const POLICY: &str = r#"weft acl policy create -name dns-in-all-namespaces -rules 'namespace_prefix "" { service_prefix "" { policy = "read" } }'"#;
+    match subject {
+        DnsSubject::Service(key) if !ServiceName::parse(key).is_in_default() => {
+            format!("{POLICY}; {CREATE} -policy-name=dns-in-all-namespaces | {INSTALL}")
+        }
+        _ => format!("{CREATE} | {INSTALL}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_for_a_name_in_a_namespace_gets_a_rule_for_namespaces() {
+        let command = |key: &str| token_command(&DnsSubject::Service(key.to_owned()));
+        assert!(command("shop/db").contains("namespace_prefix"));
+        assert!(!command("db").contains("namespace_prefix"));
+    }
 }

@@ -56,8 +56,8 @@ pub struct ClusterFacts<'a> {
     pub shows_node: &'a dyn Fn(&str) -> bool,
 }
 
-/// Registered services with a name like `service`, the most similar one first. Left out are sidecars, and services that
-/// `shows_service` returns false for.
+/// Registered services with a name like `service`, the most similar one first; of other namespaces, those with the same
+/// name. Left out are sidecars, and services that `shows_service` returns false for.
 #[must_use]
 pub fn similar_services<'a>(
     reader: StateReader<'a>,
@@ -66,7 +66,7 @@ pub fn similar_services<'a>(
 ) -> Vec<&'a str> {
     let names = reader.services().rows.into_keys();
     let names = names.filter(|name| !name.ends_with("-sidecar-proxy"));
-    similar::names(service, names.filter(|name| shows_service(name)))
+    similar::services(service, names.filter(|name| shows_service(name)))
 }
 
 impl<'a> ClusterFacts<'a> {

@@ -155,7 +155,7 @@ pub(crate) fn is_silent(proxy: &RegisteredProxy<'_>) -> bool {
 
 /// Lower for checks that explain others: those of a failed node are critical too, and an alias repeats its target.
 fn depth(check: &v1::Check) -> u8 {
-    match check.id.as_str() {
+    match check.short_id() {
         NODE_HEALTH => 0,
         NODE_MAINTENANCE => 1,
         id if id.starts_with(SERVICE_MAINTENANCE) => 2,
@@ -176,7 +176,7 @@ fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
         let remedy = on_node("systemctl start weft", node);
         return InstanceFault::new("instance.node_failed", text, remedy);
     }
-    if check.id == NODE_MAINTENANCE || check.id.starts_with(SERVICE_MAINTENANCE) {
+    if check.id == NODE_MAINTENANCE || check.short_id().starts_with(SERVICE_MAINTENANCE) {
         let text = format!("{owner} is in maintenance: {}", short_output(&check.notes));
         let command = match service {
             "" => "weft maint -disable".to_owned(),

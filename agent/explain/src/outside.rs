@@ -7,7 +7,9 @@ use std::net::IpAddr;
 
 use serde_json::json;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::mesh::is_destination_for;
 use weft_catalog::{DestinationService, StateReader};
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use crate::explanation::{ExplainStep, Explanation};
@@ -71,9 +73,18 @@ pub fn explain_outside(
     target: &OutsideTarget,
 ) -> Explanation {
     let destinations = cluster.reader.destinations().rows;
-    let same_host = || destinations.iter().filter(|one| target.is_of(one));
+    let same_host = || {
+        destinations
+            .iter()
+            .filter(|one| target.is_of(one) && is_destination_for(one.service, caller))
+    };
     let found = same_host().filter(|one| one.port == target.port);
-    let found = found.min_by_key(|one| one.address.is_none());
+    let found = found.min_by_key(|one| {
+        (
+            one.address.is_none(),
+            ServiceName::parse(one.service).is_in_default(),
+        )
+    });
     let steps = match found {
         Some(found) => vec![destination(cluster, target, found)],
         None => {

@@ -6,7 +6,9 @@
 use serde_json::{Value, json};
 pub(crate) use weft_base::shell_word;
 use weft_catalog::StateReader;
-use weft_catalog::config_entry::Kind;
+use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
+use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 
 /// Maximum length of a config entry in a command. A longer one has to be edited in a file.
 const ENTRY_CHARS_MAX: usize = 4_000;
@@ -18,7 +20,7 @@ pub(crate) fn on_node(command: &str, node: &str) -> String {
 
 /// The first characters of the allocation's id, if a service belongs to a Nomad job.
 pub(crate) fn nomad_allocation(id: &str) -> Option<String> {
-    let rest = id.strip_prefix("_nomad-task-")?;
+    let rest = ServiceName::parse(id).name().strip_prefix("_nomad-task-")?;
     Some(
         rest.chars()
             .take_while(char::is_ascii_hexdigit)
@@ -30,11 +32,25 @@ pub(crate) fn nomad_allocation(id: &str) -> Option<String> {
 /// Allows calls, whatever less specific intentions deny. `replaces`: there is an intention for these two services.
 pub(crate) fn allow(source: &str, destination: &str, replaces: bool) -> String {
     let replace = if replaces { "-replace " } else { "" };
-    let (source, destination) = (shell_word(source), shell_word(destination));
-    format!("weft intention create {replace}-allow {source} {destination}")
+    format!(
+        "weft intention create {replace}-allow {}",
+        two_services(source, destination)
+    )
 }
 
-/// Writes a config entry that differs from the present one only by `change`. Creates it if there is none.
+/// Two keys as arguments. Beside another namespace, `default` is spelled out: the shell may have `WEFT_NAMESPACE`.
+pub(crate) fn two_services(first: &str, second: &str) -> String {
+    let names = [first, second].map(ServiceName::parse);
+    let are_in_default = names.iter().all(|name| name.is_in_default());
+    let words = names.map(|name| match are_in_default {
+        true => name.to_string(),
+        false => format!("{}/{}", name.namespace(), name.name()),
+    });
+    words.map(|word| shell_word(&word).to_string()).join(" ")
+}
+
+/// Writes a config entry that differs from the present one only by `change`, which gets the stored form, with keys.
+/// Creates it if there is none.
 pub(crate) fn change_entry(
     reader: StateReader<'_>,
     kind: Kind,
@@ -43,8 +59,13 @@ pub(crate) fn change_entry(
 ) -> String {
     let entry = reader.config_entry(kind, name).rows;
     let stored = entry.and_then(|entry| serde_json::from_str(entry.json()).ok());
+    let service = entry.map_or_else(|| ServiceName::parse(name), |entry| entry.service_name());
     let mut value = stored.unwrap_or_else(|| json!({"Kind": kind.as_str(), "Name": name}));
     change(&mut value);
+    if !service.is_in_default() {
+        value["StoredNamespace"] = service.namespace().into();
+        value = consul_form(&value).unwrap_or(value);
+    }
     let text = value.to_string();
     if text.len() > ENTRY_CHARS_MAX {
         let name = shell_word(name);
@@ -59,6 +80,16 @@ pub(crate) fn change_entry(
         "echo"
     };
     format!("{print} {} | weft config write -", shell_word(&text))
+}
+
+/// An entry in the stored form, as users write it.
+fn consul_form(stored: &Value) -> Option<Value> {
+    let mut json = JsonWriter::default();
+    ParsedConfigEntry::parse(stored).ok()?.write(&mut json);
+    let mut members: serde_json::Map<String, Value> =
+        serde_json::from_slice(&json.into_bytes()).ok()?;
+    members.retain(|name, _| !matches!(name.as_str(), "CreateIndex" | "ModifyIndex" | "Hash"));
+    Some(members.into())
 }
 
 /// Sets one field of a config entry.

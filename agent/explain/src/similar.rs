@@ -2,6 +2,8 @@
 //!
 //! Owns: when two names are similar. Never: reads the catalog.
 
+use weft_proto::service_name::ServiceName;
+
 /// Maximum number of names that are suggested.
 const NAMES_MAX: usize = 3;
 
@@ -14,6 +16,19 @@ pub(crate) fn names<'a>(wanted: &str, names: impl Iterator<Item = &'a str>) -> V
     scored.dedup();
     let names = scored.into_iter().map(|(_, name)| name);
     names.take(NAMES_MAX).collect()
+}
+
+/// As [`names`], for the keys of services: the same name in other namespaces, then similar ones in its own.
+pub(crate) fn services<'a>(wanted: &str, keys: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let wanted = ServiceName::parse(wanted);
+    let (own, mut found): (Vec<_>, Vec<_>) =
+        keys.partition(|key| ServiceName::parse(key).is_in(wanted.namespace()));
+    let short = |key: &&'a str| ServiceName::parse(key).name();
+    found.retain(|key| short(key).eq_ignore_ascii_case(wanted.name()));
+    let similar = names(wanted.name(), own.iter().map(short)).into_iter();
+    found.extend(similar.filter_map(|name| own.iter().find(|key| short(key) == name)));
+    found.truncate(NAMES_MAX);
+    found
 }
 
 /// Names as they are compared: separators and letter case are often mistaken.

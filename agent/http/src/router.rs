@@ -28,6 +28,7 @@ use super::routed_handler::RoutedHandler;
 use super::table::TABLE;
 use crate::auth::audit::AuditTrail;
 use crate::endpoints::acl::agent_token;
+use crate::endpoints::namespace;
 use crate::migration::consul_client::FOR_CONSUL;
 use crate::migration::forward::{MigrationRequest, refuse_late_copy};
 use crate::request::cached_reads::AnswerSource;
@@ -373,7 +374,7 @@ async fn dispatch(
         api.check_not_blocked(path)?;
     }
     api.enforce_rate_limits(&head, client, is_forwarded)?;
-    let query = api.parse_query(&head, summary)?;
+    let (query, namespace) = api.parse_query(route, &head, summary)?;
     facts.pretty |= query.has("pretty");
     if let Some(datacenter) = api.other_datacenter(path, &query) {
         let request = (head, source.body);
@@ -386,8 +387,7 @@ async fn dispatch(
     }
     let mut view = None;
     if let Some(relay) = api.deps.relay.as_deref().filter(|_| !is_local(path)) {
-        let name = route.raw_name(path);
-        match api.answer_source(route.path, name, &head, &query).await? {
+        match api.answer_source(route, &namespace, &head, &query).await? {
             AnswerSource::Agent => {}
             AnswerSource::View(pinned) => view = Some(pinned),
             AnswerSource::Servers => {
@@ -449,14 +449,21 @@ async fn dispatch(
     let caller = (caller, facts.trail.clone());
     let mut call = ApiCall::new(Arc::clone(api), route, (head, body), query, origin, caller);
     call.view = view;
+    call.requested_namespace = namespace;
     call.guard.reads_imports = call.peer().is_some();
-    let node = &api.deps.info.node_name;
-    call.guard.check_route(&call.path_name_bytes()?, node)?;
+    check_call(&call).await?;
     let result = (routed.handler)(call).await;
     if !is_migrating {
         api.check_still_owner(route)?;
     }
     or_redirect(result, other_key)
+}
+
+/// The checks that need the caller's permissions, before the handler runs.
+async fn check_call(call: &ApiCall) -> Result<(), ApiError> {
+    let node = &call.api.deps.info.node_name;
+    call.guard.check_route(&call.path_name_bytes()?, node)?;
+    namespace::require_for_read(call).await
 }
 
 /// Replaces a response with the status 404 by `redirect`, if there is one.

@@ -20,8 +20,8 @@ use crate::endpoints::operator::{
 };
 use crate::endpoints::ui::{internal_ui, observation, service_topology};
 use crate::endpoints::{
-    acl, agent, catalog, coordinate, event, health, kv, openapi, operator, peered_services,
-    peering, prepared_query, session, snapshot, status, txn,
+    acl, agent, catalog, coordinate, event, health, kv, namespace, openapi, operator,
+    peered_services, peering, prepared_query, session, snapshot, status, txn,
 };
 use crate::request::parameters::{
     ACL_BINDING_RULES, ACL_ROLES, ACL_TOKEN, ACL_TOKENS, CACHED, CONSISTENCY, DISCOVERY, FILTERED,
@@ -184,6 +184,15 @@ const CANARY_START: RequiredPermission = RequiredPermission::Named(&[
 ]);
 const CANARY_CHANGE: RequiredPermission =
     RequiredPermission::PathName(AclResource::Service, AclAccess::Write);
+const NAMESPACES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
+    (AclResource::Operator, AclAccess::Read),
+    (AclResource::Service, AclAccess::Read),
+]);
+const NAMESPACE_WRITE: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Operator, AclAccess::Write),
+    (AclResource::Service, AclAccess::Write),
+    (AclResource::Intention, AclAccess::Write),
+]);
 const TXN: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Mesh, AclAccess::Write),
     (AclResource::Key, AclAccess::Read),
@@ -333,6 +342,17 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the instances of the ingress gateways that accept requests for a service.", "api-docs/health#list-service-instances-for-ingress-gateways-associated-with-a-service"),
     route(GET, "/v1/health/state/", INSTANCES_SEEN, DISCOVERY, to!(health::state),
         "Lists the checks in a state.", "api-docs/health#list-checks-in-state"),
+    // Namespaces
+    route(GET, "/v1/namespaces", NAMESPACES_SEEN, READ, to!(namespace::list),
+        "Lists the namespaces.", "api-docs/namespaces#list-all-namespaces"),
+    route(PUT, "/v1/namespace", NAMESPACE_WRITE, NONE, to!(namespace::create),
+        "Creates a namespace.", "api-docs/namespaces#create-a-namespace"),
+    route(GET, "/v1/namespace/", NAMESPACES_SEEN, READ, to!(namespace::get),
+        "Shows a namespace.", "api-docs/namespaces#read-a-namespace"),
+    route(PUT, "/v1/namespace/", NAMESPACE_WRITE, NONE, to!(namespace::update),
+        "Creates or changes a namespace.", "api-docs/namespaces#update-a-namespace"),
+    route(DELETE, "/v1/namespace/", NAMESPACE_WRITE, &["force"], to!(namespace::delete),
+        "Deletes a namespace without services and config entries; with `force`, also its config entries.", "api-docs/namespaces#delete-a-namespace"),
     // Config entries
     route(PUT, "/v1/config", CONFIG_WRITE, &["cas", "dry-run", "wait-for-proxies"], to!(config_entry::put),
         "Writes a config entry, optionally only if it has not changed. `dry-run` writes nothing and shows what would change.", "api-docs/config#apply-configuration"),
@@ -720,6 +740,8 @@ mod tests {
                 "imported-services",
                 "internal",
                 "kv",
+                "namespace",
+                "namespaces",
                 "operator",
                 "peering",
                 "peerings",

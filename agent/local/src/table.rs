@@ -625,6 +625,9 @@ impl LocalTable {
             service_name: service
                 .map(|service| service.name.clone())
                 .unwrap_or_default(),
+            namespace: service
+                .map(|service| service.namespace.clone())
+                .unwrap_or_default(),
             service_tags: service
                 .map(|service| service.tags.clone())
                 .unwrap_or_default(),

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use weft_catalog::acl::identity::TEMPLATES;
+use weft_proto::service_name::{ServiceName, parse_namespace};
 use weft_proto::v1;
 
 use crate::claims::{IdentityKind, LoginClaims, ServiceAccount};
@@ -143,7 +144,11 @@ impl LoginGrants {
             "role" => push_new(&mut self.roles, name(is_role_name)?),
             "service" => {
                 let identity = v1::AclServiceIdentity {
-                    service_name: name(is_identity_name)?,
+                    // Only the rule can name a namespace, and not a claim with a slash.
+                    service_name: match rule.bind_name.contains('/') {
+                        true => name(is_namespaced_identity_name)?,
+                        false => name(is_identity_name)?,
+                    },
                     datacenters: Vec::new(),
                 };
                 push_new(&mut self.service_identities, identity);
@@ -222,6 +227,11 @@ fn is_identity_name(name: &str) -> bool {
         && bytes
             .iter()
             .all(|byte| is_letter(byte) || b"-_".contains(byte))
+}
+
+fn is_namespaced_identity_name(text: &str) -> bool {
+    let name = ServiceName::parse(text);
+    text.contains('/') && parse_namespace(name.namespace()).is_ok() && is_identity_name(name.name())
 }
 
 fn is_role_name(name: &str) -> bool {

@@ -364,7 +364,7 @@ fn refusing_services(known: &GatewayInputs<'_>, reader: &GatewayReader<'_>) -> V
         .collect();
     let refuses = |service: &&str| {
         let intentions = known.catalog.intentions(service);
-        let rules = RequestRules::new(intentions.exact.as_deref(), intentions.any.as_deref());
+        let rules = RequestRules::new(intentions.entries());
         // The intentions may allow only some requests.
         let may_call = rules.may_allow(caller, intentions.default);
         let is_audited = || intentions.is_audited(&intentions.decide(caller));

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use weft_base::Backoff;
 use weft_identity::ca::SpiffeId;
+use weft_proto::service_name::ServiceName;
 use weft_proxy::plan::LeafPlan;
 
 use super::problem::ProxyProblem;
@@ -73,9 +74,22 @@ impl LeafFollower {
 
     /// The newest leaf certificate of a service for its proxy, or the problem with it. Neither, if it has not arrived
     /// yet.
-    pub(super) fn leaf_plan(&self, service: &str) -> (Option<LeafPlan>, Option<ProxyProblem>) {
+    pub(super) fn leaf_plan(
+        &self,
+        service: ServiceName<'_>,
+    ) -> (Option<LeafPlan>, Option<ProxyProblem>) {
         let problem = |reason, why: String| (None, Some(ProxyProblem::new(reason, why)));
-        match self.latest(service) {
+        // `shop/db` in `default` has the key of `db` in `shop`, whose certificate may be here for another proxy.
+        if service.name().contains('/') {
+            return problem(
+                "proxy.leaf",
+                format!(
+                    "{:?} cannot be a service of the mesh: its name has a slash",
+                    service.name()
+                ),
+            );
+        }
+        match self.latest(&service.key()) {
             None => (None, None),
             Some(Err(why)) => problem("proxy.leaf_unknown", why.to_string()),
             Some(Ok(held)) => match SpiffeId::parse(&held.uri) {

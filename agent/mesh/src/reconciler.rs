@@ -644,7 +644,7 @@ impl MeshReconciler {
         made: &mut CompiledMesh,
     ) {
         let before = self.plan_in_force(&registered.id);
-        let (leaf, late) = self.leaf_follower.leaf_plan(&registered.name);
+        let (leaf, late) = self.leaf_follower.leaf_plan(registered.service_name());
         let signed = self.leaf_follower.latest(&registered.name);
         let signed = signed.and_then(Result::ok);
         self.inputs.catalog.take_unconfirmed();

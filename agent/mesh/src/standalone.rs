@@ -15,13 +15,14 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use weft_catalog::InstanceHealth;
 use weft_catalog::config_entry::ParsedConfigEntry;
-use weft_catalog::intention::{ANY_SERVICE, DefaultPolicy};
+use weft_catalog::intention::{DefaultPolicy, entry_names};
 use weft_catalog::mesh::registration::{
     ProxyRegistration, ProxyRegistrationError, RegisteredUpstream,
 };
 use weft_identity::Secret;
 use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::{ServiceName, key_in, parse_namespace};
 use weft_proto::v1;
 use weft_proxy::config::{DestinationIntentions, HttpSettings};
 use weft_proxy::observe::access_log::line_queue::LineQueue;
@@ -106,8 +107,7 @@ impl StandaloneProxy {
             trust: None,
             leaf: None,
             intentions: DestinationIntentions {
-                exact: None,
-                any: None,
+                entries: [None, None, None],
                 default: DefaultPolicy::Deny,
                 index: None,
                 // The proxy's token may not allow it to read the `mesh` entry.
@@ -202,24 +202,23 @@ impl StandaloneProxy {
         default: DefaultPolicy,
     ) -> Result<(), AgentResponseError> {
         let service = self.registration.destination_name.as_str();
-        if answer.get(service).is_none() {
+        if self.response_rows(answer).is_none() {
             let why = format!("the response is not about {service:?}");
             return Err(AgentResponseError::form("intentions", &why));
         }
         let rows: Vec<&Value> = self.matched(answer).collect();
         let index = rows.iter().filter_map(|row| row["ModifyIndex"].as_u64());
         let index = index.max().unwrap_or_default();
-        let of = |wild: bool| {
-            let own = rows.iter().copied();
-            let own = own.filter(|row| (text(row, "DestinationName") == ANY_SERVICE) == wild);
-            let own: Vec<&Value> = own.collect();
-            let name = match wild {
-                true => ANY_SERVICE,
-                false => &self.registration.destination_name,
-            };
-            entry(name, &own, index)
-        };
-        (self.intentions.exact, self.intentions.any) = (of(false)?, of(true)?);
+        let [own, of_namespace, of_all] = entry_names(service).map(|name| {
+            let is_its =
+                |row: &&Value| intention_key(row, "Destination").eq_ignore_ascii_case(&name);
+            entry(
+                &name,
+                &Vec::from_iter(rows.iter().copied().filter(is_its)),
+                index,
+            )
+        });
+        self.intentions.entries = [own?, of_namespace?, of_all?];
         self.intentions.default = default;
         self.intentions.index = Some(index);
         self.index = self.index.max(index);
@@ -247,7 +246,7 @@ impl StandaloneProxy {
     }
 
     /// The SPIFFE id of a made-up service that no intention in the response names. Asking the agent to authorize it
-    /// reveals the default policy. `None` if an intention matches every caller, or if the proxy is not
+    /// reveals the default policy. `None` if intentions match all of its own namespace and of `default`, or if the proxy is not
     /// [ready](Self::is_ready) yet.
     #[must_use]
     pub fn unmatched_caller(&self, answer: &Value) -> Option<String> {
@@ -255,15 +254,22 @@ impl StandaloneProxy {
         let ours = self.matched(answer);
         let ours = ours.filter(|row| text(row, "SourcePeer").is_empty());
         let sources: BTreeSet<String> = ours
-            .map(|row| text(row, "SourceName").to_ascii_lowercase())
+            .map(|row| intention_key(row, "Source").to_ascii_lowercase())
             .collect();
-        if sources.contains(ANY_SERVICE) {
-            return None;
-        }
         let trust = self.trust.as_ref()?;
         let datacenter = self.datacenter()?;
-        let names = (0..=sources.len()).map(|n| format!("{UNMATCHED_CALLER}-{n}"));
-        let name = names.into_iter().find(|name| !sources.contains(name))?;
+        // Agents without namespaces refuse to authorize a caller that has one, so a service of `default` asks for none.
+        let mut names = [ServiceName::parse(self.service()).namespace(), ""]
+            .into_iter()
+            .flat_map(|namespace| {
+                (0..=sources.len())
+                    .map(move |n| key_in(namespace, &format!("{UNMATCHED_CALLER}-{n}")))
+            });
+        let name = names.find(|name| {
+            !entry_names(name)
+                .iter()
+                .any(|source| sources.contains(source))
+        })?;
         let id = SpiffeId::service(&trust.domain, datacenter, &name).ok()?;
         Some(id.to_string())
     }
@@ -277,16 +283,30 @@ impl StandaloneProxy {
     }
 
     fn matched<'a>(&self, answer: &'a Value) -> impl Iterator<Item = &'a Value> {
-        items(&answer[self.registration.destination_name.as_str()])
+        self.response_rows(answer).into_iter().flat_map(items)
+    }
+
+    fn response_rows<'a>(&self, answer: &'a Value) -> Option<&'a Value> {
+        answer
+            .get(self.intentions_name())
+            .or_else(|| answer.get(self.service()))
+    }
+
+    /// The `name` by which to ask for the intentions. Only with a namespace does weft return those of all callers.
+    #[must_use]
+    pub fn intentions_name(&self) -> String {
+        let name = ServiceName::parse(self.service());
+        format!("{}/{}", name.namespace(), name.name())
     }
 
     /// The filter for `/v1/agent/services` that finds the application's registration: by instance id or, if the proxy
     /// names none, by service name. The agent's own proxies use the same rule.
     #[must_use]
     pub fn application_filter(&self) -> String {
+        let short = |key| ServiceName::from_key(&self.service.namespace, key).name();
         match self.registration.destination_id.as_str() {
-            "" => format!("Service == {:?}", self.registration.destination_name),
-            id => format!("ID == {id:?}"),
+            "" => format!("Service == {:?}", short(self.service())),
+            id => format!("ID == {:?}", short(id)),
         }
     }
 
@@ -329,7 +349,8 @@ impl StandaloneProxy {
         let is_preferred = resolvers.any(|resolver| {
             // `db.default.default.dc1`, or a subset of it: `v1.db.default.default.dc1`.
             let target = format!(".{}", text(resolver, "Target").to_ascii_lowercase());
-            let is_own = target.contains(&format!(".{name}.default."));
+            let own = ServiceName::parse(&name);
+            let is_own = target.contains(&format!(".{}.{}.", own.name(), own.namespace()));
             is_own && resolver["PrioritizeByLocality"]["Mode"] == "failover"
         });
         match is_preferred {
@@ -338,7 +359,7 @@ impl StandaloneProxy {
         };
     }
 
-    /// Name of the service that the proxy represents.
+    /// Key of the service that the proxy represents.
     #[must_use]
     pub fn service(&self) -> &str {
         &self.registration.destination_name
@@ -533,7 +554,7 @@ fn parse_registration(
     answer: &Value,
 ) -> Result<(v1::Service, ProxyRegistration), AgentResponseError> {
     let port = answer["Port"].as_u64().unwrap_or_default();
-    let service = v1::Service {
+    let mut service = v1::Service {
         id: text(answer, "ID"),
         name: text(answer, "Service"),
         kind: text(answer, "Kind"),
@@ -543,12 +564,21 @@ fn parse_registration(
         locality: locality(&answer["Locality"]),
         ..v1::Service::default()
     };
+    parse_namespace(&text(answer, "Namespace"))
+        .and_then(|namespace| service.move_to_namespace(&namespace))
+        .map_err(|why| AgentResponseError::form("registration", &why))?;
     let registration = ProxyRegistration::from_service(&service);
     let registration = registration.map_err(|why| AgentResponseError::Registration {
         id: service.id.clone(),
         why,
     })?;
     Ok((service, registration))
+}
+
+/// The key of an intention's `Source` or `Destination`.
+fn intention_key(row: &Value, side: &str) -> String {
+    let [namespace, name] = ["NS", "Name"].map(|part| text(row, &format!("{side}{part}")));
+    ServiceName::new(&namespace, &name).key().into_owned()
 }
 
 /// Rebuilds the `service-intentions` entry of a destination from its single intentions.
@@ -563,6 +593,7 @@ fn entry(
     let sources = rows.iter().map(|row| {
         let mut source = Map::new();
         for (from, to) in [
+            ("SourceNS", "Namespace"),
             ("SourceName", "Name"),
             ("SourcePeer", "Peer"),
             ("Action", "Action"),
@@ -576,7 +607,8 @@ fn entry(
         Value::Object(source)
     });
     let sources: Vec<Value> = sources.collect();
-    let mut body = json!({"Kind": "service-intentions", "Name": destination, "Sources": sources});
+    let name = ServiceName::parse(destination);
+    let mut body = json!({"Kind": "service-intentions", "Namespace": name.namespace(), "Name": name.name(), "Sources": sources});
     // `JWT` belongs to the config entry, but the API returns it with each intention.
     if let Some(jwt) = rows.iter().find_map(|row| row.get("JWT")) {
         body["JWT"] = jwt.clone();

@@ -174,8 +174,7 @@ fn compiled(entries: &Value, proxy: &Value) -> Vec<String> {
         registration: &registration,
         leaf: None,
         intentions: DestinationIntentions {
-            exact: None,
-            any: None,
+            entries: [None, None, None],
             default: DefaultPolicy::Deny,
             index: None,
             audits_all: false,

@@ -11,14 +11,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_capture::{CALLERS_PORT, CaptureRules, NamespaceAddresses, PodRules};
 use weft_config::definition::{
-    ContainerNetwork, ContainerOrigin, PodOrigin, RegistrationSource, ServiceDefinition,
-    UnknownKeys,
+    ContainerNetwork, ContainerOrigin, ContainerProject, PodOrigin, RegistrationSource,
+    ServiceDefinition, UnknownKeys,
 };
 use weft_local::{LocalService, NodePods};
 use weft_pod_records::node_files::PodSandbox;
 use weft_pod_records::{
     ClusterAddresses, ClusterSettings, MeshPod, POD_META, PodRecord, PodService,
 };
+use weft_proto::service_name::ServiceName;
 
 /// A name without ports still needs a listener: it refuses the pod's other callers, or accepts them in permissive mode.
 const NO_PORT: u16 = 1;
@@ -115,6 +116,11 @@ impl KnownPods {
                     namespace: namespace.clone(),
                     resolver: settings.resolver,
                     addresses: Vec::new(),
+                    project: (!mesh.project.is_empty()).then(|| ContainerProject {
+                        name: mesh.project.clone(),
+                        namespace: mesh.namespace.clone(),
+                        ..ContainerProject::default()
+                    }),
                     pod: Some(pod),
                 };
                 let container = Some(Arc::new(ContainerOrigin {
@@ -174,10 +180,12 @@ fn registrations(
     service: &PodService,
     pod: PodOrigin,
 ) -> Vec<Value> {
+    let key = ServiceName::parse(&service.name);
+    let (namespace, own) = (key.namespace(), key.name());
     if mesh.is_gateway {
         let config = json!({"builtin_proxy": true, "bind_address": "0.0.0.0"});
         return vec![
-            json!({"Kind": "api-gateway", "ID": service.id, "Name": service.name, "Address": pod.address, "Port": CALLERS_PORT, "Proxy": {"Config": config}}),
+            json!({"Kind": "api-gateway", "Namespace": namespace, "ID": service.id, "Name": own, "Address": pod.address, "Port": CALLERS_PORT, "Proxy": {"Config": config}}),
         ];
     }
     let ports: Vec<_> = service
@@ -187,16 +195,28 @@ fn registrations(
         .map(|(at, port)| json!({"Name": port.name, "Port": port.port, "Default": at == 0}))
         .collect();
     let mut proxy = json!({
-        "DestinationServiceName": service.name, "DestinationServiceID": service.id, "Mode": "transparent", "Config": {"builtin_proxy": true},
+        "DestinationServiceName": own, "DestinationServiceID": service.id, "Mode": "transparent", "Config": {"builtin_proxy": true},
         "LocalServiceAddress": pod.address, "LocalServicePort": service.ports.first().map_or(NO_PORT, |port| port.port),
     });
     if pod.is_caller {
-        proxy["Upstreams"] = json!(mesh.upstreams);
+        let upstreams = mesh.upstreams.iter().map(|upstream| {
+            let (mut body, called) = (
+                json!(upstream),
+                ServiceName::parse(&upstream.destination_name),
+            );
+            // Without a namespace, it would be in the pod's own.
+            if !(called.is_in_default() && key.is_in_default()) {
+                body["DestinationName"] = called.name().into();
+                body["DestinationNamespace"] = called.namespace().into();
+            }
+            body
+        });
+        proxy["Upstreams"] = upstreams.collect();
     }
     vec![
-        json!({"ID": service.id, "Name": service.name, "Address": pod.address, "Ports": ports}),
+        json!({"Namespace": namespace, "ID": service.id, "Name": own, "Address": pod.address, "Ports": ports}),
         json!({
-            "Kind": "connect-proxy", "ID": format!("{}-sidecar-proxy", service.id), "Name": format!("{}-sidecar-proxy", service.name),
+            "Kind": "connect-proxy", "Namespace": namespace, "ID": format!("{}-sidecar-proxy", service.id), "Name": format!("{own}-sidecar-proxy"),
             "Address": pod.address, "Port": CALLERS_PORT, "Meta": {POD_META: name}, "Proxy": proxy,
         }),
     ]
@@ -267,6 +287,31 @@ mod tests {
                 assign(Some("b"))
             ],
             [1, 1, 1, 0]
+        );
+    }
+
+    #[test]
+    fn each_name_and_upstream_of_a_pod_keeps_its_namespace() {
+        let services = ["staging/web", "front"].map(|name| json!({"Id": "pod", "Name": name}));
+        let upstreams = ["ledger", "staging/db"]
+            .map(|name| json!({"DestinationName": name, "LocalBindPort": name.len()}));
+        let mesh = json!({"Services": services, "Upstreams": upstreams});
+        let known = json!({"Settings": {}, "Records": {"pod": {"NamespacedMesh": mesh}}, "Networks": {"pod": ["a", ADDRESS]}});
+        let pods = serde_json::from_value::<KnownPods>(known)
+            .unwrap()
+            .proxies(Path::new(""), "");
+        let ids = [
+            "pod",
+            "pod-sidecar-proxy",
+            "staging/pod",
+            "staging/pod-sidecar-proxy",
+        ];
+        assert!(pods.services.keys().eq(ids));
+        let proxy: Value = serde_json::from_str(&pods.services[ids[3]].service.proxy_json).unwrap();
+        let called = |at: usize| &proxy["Upstreams"][at]["DestinationName"];
+        assert_eq!(
+            [&proxy["DestinationServiceName"], called(0), called(1)],
+            ["staging/web", "ledger", "staging/db"]
         );
     }
 

@@ -1,10 +1,12 @@
-//! What has to be written here so that the shared config entries are those of the primary datacenter.
+//! What has to be written here so that the namespaces and the shared config entries are those of the primary datacenter.
 //!
 //! Owns: the comparison. Never: reads or writes a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_proto::v1::{ConfigEntry, ConfigEntryCommand, ConfigEntryVerb};
+use weft_proto::v1::{
+    ConfigEntry, ConfigEntryCommand, ConfigEntryVerb, Namespace, NamespaceCommand, NamespaceVerb,
+};
 
 /// Kind and name. The case of names does not matter.
 fn key_of(entry: &ConfigEntry) -> (String, String) {
@@ -55,6 +57,36 @@ pub(super) fn config_changes(
     });
     changes.extend(deleted);
     changes
+}
+
+/// The namespaces to write, and those to delete. A deletion takes the entries with it that are not shared, such as
+/// finished canaries.
+pub(super) fn namespace_changes(
+    here: &[Namespace],
+    primary: Vec<Namespace>,
+) -> [Vec<NamespaceCommand>; 2] {
+    let command = |verb: NamespaceVerb, namespace: Namespace| NamespaceCommand {
+        verb: verb.into(),
+        namespace: Some(Namespace {
+            create_index: 0,
+            modify_index: 0,
+            ..namespace
+        }),
+    };
+    let mut others: BTreeMap<_, _> = here.iter().map(|one| (one.name.as_str(), one)).collect();
+    let changed = primary.into_iter().filter(|wanted| {
+        let known = others.remove(wanted.name.as_str());
+        known.is_none_or(|known| {
+            (&known.description, &known.meta) != (&wanted.description, &wanted.meta)
+        })
+    });
+    let written = changed
+        .map(|wanted| command(NamespaceVerb::Set, wanted))
+        .collect();
+    let deleted = others
+        .into_values()
+        .map(|known| command(NamespaceVerb::DeleteWithEntries, known.clone()));
+    [written, deleted.collect()]
 }
 
 /// An entry of `here` that the changes replace or delete.
@@ -147,5 +179,25 @@ mod tests {
             let changes = config_changes(&here, entries(primary));
             assert_eq!(lost_entry(&here, &changes).as_deref(), expected);
         }
+    }
+
+    #[test]
+    fn namespaces_are_compared_without_their_indexes() {
+        let rows = |rows: &[(&str, &str)], modify_index| -> Vec<Namespace> {
+            let row = |&(name, description): &(&str, &str)| Namespace {
+                name: name.into(),
+                description: description.into(),
+                modify_index,
+                ..Namespace::default()
+            };
+            rows.iter().map(row).collect()
+        };
+        let here = rows(&[("same", ""), ("changed", "a"), ("gone", "")], 3);
+        let primary = rows(&[("same", ""), ("changed", "b"), ("new", "")], 9);
+        let names = namespace_changes(&here, primary).map(|changes| {
+            let changed = changes.into_iter().filter_map(|change| change.namespace);
+            changed.map(|one| one.name).collect::<Vec<_>>().join(" ")
+        });
+        assert_eq!(names, ["changed new", "gone"]);
     }
 }

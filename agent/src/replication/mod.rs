@@ -1,6 +1,6 @@
 //! A secondary datacenter follows the primary one (`primary_datacenter`).
 //!
-//! Owns: the loop of the leader that fetches the shared config entries, access control and CA roots, and writes here what
+//! Owns: the loop of the leader that fetches the namespaces, the shared config entries, access control and CA roots, and writes here what
 //! differs.
 //! Never: has more than one write in flight, or changes what belongs to this datacenter alone.
 //! Source: Consul docs, `primary_datacenter` and "ACL replication".
@@ -27,7 +27,7 @@ use weft_raft::RaftRole;
 use weft_server::Server;
 
 use acl_changes::{acl_changes, keep_own_tokens, lost_row};
-use config_changes::{check_not_lost, config_changes, lost_entry};
+use config_changes::{check_not_lost, config_changes, lost_entry, namespace_changes};
 pub(crate) use primary::PrimaryServers;
 use primary::PrimarySource;
 use progress::{ReplicationMonitor, ReplicationSubject};
@@ -164,20 +164,7 @@ impl PrimaryFollower {
                 }
                 self.take_over_ca(&row).await?;
             }
-            ReplicationSubject::ConfigEntries => {
-                let here = {
-                    let (state, trace) = (self.server.state(), ReadTrace::off());
-                    state.read(&trace).shared_config_entries().rows
-                };
-                // The index is lower if the primary was replaced by a new one.
-                let is_followed = index > 0 && next >= index;
-                check_not_lost(&here, &rows.config_entries, is_followed)?;
-                let changes = config_changes(&here, rows.config_entries);
-                self.keep_own(|| lost_entry(&here, &changes))?;
-                let changes = changes.into_iter();
-                self.write_all(changes.map(Command::ConfigEntry).collect())
-                    .await?;
-            }
+            ReplicationSubject::ConfigEntries => self.take_over_entries(rows, index, next).await?,
             ReplicationSubject::Acl => {
                 let wanted = rows.acl.ok_or("the response has no rows")?;
                 // The built-in policies always exist.
@@ -189,6 +176,46 @@ impl PrimaryFollower {
             }
         }
         Ok(next)
+    }
+
+    /// Writes the namespaces and config entries that differ. `index`, `next`: of the previous rows, and of these.
+    async fn take_over_entries(
+        &self,
+        rows: v1::PrimaryRows,
+        index: u64,
+        next: u64,
+    ) -> Result<(), String> {
+        let (here, namespaces) = {
+            let (state, trace) = (self.server.state(), ReadTrace::off());
+            let namespaces = state.read(&trace).namespaces().rows.into_iter();
+            let namespaces: Vec<_> = namespaces.map(|row| v1::Namespace::clone(row)).collect();
+            (state.read(&trace).shared_config_entries().rows, namespaces)
+        };
+        // The index is lower if the primary was replaced by a new one.
+        let is_followed = index > 0 && next >= index;
+        check_not_lost(&here, &rows.config_entries, is_followed)?;
+        let changes = config_changes(&here, rows.config_entries);
+        let [written, deleted] = namespace_changes(&namespaces, rows.namespaces);
+        self.keep_own(|| {
+            let namespace = deleted.first().and_then(|change| change.namespace.as_ref());
+            lost_entry(&here, &changes).or(namespace.map(|lost| format!("namespace {}", lost.name)))
+        })?;
+        let written = written.into_iter().map(Command::Namespace);
+        self.write_all(
+            written
+                .chain(changes.into_iter().map(Command::ConfigEntry))
+                .collect(),
+        )
+        .await?;
+        for change in deleted {
+            // The primary does not know the instances here. Each round tries again, and nothing else waits for it.
+            if let Some(why) = self.write(Command::Namespace(change)).await?
+                && next != index
+            {
+                tracing::warn!(reason = "namespace.in_use", error = %why, "a namespace that the primary datacenter has deleted stays here for now");
+            }
+        }
+        Ok(())
     }
 
     /// Whether this datacenter has worked by itself so far: its mesh has a root of its own. Then `primary_datacenter` may
@@ -267,9 +294,10 @@ impl PrimaryFollower {
     /// Writes a change. Returns the text of a refusal.
     async fn write(&self, command: Command) -> Result<Option<String>, String> {
         if self.server.state().cluster_version().max(1) < required_cluster_version(&command) {
-            return Err(format!(
+            // Only a refusal, so that the changes which this version knows are still written.
+            return Ok(Some(format!(
                 "this datacenter is at an earlier cluster version: {FINALIZE_HINT}"
-            ));
+            )));
         }
         let _writing = self.writing.lock().await;
         tokio::time::sleep(WRITE_PAUSE).await;

@@ -73,8 +73,12 @@ impl PrimarySource {
         subject: ReplicationSubject,
         index: u64,
     ) -> Result<(u64, v1::PrimaryRows), String> {
+        let more = match subject {
+            ReplicationSubject::ConfigEntries => "&namespaces",
+            _ => "",
+        };
         let path = format!(
-            "/v1/internal/replication/{}?index={index}&wait={}s",
+            "/v1/internal/replication/{}?index={index}&wait={}s{more}",
             subject.name(),
             FOLLOW_WAIT.as_secs()
         );

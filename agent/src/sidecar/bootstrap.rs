@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use weft_identity::Secret;
+use weft_proto::service_name::key_in;
 
 /// Where the agent accepts sidecar tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +27,7 @@ impl fmt::Display for AgentSocket {
 
 #[derive(Debug)]
 pub(super) struct SidecarBootstrap {
+    /// With its namespace, as a key.
     pub(super) proxy_id: String,
     /// Empty: none.
     pub(super) token: Secret<String>,
@@ -45,6 +47,9 @@ impl SidecarBootstrap {
         let Some(proxy_id) = json["node"]["id"].as_str().filter(|id| !id.is_empty()) else {
             bail!("it has no node.id");
         };
+        let namespace = json["node"]["metadata"]["namespace"]
+            .as_str()
+            .unwrap_or_default();
         let service = first(&json["dynamic_resources"]["ads_config"]["grpc_services"]);
         let resources = &json["static_resources"];
         let agent = find(
@@ -91,7 +96,7 @@ impl SidecarBootstrap {
         });
         let token = find(&service["initial_metadata"], "key", "x-consul-token")["value"].as_str();
         Ok(Self {
-            proxy_id: proxy_id.to_owned(),
+            proxy_id: key_in(&namespace.to_ascii_lowercase(), proxy_id),
             token: Secret::new(token.unwrap_or_default().to_owned()),
             agent: socket,
             agent_roots: roots.map(str::to_owned),
@@ -130,7 +135,7 @@ mod tests {
 
     fn with_agent(agent: &Value) -> String {
         let service = json!({"envoy_grpc": {"cluster_name": "agent"}, "initial_metadata": [{"key": "x-consul-token", "value": "s3cret"}]});
-        json!({"node": {"id": "web-proxy"}, "dynamic_resources": {"ads_config": {"grpc_services": service}}, "static_resources": {"clusters": [agent]}}).to_string()
+        json!({"node": {"id": "web-proxy", "metadata": {"namespace": "shop"}}, "dynamic_resources": {"ads_config": {"grpc_services": service}}, "static_resources": {"clusters": [agent]}}).to_string()
     }
 
     #[test]
@@ -143,6 +148,7 @@ mod tests {
             (read.agent, read.token.reveal().as_str()),
             (AgentSocket::Unix("grpc.sock".into()), "s3cret")
         );
+        assert_eq!(read.proxy_id, "shop/web-proxy");
         agent["transport_socket"] = json!({"name": "tls"});
         for (text, expected) in [
             ("admin:".to_owned(), "not JSON"),

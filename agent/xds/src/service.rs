@@ -15,6 +15,7 @@ use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service
 use envoy_types::pb::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
 };
+use envoy_types::pb::google::protobuf::value::Kind;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,6 +30,7 @@ use weft_mesh::{
     ProxyProblem,
 };
 use weft_mesh::{ProxyRights, visible_plan};
+use weft_proto::service_name::key_in;
 use weft_proxy::plan::ProxySnapshot;
 
 use super::convert::envoy_resources;
@@ -117,7 +119,7 @@ impl EnvoyControlPlane {
         })??;
         let Some(first) = first else { return Ok(()) };
         let node = first.node.clone().unwrap_or_default();
-        let id = node.id.as_str();
+        let id = &proxy_id(&node);
         let rights = self.authorize(id, &token).await.inspect_err(|refused| {
             let detail = refused.message();
             tracing::warn!(proxy.id = %id, reason = "envoy.refused", detail, "an Envoy was refused");
@@ -344,6 +346,18 @@ fn rejection(kind: ResourceKind, message: &str) -> String {
 
 pub(super) fn stopping() -> Status {
     Status::unavailable("the agent is stopping")
+}
+
+/// The key of the proxy's id. As in Consul, its namespace is in the metadata.
+fn proxy_id(node: &Node) -> String {
+    let namespace = node
+        .metadata
+        .as_ref()
+        .and_then(|metadata| metadata.fields.get("namespace")?.kind.as_ref());
+    match namespace {
+        Some(Kind::StringValue(namespace)) => key_in(&namespace.to_ascii_lowercase(), &node.id),
+        _ => node.id.clone(),
+    }
 }
 
 /// Program and version, such as `Envoy 1.40.0`.

@@ -62,7 +62,7 @@ impl TokenAuthorizer {
         layers.sort_by_key(|layer| layer.digest);
         layers.dedup_by_key(|layer| layer.digest);
         layers.push(Arc::new(own));
-        let rules = MergedRules(layers);
+        let rules = MergedRules::new(layers, defaults.allow);
         let fingerprint = fingerprint(&rules, defaults);
         Self {
             token,
@@ -136,13 +136,13 @@ impl Authorizer for TokenAuthorizer {
         self.decision(resource, rule, access)
     }
 
-    fn allows_any(&self, resource: AclResource, access: AclAccess) -> bool {
-        let rule = self.rules.about(resource).any(access);
+    fn allows_any_in(&self, namespace: &str, resource: AclResource, access: AclAccess) -> bool {
+        let rule = self.rules.any_in(namespace, resource, access);
         self.decision(resource, rule, access).allowed
     }
 
-    fn allows_all(&self, resource: AclResource, access: AclAccess) -> bool {
-        let rule = self.rules.about(resource).all(access);
+    fn allows_all_in(&self, namespace: &str, resource: AclResource, access: AclAccess) -> bool {
+        let rule = self.rules.all_in(namespace, resource, access);
         self.decision(resource, rule, access).allowed
     }
 
@@ -177,7 +177,7 @@ const fn by_rule(allowed: bool) -> AclDecision {
 fn fingerprint(rules: &MergedRules, defaults: AclDefaults) -> u64 {
     let mut hasher = Sha256::new();
     hasher.update([u8::from(defaults.allow), u8::from(defaults.key_list_policy)]);
-    for layer in &rules.0 {
+    for layer in &rules.layers {
         hasher.update(layer.digest);
     }
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(hasher.finalize());

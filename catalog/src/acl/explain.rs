@@ -5,9 +5,12 @@
 
 use std::cmp::Reverse;
 
+use weft_proto::service_name::{WILDCARD, is_default};
 use weft_proto::v1::{self, AclRuleAccess};
 
-use super::merged_rules::{LabelRule, given_access, intention_access, subject};
+use super::merged_rules::{
+    LabelRule, NamespaceBlock, given_access, intention_access, split_name, subject,
+};
 use super::{AclAccess, AclResource, Authorizer as _, TokenAuthorizer, rule_text};
 
 /// Why a request is allowed or denied.
@@ -46,8 +49,8 @@ impl TokenAuthorizer {
     #[must_use]
     pub fn explain(&self, resource: AclResource, name: &[u8], access: AclAccess) -> DecisionPath {
         let decision = self.allows(resource, name, access);
-        let mut rules = self.rules_about(resource, name, access);
         let deciding = self.deciding_rule(resource, name, access);
+        let mut rules = self.rules_about(resource, name, access, deciding);
         let place = deciding.and_then(|deciding| {
             rules
                 .iter()
@@ -67,18 +70,27 @@ impl TokenAuthorizer {
         resource: AclResource,
         name: &[u8],
         access: AclAccess,
+        deciding: Option<LabelRule<'_>>,
     ) -> Vec<MatchedRule> {
         let mut rules: Vec<MatchedRule> = self
             .sources()
             .flat_map(|(source, rules)| rules.iter().map(move |rule| (source, rule)))
-            .filter(|(_, rule)| applies(rule, resource, name, access))
+            .filter(|(_, rule)| {
+                // A rule for all services in `default` can deny those of another namespace.
+                let has_decided = resource.has_namespaces()
+                    && deciding.is_some_and(|deciding| is_part_of(rule, deciding, resource));
+                has_decided || applies(rule, resource, name, access)
+            })
             .map(|(source, rule)| MatchedRule {
                 source: source.name.clone(),
                 role: source.role.clone(),
                 rule: rule.clone(),
             })
             .collect();
-        rules.sort_by_key(|matched| Reverse(precedence(&matched.rule, resource)));
+        rules.sort_by_key(|matched| {
+            let block = NamespaceBlock::of(&matched.rule);
+            Reverse((block.is_none(), block, precedence(&matched.rule, resource)))
+        });
         rules
     }
 }
@@ -88,7 +100,13 @@ fn applies(rule: &v1::AclRule, resource: AclResource, name: &[u8], access: AclAc
     let Some((about, prefix, label)) = subject(rule) else {
         return false;
     };
-    let (label, name) = (label.as_bytes(), &*resource.fold_name(name));
+    let (label, name) = (label.as_bytes(), resource.fold_name(name));
+    let (namespace, name) = split_name(resource, &name);
+    let is_covered =
+        NamespaceBlock::of(rule).map_or(is_default(namespace), |block| block.covers(namespace));
+    if !is_covered && namespace != WILDCARD {
+        return false;
+    }
     let is_related = match resource {
         AclResource::KeyPrefix => about == AclResource::Key,
         AclResource::Intention => about == AclResource::Service,
@@ -126,7 +144,10 @@ fn is_part_of(rule: &v1::AclRule, deciding: LabelRule<'_>, resource: AclResource
         AclResource::Intention => intention_access(given_access(rule), rule.intentions()),
         _ => given_access(rule),
     };
-    subject(rule).is_some_and(|(_, prefix, label)| {
-        prefix == deciding.prefix && *label.as_bytes() == *deciding.label
+    subject(rule).is_some_and(|(about, prefix, label)| {
+        prefix == deciding.prefix
+            && *label.as_bytes() == *deciding.label
+            && (!resource.has_namespaces() || about == AclResource::Service)
     }) && access == deciding.access
+        && NamespaceBlock::of(rule).as_ref() == deciding.block
 }

@@ -4,6 +4,7 @@
 //! Never: checks whether a name is valid; the HTTP API does before it stores an identity.
 //! Source: Consul docs, "ACL policies", "Service identities", "Node identities", "Templated policies".
 
+use weft_proto::service_name::{ServiceName, WILDCARD};
 use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
 
 use super::{AclResource, rule_text};
@@ -152,15 +153,72 @@ service "{{.Name}}" {
     },
 ];
 
-/// The rules of a service identity: the service registers itself and its sidecar proxy, and finds all others.
+/// The rules of a service identity: the service registers itself and its sidecar proxy, and finds all others in its
+/// namespace and in `default`. `name` is qualified.
 #[must_use]
 pub fn service_rules(name: &str) -> Vec<AclRule> {
-    vec![
-        write_one(AclRuleResource::Service, name),
-        write_one(AclRuleResource::Service, &format!("{name}-sidecar-proxy")),
+    let own = [
+        write_service(name),
+        write_service(&format!("{name}-sidecar-proxy")),
         read_all(AclRuleResource::Service),
         read_all(AclRuleResource::Node),
-    ]
+    ];
+    own.into_iter().chain(read_siblings(name)).collect()
+}
+
+/// A rule about services in `default`, moved to the namespace of `name`, with its name as the label.
+fn rule_about(name: ServiceName<'_>, rule: AclRule) -> AclRule {
+    let label = name.name().to_owned();
+    if name.is_in_default() {
+        return AclRule { label, ..rule };
+    }
+    let is_all = name.namespace() == WILDCARD;
+    AclRule {
+        resource: AclRuleResource::NamespacedService.into(),
+        namespace: if is_all { "" } else { name.namespace() }.to_owned(),
+        namespace_prefix: is_all,
+        label,
+        ..rule
+    }
+}
+
+/// The rule that grants what `rule` would if the label of a service could be a qualified name.
+#[must_use]
+pub fn in_namespace_of_label(rule: AclRule) -> AclRule {
+    if rule.resource() != AclRuleResource::Service || !rule.label.contains('/') {
+        return rule;
+    }
+    let label = rule.label.clone();
+    let name = ServiceName::parse(&label);
+    let is_all = ["", WILDCARD].contains(&name.name());
+    let name = if is_all { name.sibling("") } else { name };
+    rule_about(
+        name,
+        AclRule {
+            prefix: is_all,
+            ..rule
+        },
+    )
+}
+
+/// What a management token has besides the stored rules of its policy, which cannot change.
+pub(crate) fn write_all_namespaces() -> AclRule {
+    let mut rule = rule_for_all(AclRuleResource::Service, AclRuleAccess::Write);
+    rule.set_intentions(AclRuleAccess::Write);
+    rule_about(ServiceName::new(WILDCARD, ""), rule)
+}
+
+fn write_service(name: &str) -> AclRule {
+    rule_about(
+        ServiceName::parse(name),
+        write_one(AclRuleResource::Service, ""),
+    )
+}
+
+/// Reads all services in the namespace of `name`, unless that is `default`.
+fn read_siblings(name: &str) -> Option<AclRule> {
+    let all = Some(ServiceName::parse(name).sibling("")).filter(|all| !all.is_in_default())?;
+    Some(rule_about(all, read_all(AclRuleResource::Service)))
 }
 
 /// The rules of a node identity: the agent registers its node, and finds all services.
@@ -199,12 +257,15 @@ pub fn template_rules(template: &str, variable_name: &str) -> Option<Vec<AclRule
             rule_for_all(Resource::Service, AclRuleAccess::Write),
             read_all(Resource::Key),
         ],
-        "builtin/api-gateway" => vec![
+        "builtin/api-gateway" => [
             read_all(Resource::Mesh),
             read_all(Resource::Node),
             read_all(Resource::Service),
-            write_one(Resource::Service, variable_name),
-        ],
+            write_service(variable_name),
+        ]
+        .into_iter()
+        .chain(read_siblings(variable_name))
+        .collect(),
         _ => return None,
     })
 }

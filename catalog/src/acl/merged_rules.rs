@@ -1,7 +1,7 @@
 //! The rules of all sources of a token, merged and arranged for fast lookups.
 //!
 //! Owns: which rule decides: an exact label before prefixes, the longest prefix first, and the strongest access within
-//! one label.
+//! one label. Blocks of namespaces are tried in the same order, until one has a rule for the name.
 //! Never: allocates during a lookup; health reads make one for each row.
 
 use std::borrow::Cow;
@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default};
 use weft_proto::v1::{self, AclRuleAccess};
 
 use super::{AclAccess, AclResource};
@@ -20,11 +21,45 @@ const RESOURCES: usize = AclResource::Identity as usize + 1;
 const ALL_SERVICES: &[u8] = b"*";
 
 /// The rules of a token. Large policies have tables of their own, which all tokens with them share.
-pub(super) struct MergedRules(pub(super) Vec<Arc<RuleTables>>);
+pub(super) struct MergedRules {
+    pub(super) layers: Vec<Arc<RuleTables>>,
+    /// The blocks of all layers, those that take precedence first.
+    blocks: Vec<NamespaceBlock>,
+    /// The default policy is to allow.
+    allows_by_default: bool,
+}
+
+/// The head of a block `namespace` or `namespace_prefix`. Blocks that take precedence are sorted last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NamespaceBlock {
+    is_exact: bool,
+    /// Folded.
+    label: Box<str>,
+}
+
+impl NamespaceBlock {
+    /// The block that a rule is in; `None`: it is about `default` alone.
+    pub(super) fn of(rule: &v1::AclRule) -> Option<Self> {
+        (rule.resource() == v1::AclRuleResource::NamespacedService).then(|| Self {
+            is_exact: !rule.namespace_prefix,
+            label: keys::fold(&rule.namespace).into(),
+        })
+    }
+
+    pub(super) fn covers(&self, namespace: &str) -> bool {
+        let start = match self.is_exact {
+            true => Some(namespace),
+            false => namespace.get(..self.label.len()),
+        };
+        start.is_some_and(|start| start.eq_ignore_ascii_case(&self.label))
+    }
+}
 
 /// Some rules by resource, merged among themselves.
 pub(super) struct RuleTables {
     tables: [LabelRules; RESOURCES],
+    /// The rules about services in blocks of namespaces.
+    namespaced: BTreeMap<NamespaceBlock, LabelRules>,
     /// SHA-256 of the tables.
     pub(super) digest: [u8; 32],
 }
@@ -54,6 +89,7 @@ pub(super) struct LabelRule<'a> {
     /// The label is a prefix.
     pub(super) prefix: bool,
     pub(super) access: AclRuleAccess,
+    pub(super) block: Option<&'a NamespaceBlock>,
 }
 
 /// The rules of a token about one kind of resource.
@@ -61,6 +97,8 @@ pub(super) struct LabelRule<'a> {
 pub(super) struct ResourceRules<'a> {
     layers: &'a [Arc<RuleTables>],
     table: usize,
+    /// `None`: the rules outside all blocks.
+    block: Option<&'a NamespaceBlock>,
     is_about_intentions: bool,
 }
 
@@ -73,13 +111,21 @@ impl RuleTables {
                 continue;
             };
             // The order of the variants is that of their strength.
-            let (access, intentions) = merged.entry(subject).or_default();
+            let (access, intentions) = merged
+                .entry((NamespaceBlock::of(rule), subject))
+                .or_default();
             *access = given_access(rule).max(*access);
             *intentions = rule.intentions().max(*intentions);
         }
         let mut tables: [LabelRules; RESOURCES] = std::array::from_fn(|_| LabelRules::default());
         let mut hasher = Sha256::new();
-        for ((resource, prefix, label), (access, intentions)) in merged {
+        let mut namespaced: BTreeMap<_, LabelRules> = BTreeMap::new();
+        for ((block, (resource, prefix, label)), (access, intentions)) in merged {
+            if let Some(block) = &block {
+                hasher.update([u8::MAX, u8::from(block.is_exact)]);
+                hasher.update((block.label.len() as u64).to_le_bytes());
+                hasher.update(block.label.as_bytes());
+            }
             hasher.update([
                 resource as u8,
                 u8::from(prefix),
@@ -89,7 +135,11 @@ impl RuleTables {
             hasher.update((label.len() as u64).to_le_bytes());
             hasher.update(label.as_bytes());
             let label = label.as_bytes().into();
-            tables[resource as usize].push(StoredRule {
+            let table = match block {
+                Some(block) => namespaced.entry(block).or_default(),
+                None => &mut tables[resource as usize],
+            };
+            table.push(StoredRule {
                 label,
                 prefix,
                 access,
@@ -98,12 +148,25 @@ impl RuleTables {
         }
         Self {
             tables,
+            namespaced,
             digest: hasher.finalize().into(),
         }
     }
 }
 
 impl MergedRules {
+    pub(super) fn new(layers: Vec<Arc<RuleTables>>, allows_by_default: bool) -> Self {
+        let blocks = layers.iter().flat_map(|layer| layer.namespaced.keys());
+        let mut blocks: Vec<_> = blocks.cloned().collect();
+        blocks.sort_by(|one, other| other.cmp(one));
+        blocks.dedup();
+        Self {
+            layers,
+            blocks,
+            allows_by_default,
+        }
+    }
+
     /// The rule that decides about `access` to `name`. `None`: the default policy does.
     pub(super) fn deciding(
         &self,
@@ -111,20 +174,94 @@ impl MergedRules {
         name: &[u8],
         access: AclAccess,
     ) -> Option<LabelRule<'_>> {
-        let rules = self.about(resource);
-        let name = &*resource.fold_name(name);
+        let name = resource.fold_name(name);
+        let (namespace, name) = split_name(resource, &name);
         match (resource, access) {
-            (AclResource::KeyPrefix, AclAccess::Write) => rules.find_for_tree(name),
-            (AclResource::Intention, AclAccess::Write) if name == ALL_SERVICES => rules.all(access),
-            (AclResource::Intention, _) if name == ALL_SERVICES => rules.any(access),
-            _ => rules.find(name),
+            (AclResource::KeyPrefix, AclAccess::Write) => self.about(resource).find_for_tree(name),
+            (AclResource::Intention, AclAccess::Write) if name == ALL_SERVICES => {
+                self.all_in(namespace, resource, access)
+            }
+            (AclResource::Intention, _) if name == ALL_SERVICES => {
+                self.any_in(namespace, resource, access)
+            }
+            _ => self.first_in(namespace, resource, access, |rules| rules.find(name)),
         }
     }
 
-    /// The rules about a kind of resource.
+    /// The rule that decides whether there is any name in the namespace with this access; `*`: in any namespace.
+    pub(super) fn any_in(
+        &self,
+        namespace: &str,
+        resource: AclResource,
+        access: AclAccess,
+    ) -> Option<LabelRule<'_>> {
+        if namespace != WILDCARD {
+            return self.first_in(namespace, resource, access, |rules| rules.any(access));
+        }
+        let mut anywhere = self
+            .in_blocks(resource)
+            .filter_map(|rules| rules.any(access));
+        let gives = anywhere.find(|rule| rule.gives(access));
+        gives.or_else(|| self.any_in(DEFAULT_NAMESPACE, resource, access))
+    }
+
+    /// The rule that decides whether all names in the namespace have this access; `*`: in all namespaces.
+    pub(super) fn all_in(
+        &self,
+        namespace: &str,
+        resource: AclResource,
+        access: AclAccess,
+    ) -> Option<LabelRule<'_>> {
+        let everywhere = self.in_blocks(resource).chain([self.about(resource)]);
+        let mut refusals = everywhere
+            .take_while(|_| namespace == WILDCARD)
+            .filter_map(|rules| rules.all(access));
+        // Only the block for all prefixes covers the namespace `*`.
+        refusals
+            .find(|rule| !rule.gives(access))
+            .or_else(|| self.first_in(namespace, resource, access, |rules| rules.all(access)))
+    }
+
+    /// The first rule that `find` returns for the rules that apply in a namespace, in the order of their precedence.
+    fn first_in<'a>(
+        &'a self,
+        namespace: &str,
+        resource: AclResource,
+        access: AclAccess,
+        find: impl Fn(ResourceRules<'a>) -> Option<LabelRule<'a>>,
+    ) -> Option<LabelRule<'a>> {
+        let outside = self.about(resource);
+        let in_blocks = |namespace: &str| {
+            let blocks = self.in_blocks(resource);
+            blocks
+                .filter(|rules| rules.block.is_some_and(|block| block.covers(namespace)))
+                .find_map(&find)
+        };
+        if !resource.has_namespaces() || is_default(namespace) {
+            return find(outside).or_else(|| in_blocks(DEFAULT_NAMESPACE));
+        }
+        // A token that is kept from all services must not get those of a new namespace by the default policy.
+        in_blocks(namespace).or_else(|| {
+            let for_all = outside.get(b"", true);
+            for_all.filter(|rule| self.allows_by_default && !rule.gives(access))
+        })
+    }
+
+    /// The rules about a kind of resource in each block.
+    fn in_blocks(&self, resource: AclResource) -> impl Iterator<Item = ResourceRules<'_>> {
+        let blocks = self.blocks.iter();
+        blocks
+            .take_while(move |_| resource.has_namespaces())
+            .map(move |block| ResourceRules {
+                block: Some(block),
+                ..self.about(resource)
+            })
+    }
+
+    /// The rules about a kind of resource outside all blocks.
     pub(super) fn about(&self, resource: AclResource) -> ResourceRules<'_> {
         let has_rule = || {
-            self.0
+            self.layers
                 .iter()
                 .any(|layer| !layer.tables[resource as usize].prefixes.is_empty())
         };
@@ -135,7 +272,8 @@ impl MergedRules {
             _ => resource,
         };
         ResourceRules {
-            layers: &self.0,
+            layers: &self.layers,
+            block: None,
             table: table as usize,
             is_about_intentions: resource == AclResource::Intention,
         }
@@ -181,7 +319,10 @@ impl<'a> ResourceRules<'a> {
     fn tables(self) -> impl Iterator<Item = &'a LabelRules> {
         self.layers
             .iter()
-            .map(move |layer| &layer.tables[self.table])
+            .filter_map(move |layer| match self.block {
+                None => Some(&layer.tables[self.table]),
+                Some(block) => layer.namespaced.get(block),
+            })
     }
 
     /// The rules of all layers with this label, merged.
@@ -199,6 +340,7 @@ impl<'a> ResourceRules<'a> {
             label: &first.label,
             prefix,
             access,
+            block: self.block,
         })
     }
 
@@ -225,13 +367,13 @@ impl<'a> ResourceRules<'a> {
     }
 
     /// The rule that decides whether there is any name with this access.
-    pub(super) fn any(self, access: AclAccess) -> Option<LabelRule<'a>> {
+    fn any(self, access: AclAccess) -> Option<LabelRule<'a>> {
         let gives = self.below(b"").find(|rule| rule.gives(access));
         gives.or_else(|| self.get(b"", true))
     }
 
     /// The rule that decides whether all names have this access.
-    pub(super) fn all(self, access: AclAccess) -> Option<LabelRule<'a>> {
+    fn all(self, access: AclAccess) -> Option<LabelRule<'a>> {
         let refuses = self.below(b"").find(|rule| !rule.gives(access));
         refuses.or_else(|| self.get(b"", true))
     }
@@ -256,6 +398,18 @@ impl LabelRule<'_> {
             AclRuleAccess::Read => matches!(access, AclAccess::Read),
             AclRuleAccess::Deny | AclRuleAccess::Unspecified => false,
         }
+    }
+}
+
+/// The namespace of a requested name, and the name within it.
+pub(super) fn split_name(resource: AclResource, name: &[u8]) -> (&str, &[u8]) {
+    let qualified = Some(name).filter(|name| resource.has_namespaces() && name.contains(&b'/'));
+    match qualified.and_then(|name| str::from_utf8(name).ok()) {
+        Some(text) => {
+            let name = ServiceName::parse(text);
+            (name.namespace(), name.name().as_bytes())
+        }
+        None => (DEFAULT_NAMESPACE, name),
     }
 }
 

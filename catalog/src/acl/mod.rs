@@ -19,6 +19,7 @@ mod tests;
 use std::borrow::Cow;
 
 use sha2::{Digest as _, Sha256};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, WILDCARD};
 use weft_proto::v1::{self, AclRuleResource};
 
 pub use authorizer::TokenAuthorizer;
@@ -42,7 +43,7 @@ pub enum AclResource {
     /// All keys with a prefix.
     KeyPrefix,
     Node,
-    /// A service, by name.
+    /// A service, by its qualified name.
     Service,
     /// The sessions of a node.
     Session,
@@ -56,7 +57,7 @@ pub enum AclResource {
     /// Tokens, policies and roles. Snapshots need write access, because they contain all of these.
     Acl,
     Query,
-    /// The intentions of a destination service. `*` stands for all services.
+    /// The intentions of a destination service. `*` stands for all services of a namespace, and `*/*` for those of all.
     Intention,
     /// Mesh configuration.
     Mesh,
@@ -119,7 +120,7 @@ impl AclResource {
             AclRuleResource::Key => Self::Key,
             AclRuleResource::Node => Self::Node,
             AclRuleResource::Query => Self::Query,
-            AclRuleResource::Service => Self::Service,
+            AclRuleResource::Service | AclRuleResource::NamespacedService => Self::Service,
             AclRuleResource::Session => Self::Session,
             AclRuleResource::Acl => Self::Acl,
             AclRuleResource::Keyring => Self::Keyring,
@@ -142,6 +143,12 @@ impl AclResource {
         } else {
             Cow::Borrowed(name)
         }
+    }
+
+    /// Whether resources of this kind can be in another namespace than `default`.
+    #[must_use]
+    pub const fn has_namespaces(self) -> bool {
+        matches!(self, Self::Service | Self::Intention)
     }
 
     /// Whether rules about this resource name what they apply to.
@@ -168,11 +175,21 @@ pub trait Authorizer: Send + Sync {
     /// Whether `access` to `name` of kind `resource` is allowed. `name` is empty for resources without names.
     fn allows(&self, resource: AclResource, name: &[u8], access: AclAccess) -> AclDecision;
 
-    /// Whether `access` to at least one resource of this kind is allowed.
-    fn allows_any(&self, resource: AclResource, access: AclAccess) -> bool;
+    /// Whether `access` to at least one resource of this kind is allowed, in any namespace.
+    fn allows_any(&self, resource: AclResource, access: AclAccess) -> bool {
+        self.allows_any_in(WILDCARD, resource, access)
+    }
 
-    /// Whether `access` to every resource of this kind is allowed.
-    fn allows_all(&self, resource: AclResource, access: AclAccess) -> bool;
+    /// Whether `access` to at least one resource of this kind in `namespace` is allowed; `*`: in any.
+    fn allows_any_in(&self, namespace: &str, resource: AclResource, access: AclAccess) -> bool;
+
+    /// Whether `access` to every resource of this kind in `default` is allowed.
+    fn allows_all(&self, resource: AclResource, access: AclAccess) -> bool {
+        self.allows_all_in(DEFAULT_NAMESPACE, resource, access)
+    }
+
+    /// Whether `access` to every resource of this kind in `namespace` is allowed; `*`: in all, also in future ones.
+    fn allows_all_in(&self, namespace: &str, resource: AclResource, access: AclAccess) -> bool;
 
     /// Whether services or nodes that are imported from peers may be read. Their names are the peer's, so no rule names them.
     fn reads_imported(&self, resource: AclResource) -> bool {
@@ -206,11 +223,11 @@ impl Authorizer for AllowAll {
         }
     }
 
-    fn allows_any(&self, _resource: AclResource, _access: AclAccess) -> bool {
+    fn allows_any_in(&self, _namespace: &str, _resource: AclResource, _access: AclAccess) -> bool {
         true
     }
 
-    fn allows_all(&self, _resource: AclResource, _access: AclAccess) -> bool {
+    fn allows_all_in(&self, _namespace: &str, _resource: AclResource, _access: AclAccess) -> bool {
         true
     }
 

@@ -21,7 +21,26 @@ pub(super) fn one_line(rule: &v1::AclRule) -> String {
     text(rule, [" ", ", ", " "])
 }
 
-fn text(rule: &v1::AclRule, [open, between, close]: BlockSpacing) -> String {
+fn text(rule: &v1::AclRule, spacing: BlockSpacing) -> String {
+    let inner = text_without_namespace(rule, spacing);
+    if rule.resource() != v1::AclRuleResource::NamespacedService {
+        return inner;
+    }
+    let kind = if rule.namespace_prefix { "_prefix" } else { "" };
+    let ([open, _, close], inner) = (spacing, inner.replace('\n', "\n\t"));
+    format!(
+        "namespace{kind} {} {{{open}{inner}{close}}}",
+        quoted(&rule.namespace)
+    )
+}
+
+/// JSON's escapes are HCL's too, but `${` would begin an interpolation.
+fn quoted(label: &str) -> String {
+    let label = serde_json::Value::from(label);
+    label.to_string().replace("${", "\\u0024{")
+}
+
+fn text_without_namespace(rule: &v1::AclRule, [open, between, close]: BlockSpacing) -> String {
     let Some(resource) = AclResource::of_rule(rule.resource()) else {
         return String::new();
     };
@@ -30,9 +49,7 @@ fn text(rule: &v1::AclRule, [open, between, close]: BlockSpacing) -> String {
         return format!("{name} = \"{access}\"");
     }
     let kind = if rule.prefix { "_prefix" } else { "" };
-    // JSON's escapes are HCL's too, but `${` would begin an interpolation.
-    let label = serde_json::Value::from(rule.label.as_str());
-    let label = label.to_string().replace("${", "\\u0024{");
+    let label = quoted(&rule.label);
     let intentions = match rule.intentions() {
         AclRuleAccess::Unspecified => String::new(),
         access => format!("{between}intentions = \"{}\"", access_text(access)),

@@ -139,6 +139,7 @@ fn set(
     }
     let entry = ParsedConfigEntry::from_row(row)
         .map_err(|error| invalid(error.reason(), error.to_string()))?;
+    super::namespace::check_key(change.state, entry.namespace(), &entry.name)?;
     let name = keys::name(&entry.name);
     let before = change
         .state

@@ -15,6 +15,7 @@ pub(crate) mod join_token;
 pub(crate) mod kv;
 pub(crate) mod mesh_ca;
 pub(crate) mod migration;
+pub(crate) mod namespace;
 pub(crate) mod peering;
 pub(crate) mod prepared_query;
 pub(crate) mod recover;
@@ -316,6 +317,7 @@ impl Catalog {
             Command::Acl(command) => acl::command(&mut change, now, command),
             Command::ClusterCa(command) => cluster::ca(&mut change, command),
             Command::Migration(command) => migration::command(&mut change, now, command),
+            Command::Namespace(command) => namespace::command(&mut change, command),
             Command::Acme(command) => acme::command(&mut change, command),
             Command::Peering(command) => peering::command(&mut change, now, command),
         }
@@ -357,7 +359,7 @@ fn in_default_scope(stamped: &v1::Stamped) -> Result<(), v1::Refusal> {
     Err(invalid(
         "scope.unsupported",
         format!(
-            "only the default partition and namespace exist, not {:?}/{:?}/{:?}",
+            "a command applies to the default scope, not to {:?}/{:?}/{:?}",
             scope.partition, scope.namespace, scope.peer
         ),
     ))

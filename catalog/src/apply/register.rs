@@ -10,7 +10,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
 use super::version::NODE_WITHOUT_ADDRESS_MIN_VERSION;
-use crate::apply::{deregister, session, version};
+use crate::apply::{deregister, namespace, session, version};
 use crate::keys::{self, FoldedName, NamePairRef};
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
 use crate::rows::StateChange;
@@ -113,6 +113,7 @@ fn check_command(
             "Must provide service name with ID",
         ));
     }
+    service.map_or(Ok(()), |service| namespace::check_service(state, service))?;
     for check in &command.checks {
         check_is_complete(check)?;
         if check.service_id.is_empty() {
@@ -297,6 +298,7 @@ pub(crate) fn put_service(
             "Must provide service name with ID",
         ));
     }
+    namespace::check_service(change.state, wanted)?;
     let mut service = wanted.clone();
     service.id = service_id(wanted).to_owned();
     service.weights.get_or_insert(v1::Weights {
@@ -320,10 +322,14 @@ pub(crate) fn put_service(
         else {
             continue;
         };
-        if before.service_name != service.name || before.service_tags != service.tags {
+        if before.service_name != service.name
+            || before.service_tags != service.tags
+            || before.namespace != service.namespace
+        {
             let mut check = v1::Check::clone(before);
             check.service_name.clone_from(&service.name);
             check.service_tags.clone_from(&service.tags);
+            check.namespace.clone_from(&service.namespace);
             check.modify_index = change.index;
             change.put_check(node, check);
         }
@@ -376,6 +382,7 @@ fn complete(
         "critical".clone_into(&mut check.status);
     }
     (check.service_name, check.service_tags) = (String::new(), Vec::new());
+    check.namespace.clear();
     if !check.service_id.is_empty() {
         let id = keys::fold(&check.service_id);
         let service = change
@@ -384,6 +391,7 @@ fn complete(
             .get(&NamePairRef(node, &id))
             .ok_or_else(missing_service)?;
         (check.service_name, check.service_tags) = (service.name.clone(), service.tags.clone());
+        check.namespace.clone_from(&service.namespace);
     }
     Ok(check)
 }

@@ -164,14 +164,20 @@ pub(crate) fn commit(
         .rows
         .iter()
         .any(|query| !query.peer.is_empty());
-    let required =
-        if restored.cluster_ca.is_some() || restored.migration.is_some() || has_peer_query {
-            CLUSTER_CA_MIN_VERSION
-        } else if has_recovery_key || !restored.revoked_nodes.is_empty() {
-            super::RECOVERY_KEY_MIN_VERSION
-        } else {
-            0
-        };
+    let uses_namespaces = !restored.namespaces.is_empty()
+        || (restored.acl.policies.values())
+            .any(|policy| super::version::has_namespace_rules(policy));
+    let required = if restored.cluster_ca.is_some()
+        || restored.migration.is_some()
+        || has_peer_query
+        || uses_namespaces
+    {
+        CLUSTER_CA_MIN_VERSION
+    } else if has_recovery_key || !restored.revoked_nodes.is_empty() {
+        super::RECOVERY_KEY_MIN_VERSION
+    } else {
+        0
+    };
     if change.state.cluster_version() < required {
         return Err(invalid(
             "restore.version",

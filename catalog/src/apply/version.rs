@@ -8,6 +8,7 @@ use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
 use crate::config_entry::Kind;
+use crate::config_entry::namespaces::STORED_NAMESPACE;
 use crate::refusal::conflict;
 
 /// Highest cluster version that this build supports.
@@ -17,7 +18,7 @@ use crate::refusal::conflict;
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
 /// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
 /// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer,
-/// allowed client networks, and migrations from Consul.
+/// allowed client networks, migrations from Consul, and namespaces.
 /// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
@@ -116,6 +117,7 @@ fn names_services(command: &v1::JoinTokenCommand) -> bool {
 pub fn required_cluster_version(command: &Command) -> u32 {
     match command {
         Command::LeaderStart(start) if only_advances_time(start) => 2,
+        _ if uses_namespaces(command) => 6,
         Command::ConfigEntry(command) if names_client_networks(command) => 6,
         Command::ConfigEntries(batch) if batch.changes.iter().any(names_client_networks) => 6,
         Command::ConfigEntry(command) if is_canary(command) => CANARY_MIN_VERSION,
@@ -163,7 +165,7 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         Command::Acme(_) => ACME_MIN_VERSION,
         Command::Peering(_) => PEERING_MIN_VERSION,
         Command::ClusterCa(_) => CLUSTER_CA_MIN_VERSION,
-        Command::Migration(_) => 6,
+        Command::Migration(_) | Command::Namespace(_) => 6,
     }
 }
 
@@ -193,6 +195,43 @@ const INTERMEDIATE_MIN_VERSION: u32 = 4;
 fn has_intermediate(command: &v1::MeshCaCommand) -> bool {
     let mut roots = command.wanted.iter().flat_map(|wanted| &wanted.roots);
     roots.any(|root| !root.intermediate.is_empty())
+}
+
+/// Whether an older server would store the command differently. Instances need no check: their namespace must exist.
+fn uses_namespaces(command: &Command) -> bool {
+    let has_namespace = |command: &v1::ConfigEntryCommand| {
+        let mut entries = command.entry.iter();
+        entries.any(|entry| names_namespace(&entry.json))
+    };
+    match command {
+        Command::ConfigEntry(command) => has_namespace(command),
+        Command::ConfigEntries(batch) => batch.changes.iter().any(has_namespace),
+        Command::Intention(command) => matches!(
+            &command.change,
+            Some(v1::intention_command::Change::Put(json)) if names_namespace(json)
+        ),
+        Command::Acl(v1::AclCommand {
+            op: Some(v1::acl_command::Op::PolicySet(policy)),
+            ..
+        }) => has_namespace_rules(policy),
+        _ => false,
+    }
+}
+
+/// Whether the stored form of a config entry is in a namespace, or names all services of one.
+fn names_namespace(json: &str) -> bool {
+    let mut names = json.split("\"Name\":\"").skip(1);
+    json.contains(&format!("\"{STORED_NAMESPACE}\":"))
+        || names.any(|rest| {
+            rest.split('"')
+                .next()
+                .is_some_and(|name| name.ends_with("/*"))
+        })
+}
+
+pub(super) fn has_namespace_rules(policy: &v1::AclPolicy) -> bool {
+    let mut rules = policy.parsed.iter();
+    rules.any(|rule| rule.resource() == v1::AclRuleResource::NamespacedService)
 }
 
 fn names_client_networks(command: &v1::ConfigEntryCommand) -> bool {

@@ -16,6 +16,7 @@ use super::service::L7;
 use super::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
+use crate::mesh::is_wildcard;
 use crate::refusal::internal;
 
 /// Maximum length of a sequence of redirects or nested splitters. Every replica validates the affected chains on every
@@ -47,7 +48,7 @@ pub(crate) fn references(entry: &ParsedConfigEntry) -> BTreeSet<FoldedName> {
     let own = keys::name(&entry.name);
     let mut out: BTreeSet<FoldedName> = BTreeSet::new();
     let mut add = |service: &str| {
-        if !service.is_empty() && service != "*" {
+        if !service.is_empty() && !is_wildcard(service) {
             out.insert(keys::name(service));
         }
     };
@@ -245,7 +246,7 @@ impl<'a> ProposedConfig<'a> {
             for service in listener
                 .services
                 .iter()
-                .filter(|service| service.name != "*")
+                .filter(|service| !is_wildcard(&service.name))
             {
                 self.step()?;
                 let protocol = self.protocol(&service.name);

@@ -90,6 +90,9 @@ pub(super) fn entry_notices(kind: Kind, json: &Value) -> Vec<SettingNotice> {
     if let Some(tree) = TREES.get(&kind) {
         found.walk(tree, json);
     }
+    found
+        .notices
+        .retain(|notice| notice.field != super::STORED_NAMESPACE);
     found.notices
 }
 

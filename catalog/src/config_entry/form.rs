@@ -140,9 +140,12 @@ impl EntryReadContext {
     }
 }
 
-/// Fields that only exist in Consul Enterprise.
+/// Fields of Consul Enterprise, and why they are refused.
 const ENTERPRISE: [(&str, &str); 3] = [
-    ("Namespace", "namespaces are a consul enterprise feature"),
+    (
+        "Namespace",
+        "only an entry and its references to services have a namespace",
+    ),
     ("Partition", "partitions are a consul enterprise feature"),
     (
         "SamenessGroup",
@@ -150,7 +153,7 @@ const ENTERPRISE: [(&str, &str); 3] = [
     ),
 ];
 
-/// Whether the field names the default namespace or partition, which are the only ones.
+/// Whether the field names the default namespace or partition. Other namespaces have become part of a key by now.
 fn is_default_scope(written: &str, value: &Value) -> bool {
     let empty = match value {
         Value::Null => true,

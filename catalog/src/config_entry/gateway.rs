@@ -11,6 +11,7 @@ use super::form::form;
 use super::mesh::check_tls;
 use super::routing::HeaderModifiers;
 use super::service::{L7, PassiveHealthCheck};
+use crate::mesh::is_wildcard;
 
 form! {
     /// A certificate from a secret discovery service (SDS).
@@ -167,7 +168,7 @@ impl IngressListener {
                 "Multiple services per listener are only supported for protocol = 'http'".into(),
             );
         }
-        if first.name == "*" && self.protocol == "tcp" {
+        if is_wildcard(&first.name) && self.protocol == "tcp" {
             return refuse("Wildcard service name is only valid for protocol = 'http'".into());
         }
         let (mut names, mut hosts) = (BTreeSet::new(), BTreeSet::new());
@@ -180,7 +181,7 @@ impl IngressListener {
                     "Associating hosts to a service is not supported for the tcp protocol".into(),
                 );
             }
-            if service.name == "*" && !service.hosts.is_empty() {
+            if is_wildcard(&service.name) && !service.hosts.is_empty() {
                 return refuse("Associating hosts to a wildcard service is not supported".into());
             }
             if !names.insert(service.name.to_ascii_lowercase()) {

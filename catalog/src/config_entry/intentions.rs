@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_proto::service_name::{ServiceName, WILDCARD};
+
 use super::ConfigEntryError;
 use super::form::{form, part_from_json, part_to_json};
 use super::routing::{HeaderMatch, check_header, check_methods, check_paths};
@@ -104,6 +106,8 @@ impl ServiceIntentionsEntry {
             if source.kind.is_empty() {
                 "consul".clone_into(&mut source.kind);
             }
+            // `default/web` is a second spelling of `web`.
+            source.name = ServiceName::parse(&source.name).to_string();
             source.precedence = precedence(&source.name, name);
             let https = source
                 .permissions
@@ -120,7 +124,7 @@ impl ServiceIntentionsEntry {
     }
 
     pub(crate) fn validate(&self, name: &str) -> Result<(), ConfigEntryError> {
-        no_partial_wildcard("Name", name)?;
+        check_wildcards("Name", name)?;
         if self.sources.is_empty() && self.jwt.is_none() {
             return Err(ConfigEntryError::invalid("At least one source is required"));
         }
@@ -163,16 +167,15 @@ impl ServiceIntentionsEntry {
     }
 }
 
-/// Consul's precedence of an intention: 9 if source and destination are named, 8 if only the destination is, 6 if only
-/// the source is, 5 if both are wildcards.
+/// Consul's precedence of an intention between two keys, from 9 to 1. The destination counts first: 9 to 7 for a service,
+/// 6 to 4 for `shop/*`, 3 to 1 for `*/*`. Within these, the source counts in the same order.
 #[must_use]
 pub fn precedence(source: &str, destination: &str) -> u32 {
-    match (source, destination) {
-        ("*", "*") => 5,
-        (_, "*") => 6,
-        ("*", _) => 8,
-        _ => 9,
-    }
+    let wildcards = |key: &str| {
+        let name = ServiceName::parse(key);
+        u32::from(name.name() == WILDCARD) + u32::from(name.namespace() == WILDCARD)
+    };
+    9 - 3 * wildcards(destination) - wildcards(source)
 }
 
 impl IntentionSource {
@@ -181,7 +184,7 @@ impl IntentionSource {
         if self.name.is_empty() {
             return refuse(format!("{place}.Name is required"));
         }
-        no_partial_wildcard(&format!("{place}.Name"), &self.name)?;
+        check_wildcards(&format!("{place}.Name"), &self.name)?;
         no_partial_wildcard(&format!("{place}.Peer"), &self.peer)?;
         if self.peer == "*" {
             return refuse(format!("{place}.Peer must name one peer, not \"*\""));
@@ -253,6 +256,19 @@ impl IntentionPermission {
             None => Ok(()),
         }
     }
+}
+
+/// Checks the key of a source or destination.
+fn check_wildcards(place: &str, key: &str) -> Result<(), ConfigEntryError> {
+    let name = ServiceName::parse(key);
+    if name.namespace() == WILDCARD && name.name() != WILDCARD {
+        return Err(ConfigEntryError::invalid(format!(
+            "{place}: a service's name cannot follow the wildcard namespace: name the namespace of {:?}",
+            name.name()
+        )));
+    }
+    no_partial_wildcard(place, name.namespace())?;
+    no_partial_wildcard(place, name.name())
 }
 
 fn no_partial_wildcard(place: &str, name: &str) -> Result<(), ConfigEntryError> {

@@ -19,6 +19,7 @@ pub mod grpc_status;
 pub mod intentions;
 mod kind;
 pub mod mesh;
+pub(crate) mod namespaces;
 mod patterns;
 pub mod quantity;
 pub mod resolver;
@@ -33,12 +34,14 @@ use std::sync::Arc;
 use serde_json::Value;
 use weft_proto::ids::UnixMillis;
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use crate::digest::WordHasher;
 use effect::SettingNotice;
 use form::{ConfigField, EntryReadContext, FieldPath, FieldSchema, same_name};
 pub use kind::{BOUND_API_GATEWAY, ConfigEntryKindError, Kind};
+use namespaces::STORED_NAMESPACE;
 use quantity::GoDuration;
 
 /// Maximum number of config entries of all kinds together.
@@ -283,8 +286,10 @@ impl ConfigEntryBody {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParsedConfigEntry {
     pub kind: Kind,
-    /// As written by the user. For most kinds, the service that the entry is about.
+    /// As written by the user, and outside `default` after its namespace. For most kinds, the service that the entry is about.
     pub name: String,
+    /// Empty: `default`.
+    namespace: String,
     pub body: ConfigEntryBody,
     /// Catalog index of the first write; 0 if not written yet.
     pub create_index: u64,
@@ -310,14 +315,25 @@ impl ParsedConfigEntry {
     ///
     /// Errors: [`ConfigEntryError`].
     pub fn parse(value: &Value) -> Result<Self, ConfigEntryError> {
-        let (kind, name, body) = Self::decode(value)?;
+        Self::parse_in("", value)
+    }
+
+    /// As [`Self::parse`]; an entry without `Namespace` is in `namespace`.
+    ///
+    /// Errors: [`ConfigEntryError`].
+    pub fn parse_in(namespace: &str, value: &Value) -> Result<Self, ConfigEntryError> {
+        let (kind, name, body) = Self::decode(namespace, value)?;
         Self::checked(kind, name, body)
     }
 
-    /// The part of [`Self::parse`] before [`Self::checked`]. It is cheap, because it compiles no patterns.
+    /// The part of [`Self::parse_in`] before [`Self::checked`]. It is cheap, because it compiles no patterns. The name is
+    /// qualified.
     ///
     /// Errors: [`ConfigEntryError`].
-    pub fn decode(value: &Value) -> Result<(Kind, String, ConfigEntryBody), ConfigEntryError> {
+    pub fn decode(
+        namespace: &str,
+        value: &Value,
+    ) -> Result<(Kind, String, ConfigEntryBody), ConfigEntryError> {
         let members = match value {
             Value::Object(map) => map,
             other => {
@@ -340,6 +356,7 @@ impl ParsedConfigEntry {
             return Err(ConfigEntryKindError::Canary.into());
         }
         let name = take_text(&mut rest, "Name")?.unwrap_or_default();
+        let name = namespaces::to_keys(kind, (namespace, &name), &mut rest)?;
         // Users may send back an entry as they received it, with the fields that the server adds.
         for computed in COMPUTED {
             rest.retain(|key, _| !same_name(key, computed));
@@ -347,7 +364,9 @@ impl ParsedConfigEntry {
         let mut reading = EntryReadContext::new(true);
         let body = ConfigEntryBody::read(kind, &Value::Object(rest), &mut reading)?;
         reading.finish()?;
-        Ok((kind, kind.check_name(name)?, body))
+        let short = kind.check_name(ServiceName::parse(&name).name().to_owned())?;
+        let name = ServiceName::parse(&name).sibling(&short).to_string();
+        Ok((kind, name, body))
     }
 
     /// Checks the rules that depend on the time of the write. Returns warnings for settings whose time is over.
@@ -360,15 +379,24 @@ impl ParsedConfigEntry {
         }
     }
 
-    /// An entry with this content, after the same defaults and checks as in [`Self::parse`].
+    /// An entry with this content, after the same defaults and checks as in [`Self::parse`]. `qualified` is its name with
+    /// the namespace, and the body has keys.
     ///
     /// Errors: [`ConfigEntryError`].
     pub fn checked(
         kind: Kind,
-        name: String,
+        qualified: String,
         mut body: ConfigEntryBody,
     ) -> Result<Self, ConfigEntryError> {
-        let name = kind.check_name(name)?;
+        let qualified = ServiceName::parse(&qualified);
+        let short = kind.check_name(qualified.name().to_owned())?;
+        if !qualified.is_in_default() && short.contains('/') {
+            return Err(ConfigEntryError::Decode(format!(
+                "the Name {short:?} has a slash, which no name in a namespace can have"
+            )));
+        }
+        let qualified = qualified.sibling(&short);
+        let name = qualified.key().into_owned();
         body.normalise(&name);
         patterns::check_total_size(&body)?;
         body.validate(&name)?;
@@ -379,7 +407,7 @@ impl ParsedConfigEntry {
                 )));
             }
         }
-        let json = canonical(kind, &name, &body);
+        let json = canonical(kind, qualified, &body);
         if json.len() > CONFIG_ENTRY_BYTES_MAX {
             return Err(ConfigEntryError::invalid(format!(
                 "the entry has {} bytes, at most {CONFIG_ENTRY_BYTES_MAX} are allowed: divide it",
@@ -417,12 +445,20 @@ impl ParsedConfigEntry {
     pub fn from_response(answer: &Value) -> Result<Self, ConfigEntryError> {
         let text = |name: &str| answer[name].as_str().unwrap_or_default().to_owned();
         let mut content = answer.clone();
+        let mut name = text("Name");
         if let Value::Object(members) = &mut content {
             members.retain(|key, _| !COMPUTED.contains(&key.as_str()));
+            let qualified = namespaces::to_keys(Kind::parse(&text("Kind"))?, ("", &name), members)?;
+            let qualified = ServiceName::parse(&qualified);
+            name = qualified.key().into_owned();
+            if !qualified.is_in_default() {
+                members.insert("Name".to_owned(), name.as_str().into());
+                members.insert(STORED_NAMESPACE.to_owned(), qualified.namespace().into());
+            }
         }
         Self::from_row(&v1::ConfigEntry {
             kind: text("Kind"),
-            name: text("Name"),
+            name,
             json: content.to_string(),
             create_index: answer["CreateIndex"].as_u64().unwrap_or_default(),
             modify_index: answer["ModifyIndex"].as_u64().unwrap_or_default(),
@@ -439,16 +475,20 @@ impl ParsedConfigEntry {
         value: &Value,
     ) -> Self {
         let without_key = body.without_key();
+        let namespace = value[STORED_NAMESPACE].as_str().unwrap_or_default();
+        let qualified = ServiceName::from_key(namespace, &name);
         let shown = without_key.map_or_else(
             || json.to_string(),
-            |without_key| canonical(kind, &name, &without_key),
+            |without_key| canonical(kind, qualified, &without_key),
         );
+        let shown = consul_form(kind, qualified, &shown).unwrap_or(shown);
         let response_json = shown.strip_suffix('}').unwrap_or(&shown).into();
         let mut fold = WordHasher::new();
         fold.bytes(shown.as_bytes());
         Self {
             notices: effect::entry_notices(kind, value),
             kind,
+            namespace: namespace.to_owned(),
             name,
             body,
             create_index: 0,
@@ -469,7 +509,7 @@ impl ParsedConfigEntry {
             return None;
         };
         let body = self.body.without_key()?;
-        let json = canonical(self.kind, &self.name, &body);
+        let json = canonical(self.kind, self.service_name(), &body);
         let value = serde_json::from_str(&json).unwrap_or_default();
         let name = self.name.clone();
         let mut entry = Self::with_canonical_json(self.kind, name, body, json.into(), &value)
@@ -521,7 +561,7 @@ impl ParsedConfigEntry {
         };
         if let Some(stored) = stored {
             secret.clone_into(stored);
-            row.json = canonical(entry.kind, &entry.name, &entry.body);
+            row.json = canonical(entry.kind, entry.service_name(), &entry.body);
         }
         Ok(())
     }
@@ -532,7 +572,19 @@ impl ParsedConfigEntry {
         self
     }
 
-    /// The content as canonical JSON, without indexes.
+    /// The name with its namespace. Its text is the name by which ACL rules decide.
+    #[must_use]
+    pub fn service_name(&self) -> ServiceName<'_> {
+        ServiceName::from_key(&self.namespace, &self.name)
+    }
+
+    /// The namespace; `default` is spelled out.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.service_name().namespace()
+    }
+
+    /// The content as canonical JSON in its stored form, without indexes.
     #[must_use]
     pub fn json(&self) -> &str {
         &self.json
@@ -575,11 +627,24 @@ impl crate::digest::DigestContent for Arc<ParsedConfigEntry> {
     }
 }
 
-fn canonical(kind: Kind, name: &str, body: &ConfigEntryBody) -> String {
+/// An entry in Consul's form; `None` if that is the stored one.
+fn consul_form(kind: Kind, name: ServiceName<'_>, stored: &str) -> Option<String> {
+    if !stored.contains('/') {
+        return None;
+    }
+    let mut members = serde_json::from_str(stored).ok()?;
+    namespaces::to_consul_form(kind, name, &mut members)
+        .then(|| JsonWriter::text_of(&Value::Object(members)))
+}
+
+fn canonical(kind: Kind, name: ServiceName<'_>, body: &ConfigEntryBody) -> String {
     let mut json = JsonWriter::with_capacity(512);
     json.object(|json| {
         json.key("Kind").string(kind.as_str());
-        json.key("Name").string(name);
+        json.key("Name").string(&name.key());
+        if !name.is_in_default() {
+            json.key(STORED_NAMESPACE).string(name.namespace());
+        }
         each!(body, body => body.members(json));
     });
     String::from_utf8(json.into_bytes()).expect("only whole strings were written")

@@ -6,7 +6,7 @@ use crate::filter::{Selectable, SelectedValue, SelectorType};
 impl Selectable for ParsedConfigEntry {
     fn kind(selector: &[&str]) -> Option<SelectorType> {
         match selector {
-            ["Kind" | "Name"] | ["Meta", _] => Some(SelectorType::Text),
+            ["Kind" | "Name" | "Namespace"] | ["Meta", _] => Some(SelectorType::Text),
             ["Meta"] => Some(SelectorType::Map),
             ["CreateIndex" | "ModifyIndex"] => Some(SelectorType::Number),
             _ => None,
@@ -17,7 +17,8 @@ impl Selectable for ParsedConfigEntry {
         let number = |index: u64| SelectedValue::Number(i64::try_from(index).unwrap_or(i64::MAX));
         match selector {
             ["Kind"] => test(SelectedValue::Text(self.kind.as_str())),
-            ["Name"] => test(SelectedValue::Text(&self.name)),
+            ["Name"] => test(SelectedValue::Text(self.service_name().name())),
+            ["Namespace"] => test(SelectedValue::Text(self.namespace())),
             ["Meta"] => test(SelectedValue::Map(self.body.meta())),
             ["Meta", key] => {
                 let value = self.body.meta().get(*key);

@@ -198,8 +198,8 @@ fn unknown_fields_are_named_with_the_known_one_that_is_near() {
             "invalid config key \"mesh-gateway\" (did you mean \"MeshGateway\"?)",
         ),
         (
-            r#"{"Kind":"service-defaults","Name":"x","Namespace":"team"}"#,
-            "invalid config key \"Namespace\", namespaces are a consul enterprise feature",
+            r#"{"Kind":"service-defaults","Name":"x","Partition":"team"}"#,
+            "invalid config key \"Partition\", partitions are a consul enterprise feature",
         ),
         (
             r#"{"Kind":"service-resolver","Name":"x","Redirect":{"Service":"y","SamenessGroup":"g"}}"#,

@@ -126,6 +126,7 @@ fn proxy_kind(rest: &[&str]) -> Option<SelectorType> {
             "Upstreams",
             "DestinationType"
             | "DestinationName"
+            | "DestinationNamespace"
             | "DestinationPeer"
             | "Datacenter"
             | "LocalBindAddress"
@@ -160,7 +161,9 @@ impl Selectable for Node {
 impl Selectable for Service {
     fn kind(selector: &[&str]) -> Option<SelectorType> {
         match selector {
-            ["ID" | "Service" | "Address" | "Kind" | "SocketPath"] => Some(SelectorType::Text),
+            ["ID" | "Service" | "Namespace" | "Address" | "Kind" | "SocketPath"] => {
+                Some(SelectorType::Text)
+            }
             ["Port"] | ["Weights", "Passing" | "Warning"] => Some(SelectorType::Number),
             ["EnableTagOverride"] | ["Connect", "Native"] => Some(SelectorType::Bool),
             ["Tags"] => Some(SelectorType::List),
@@ -179,8 +182,9 @@ impl Selectable for Service {
             })
         };
         match selector {
-            ["ID"] => test(SelectedValue::Text(&self.id)),
-            ["Service"] => test(SelectedValue::Text(&self.name)),
+            ["ID"] => test(SelectedValue::Text(self.short_id())),
+            ["Service"] => test(SelectedValue::Text(self.service_name().name())),
+            ["Namespace"] => test(SelectedValue::Text(self.service_name().namespace())),
             ["Address"] => test(SelectedValue::Text(&self.address)),
             ["Kind"] => test(SelectedValue::Text(&self.kind)),
             ["SocketPath"] => test(SelectedValue::Text(&self.socket_path)),
@@ -192,7 +196,9 @@ impl Selectable for Service {
             ["Tags"] => test(SelectedValue::Texts(&self.tags)),
             ["Meta", rest @ ..] => in_map(&self.meta, rest, test),
             ["TaggedAddresses", rest @ ..] => in_addresses(&self.tagged_addresses, rest, test),
-            ["Proxy", rest @ ..] => in_json(&self.proxy_json, rest, Self::kind(selector), test),
+            ["Proxy", rest @ ..] => {
+                in_json(&self.shown_proxy_json(), rest, Self::kind(selector), test)
+            }
             _ => false,
         }
     }
@@ -203,6 +209,7 @@ fn service_selector(first: &str) -> Option<&str> {
     match first {
         "ServiceName" => Some("Service"),
         "ServiceID" => Some("ID"),
+        "Namespace" => Some("Namespace"),
         other => other
             .strip_prefix("Service")
             .filter(|rest| !matches!(*rest, "" | "Service")),
@@ -252,7 +259,7 @@ impl Selectable for InstanceHealth<'_> {
                 &self
                     .checks
                     .iter()
-                    .map(|check| check.id.as_str())
+                    .map(|check| check.short_id())
                     .collect::<Vec<_>>(),
             )),
             ["Checks", rest @ ..] => self.checks.iter().any(|check| check.any(rest, test)),
@@ -266,7 +273,7 @@ impl Selectable for Check {
         match selector {
             [
                 "Node" | "CheckID" | "Name" | "Status" | "Notes" | "Output" | "ServiceID"
-                | "ServiceName" | "Type" | "Interval" | "Timeout",
+                | "ServiceName" | "Namespace" | "Type" | "Interval" | "Timeout",
             ] => Some(SelectorType::Text),
             ["ExposedPort"] => Some(SelectorType::Number),
             ["ServiceTags"] => Some(SelectorType::List),
@@ -282,13 +289,14 @@ impl Selectable for Check {
     fn any(&self, selector: &[&str], test: ValuePredicate<'_>) -> bool {
         match selector {
             ["Node"] => test(SelectedValue::Text(&self.node)),
-            ["CheckID"] => test(SelectedValue::Text(&self.id)),
+            ["CheckID"] => test(SelectedValue::Text(self.short_id())),
             ["Name"] => test(SelectedValue::Text(&self.name)),
             ["Status"] => test(SelectedValue::Text(&self.status)),
             ["Notes"] => test(SelectedValue::Text(&self.notes)),
             ["Output"] => test(SelectedValue::Text(&self.output)),
-            ["ServiceID"] => test(SelectedValue::Text(&self.service_id)),
-            ["ServiceName"] => test(SelectedValue::Text(&self.service_name)),
+            ["ServiceID"] => test(SelectedValue::Text(self.short_service_id())),
+            ["ServiceName"] => test(SelectedValue::Text(self.service().name())),
+            ["Namespace"] => test(SelectedValue::Text(self.service().namespace())),
             ["Type"] => test(SelectedValue::Text(&self.r#type)),
             ["Interval"] => test(SelectedValue::Text(&self.interval)),
             ["Timeout"] => test(SelectedValue::Text(&self.timeout)),

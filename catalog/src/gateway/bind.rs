@@ -33,7 +33,7 @@ const HTTPS_REDIRECT: &str = "weft-https-redirect";
 pub trait GatewayFacts {
     /// Protocol of a service, in lower case; `tcp` if none is set.
     fn protocol(&self, service: &str) -> String;
-    /// The services in the mesh, which `*` of an ingress gateway stands for.
+    /// The services in the mesh, of all namespaces, which the wildcards of an ingress gateway stand for.
     fn services(&self) -> Vec<String>;
     fn certificate(&self, kind: Kind, name: &str) -> CertificateState;
     /// State of an entry that is used for the certificates of authorities, which needs no private key.

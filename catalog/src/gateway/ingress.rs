@@ -1,10 +1,12 @@
 //! Binds the services of an `ingress-gateway` to its listeners.
 //!
-//! Owns: default host names, and the services that `*` stands for.
+//! Owns: default host names, and the services that wildcards stand for.
 //! Never: needs routes; those of the services themselves apply.
 //! Source: Consul docs, "Ingress gateway".
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_proto::service_name::ServiceName;
 
 use super::api_listeners::NO_SDS;
 use super::bind::{GatewayFacts, denied_calls, wants_https};
@@ -15,7 +17,7 @@ use super::{
 };
 use crate::config_entry::gateway::{IngressGateway, IngressListener, IngressService};
 use crate::config_entry::{Kind, ParsedConfigEntry};
-use crate::mesh::EVERY_SERVICE;
+use crate::mesh::{is_wildcard, stands_for};
 
 pub(super) fn bind(
     entry: &ParsedConfigEntry,
@@ -89,9 +91,9 @@ impl IngressBinder<'_> {
     fn hosts(&self, listener: &IngressListener) -> (Vec<BoundHost>, Vec<String>) {
         let (mut hosts, mut problems) = (BTreeMap::new(), Vec::new());
         for service in &listener.services {
-            let is_wildcard = service.name == EVERY_SERVICE;
+            let is_wildcard = is_wildcard(&service.name);
             let names = match is_wildcard {
-                true => self.services_without_entry(listener),
+                true => self.services_without_entry(listener, &service.name),
                 false => vec![service.name.clone()],
             };
             for name in names {
@@ -106,6 +108,7 @@ impl IngressBinder<'_> {
                 }
             }
         }
+        close_other_namespaces(&mut hosts, listener);
         let hosts = hosts
             .into_iter()
             .map(|(host, rules): (HostOrder, _)| BoundHost {
@@ -115,14 +118,14 @@ impl IngressBinder<'_> {
         (hosts.collect(), problems)
     }
 
-    /// The services that only the wildcard of a listener stands for.
-    fn services_without_entry(&self, listener: &IngressListener) -> Vec<String> {
+    /// The services that only this wildcard of a listener stands for.
+    fn services_without_entry(&self, listener: &IngressListener, wildcard: &str) -> Vec<String> {
         let is_listed = |name: &String| {
             let mut listed = listener.services.iter();
             listed.any(|service| service.name.eq_ignore_ascii_case(name))
         };
         let mut names = self.facts.services();
-        names.retain(|name| !is_listed(name));
+        names.retain(|name| stands_for(wildcard, name) && !is_listed(name));
         names.sort_unstable();
         names
     }
@@ -152,7 +155,7 @@ impl IngressBinder<'_> {
         };
         let names = match &service.hosts[..] {
             _ if listener.protocol == "tcp" => vec![ANY_HOST.to_owned()],
-            [] => vec![format!("{}.ingress.*", name.to_ascii_lowercase())],
+            [] => vec![default_host(ServiceName::parse(name))],
             hosts => hosts.iter().map(|host| normalise(host)).collect(),
         };
         for name in names {
@@ -192,5 +195,47 @@ impl IngressBinder<'_> {
                 suites => suites.to_vec(),
             },
         })
+    }
+}
+
+/// The host of a service without `Hosts`.
+fn default_host(service: ServiceName<'_>) -> String {
+    let host = match service.is_in_default() {
+        true => format!("{}.ingress.*", service.name()),
+        false => format!("{}.ingress.{}.*", service.name(), service.namespace()),
+    };
+    host.to_ascii_lowercase()
+}
+
+/// Adds a host without rules for each service that is missing in a namespace of the listener, but exists in `default`.
+/// Otherwise `web.ingress.*` would take the requests to `web.ingress.shop.ns.consul` while `shop/web` is not served.
+fn close_other_namespaces(
+    hosts: &mut BTreeMap<HostOrder, Vec<BoundRule>>,
+    listener: &IngressListener,
+) {
+    let listed = listener
+        .services
+        .iter()
+        .map(|service| ServiceName::parse(&service.name));
+    let listed: BTreeSet<_> = listed.filter(|listed| !listed.is_in_default()).collect();
+    let in_default = hosts
+        .keys()
+        .filter_map(|host| host.hostname.strip_suffix(".ingress.*"));
+    let mut closed = Vec::new();
+    for name in in_default {
+        let same = listed
+            .iter()
+            .filter(|listed| listed.covers(listed.sibling(name)));
+        for service in same.map(|listed| listed.sibling(name)) {
+            if !hosts.contains_key(&HostOrder::new(&default_host(service))) {
+                closed.push(HostOrder::new(&format!(
+                    "{name}.ingress.{}.ns.*",
+                    service.namespace()
+                )));
+            }
+        }
+    }
+    for host in closed {
+        hosts.entry(host).or_default();
     }
 }

@@ -18,6 +18,7 @@ mod state;
 mod tests;
 
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 
 pub use state::BoundApiGateway;
 
@@ -82,7 +83,8 @@ pub struct BoundTls {
 /// The rules for the requests to a host name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BoundHost {
-    /// `*`, `*.example.com` or `api.example.com`, without a port; for ingress gateways also `web.ingress.*`.
+    /// `*`, `*.example.com` or `api.example.com`, without a port; for ingress gateways also `web.ingress.*`, and
+    /// `web.ingress.shop.*` for a service in a namespace.
     pub hostname: String,
     /// The first rule that matches a request applies; without a match, the answer is 404.
     pub rules: Vec<BoundRule>,
@@ -185,9 +187,18 @@ impl GatewayCondition {
 fn write_reference(json: &mut JsonWriter, kind: &str, name: &str, section: &str) {
     json.object(|json| {
         json.key("Kind").string(kind);
-        json.key("Name").string(name);
+        write_name(json, name);
         json.key("SectionName").string(section);
     });
+}
+
+/// Writes the members `Name` and, outside `default`, `Namespace`.
+fn write_name(json: &mut JsonWriter, key: &str) {
+    let name = ServiceName::parse(key);
+    json.key("Name").string(name.name());
+    if !name.is_in_default() {
+        json.key("Namespace").string(name.namespace());
+    }
 }
 
 /// Whether entries of a kind have a `Status`.

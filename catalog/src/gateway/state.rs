@@ -12,7 +12,7 @@ use weft_proto::json::JsonWriter;
 
 use super::api_listeners::ApiGatewayListeners;
 use super::bind::{CertificateState, GatewayFacts, bind, route_status};
-use super::{BoundTls, GatewayCondition, acme, write_reference};
+use super::{BoundTls, GatewayCondition, acme, write_name, write_reference};
 use crate::config_entry::{BOUND_API_GATEWAY, ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::intention::{CallingService, DefaultPolicy};
 use crate::read::{IndexedResult, StateReader};
@@ -85,6 +85,7 @@ impl<'a> StateReader<'a> {
             let uses_mesh = |tls: &BoundTls| tls.uses_mesh_certificate;
             let listeners = listeners.filter(|one| one.tls.as_ref().is_some_and(uses_mesh));
             let found = listeners.flat_map(|listener| listener.hosts);
+            let found = found.filter(|host| !host.rules.is_empty());
             hosts.extend(found.map(|host| host.hostname));
         }
         self.answer(facts.index.get(), hosts)
@@ -159,7 +160,7 @@ impl BoundApiGateway {
     pub fn write(&self, json: &mut JsonWriter) {
         json.object(|json| {
             json.key("Kind").string(BOUND_API_GATEWAY);
-            json.key("Name").string(&self.name);
+            write_name(json, &self.name);
             let listeners = json.key("Listeners");
             listeners.list(&self.listeners, |json, (name, routes, certificates)| {
                 json.object(|json| {

@@ -7,12 +7,10 @@
 
 use super::token::{EntryToken, RequestVerdict, token_of_unmatched};
 use super::{
-    ANY_SERVICE, CallingService, DefaultPolicy, IntentionAction, IntentionDecision, IntentionRule,
-    MatchedIntention, rules,
+    CallingService, DefaultPolicy, IntentionAction, IntentionDecision, IntentionEntries,
+    IntentionRule, MatchedIntention, rules, source_matches,
 };
-use crate::config_entry::ParsedConfigEntry;
 use crate::config_entry::intentions::{IntentionPermission, JwtRequirement};
-use crate::keys;
 use crate::request_conditions::{HeaderMatcher, PathMatcher, RequestAttributes, allows_method};
 
 /// The compiled intentions of one destination, highest precedence first.
@@ -52,12 +50,12 @@ struct PermissionMatcher {
 }
 
 impl RequestRules {
-    /// Compiles the destination's own entry (`exact`) and the entry for all services (`any`).
+    /// Compiles the entries that apply to the destination.
     #[must_use]
-    pub fn new(exact: Option<&ParsedConfigEntry>, any: Option<&ParsedConfigEntry>) -> Self {
+    pub fn new(entries: IntentionEntries<'_>) -> Self {
         Self {
-            rules: rules(exact, any).map(CompiledIntention::of).collect(),
-            unmatched: token_of_unmatched(exact, any),
+            rules: rules(entries).map(CompiledIntention::of).collect(),
+            unmatched: token_of_unmatched(entries),
         }
     }
 
@@ -133,13 +131,9 @@ impl RequestRules {
 impl CompiledIntention {
     fn of(rule: IntentionRule<'_>) -> Self {
         Self {
-            source: rule.source.name.clone(),
+            source: rule.callers().to_owned(),
             peer: rule.source.peer.clone(),
-            matched: MatchedIntention {
-                source: rule.source.name.clone(),
-                destination: rule.entry.name.clone(),
-                precedence: rule.precedence,
-            },
+            matched: rule.matched(),
             index: rule.entry.modify_index,
             token: rule.token.cloned(),
             verdict: match rule.action() {
@@ -153,9 +147,7 @@ impl CompiledIntention {
     }
 
     fn applies_to(&self, caller: CallingService<'_>) -> bool {
-        keys::fold(&self.peer) == keys::fold(caller.peer)
-            && (self.source == ANY_SERVICE
-                || keys::fold(&self.source) == keys::fold(caller.service))
+        source_matches((&self.source, &self.peer), caller)
     }
 }
 
@@ -186,11 +178,12 @@ impl PermissionMatcher {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config_entry::ParsedConfigEntry;
 
     fn rules(sources: &str) -> RequestRules {
         let json = format!(r#"{{"Kind":"service-intentions","Name":"db","Sources":{sources}}}"#);
         let entry = ParsedConfigEntry::parse(&serde_json::from_str(&json).unwrap()).unwrap();
-        RequestRules::new(Some(&entry.at(7, 7)), None)
+        RequestRules::new([Some(&entry.at(7, 7)), None, None])
     }
 
     /// `fields` is a list of `name=value`, separated by `|`.

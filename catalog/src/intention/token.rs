@@ -10,8 +10,7 @@
 
 use serde_json::Value;
 
-use super::{ANY_SERVICE, IntentionDecision, MatchedIntention, intentions};
-use crate::config_entry::ParsedConfigEntry;
+use super::{ANY_SERVICE, IntentionDecision, IntentionEntries, MatchedIntention, intentions};
 use crate::config_entry::intentions::{JwtClaim, JwtRequirement, precedence};
 
 /// A decision about a request that may depend on its tokens.
@@ -74,13 +73,9 @@ impl EntryToken {
     }
 }
 
-/// What a caller needs that no source matches: `JWT` of the destination's own entry (`exact`), or else of the entry for
-/// all services (`any`).
-pub(super) fn token_of_unmatched(
-    exact: Option<&ParsedConfigEntry>,
-    any: Option<&ParsedConfigEntry>,
-) -> Option<EntryToken> {
-    let mut entries = [exact, any].into_iter().flatten();
+/// What a caller needs that no source matches: `JWT` of the first of the entries that has one.
+pub(super) fn token_of_unmatched(entries: IntentionEntries<'_>) -> Option<EntryToken> {
+    let mut entries = entries.into_iter().flatten();
     entries.find_map(|entry| {
         Some(EntryToken {
             requirement: intentions(entry)?.jwt.clone()?,
@@ -125,6 +120,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::config_entry::ParsedConfigEntry;
     use crate::intention::requests::RequestRules;
     use crate::intention::{CallingService, DefaultPolicy, decide};
     use crate::request_conditions::RequestAttributes;
@@ -171,9 +167,9 @@ mod tests {
         let plain = entry("db", json!({"Sources": sources}));
         let both = entry("db", json!({"Sources": sources, "JWT": of("corp")}));
         let of_all = entry("*", json!({"JWT": of("all")}));
-        let own = RequestRules::new(Some(&both), Some(&of_all));
-        let plain = RequestRules::new(Some(&plain), None);
-        let wildcard = RequestRules::new(None, Some(&of_all));
+        let own = RequestRules::new([Some(&both), Some(&of_all), None]);
+        let plain = RequestRules::new([Some(&plain), None, None]);
+        let wildcard = RequestRules::new([None, Some(&of_all), None]);
         for (rules, caller, path, default, expected) in [
             (
                 &plain,
@@ -226,7 +222,7 @@ mod tests {
     fn a_connection_has_no_token() {
         let any = entry("*", json!({"JWT": of("all")}));
         let caller = CallingService::local("web");
-        let decide = |default| decide((None, Some(&any)), caller, default, 9).reason;
+        let decide = |default| decide([None, Some(&any), None], caller, default, 9).reason;
         assert_eq!(decide(DefaultPolicy::Allow), "intention.jwt");
         assert_eq!(decide(DefaultPolicy::Deny), "intention.default_deny");
     }

@@ -3,9 +3,10 @@
 //! Owns: which policies and identities apply in a datacenter, and the names of their sources.
 //! Never: checks whether the token has expired: that depends on the caller's clock.
 
+use weft_proto::service_name::qualified;
 use weft_proto::v1::{self, AclResolvedToken, AclRule, AclRuleSource};
 
-use crate::acl::{ANONYMOUS_ACCESSOR, identity};
+use crate::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY, identity};
 use crate::keys;
 use crate::state::{AclTables, CatalogState};
 
@@ -38,6 +39,7 @@ impl CatalogState {
         let token = acl.tokens.get(keys::fold(accessor_id).as_ref())?;
         let own = AclGrants {
             role: "",
+            is_from_login: !token.auth_method.is_empty(),
             policy_ids: &token.policy_ids,
             service_identities: &token.service_identities,
             node_identities: &token.node_identities,
@@ -48,6 +50,7 @@ impl CatalogState {
         for role in roles.filter_map(|id| acl.roles.get(keys::fold(id).as_ref())) {
             let grants = AclGrants {
                 role: &role.name,
+                is_from_login: false,
                 policy_ids: &role.policy_ids,
                 service_identities: &role.service_identities,
                 node_identities: &role.node_identities,
@@ -71,6 +74,8 @@ impl CatalogState {
 struct AclGrants<'a> {
     /// Name of the role; empty: the token itself.
     role: &'a str,
+    /// The variables of templates come from claims, in which a slash does not name a namespace.
+    is_from_login: bool,
     policy_ids: &'a [String],
     service_identities: &'a [v1::AclServiceIdentity],
     node_identities: &'a [v1::AclNodeIdentity],
@@ -94,7 +99,9 @@ impl AclGrants<'_> {
         for id in self.policy_ids {
             let policy = acl.policies.get(keys::fold(id).as_ref());
             if let Some(policy) = policy.filter(|policy| applies(&policy.datacenters)) {
-                add(format!("policy {:?}", policy.name), policy.parsed.clone());
+                let mut rules = policy.parsed.clone();
+                rules.extend((policy.id == MANAGEMENT_POLICY).then(identity::write_all_namespaces));
+                add(format!("policy {:?}", policy.name), rules);
             }
         }
         for service in self.service_identities {
@@ -113,7 +120,12 @@ impl AclGrants<'_> {
         }
         for policy in self.templated_policies {
             let (template, variable) = (&policy.template_name, &policy.variable_name);
-            let rules = identity::template_rules(template, variable);
+            let is_service =
+                ["builtin/service", "builtin/api-gateway"].contains(&template.as_str());
+            let rules = match self.is_from_login && is_service {
+                true => identity::template_rules(template, &qualified("", variable)),
+                false => identity::template_rules(template, variable),
+            };
             if let Some(rules) = rules.filter(|_| applies(&policy.datacenters)) {
                 let name = match variable.as_str() {
                     "" => format!("templated policy {template:?}"),

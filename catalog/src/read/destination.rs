@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 use crate::config_entry::{ConfigEntryBody, Kind};
 use crate::keys::{FoldedName, NamePair, NamePairRef};
-use crate::mesh::address;
+use crate::mesh::{address, is_destination_for};
 use crate::read::{IndexedResult, StateReader};
 use crate::rows::destination::folded_host;
 use crate::topics::WatchTopic;
@@ -36,8 +36,9 @@ impl<'a> StateReader<'a> {
         self.answer(index, rows.collect())
     }
 
-    /// The service through which calls to a host go. If several stand for the host, the first by name that a gateway is
-    /// linked to. Scope: as for [`StateReader::destinations`].
+    /// The service in `default` through which calls to a host go; those of other namespaces apply only to some callers. If
+    /// several stand for the host, the first by name that a gateway is linked to. Scope: as for
+    /// [`StateReader::destinations`].
     #[must_use]
     pub fn destination_of_host(&self, host: &str) -> IndexedResult<Option<DestinationService<'a>>> {
         let index = self.note_destinations();
@@ -45,6 +46,7 @@ impl<'a> StateReader<'a> {
         let from = NamePair(host.clone(), FoldedName::from(""));
         let services = self.state.destination_hosts.range(from..);
         let services = services.take_while(|pair| pair.0 == host);
+        let services = services.filter(|pair| is_destination_for(&pair.1, ""));
         let mut services = services.filter_map(|pair| self.destination(&pair.1));
         self.answer(index, services.find(|service| service.address.is_some()))
     }

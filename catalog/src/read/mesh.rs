@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use weft_proto::service_name::{ServiceName, WILDCARD};
+
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::keys::{self, FoldedName, NamePairRef, NameTripleRef};
-use crate::mesh::{CONNECT_SCOPE, EVERY_SERVICE, GatewayService, address};
+use crate::mesh::{CONNECT_SCOPE, GatewayService, address, is_wildcard, stands_for};
 use crate::read::{IndexedResult, StateReader};
 use crate::service_instance::InstanceHealth;
 use crate::state::InstanceRow;
@@ -99,10 +101,11 @@ impl<'a> StateReader<'a> {
         rows
     }
 
-    /// Folded names of the gateways linked to a service, directly or by a wildcard.
+    /// Folded names of the gateways linked to a service, directly or by the wildcard of its namespace.
     fn gateways(&self, kind: Kind, service: &str, index: &mut u64) -> BTreeSet<FoldedName> {
         let mut found: BTreeSet<FoldedName> = self.linked(kind, service, index).collect();
-        let mut to_all = self.linked(kind, EVERY_SERVICE, index).peekable();
+        let wildcard = ServiceName::parse(service).sibling(WILDCARD).key();
+        let mut to_all = self.linked(kind, &wildcard, index).peekable();
         if to_all.peek().is_some() {
             // The wildcard only covers some of the services, so the result depends on the service, too.
             *index = (*index).max(self.note_service(service));
@@ -142,14 +145,14 @@ impl<'a> StateReader<'a> {
         service != "consul" && is_in_mesh == (kind == Kind::IngressGateway)
     }
 
-    /// The services with regular instances that are in the mesh, by name. The wildcard of an ingress gateway covers
+    /// The services with regular instances that are in the mesh, by key. The wildcards of an ingress gateway cover
     /// them. Scope: the services table.
     #[must_use]
     pub fn mesh_services(&self) -> IndexedResult<Vec<String>> {
         self.services_of_wildcard(Kind::IngressGateway)
     }
 
-    /// The services with regular instances that are outside the mesh, by name. The wildcard of a terminating gateway covers
+    /// The services with regular instances that are outside the mesh, by key. The wildcards of a terminating gateway cover
     /// them, and those of [`StateReader::destinations`]. Scope: the services table.
     #[must_use]
     pub fn outside_services(&self) -> IndexedResult<Vec<String>> {
@@ -191,7 +194,7 @@ impl<'a> StateReader<'a> {
         }
         if rows
             .iter()
-            .any(|row: &GatewayService<'_>| row.service == EVERY_SERVICE)
+            .any(|row: &GatewayService<'_>| is_wildcard(&row.service))
         {
             index = index.max(self.expand(&mut rows));
         }
@@ -256,7 +259,7 @@ impl<'a> StateReader<'a> {
     fn expand(&self, rows: &mut Vec<GatewayService<'a>>) -> u64 {
         self.trace.note_table(TableTopic::Services);
         let wildcards: Vec<_> = rows
-            .extract_if(.., |row| row.service == EVERY_SERVICE)
+            .extract_if(.., |row| is_wildcard(&row.service))
             .collect();
         let named: BTreeSet<(String, u32, &str)> = rows
             .iter()
@@ -270,7 +273,10 @@ impl<'a> StateReader<'a> {
             .collect();
         let mut cover = |name: &str, service: &'a str, wildcard: &GatewayService<'a>| {
             let at = (name.to_owned(), wildcard.port, wildcard.kind.as_str());
-            if self.is_linked_by_wildcard(wildcard.kind, name) && !named.contains(&at) {
+            if stands_for(&wildcard.service, name)
+                && self.is_linked_by_wildcard(wildcard.kind, name)
+                && !named.contains(&at)
+            {
                 rows.push(GatewayService {
                     service: Cow::Borrowed(service),
                     from_wildcard: true,
@@ -286,8 +292,8 @@ impl<'a> StateReader<'a> {
             }
         }
         let mut index = self.state.scalars.tables.services;
-        let mut wildcards = wildcards.iter();
-        if let Some(wildcard) = wildcards.find(|row| row.kind == Kind::TerminatingGateway) {
+        let wildcards = wildcards.iter();
+        for wildcard in wildcards.filter(|row| row.kind == Kind::TerminatingGateway) {
             let destinations = self.destinations();
             index = index.max(destinations.index.get());
             for destination in destinations.rows {

@@ -15,6 +15,7 @@ mod join_token;
 pub(crate) mod kv;
 mod mesh;
 pub(crate) mod mesh_ca;
+mod namespace;
 pub(crate) mod peering;
 mod prepared_query;
 mod replicated;

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeSet;
 
+use weft_proto::service_name::WILDCARD;
+
 use super::StateChange;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTripleRef};
-use crate::mesh::{CONNECT_SCOPE, EVERY_SERVICE, linked_services};
+use crate::mesh::{CONNECT_SCOPE, is_wildcard, linked_services};
 use crate::state::CatalogState;
 use crate::topics::{TableTopic, WatchTopic};
 
@@ -38,8 +40,8 @@ impl CatalogState {
         hosts.map(|host| host.1.clone()).collect()
     }
 
-    /// Whether a service has a virtual address because a terminating gateway is linked to it. The gateway's wildcard
-    /// stands for each service with a `Destination`. `service` is folded.
+    /// Whether a service has a virtual address because a terminating gateway is linked to it. A wildcard stands for
+    /// each service of its namespace that has a `Destination`. `service` is folded.
     pub(crate) fn is_behind_gateway(&self, service: &str) -> bool {
         let kind = Kind::TerminatingGateway.as_str();
         let is_linked = |name: &str| {
@@ -48,10 +50,17 @@ impl CatalogState {
             first.is_some_and(|link| *link.0 == *kind && *link.1 == *name)
         };
         let entry = NamePairRef(Kind::ServiceDefaults.as_str(), service);
-        let is_destination = || !hosts(self.config.get(&entry).map(|entry| &**entry)).is_empty();
+        let is_covered = |entry: &ParsedConfigEntry| {
+            is_linked(&entry.service_name().sibling(WILDCARD).key())
+                && !hosts(Some(entry)).is_empty()
+        };
         // Servers of a lower version assign no such address, and all replicas must do the same.
         self.scalars.cluster_version >= GATEWAY_ADDRESS_MIN_VERSION
-            && (is_linked(service) || (is_linked(EVERY_SERVICE) && is_destination()))
+            && (is_linked(service)
+                || self
+                    .config
+                    .get(&entry)
+                    .is_some_and(|entry| is_covered(entry)))
     }
 }
 
@@ -112,7 +121,8 @@ impl StateChange<'_> {
             return;
         }
         let mut changed: BTreeSet<FoldedName> = services.into_iter().collect();
-        if changed.remove(EVERY_SERVICE) {
+        if changed.iter().any(|name| is_wildcard(name)) {
+            changed.retain(|name| !is_wildcard(name));
             changed.extend(self.state.destination_services());
         }
         for service in changed {

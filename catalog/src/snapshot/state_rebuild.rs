@@ -105,6 +105,11 @@ impl StateRebuilder {
                     .revoked_nodes
                     .insert(keys::name(&row.node), Arc::new(row));
             }
+            SnapshotRecord::Namespace(row) => {
+                self.state
+                    .namespaces
+                    .insert(keys::name(&row.name), Arc::new(row));
+            }
             SnapshotRecord::Migration(row) => change.state.migration = Some(Arc::new(row)),
             SnapshotRecord::ClusterCa(row) => change.state.cluster_ca = Some(Arc::new(row)),
             SnapshotRecord::MeshCa(row) => change.put_mesh_ca(row),

@@ -90,6 +90,11 @@ impl CatalogState {
                     .values()
                     .map(|row| SnapshotRecord::MeshCa(v1::MeshCa::clone(row))),
             )
+            .chain(
+                self.namespaces
+                    .values()
+                    .map(|row| SnapshotRecord::Namespace(v1::Namespace::clone(row))),
+            )
             .chain(self.acl_records())
             .chain(self.peering_records())
             .chain(self.index_records())

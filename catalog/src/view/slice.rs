@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use weft_proto::schema::RecordSchema;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use super::frame::{RemovedViewRow, VIEW_PART_BYTES, ViewFrame};
@@ -56,6 +57,16 @@ impl ViewRow {
             (Self::MeshCa(a), Self::MeshCa(b)) => a == b,
             (Self::Peering(a), Self::Peering(b)) => a == b,
             _ => false,
+        }
+    }
+
+    /// Empty for rows that have none.
+    fn namespace(&self) -> &str {
+        match self {
+            Self::Check(row) => &row.namespace,
+            Self::Service(row) => &row.namespace,
+            Self::ConfigEntry(entry) => entry.namespace(),
+            _ => "",
         }
     }
 
@@ -394,6 +405,9 @@ impl ViewRowCollector<'_> {
 
     fn group(&mut self, group: &InstanceGroup) {
         for (key, row) in group {
+            if !self.slice.schema.has_namespace(&row.service.namespace) {
+                continue;
+            }
             self.put_one(RowKind::Node, &key.0, ViewRow::Node(row.node.clone()));
             self.put(
                 RowKind::Service,
@@ -479,7 +493,14 @@ impl ViewRowCollector<'_> {
 
     fn config(&mut self, kind: &FoldedName, name: &FoldedName, entry: &Arc<ParsedConfigEntry>) {
         let seen = entry.for_agents().map(Arc::new);
-        let seen = seen.unwrap_or_else(|| entry.clone());
+        let mut seen = seen.unwrap_or_else(|| entry.clone());
+        // An older proxy refuses its whole configuration because of a source such as `shop/*`.
+        if entry.kind == Kind::ServiceIntentions && !self.slice.schema.knows_namespaces() {
+            match crate::intention::without_namespaces(entry) {
+                Some(known) => seen = known,
+                None => return self.kind_index(kind),
+            }
+        }
         self.put(RowKind::ConfigEntry, kind, name, ViewRow::ConfigEntry(seen));
     }
 
@@ -547,6 +568,15 @@ impl ViewRowCollector<'_> {
 
     fn scope(&mut self, table: IndexTable, index: Option<&u64>, key: &str) {
         let Some(index) = index else { return };
+        // Only services of the mesh have a virtual address, so a slash is that of a namespace.
+        if table == IndexTable::VirtualNumber
+            && !self
+                .slice
+                .schema
+                .has_namespace(ServiceName::parse(key).namespace())
+        {
+            return;
+        }
         self.slice.indexes.push(IndexRow {
             table: table.into(),
             key: Bytes::copy_from_slice(key.as_bytes()),
@@ -561,7 +591,7 @@ impl ViewRowCollector<'_> {
 
     fn put(&mut self, kind: RowKind, first: &FoldedName, second: &FoldedName, row: ViewRow) {
         let key = ViewRowKey(kind, first.clone(), second.clone());
-        if self.slice.rows.contains_key(&key) {
+        if self.slice.rows.contains_key(&key) || !self.slice.schema.has_namespace(row.namespace()) {
             return;
         }
         let known = self.before.and_then(|before| before.get(&key));

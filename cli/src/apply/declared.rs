@@ -3,14 +3,19 @@
 //! Owns: which files count, and their forms: one entry, one intention, or blocks of both.
 //! Never: validates an entry; the servers do.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::{Map, Value, json};
 use weft_catalog::config_entry::Kind;
+use weft_proto::service_name::ServiceName;
 
-use crate::config::field_in_any_case;
+use crate::client::AgentHttpClient;
+use crate::config::place_entries;
 use crate::failure::{CliExit, CliFailure};
 use crate::object_file;
+use crate::output::field_in_any_case;
+use crate::service_names::{key_of, referenced_key, set_reference};
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct DeclaredConfig {
@@ -35,6 +40,44 @@ impl DeclaredConfig {
         Ok(declared)
     }
 
+    /// Puts what names no namespace into that of `-namespace`.
+    pub(super) async fn place(&mut self, client: &AgentHttpClient) {
+        place_entries(client, &mut self.entries).await;
+        for (destination, source) in &mut self.intentions {
+            *destination = client.key(destination);
+            let name = client.key(&field_in_any_case(source, "Name"));
+            let own = ServiceName::parse(destination).namespace();
+            set_reference(source, own, ServiceName::parse(&name));
+        }
+    }
+
+    /// Keys of the services that should be in the catalog.
+    pub(super) fn services(&self) -> BTreeSet<String> {
+        let defaults = self
+            .entries
+            .iter()
+            .filter(|entry| entry["Kind"] == "service-defaults");
+        let mut services: BTreeSet<_> = defaults.map(|entry| key_of(entry, "Name")).collect();
+        for (destination, source) in &self.intentions {
+            let own = ServiceName::parse(destination).namespace();
+            services.extend(
+                source["Peer"]
+                    .is_null()
+                    .then(|| referenced_key(own, source)),
+            );
+            services.insert(destination.clone());
+        }
+        services
+    }
+
+    /// The namespaces of the entries that it declares or adds intentions to, in lower case.
+    pub(super) fn namespaces(&self) -> BTreeSet<String> {
+        let of_entries = self.entries.iter().map(namespace_of);
+        let destinations = self.intentions.iter().map(|(to, _)| ServiceName::parse(to));
+        let of_intentions = destinations.map(|to| to.namespace().to_ascii_lowercase());
+        of_entries.chain(of_intentions).collect()
+    }
+
     fn add(&mut self, content: &Value) -> Result<(), String> {
         let mut members = content.as_object().cloned().unwrap_or_default();
         if let Some(kind) = take(&mut members, "Kind") {
@@ -48,11 +91,14 @@ impl DeclaredConfig {
             let peer = take(&mut members, "SourcePeer");
             members.extend(peer.map(|peer| ("Peer".to_owned(), peer)));
             take(&mut members, "SourceType");
-            self.add_intention(
-                source.as_str().unwrap_or_default(),
-                destination.as_str().unwrap_or_default(),
-                members,
-            );
+            let [source, destination] =
+                [(source, "SourceNS"), (destination, "DestinationNS")].map(|(name, member)| {
+                    with_namespace(
+                        take(&mut members, member),
+                        name.as_str().unwrap_or_default(),
+                    )
+                });
+            self.add_intention(&source, &destination, members);
             return Ok(());
         }
         for (word, blocks) in content.as_object().into_iter().flatten() {
@@ -69,7 +115,11 @@ impl DeclaredConfig {
                 for (destination, settings) in destinations
                     .ok_or_else(|| needs("two names: intention \"SOURCE\" \"DESTINATION\" { … }"))?
                 {
-                    self.add_intention(label, destination, settings.clone());
+                    let mut settings = settings.clone();
+                    let namespace = take(&mut settings, "Namespace");
+                    let [source, destination] =
+                        [label, destination].map(|name| with_namespace(namespace.clone(), name));
+                    self.add_intention(&source, &destination, settings);
                 }
             }
         }
@@ -107,6 +157,25 @@ impl DeclaredConfig {
         settings.insert("Name".to_owned(), source.into());
         self.intentions
             .push((destination.to_owned(), settings.into()));
+    }
+}
+
+/// The namespace of an entry in lower case; `default` is spelled out.
+pub(super) fn namespace_of(entry: &Value) -> String {
+    let written = field_in_any_case(entry, "Namespace");
+    ServiceName::new(&written, "")
+        .namespace()
+        .to_ascii_lowercase()
+}
+
+/// `name` with the namespace that is written beside it, unless it has one itself.
+fn with_namespace(namespace: Option<Value>, name: &str) -> String {
+    match namespace.as_ref().and_then(Value::as_str) {
+        None | Some("") => name.to_owned(),
+        Some(namespace) => {
+            let name = ServiceName::parse_in(namespace, name);
+            format!("{}/{}", name.namespace(), name.name())
+        }
     }
 }
 
@@ -225,6 +294,20 @@ mod tests {
             intention.unwrap().intentions,
             [("db".to_owned(), json!({"Name": "web", "Action": "deny"}))]
         );
+    }
+
+    #[test]
+    fn an_intention_may_name_namespaces() {
+        for text in [
+            r#"intention "default/web" "db" { namespace = "shop" }"#,
+            r#"{"SourceName": "web", "SourceNS": "default", "DestinationName": "db", "DestinationNS": "shop"}"#,
+        ] {
+            let source = json!({"Name": "default/web", "Action": "allow"});
+            assert_eq!(
+                read(text).unwrap().intentions,
+                [("shop/db".to_owned(), source)]
+            );
+        }
     }
 
     #[test]

@@ -8,9 +8,11 @@ mod operations;
 use std::io::IsTerminal as _;
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::json;
+use weft_proto::service_name::WILDCARD;
 
 use self::declared::DeclaredConfig;
+use self::operations::AppliedSet;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::config_txn::{self, EntryActions};
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -23,9 +25,12 @@ use super::{catalog_names, config_plan};
 /// It shows what would change, writes all of it or nothing, and waits for the proxies. A file has one entry, one intention,
 /// or blocks such as `service_defaults "web" { … }` and `intention "web" "db" {}`. At a terminal, it asks before it deletes
 /// an entry or denies calls that have traffic.
+///
+/// What names no namespace is in that of -namespace, so the same files can be applied to several. -prune deletes only in
+/// the namespaces that the files or -namespace name.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft apply shop.hcl\n  weft apply -dry-run shop/\n  weft apply -prune -name=store -o json shop/"
+    after_help = "Examples:\n  weft apply shop.hcl\n  weft apply -dry-run shop/\n  weft apply -namespace=staging shop/\n  weft apply -prune -name=store -o json shop/"
 )]
 pub struct ApplyArgs {
     /// Files in HCL or JSON, or directories with such files; - reads standard input
@@ -55,25 +60,16 @@ pub fn run(args: ApplyArgs) -> CliResult {
 }
 
 async fn apply(client: AgentHttpClient, args: &ApplyArgs) -> CliResult {
-    let (declared, set) = (DeclaredConfig::read(&args.paths)?, args.set_name()?);
-    let is_local = |source: &Value| source["Peer"].is_null();
-    let named = declared.intentions.iter().flat_map(|(to, source)| {
-        [
-            Some(to.as_str()),
-            source["Name"].as_str().filter(|_| is_local(source)),
-        ]
-    });
-    let of_entries = declared
-        .entries
-        .iter()
-        .filter(|entry| entry["Kind"] == "service-defaults")
-        .map(|entry| entry["Name"].as_str());
-    let named: std::collections::BTreeSet<_> = named
-        .chain(of_entries)
-        .flatten()
-        .map(str::to_owned)
-        .collect();
-    let stored = client.get("/v1/config/", &[]).await?;
+    if client.namespace() == WILDCARD {
+        return Err(CliFailure::usage(
+            "files are applied to one namespace, not to *",
+        ));
+    }
+    let mut declared = DeclaredConfig::read(&args.paths)?;
+    declared.place(&client).await;
+    let set = AppliedSet::new(&args.set_name()?, client.namespace());
+    let named = declared.services();
+    let stored = client.get_in_all_namespaces("/v1/config/", &[]).await?;
     let stored = stored.as_array().map_or(&[][..], Vec::as_slice);
     let (operations, warnings) = operations::operations(declared, stored, &set, args.prune)
         .map_err(|why| CliFailure::new(CliExit::Negative, why))?;
@@ -101,7 +97,8 @@ async fn apply(client: AgentHttpClient, args: &ApplyArgs) -> CliResult {
         &named.iter().map(String::as_str).collect::<Vec<_>>(),
     )
     .await;
-    let mut result = json!({"name": set, "plan": plan, "warnings": all_warnings, "applied": false});
+    let mut result =
+        json!({"name": set.label, "plan": plan, "warnings": all_warnings, "applied": false});
     if args.dry_run || changes.is_empty() {
         let text = if changes.is_empty() {
             "The cluster agrees with the files."
@@ -119,7 +116,7 @@ async fn apply(client: AgentHttpClient, args: &ApplyArgs) -> CliResult {
     result["applied"] = true.into();
     proxy_wait::print_change(
         client.format(),
-        format!("Applied {set}: {}", changes.summary()),
+        format!("Applied {}: {}", set.label, changes.summary()),
         result,
         proxies.as_ref(),
     )

@@ -6,13 +6,62 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use weft_proto::service_name::{ServiceName, is_default};
 
-use super::declared::{DeclaredConfig, one_or_many};
-use crate::config::field_in_any_case;
+use super::declared::{DeclaredConfig, namespace_of, one_or_many};
 use crate::intention::sources::{INTENTIONS, is_same_source, writable_sources};
-use crate::output::field_text;
+use crate::output::{field_in_any_case, field_text};
+use crate::service_names::{empty_entry, key_of, referenced_key};
 
 const APPLIED_BY: &str = "weft-applied-by";
+
+/// A set of files as it is applied to one namespace.
+pub(super) struct AppliedSet {
+    name: String,
+    namespace: String,
+    /// Its name in marks: `shop`, or `shop in staging`.
+    pub(super) label: String,
+}
+
+impl AppliedSet {
+    pub(super) fn new(name: &str, namespace: &str) -> Self {
+        let namespace = namespace.to_ascii_lowercase();
+        let label = match is_default(&namespace) {
+            true => name.to_owned(),
+            false => format!("{name} in {namespace}"),
+        };
+        Self {
+            name: name.to_owned(),
+            namespace,
+            label,
+        }
+    }
+
+    /// Whether `label` is of the same files, for whichever namespace. What several of them declare, such as `proxy-defaults`,
+    /// keeps the mark of the first, so that it does not change with every run.
+    fn has_same_files(&self, label: &str) -> bool {
+        let rest = label.strip_prefix(&self.name);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(" in "))
+    }
+
+    fn has_source(&self, source: &Value) -> bool {
+        owner_of(source) == Some(&self.label)
+    }
+}
+
+/// The label of the set that has applied a single intention.
+fn owner_of(source: &Value) -> Option<&str> {
+    let marked = source["Description"].as_str()?.strip_suffix(')')?;
+    Some(marked.rsplit_once("(applied by ")?.1)
+}
+
+/// The kind, and the key in lower case.
+fn entry_key(entry: &Value) -> (String, String) {
+    (
+        field_text(entry, "Kind"),
+        key_of(entry, "Name").to_ascii_lowercase(),
+    )
+}
 
 /// The items for `/v1/txn/config`, and warnings. Each has the index of the stored entry, so that it fails if that has changed.
 ///
@@ -20,49 +69,47 @@ const APPLIED_BY: &str = "weft-applied-by";
 pub(super) fn operations(
     declared: DeclaredConfig,
     stored: &[Value],
-    set: &str,
+    set: &AppliedSet,
     prunes: bool,
 ) -> Result<(Vec<Value>, Vec<String>), String> {
-    let key = |entry: &Value| {
-        (
-            field_text(entry, "Kind"),
-            field_text(entry, "Name").to_ascii_lowercase(),
-        )
-    };
-    let stored: BTreeMap<_, _> = stored.iter().map(|entry| (key(entry), entry)).collect();
+    let label = &set.label;
+    let stored: BTreeMap<_, _> = stored
+        .iter()
+        .map(|entry| (entry_key(entry), entry))
+        .collect();
+    let mut pruned_namespaces = declared.namespaces();
+    if pruned_namespaces.is_empty() || !is_default(&set.namespace) {
+        pruned_namespaces.insert(set.namespace.clone());
+    }
     // `None`: the entry is deleted.
     let mut wanted: BTreeMap<_, Option<Value>> = BTreeMap::new();
     let mut warnings = Vec::new();
     for mut entry in declared.entries {
-        let (kind, name) = key(&entry);
+        let (kind, name) = entry_key(&entry);
         let owner = stored
-            .get(&key(&entry))
+            .get(&entry_key(&entry))
             .and_then(|was| was["Meta"][APPLIED_BY].as_str());
-        if let Some(other) = owner.filter(|owner| *owner != set) {
+        let kept = owner.filter(|owner| set.has_same_files(owner));
+        if let (Some(other), None) = (owner, kept) {
             warnings.push(format!(
-                "{kind}/{name} was applied as a part of {other}, and becomes one of {set}"
+                "{kind}/{name} was applied as a part of {other}, and becomes one of {label}"
             ));
         }
         if let Some(meta) = entry["Meta"].as_object_mut() {
-            meta.insert(APPLIED_BY.to_owned(), set.into());
+            meta.insert(APPLIED_BY.to_owned(), kept.unwrap_or(label).into());
         }
-        if wanted.insert(key(&entry), Some(entry)).is_some() {
+        if wanted.insert(entry_key(&entry), Some(entry)).is_some() {
             return Err(format!("{kind}/{name} is declared twice"));
         }
     }
-    let mark = format!("(applied by {set})");
-    let is_ours = |source: &Value| field_text(source, "Description").ends_with(&mark);
     let mut callers: BTreeMap<_, (String, Vec<Value>)> = BTreeMap::new();
-    for (destination, mut source) in declared.intentions {
+    for (destination, source) in declared.intentions {
         let key = (INTENTIONS.to_owned(), destination.to_ascii_lowercase());
         if wanted.contains_key(&key) {
             return Err(format!(
                 "{INTENTIONS}/{destination} is declared as a whole, and with single intentions"
             ));
         }
-        source["Description"] = format!("{} {mark}", field_text(&source, "Description"))
-            .trim_start()
-            .into();
         callers
             .entry(key)
             .or_insert((destination, Vec::new()))
@@ -74,49 +121,88 @@ pub(super) fn operations(
         .filter(|(key, _)| prunes && !wanted.contains_key(key))
         .collect::<Vec<_>>()
     {
-        if was["Meta"][APPLIED_BY] == set && !callers.contains_key(key) {
+        let is_whole = was["Meta"][APPLIED_BY] == *label && !callers.contains_key(key);
+        let has_sources = key.0 == INTENTIONS
+            && writable_sources(was)
+                .iter()
+                .any(|source| set.has_source(source));
+        let namespace = namespace_of(was);
+        if (is_whole || has_sources) && !pruned_namespaces.contains(&namespace) {
+            warnings.push(format!(
+                "{}/{} is not pruned, because neither the files nor -namespace name the namespace {namespace}",
+                key.0, key.1
+            ));
+        } else if is_whole {
             wanted.insert(key.clone(), None);
-        } else if key.0 == INTENTIONS && writable_sources(was).iter().any(is_ours) {
+        } else if has_sources {
             callers
                 .entry(key.clone())
-                .or_insert((field_text(was, "Name"), Vec::new()));
+                .or_insert((key_of(was, "Name"), Vec::new()));
         }
     }
-    for (key, (destination, mut declared)) in callers {
+    for (key, (destination, declared)) in callers {
         let mut entry = stored.get(&key).map_or_else(
-            || json!({"Kind": INTENTIONS, "Name": destination}),
+            || empty_entry(INTENTIONS, ServiceName::parse(&destination)),
             |was| (*was).clone(),
         );
-        let mut sources = Vec::new();
-        // In their stored order, so that nothing changes if the files have not.
-        for source in writable_sources(&entry) {
-            match declared.iter().position(|new| is_same_source(new, &source)) {
-                Some(at) => {
-                    if !is_ours(&source) {
-                        warnings.push(format!("the intention {} => {destination} exists already, and becomes a part of {set}", field_text(&source, "Name")));
-                    }
-                    sources.push(declared.remove(at));
-                }
-                None => sources.extend((!prunes || !is_ours(&source)).then_some(source)),
-            }
-        }
-        sources.append(&mut declared);
+        let sources = merged_sources(&entry, declared, (set, prunes), &mut warnings);
         let has_sources = !sources.is_empty();
         entry["Sources"] = sources.into();
         wanted.insert(key, has_sources.then_some(entry));
     }
     let operations = wanted.into_iter().map(|(key, entry)| {
-        let index = stored
-            .get(&key)
-            .map_or(0.into(), |was| was["ModifyIndex"].clone());
+        let was = stored.get(&key).map_or(&Value::Null, |was| was);
+        let index = was["ModifyIndex"].as_u64().unwrap_or_default();
         match entry {
             Some(entry) => json!({"Verb": "set", "Entry": entry, "Index": index}),
             None => {
-                json!({"Verb": "delete", "Entry": {"Kind": key.0, "Name": key.1}, "Index": index})
+                let namespace = namespace_of(was);
+                let entry = empty_entry(&key.0, ServiceName::from_key(&namespace, &key.1));
+                json!({"Verb": "delete", "Entry": entry, "Index": index})
             }
         }
     });
     Ok((operations.collect(), warnings))
+}
+
+/// The sources of an entry with the declared ones, which get their mark.
+fn merged_sources(
+    entry: &Value,
+    mut declared: Vec<Value>,
+    (set, prunes): (&AppliedSet, bool),
+    warnings: &mut Vec<String>,
+) -> Vec<Value> {
+    let (own, label) = (namespace_of(entry), &set.label);
+    let marked = |mut source: Value, label: &str| {
+        let text = format!(
+            "{} (applied by {label})",
+            field_text(&source, "Description")
+        );
+        source["Description"] = text.trim_start().into();
+        source
+    };
+    let mut sources = Vec::new();
+    // In their stored order, so that nothing changes if the files have not.
+    for source in writable_sources(entry) {
+        match declared
+            .iter()
+            .position(|new| is_same_source(&own, new, &source))
+        {
+            Some(at) => {
+                let kept = owner_of(&source).filter(|owner| set.has_same_files(owner));
+                if kept.is_none() {
+                    let (from, to) = (referenced_key(&own, &source), key_of(entry, "Name"));
+                    warnings.push(format!(
+                        "the intention {from} => {to} exists already, and becomes a part of {label}"
+                    ));
+                }
+                sources.push(marked(declared.remove(at), kept.unwrap_or(label)));
+            }
+            None => sources.extend((!prunes || !set.has_source(&source)).then_some(source)),
+        }
+    }
+    sources.extend(declared.into_iter().map(|source| marked(source, label)));
+    sources
 }
 
 /// The intentions that the operations remove (`-`) and add (`+`), indented.
@@ -127,8 +213,8 @@ pub(super) fn intention_lines(operations: &[Value], stored: &[Value]) -> Vec<Str
             .filter(|(key, _)| key.eq_ignore_ascii_case("Sources"))
             .flat_map(|(_, sources)| one_or_many(sources));
         let lines = sources.map(|source| {
-            let [name, peer, action] =
-                ["Name", "Peer", "Action"].map(|field| field_in_any_case(source, field));
+            let name = referenced_key(&namespace_of(entry), source);
+            let [peer, action] = ["Peer", "Action"].map(|field| field_in_any_case(source, field));
             let peer = if peer.is_empty() {
                 peer
             } else {
@@ -136,7 +222,7 @@ pub(super) fn intention_lines(operations: &[Value], stored: &[Value]) -> Vec<Str
             };
             format!(
                 "{name}{peer} => {}: {}",
-                field_text(entry, "Name").to_ascii_lowercase(),
+                key_of(entry, "Name").to_ascii_lowercase(),
                 if action.is_empty() {
                     "permissions"
                 } else {
@@ -152,10 +238,7 @@ pub(super) fn intention_lines(operations: &[Value], stored: &[Value]) -> Vec<Str
         .map(|operation| &operation["Entry"])
         .filter(|entry| entry["Kind"] == INTENTIONS)
     {
-        let is_same = |was: &&Value| {
-            was["Kind"] == INTENTIONS
-                && field_text(was, "Name").eq_ignore_ascii_case(&field_text(entry, "Name"))
-        };
+        let is_same = |was: &&Value| entry_key(was) == entry_key(entry);
         let (before, after) = (
             stored
                 .iter()
@@ -204,7 +287,13 @@ mod tests {
             entries: Vec::new(),
             intentions: intentions.collect(),
         };
-        let (operations, _) = operations(declared, &stored, "shop", prunes).unwrap();
+        let (operations, _) = operations(
+            declared,
+            &stored,
+            &AppliedSet::new("shop", "default"),
+            prunes,
+        )
+        .unwrap();
         let lines = operations.iter().map(|one| {
             let sources = one["Entry"]["Sources"]
                 .as_array()
@@ -228,6 +317,27 @@ mod tests {
             planned(&[("api", "db"), ("api", "new")], false),
             ["set db@6 web mailer api", "set new@0 api"]
         );
+    }
+
+    #[test]
+    fn the_same_files_prune_only_the_namespace_that_they_are_applied_to() {
+        let entry = |name: &str, namespace: &str, set: &str| json!({"Kind": "service-defaults", "Name": name, "Namespace": namespace, "Meta": {APPLIED_BY: set}});
+        let stored = [
+            entry("old", "default", "shop"),
+            entry("old", "staging", "shop in staging"),
+            entry("old", "mail", "shop in staging"),
+            entry("shared", "default", "shop"),
+        ];
+        let declared = DeclaredConfig {
+            entries: vec![entry("shared", "default", "")],
+            intentions: Vec::new(),
+        };
+        let set = AppliedSet::new("shop", "staging");
+        let (operations, warnings) = operations(declared, &stored, &set, true).unwrap();
+        let entries: Vec<_> = operations.iter().map(|one| &one["Entry"]).collect();
+        let deleted = json!({"Kind": "service-defaults", "Name": "old", "Namespace": "staging"});
+        assert_eq!(entries, [&stored[3], &deleted]);
+        assert!(matches!(&warnings[..], [only] if only.contains("mail/old is not pruned")));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use weft_proto::migration::CLUSTER_HEADER;
+use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default};
 
 pub(crate) use settings::AgentAddress;
 pub use settings::ClientArgs;
@@ -83,6 +84,59 @@ impl AgentHttpClient {
         Self {
             cluster: Some(cluster),
             ..self.clone()
+        }
+    }
+
+    /// The namespace of `-namespace`; `*` stands for all.
+    pub fn namespace(&self) -> &str {
+        let given = self.settings.namespace.as_deref();
+        given
+            .filter(|name| !is_default(name))
+            .unwrap_or(DEFAULT_NAMESPACE)
+    }
+
+    /// A client of the same agent for another namespace.
+    #[must_use]
+    pub fn in_namespace(&self, namespace: &str) -> Self {
+        let mut client = self.clone();
+        client.settings.namespace = (!is_default(namespace)).then(|| namespace.to_owned());
+        client
+    }
+
+    /// A client for what has no namespace, such as nodes and keys, and for parameters and bodies that have keys.
+    #[must_use]
+    pub fn without_namespace(&self) -> Self {
+        self.in_namespace(DEFAULT_NAMESPACE)
+    }
+
+    /// A client for the namespace of a service in the mesh.
+    #[must_use]
+    pub fn in_namespace_of(&self, key: &str) -> Self {
+        self.in_namespace(ServiceName::parse(key).namespace())
+    }
+
+    /// The key of a name or an id in an argument: `db` is in the namespace of `-namespace`, and `shop/db` in `shop`.
+    pub fn key(&self, text: &str) -> String {
+        match text.is_empty() {
+            true => String::new(),
+            false => ServiceName::parse_in(self.namespace(), text)
+                .key()
+                .into_owned(),
+        }
+    }
+
+    /// Reads a list for all namespaces. Older agents and Consul refuse that, and have only `default`.
+    pub async fn get_in_all_namespaces(
+        &self,
+        path: &str,
+        query: QueryParameters<'_>,
+    ) -> Result<Value, CliFailure> {
+        let of_all = self.in_namespace(WILDCARD);
+        let answer = of_all.send(Method::GET, path, query, Bytes::new()).await?;
+        match answer.status {
+            StatusCode::OK => answer.json(),
+            StatusCode::BAD_REQUEST => self.without_namespace().get(path, query).await,
+            _ => Err(answer.failure_of_status()),
         }
     }
 

@@ -45,8 +45,8 @@ pub struct ClientArgs {
     /// Allow any server to answer, not only the leader
     #[arg(long)]
     pub(crate) stale: bool,
-    /// Accepted for scripts; only "default" exists
-    #[arg(long, hide = true)]
+    /// Namespace of the services that are named without one; * lists all [env: WEFT_NAMESPACE, CONSUL_NAMESPACE]
+    #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
     /// Accepted for scripts; only "default" exists
     #[arg(long, hide = true)]
@@ -97,7 +97,7 @@ pub(crate) struct ClientSettings {
     pub(crate) basic_auth: Option<String>,
     pub(crate) format: OutputFormat,
     datacenter: Option<String>,
-    namespace: Option<String>,
+    pub(super) namespace: Option<String>,
     partition: Option<String>,
     stale: bool,
 }

@@ -195,7 +195,9 @@ fn time(name: &str, text: &str) -> Result<Duration, CliFailure> {
 }
 
 pub fn run(args: DebugArgs) -> CliResult {
-    super::with_client(&args.client, |client| debug(client, &args))
+    super::with_client(&args.client, |client| {
+        debug(client.without_namespace(), &args)
+    })
 }
 
 async fn debug(client: AgentHttpClient, args: &DebugArgs) -> CliResult {

@@ -209,7 +209,10 @@ async fn local_upstream(client: &AgentHttpClient, request: &LiveRequest) -> Opti
     if !client.is_on_this_machine() {
         return None;
     }
-    let proxies = client.get("/v1/agent/connect/proxies", &[]).await.ok()?;
+    let proxies = client
+        .get_in_all_namespaces("/v1/agent/connect/proxies", &[])
+        .await
+        .ok()?;
     request.upstream(&proxies)
 }
 

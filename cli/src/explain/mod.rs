@@ -73,7 +73,7 @@ enum ExplainSubcommand {
 
 #[derive(clap::Args)]
 struct ExplainCallArgs {
-    /// Calling service, or a pod as NAMESPACE/NAME
+    /// Calling service or pod, also as NAMESPACE/NAME
     source: String,
     /// Called service or pod, or a host outside the mesh, such as api.example.com:443
     destination: String,
@@ -181,6 +181,7 @@ async fn call(client: AgentHttpClient, args: &ExplainCallArgs) -> CliResult {
         pod::service(&client, &args.source, true).await?,
         pod::service(&client, &args.destination, false).await?,
     );
+    let client = client.without_namespace();
     let mut query = vec![
         ("source", source.as_str()),
         ("destination", destination.as_str()),
@@ -192,6 +193,7 @@ async fn call(client: AgentHttpClient, args: &ExplainCallArgs) -> CliResult {
 }
 
 async fn request(client: AgentHttpClient, args: &ExplainRequestArgs) -> CliResult {
+    let client = client.without_namespace();
     if args.request.contains("://") {
         let method = args.parts.method.as_deref().unwrap_or("GET");
         let request = LiveRequest::new(&args.request, method, &args.parts.header)?;
@@ -204,6 +206,7 @@ async fn request(client: AgentHttpClient, args: &ExplainRequestArgs) -> CliResul
 
 async fn dns(client: AgentHttpClient, args: &ExplainDnsArgs) -> CliResult {
     let name = crate::require_path_segment(&args.name)?;
+    let client = client.without_namespace();
     let record_type = args.record_type.iter();
     let node = args.node.iter().map(|node| ("node", node.as_str()));
     let query: Vec<(&str, &str)> = record_type
@@ -215,7 +218,8 @@ async fn dns(client: AgentHttpClient, args: &ExplainDnsArgs) -> CliResult {
 }
 
 async fn health(client: AgentHttpClient, args: &ExplainHealthArgs) -> CliResult {
-    let service = crate::require_path_segment(&args.service)?;
+    let (client, service) =
+        crate::service_names::locate(&client, crate::require_path_segment(&args.service)?).await;
     let path = format!("/v1/agent/explain/health/{service}");
     show(&client, &format!("health of {service}"), &path, &[]).await
 }

@@ -3,23 +3,40 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use weft_pod_records::{ClusterKeys, PodRecord};
+use weft_proto::service_name::ServiceName;
 
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
 use crate::output::field_text;
+use crate::service_names::KnownNamespaces;
 
-/// The name that `NAMESPACE/POD` calls as, or is called as. Any other text is returned as it is.
+/// The name that `NAMESPACE/POD` calls as, or is called as. If there is no such pod, the key of the service.
 pub(super) async fn service(
     client: &AgentHttpClient,
     text: &str,
     is_caller: bool,
 ) -> Result<String, CliFailure> {
-    if !text.contains('/') || text.contains(':') {
+    // Hosts outside the mesh have no namespace.
+    if text.contains(':')
+        || (!is_caller && text.contains('.') && !text.contains('/') && !text.ends_with(".peer"))
+    {
         return Ok(text.to_owned());
     }
+    if !text.contains('/') {
+        return Ok(client.key(text));
+    }
+    let client = &client.without_namespace();
+    let name = ServiceName::parse(text);
     let unknown = || {
-        CliFailure::new(CliExit::Negative, format!("no pod {text} is known")).hint(format!(
-            "write NAMESPACE/NAME; the token must read the keys below {}",
+        CliFailure::new(
+            CliExit::Negative,
+            format!(
+                "no pod {text} is known, and no namespace {}",
+                name.namespace()
+            ),
+        )
+        .hint(format!(
+            "write NAMESPACE/NAME; for a pod, the token must read the keys below {}",
             ClusterKeys::ALL
         ))
     };
@@ -35,11 +52,14 @@ pub(super) async fn service(
     let mut records = stored.as_array().into_iter().flatten().filter_map(|key| {
         serde_json::from_slice::<PodRecord>(&STANDARD.decode(field_text(key, "Value")).ok()?).ok()
     });
-    let Some(mesh) = records
-        .find(|pod| pod.name == text)
-        .ok_or_else(unknown)?
-        .mesh
-    else {
+    let Some(pod) = records.find(|pod| pod.name == text) else {
+        let known = KnownNamespaces::read(client).await;
+        return known
+            .has(name)
+            .then(|| name.key().into_owned())
+            .ok_or_else(unknown);
+    };
+    let Some(mesh) = pod.mesh else {
         return Err(CliFailure::new(
             CliExit::Negative,
             format!("the pod {text} is outside the mesh"),

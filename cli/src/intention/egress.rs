@@ -11,6 +11,7 @@ use weft_proto::ids::UnixMillis;
 use super::suggestion::SuggestedEntry;
 use crate::hcl_text;
 use crate::output::field_text;
+use crate::service_names::key_of;
 
 /// Port of the services whose names do not contain it.
 const USUAL_PORT: u64 = 443;
@@ -98,7 +99,7 @@ impl EgressSuggestion {
 }
 
 fn stored_name(entry: &Value) -> String {
-    field_text(entry, "Name").to_ascii_lowercase()
+    key_of(entry, "Name").to_ascii_lowercase()
 }
 
 /// Hosts and ports that services stand for.

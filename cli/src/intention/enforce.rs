@@ -2,6 +2,7 @@
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_proto::service_name::{WILDCARD, is_default};
 
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::config;
@@ -23,12 +24,24 @@ pub(super) struct IntentionEnforceArgs {
 }
 
 pub(super) async fn enforce(client: AgentHttpClient, args: &IntentionEnforceArgs) -> CliResult {
-    let (kind, name) = match &args.destination {
+    // The mesh entry is about all namespaces, and the user has named one.
+    if args.destination.is_none()
+        && !is_default(client.namespace())
+        && client.namespace() != WILDCARD
+    {
+        return Err(
+            CliFailure::usage("without a destination, audit mode ends in all namespaces")
+                .hint("name a service, or use -namespace='*'"),
+        );
+    }
+    let destination = args.destination.as_deref().map(|name| client.key(name));
+    let (kind, name) = match &destination {
         Some(destination) => ("service-intentions", destination.as_str()),
         None => ("mesh", "mesh"),
     };
     let path = config::path(kind, name)?;
     let answer = client
+        .in_namespace_of(name)
         .send(Method::GET, &path, &[], bytes::Bytes::new())
         .await?;
     let mut entry = match answer.status {

@@ -11,6 +11,7 @@ mod suggestion;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
+use weft_proto::service_name::ServiceName;
 
 use super::catalog_names;
 use super::client::{AgentHttpClient, ClientArgs};
@@ -18,6 +19,7 @@ use super::failure::{CliExit, CliFailure, CliResult};
 use super::object_file;
 use super::output::{self, OutputFormat, field_text, row};
 use super::proxy_wait::{self, ProxyWaitArgs};
+use super::service_names::set_reference;
 
 /// Manage intentions, which allow or deny calls between services
 #[derive(clap::Args)]
@@ -33,7 +35,7 @@ pub struct IntentionArgs {
 enum IntentionSubcommand {
     /// Allow one service to call another, or deny it with -deny
     #[command(
-        after_help = "Examples:\n  weft intention create web db\n  weft intention create -deny '*' db\n  weft intention create -peer=east -wait=10s web db\n  weft intention create -replace -file web-db.json"
+        after_help = "Examples:\n  weft intention create web db\n  weft intention create -deny '*' db\n  weft intention create 'shop/*' shop/db\n  weft intention create -peer=east -wait=10s web db\n  weft intention create -replace -file web-db.json"
     )]
     Create(IntentionCreateArgs),
     /// Check whether one service may call another; exit code 2 if not
@@ -89,7 +91,7 @@ enum IntentionSubcommand {
 
 #[derive(clap::Args)]
 struct IntentionCreateArgs {
-    /// Source and destination service, `*` for all services; with -file, paths of files
+    /// Source and destination service, `*` for all of a namespace, `*/*` for all; with -file, paths of files
     #[arg(required = true, value_names = ["SOURCE DESTINATION"])]
     what: Vec<String>,
     /// Read the intentions from files in the API's format, one per file; - reads standard input
@@ -178,12 +180,16 @@ pub fn run(args: IntentionArgs) -> CliResult {
         IntentionSubcommand::Match(args) => {
             super::with_client(&args.client, |client| matching(client, &args))
         }
-        IntentionSubcommand::Get(args) => {
-            super::with_client(&args.client, |client| get(client, &args))
+        IntentionSubcommand::Get(mut args) => {
+            super::with_client(&args.client.clone(), async |client| {
+                get(args.use_keys(&client), &args).await
+            })
         }
         IntentionSubcommand::List(args) => super::with_client(&args.client, list),
-        IntentionSubcommand::Delete(args) => {
-            super::with_client(&args.pair.client, |client| delete(client, &args))
+        IntentionSubcommand::Delete(mut args) => {
+            super::with_client(&args.pair.client.clone(), async |client| {
+                delete(args.pair.use_keys(&client), &args).await
+            })
         }
         IntentionSubcommand::Audit(args) => super::with_client(&args.client, audit::audit),
         IntentionSubcommand::Suggest(args) => {
@@ -205,7 +211,12 @@ async fn create(client: AgentHttpClient, args: &IntentionCreateArgs) -> CliResul
     } else {
         vec![intention_from_arguments(args)?]
     };
-    for intention in &wanted {
+    let own = client.namespace().to_owned();
+    let client = client.without_namespace();
+    for mut intention in wanted {
+        let [source, destination] = ends_in(&own, &intention);
+        set_ends(&mut intention, &source, &destination);
+        let intention = &intention;
         match field_text(intention, "SourcePeer").is_empty() {
             true => create_one(&client, intention, args).await?,
             false => create_for_peer(&client, intention, args).await?,
@@ -213,6 +224,41 @@ async fn create(client: AgentHttpClient, args: &IntentionCreateArgs) -> CliResul
         warn_if_unknown(&client, intention).await;
     }
     Ok(())
+}
+
+/// The members with the name and the namespace of the source, and of the destination.
+const ENDS: [[&str; 2]; 2] = [
+    ["SourceName", "SourceNS"],
+    ["DestinationName", "DestinationNS"],
+];
+
+/// The keys of the source and the destination. `own`: the namespace of those that name none.
+fn ends_in(own: &str, intention: &Value) -> [String; 2] {
+    ENDS.map(|members| {
+        let [name, namespace] = members.map(|member| field_text(intention, member));
+        let namespace = if namespace.is_empty() {
+            own
+        } else {
+            &namespace
+        };
+        ServiceName::parse_in(namespace, &name).key().into_owned()
+    })
+}
+
+fn ends(intention: &Value) -> [String; 2] {
+    ends_in("", intention)
+}
+
+/// Sets the source and the destination by their keys.
+pub(crate) fn set_ends(intention: &mut Value, source: &str, destination: &str) {
+    let services = [source, destination].map(ServiceName::parse);
+    let has_namespace = services.iter().any(|service| !service.is_in_default());
+    for ([name, namespace], service) in ENDS.into_iter().zip(services) {
+        intention[name] = service.name().into();
+        if has_namespace {
+            intention[namespace] = service.namespace().into();
+        }
+    }
 }
 
 fn intention_from_arguments(args: &IntentionCreateArgs) -> Result<Value, CliFailure> {
@@ -253,11 +299,11 @@ fn intention_from_file(path: &str) -> Result<Value, CliFailure> {
 
 /// Warns about a misspelled service. The source may be in a peered cluster, which has a catalog of its own.
 async fn warn_if_unknown(client: &AgentHttpClient, intention: &Value) {
-    let mut names = vec![field_text(intention, "DestinationName")];
+    let [source, destination] = ends(intention);
+    let mut names = vec![destination.as_str()];
     if field_text(intention, "SourcePeer").is_empty() {
-        names.insert(0, field_text(intention, "SourceName"));
+        names.insert(0, &source);
     }
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
     catalog_names::warn_if_unknown(client, &names).await;
 }
 
@@ -266,10 +312,7 @@ async fn create_one(
     intention: &Value,
     args: &IntentionCreateArgs,
 ) -> CliResult {
-    let (source, destination) = (
-        field_text(intention, "SourceName"),
-        field_text(intention, "DestinationName"),
-    );
+    let [source, destination] = ends(intention);
     let pair = [
         ("source", source.as_str()),
         ("destination", destination.as_str()),
@@ -324,17 +367,16 @@ async fn create_for_peer(
     intention: &Value,
     args: &IntentionCreateArgs,
 ) -> CliResult {
-    let (source, destination) = (
-        source_label(intention),
-        field_text(intention, "DestinationName"),
-    );
-    let mut new = json!({"Name": intention["SourceName"], "Peer": intention["SourcePeer"]});
+    let (source, [key, destination]) = (source_label(intention), ends(intention));
+    let own = ServiceName::parse(&destination).namespace();
+    let mut new = json!({"Peer": intention["SourcePeer"]});
+    set_reference(&mut new, own, ServiceName::parse(&key));
     for name in ["Action", "Permissions", "Description"] {
         new[name] = intention[name].clone();
     }
     let proxies = sources::change(client, &destination, &args.wait, |known| {
         if known
-            .extract_if(.., |old| sources::is_same_source(old, &new))
+            .extract_if(.., |old| sources::is_same_source(own, old, &new))
             .count()
             > 0
             && !args.replace
@@ -348,7 +390,7 @@ async fn create_for_peer(
         Ok(())
     });
     let (proxies, action) = (proxies.await?, action(intention));
-    let object = json!({"source": intention["SourceName"], "peer": intention["SourcePeer"], "destination": destination, "action": action});
+    let object = json!({"source": key, "peer": intention["SourcePeer"], "destination": destination, "action": action});
     proxy_wait::print_change(
         client.format(),
         format!("Created: {source} => {destination} ({action})"),
@@ -359,17 +401,20 @@ async fn create_for_peer(
 
 /// `web`, or `web (peer east)`.
 fn source_label(intention: &Value) -> String {
-    match ["SourceName", "SourcePeer"].map(|name| field_text(intention, name)) {
-        [name, peer] if peer.is_empty() => name,
-        [name, peer] => format!("{name} (peer {peer})"),
+    let [name, _] = ends(intention);
+    match field_text(intention, "SourcePeer") {
+        peer if peer.is_empty() => name,
+        peer => format!("{name} (peer {peer})"),
     }
 }
 
 async fn check(client: AgentHttpClient, args: &IntentionCheckArgs) -> CliResult {
+    let (source, destination) = (client.key(&args.source), client.key(&args.destination));
     let pair = [
-        ("source", args.source.as_str()),
-        ("destination", args.destination.as_str()),
+        ("source", source.as_str()),
+        ("destination", destination.as_str()),
     ];
+    let client = client.without_namespace();
     let path = "/v1/connect/intentions/check";
     let answer = client.call(Method::GET, path, &pair, Bytes::new()).await?;
     let mut decision = answer.json()?;
@@ -397,12 +442,26 @@ async fn check(client: AgentHttpClient, args: &IntentionCheckArgs) -> CliResult 
 
 async fn matching(client: AgentHttpClient, args: &IntentionMatchArgs) -> CliResult {
     let by = if args.source { "source" } else { "destination" };
-    let query = [("by", by), ("name", args.service.as_str())];
+    let (service, client) = (client.key(&args.service), client.without_namespace());
+    // Without a namespace, the response would leave out the sources in other ones.
+    let name = ServiceName::parse(&service);
+    let name = format!("{}/{}", name.namespace(), name.name());
+    let query = [("by", by), ("name", name.as_str())];
     let answer = client.get("/v1/connect/intentions/match", &query).await?;
     if client.format() == OutputFormat::Json {
-        return output::json(&answer);
+        return output::json(&json!({&args.service: answer[&name]}));
     }
-    table(&answer[args.service.as_str()])
+    table(&answer[&name])
+}
+
+impl IntentionPairArgs {
+    /// Replaces the names of the services by their keys. Returns the client for them.
+    fn use_keys(&mut self, client: &AgentHttpClient) -> AgentHttpClient {
+        if let Some(destination) = &mut self.destination {
+            (self.source, *destination) = (client.key(&self.source), client.key(destination));
+        }
+        client.without_namespace()
+    }
 }
 
 /// API path and query parameters.
@@ -464,9 +523,10 @@ async fn list(client: AgentHttpClient) -> CliResult {
 fn table(intentions: &Value) -> CliResult {
     let mut rows = vec![row(["Source", "Destination", "Action", "Precedence"])];
     for intention in intentions.as_array().into_iter().flatten() {
+        let [_, destination] = ends(intention);
         rows.push(vec![
             source_label(intention),
-            field_text(intention, "DestinationName"),
+            destination,
             action(intention),
             field_text(intention, "Precedence"),
         ]);
@@ -477,9 +537,11 @@ fn table(intentions: &Value) -> CliResult {
 async fn delete(client: AgentHttpClient, args: &IntentionDeleteArgs) -> CliResult {
     let pair = &args.pair;
     let proxies = if let (Some(peer), Some(destination)) = (&args.peer, &pair.destination) {
-        let source = json!({"Name": pair.source, "Peer": peer});
+        let own = ServiceName::parse(destination).namespace();
+        let mut source = json!({"Peer": peer});
+        set_reference(&mut source, own, ServiceName::parse(&pair.source));
         let remove = |known: &mut Vec<Value>| match known
-            .extract_if(.., |old| sources::is_same_source(old, &source))
+            .extract_if(.., |old| sources::is_same_source(own, old, &source))
             .count()
         {
             0 => Err(CliFailure::new(

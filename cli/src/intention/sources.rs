@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_proto::service_name::ServiceName;
 
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
 use crate::output::field_text;
 use crate::proxy_wait::{ProxyRollout, ProxyWaitArgs};
+use crate::service_names::{empty_entry, referenced_key};
 use crate::{config, config_txn};
 
 pub(crate) const INTENTIONS: &str = "service-intentions";
@@ -21,10 +23,10 @@ pub(crate) fn writable_sources(entry: &Value) -> Vec<Value> {
     sources
 }
 
-pub(crate) fn is_same_source(one: &Value, other: &Value) -> bool {
-    ["Name", "Peer"]
-        .iter()
-        .all(|name| field_text(one, name).eq_ignore_ascii_case(&field_text(other, name)))
+/// `own`: the namespace of their entry.
+pub(crate) fn is_same_source(own: &str, one: &Value, other: &Value) -> bool {
+    referenced_key(own, one).eq_ignore_ascii_case(&referenced_key(own, other))
+        && field_text(one, "Peer").eq_ignore_ascii_case(&field_text(other, "Peer"))
 }
 
 /// Changes the sources of a destination, unless its entry changes meanwhile.
@@ -35,6 +37,7 @@ pub(super) async fn change(
     edit: impl FnOnce(&mut Vec<Value>) -> Result<(), CliFailure>,
 ) -> Result<Option<ProxyRollout>, CliFailure> {
     let answer = client
+        .in_namespace_of(destination)
         .send(
             Method::GET,
             &config::path(INTENTIONS, destination)?,
@@ -44,13 +47,14 @@ pub(super) async fn change(
         .await?;
     let mut entry = match answer.status {
         StatusCode::OK => answer.json()?,
-        StatusCode::NOT_FOUND => json!({"Kind": INTENTIONS, "Name": destination, "ModifyIndex": 0}),
+        StatusCode::NOT_FOUND => empty_entry(INTENTIONS, ServiceName::parse(destination)),
         _ => return Err(answer.failure_of_status()),
     };
     let mut sources = writable_sources(&entry);
     edit(&mut sources)?;
     let verb = if sources.is_empty() { "delete" } else { "set" };
     entry["Sources"] = sources.into();
-    let operation = json!({"Verb": verb, "Index": entry["ModifyIndex"], "Entry": entry});
+    let index = entry["ModifyIndex"].as_u64().unwrap_or_default();
+    let operation = json!({"Verb": verb, "Index": index, "Entry": entry});
     Ok(config_txn::write(client, &[operation], wait).await?.1)
 }

@@ -30,6 +30,15 @@ pub(super) struct IntentionSuggestArgs {
 }
 
 pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs) -> CliResult {
+    let wanted = args
+        .destination
+        .as_deref()
+        .filter(|_| !args.egress)
+        .map(|name| client.key(name));
+    let client = match &wanted {
+        Some(key) => client.in_namespace_of(key),
+        None => client,
+    };
     let seen = observation::read(&client, "/v1/internal/ui/calls", &[]).await?;
     observation::note_missing(&seen);
     if args.egress {
@@ -37,7 +46,7 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
     }
     let rows = seen["Calls"].as_array().into_iter().flatten();
     let rows = rows.filter(|row| {
-        args.destination
+        wanted
             .iter()
             .all(|wanted| output::field_text(row, "Destination").eq_ignore_ascii_case(wanted))
     });
@@ -53,7 +62,9 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
         return Err(CliFailure::new(CliExit::Negative, text));
     }
     let calls: Vec<SeenCalls> = rows.filter_map(SeenCalls::read).collect();
-    let stored = client.get("/v1/config/service-intentions", &[]).await?;
+    let stored = client
+        .get_in_all_namespaces("/v1/config/service-intentions", &[])
+        .await?;
     let stored = stored.as_array().map(Vec::as_slice).unwrap_or_default();
     let suggestion = suggestion::suggest(&calls, stored, args.l7)
         .map_err(|error| CliFailure::new(CliExit::Internal, error.to_string()))?;
@@ -79,7 +90,9 @@ async fn suggest_egress(
     args: &IntentionSuggestArgs,
     seen: &Value,
 ) -> CliResult {
-    let stored = client.get("/v1/config/service-defaults", &[]).await?;
+    let stored = client
+        .get_in_all_namespaces("/v1/config/service-defaults", &[])
+        .await?;
     let stored = stored.as_array().map(Vec::as_slice).unwrap_or_default();
     let suggestion = EgressSuggestion::new(seen, stored, args.destination.as_deref());
     if args.apply {

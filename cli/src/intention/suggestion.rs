@@ -9,11 +9,14 @@ use serde_json::{Map, Value, json};
 use weft_catalog::config_entry::{ConfigEntryError, Kind, ParsedConfigEntry};
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::{
-    self, ANY_SERVICE, CallingService, DefaultPolicy, IntentionAction, IntentionRule,
+    self, CallingService, DefaultPolicy, IntentionAction, IntentionRule,
 };
 use weft_catalog::request_conditions::RequestAttributes;
+use weft_proto::service_name::ServiceName;
 
+use super::sources::is_same_source;
 use crate::output::field_text;
+use crate::service_names::{empty_entry, referenced_key, set_reference};
 
 /// Requests of a pair of services from which their paths count as complete. With fewer, all requests are allowed.
 const REQUESTS_MIN: u64 = 100;
@@ -73,18 +76,14 @@ impl SeenCalls {
 
     /// The calls that the entries deny under the default policy `deny`, with the reason id. A call without method and path is
     /// a connection.
-    fn denied(
-        &self,
-        exact: Option<&ParsedConfigEntry>,
-        any: Option<&ParsedConfigEntry>,
-    ) -> Vec<DeniedCall> {
+    fn denied(&self, entries: intention::IntentionEntries<'_>) -> Vec<DeniedCall> {
         let caller = CallingService::from_label(&self.source);
         if self.paths.is_empty() {
-            let decision = intention::decide((exact, any), caller, DefaultPolicy::Deny, 0);
+            let decision = intention::decide(entries, caller, DefaultPolicy::Deny, 0);
             let denied = (!decision.allowed).then_some((None, decision.reason));
             return denied.into_iter().collect();
         }
-        let rules = RequestRules::new(exact, any);
+        let rules = RequestRules::new(entries);
         let reason = |method: &str, path: &str| {
             let request = RequestAttributes {
                 method,
@@ -129,7 +128,7 @@ impl StoredEntries {
     }
 
     fn denied(&self, calls: &SeenCalls) -> Vec<DeniedCall> {
-        calls.denied(self.parsed(&calls.destination), self.parsed(ANY_SERVICE))
+        calls.denied(intention::entry_names(&calls.destination).map(|name| self.parsed(&name)))
     }
 
     /// The permissions of a rule as they were received.
@@ -137,7 +136,7 @@ impl StoredEntries {
         let entry = self.0.get(&rule.entry.name.to_ascii_lowercase());
         let sources = entry.and_then(|(entry, _)| entry["Sources"].as_array());
         let is_rule = |source: &&Value| {
-            source["Name"] == rule.source.name.as_str()
+            referenced_key(rule.entry.namespace(), source) == rule.source.name
                 && field_text(source, "Peer") == rule.source.peer
         };
         let source = sources.into_iter().flatten().find(is_rule);
@@ -148,11 +147,13 @@ impl StoredEntries {
     /// Allows the calls in the entry of their destination, unless an intention denies them by name.
     fn allow(&mut self, calls: &SeenCalls, by_path: bool) -> Result<(), ConfigEntryError> {
         let caller = CallingService::from_label(&calls.source);
-        let (exact, any) = (self.parsed(&calls.destination), self.parsed(ANY_SERVICE));
-        let rule = intention::rules(exact, any).find(|rule| rule.matches(caller));
+        let entries = intention::entry_names(&calls.destination).map(|name| self.parsed(&name));
+        let rule = intention::rules(entries).find(|rule| rule.matches(caller));
+        // Such a denial names no caller, and its permissions are for others.
+        let rule = rule.filter(|rule| !rule.is_implied);
         let mut permissions = Vec::new();
         if let Some(rule) = &rule {
-            let is_named = rule.source.name != ANY_SERVICE;
+            let is_named = !intention::is_wildcard(&rule.source.name);
             let has_permissions = matches!(rule.action(), IntentionAction::Requests(_));
             let is_denial = matches!(rule.action(), IntentionAction::Deny);
             // Nothing can be added to permissions if the paths are not known.
@@ -169,12 +170,14 @@ impl StoredEntries {
             let unmatched = unmatched.filter(|(_, reason)| *reason == "intention.default_deny");
             let unmatched: Vec<_> = unmatched.filter_map(|(request, _)| request).collect();
             permissions.extend(seen_permissions(&unmatched));
-            json!({"Name": caller.service, "Permissions": permissions})
+            json!({"Permissions": permissions})
         } else if by_path && is_complete {
-            json!({"Name": caller.service, "Permissions": seen_permissions(&calls.paths)})
+            json!({"Permissions": seen_permissions(&calls.paths)})
         } else {
-            json!({"Name": caller.service, "Action": "allow"})
+            json!({"Action": "allow"})
         };
+        let own = ServiceName::parse(&calls.destination).namespace();
+        set_reference(&mut source, own, ServiceName::parse(caller.service));
         if !caller.peer.is_empty() {
             source["Peer"] = caller.peer.into();
         }
@@ -186,15 +189,14 @@ impl StoredEntries {
         let stored = self.0.get(&destination.to_ascii_lowercase());
         let mut entry = match stored {
             Some((entry, _)) => entry.clone(),
-            None => json!({"Kind": Kind::ServiceIntentions.as_str(), "Name": destination}),
+            None => empty_entry(
+                Kind::ServiceIntentions.as_str(),
+                ServiceName::parse(destination),
+            ),
         };
         let mut sources = entry["Sources"].as_array().cloned().unwrap_or_default();
-        let name = field_text(&source, "Name");
-        let is_same = |other: &Value| {
-            field_text(other, "Name").eq_ignore_ascii_case(&name)
-                && other["Peer"].as_str().unwrap_or_default()
-                    == source["Peer"].as_str().unwrap_or_default()
-        };
+        let own = ServiceName::parse(destination).namespace();
+        let is_same = |other: &Value| is_same_source(own, other, &source);
         match sources.iter().position(is_same) {
             None => sources.push(source),
             Some(at) => sources[at]["Permissions"] = source["Permissions"].clone(),
@@ -333,7 +335,7 @@ mod tests {
             });
             if let Some(entry) = &entry {
                 assert_eq!(
-                    !calls.denied(Some(entry), None).is_empty(),
+                    !calls.denied([Some(entry), None, None]).is_empty(),
                     is_listed,
                     "{calls:?}"
                 );
@@ -449,6 +451,19 @@ mod tests {
         let calls = [seen("web", "db", 5, "GET /admin/x, GET /a")];
         let denied = ["web => db GET /admin/x: intention.permission_deny"];
         check(&calls, &[entry], false, &denied);
+    }
+
+    #[test]
+    fn callers_of_other_namespaces_are_named_with_theirs() {
+        let calls = [
+            seen("shop/web", "shop/db", 5, ""),
+            seen("web", "shop/db", 5, ""),
+        ];
+        let entry = &suggest(&calls, &[], false).unwrap().entries[0].entry;
+        let source =
+            |namespace: &str| json!({"Name": "web", "Namespace": namespace, "Action": "allow"});
+        assert_eq!([&entry["Name"], &entry["Namespace"]], ["db", "shop"]);
+        assert_eq!(entry["Sources"], json!([source("shop"), source("default")]));
     }
 
     #[test]

@@ -209,7 +209,7 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
             say(
                 MigrationEffect::Missing,
                 format!("{what}: {others}"),
-                "not planned for this version",
+                "weft migrate moves only the one named default",
             );
         }
     }

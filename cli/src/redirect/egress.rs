@@ -8,10 +8,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
+use weft_proto::service_name::ServiceName;
 
 use super::{RedirectArgs, RedirectPorts, comma_separated};
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::output::field_text;
+use crate::service_names::{key_of, referenced_key};
 
 /// Sockets of the machine, as a table.
 const SOCKET_TABLE: &str = "/proc/net/tcp";
@@ -206,27 +209,32 @@ async fn require_policy(client: &AgentHttpClient) -> CliResult {
 
 /// The IP addresses that services behind a terminating gateway stand for.
 async fn read_destinations(client: &AgentHttpClient) -> Result<BTreeSet<SocketAddr>, CliFailure> {
-    let gateways = client.get("/v1/config/terminating-gateway", &[]).await?;
+    let gateways = client
+        .get_in_all_namespaces("/v1/config/terminating-gateway", &[])
+        .await?;
     if gateways.as_array().is_none_or(Vec::is_empty) {
         return Ok(BTreeSet::new());
     }
-    let services = client.get("/v1/config/service-defaults", &[]).await?;
+    let services = client
+        .get_in_all_namespaces("/v1/config/service-defaults", &[])
+        .await?;
     Ok(ip_destinations(&gateways, &services))
 }
 
 fn ip_destinations(gateways: &Value, services: &Value) -> BTreeSet<SocketAddr> {
     let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let name = |value: &Value| {
-        value["Name"]
-            .as_str()
-            .unwrap_or_default()
-            .to_ascii_lowercase()
-    };
-    let linked = items(gateways).into_iter();
-    let linked = linked.flat_map(|gateway| items(&gateway["Services"]));
-    let linked: BTreeSet<String> = linked.map(|service| name(&service)).collect();
-    let services = items(services).into_iter();
-    let services = services.filter(|one| linked.contains("*") || linked.contains(&name(one)));
+    let linked = items(gateways).into_iter().flat_map(|gateway| {
+        let own = field_text(&gateway, "Namespace");
+        let services = items(&gateway["Services"]).into_iter();
+        services.map(move |service| referenced_key(&own, &service))
+    });
+    let linked: BTreeSet<String> = linked.collect();
+    let services = items(services).into_iter().filter(|service| {
+        let key = key_of(service, "Name");
+        linked
+            .iter()
+            .any(|link| ServiceName::parse(link).covers(ServiceName::parse(&key)))
+    });
     let found = services.flat_map(|service| {
         let destination = &service["Destination"];
         let port = destination["Port"].as_u64();

@@ -6,7 +6,9 @@ datacenter: dc1
 # Tells this Kubernetes cluster from others with the same servers.
 clusterName: kubernetes
 logLevel: info
-# Names that several namespaces, or pods and machines, may use together.
+# Make each Kubernetes namespace a weft namespace. Without it, only a name that is taken in `default` goes into one.
+namespaces: false
+# Names in `default` that several namespaces, or pods and machines, use together. `shop/*`: a namespace that several clusters use together.
 sharedNames: []
 
 server:

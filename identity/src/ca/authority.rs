@@ -11,6 +11,7 @@ use rcgen::{
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::ServiceName;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -544,7 +545,11 @@ pub fn common_name(id: &SpiffeId) -> String {
     let domain = id.trust_domain().short();
     match id {
         SpiffeId::Service { service, .. } => {
-            format!("{}.svc.default.{domain}.consul", short(service))
+            let service = ServiceName::parse(service);
+            let (name, mut namespace) = (short(service.name()), short(service.namespace()));
+            // A common name has at most 64 characters (RFC 5280, appendix A.1), of which the other parts take 21.
+            namespace.truncate(43 - name.len());
+            format!("{name}.svc.{namespace}.{domain}.consul")
         }
         SpiffeId::Agent { node, .. } => format!("{}.agnt.{domain}.consul", short(node)),
         SpiffeId::Server { datacenter, .. } => format!("{}.srv.{domain}.consul", short(datacenter)),

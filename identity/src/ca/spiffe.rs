@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, parse_namespace};
+
 /// Maximum length of an id in bytes (SPIFFE-ID §2.3).
 const ID_BYTES_MAX: usize = 2_048;
 /// Maximum length of a trust domain in bytes.
@@ -37,8 +39,10 @@ pub enum SpiffeError {
     /// The path is not that of a service, an agent, a server or a mesh gateway.
     #[error("the id is not that of a service, an agent, a server or a mesh gateway")]
     Form,
-    /// A namespace other than `default`.
-    #[error("the id has another namespace than \"default\"")]
+    /// The namespace is not a DNS label in lower case.
+    #[error(
+        "the id's namespace is invalid: only lower-case letters, digits and dashes are allowed"
+    )]
     Namespace,
     /// A partition other than `default`.
     #[error("the id has another partition than \"default\"")]
@@ -112,11 +116,11 @@ impl fmt::Display for TrustDomain {
 /// names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SpiffeId {
-    /// `spiffe://<domain>/ns/default/dc/<datacenter>/svc/<service>`.
+    /// `spiffe://<domain>/ns/<namespace>/dc/<datacenter>/svc/<service>`.
     Service {
         trust_domain: TrustDomain,
         datacenter: String,
-        /// As written in the certificate.
+        /// The key of the service (`db` or `shop/db`), in the case of the certificate.
         service: String,
     },
     /// `spiffe://<domain>/agent/client/dc/<datacenter>/id/<node>`.
@@ -141,16 +145,24 @@ pub enum SpiffeId {
 }
 
 impl SpiffeId {
-    /// The id of a service.
+    /// The id of the service with this key.
     ///
-    /// Errors: [`SpiffeError::Segment`] if a name contains characters that are not allowed in an id.
+    /// Errors: [`SpiffeError::Segment`] or [`SpiffeError::Namespace`] if a name contains characters that are not allowed in
+    /// an id.
     pub fn service(
         trust_domain: &TrustDomain,
         datacenter: &str,
         service: &str,
     ) -> Result<Self, SpiffeError> {
         check_segment(datacenter)?;
-        check_segment(service)?;
+        let name = ServiceName::parse(service);
+        // `default/db` is not the key of `db`, but a name of its own.
+        check_segment(if name.is_in_default() {
+            service
+        } else {
+            name.name()
+        })?;
+        check_namespace(name.namespace())?;
         Ok(Self::Service {
             trust_domain: trust_domain.clone(),
             datacenter: datacenter.to_owned(),
@@ -209,12 +221,14 @@ impl SpiffeId {
             all => all,
         };
         Ok(match parts {
-            ["ns", "default", "dc", datacenter, "svc", service] => Self::Service {
-                trust_domain,
-                datacenter: (*datacenter).to_owned(),
-                service: (*service).to_owned(),
-            },
-            ["ns", _, "dc", _, "svc", _] => return Err(SpiffeError::Namespace),
+            ["ns", namespace, "dc", datacenter, "svc", service] => {
+                check_namespace(namespace)?;
+                Self::Service {
+                    trust_domain,
+                    datacenter: (*datacenter).to_owned(),
+                    service: ServiceName::new(namespace, service).key().into_owned(),
+                }
+            }
             ["agent", "client", "dc", datacenter, "id", node] => Self::Agent {
                 trust_domain,
                 datacenter: (*datacenter).to_owned(),
@@ -244,7 +258,7 @@ impl SpiffeId {
         }
     }
 
-    /// The service's name; `None` for other kinds of ids.
+    /// The service's key; `None` for other kinds of ids.
     #[must_use]
     pub fn service_name(&self) -> Option<&str> {
         match self {
@@ -272,7 +286,9 @@ impl fmt::Display for SpiffeId {
                 service,
                 ..
             } => {
-                write!(f, "/ns/default/dc/{datacenter}/svc/{service}")
+                let service = ServiceName::parse(service);
+                let (namespace, name) = (service.namespace(), service.name());
+                write!(f, "/ns/{namespace}/dc/{datacenter}/svc/{name}")
             }
             Self::Agent {
                 datacenter, node, ..
@@ -283,6 +299,14 @@ impl fmt::Display for SpiffeId {
             Self::MeshGateway { datacenter, .. } => write!(f, "/gateway/mesh/dc/{datacenter}"),
             Self::Authority { .. } => Ok(()),
         }
+    }
+}
+
+/// A namespace has one spelling, so that no service has two ids.
+fn check_namespace(text: &str) -> Result<(), SpiffeError> {
+    match text == DEFAULT_NAMESPACE || parse_namespace(text).is_ok_and(|parsed| parsed == text) {
+        true => Ok(()),
+        false => Err(SpiffeError::Namespace),
     }
 }
 
@@ -311,6 +335,7 @@ mod tests {
         for path in [
             "/ns/default/dc/dc1/svc/web",
             "/ns/default/dc/dc1/svc/Web_x.v2-1",
+            "/ns/shop/dc/dc1/svc/web",
             "/agent/client/dc/dc1/id/node-1",
             "/agent/server/dc/dc1",
             "/gateway/mesh/dc/dc1",
@@ -327,6 +352,24 @@ mod tests {
         assert_eq!(id, SpiffeId::service(&domain, "dc1", "web").unwrap());
         assert!(id.is_service(&domain, "WEB") && !id.is_service(&domain, "we"));
         assert_eq!(domain.short(), "11111111");
+    }
+
+    #[test]
+    fn a_service_of_a_namespace_is_known_by_its_key() {
+        let domain = TrustDomain::parse("d").unwrap();
+        let of = |key| SpiffeId::service(&domain, "dc1", key);
+        let id = SpiffeId::parse("spiffe://d/ns/shop/dc/dc1/svc/web").unwrap();
+        assert_eq!(of("shop/web").unwrap(), id);
+        assert!(id.is_service(&domain, "shop/web") && !id.is_service(&domain, "web"));
+        for key in ["default/web", "/web", "shop/", "shop/a/b", "shop/*"] {
+            assert_eq!(of(key), Err(SpiffeError::Segment), "{key}");
+        }
+        for key in ["Shop/web", "a.b/web", "*/web"] {
+            assert_eq!(of(key), Err(SpiffeError::Namespace), "{key}");
+        }
+        let common_name = |key| crate::ca::common_name(&of(key).unwrap());
+        assert_eq!(common_name("shop/web"), "web.svc.shop.d.consul");
+        assert!(common_name(&format!("{0}/{0}", "x".repeat(63))).len() <= 64);
     }
 
     #[test]
@@ -349,7 +392,9 @@ mod tests {
             ("d/ns/default/dc/dc1/svc/web/x", E::Form),
             ("d/NS/default/dc/dc1/svc/web", E::Form),
             ("d/ns/default/dc/dc1", E::Form),
-            ("d/ns/other/dc/dc1/svc/web", E::Namespace),
+            ("d/ns/a_b/dc/dc1/svc/web", E::Namespace),
+            ("d/ns/Shop/dc/dc1/svc/web", E::Namespace),
+            ("d/ns/Default/dc/dc1/svc/web", E::Namespace),
             ("d/ap/other/ns/default/dc/dc1/svc/web", E::Partition),
             ("/ns/default/dc/dc1/svc/web", E::TrustDomain),
             ("D/ns/default/dc/dc1/svc/web", E::TrustDomain),

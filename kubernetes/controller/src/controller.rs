@@ -209,19 +209,19 @@ impl ClusterController {
                     None => (StoredCluster::read(self).await?, clock.monotonic()),
                 };
                 planned.send_replace(known.apply(self, &objects).await?);
-                stored = Some((known, read_at));
-                anyhow::Ok(read_at)
+                anyhow::Ok((known, read_at))
             };
             match round.await {
-                Ok(read_at) => {
+                Ok((mut known, read_at)) => {
                     if !std::mem::take(&mut logged).is_empty() {
                         tracing::info!("weft agrees with Kubernetes again");
                     }
-                    let _ = tokio::time::timeout(
-                        (read_at + READ_INTERVAL).saturating_sub(clock.monotonic()),
-                        changes.changed(),
-                    )
-                    .await;
+                    tokio::select! {
+                        () = tokio::time::sleep((read_at + READ_INTERVAL).saturating_sub(clock.monotonic())) => {}
+                        () = known.outside_change(&self.weft, clock) => {}
+                        _ = changes.changed() => {}
+                    }
+                    stored = Some((known, read_at));
                     tokio::time::sleep(BATCH_DELAY).await;
                 }
                 Err(error) => {

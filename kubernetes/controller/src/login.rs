@@ -117,8 +117,9 @@ impl AgentLogins {
             )
             .await?;
         tracing::info!(node.name = node, "admitted an agent");
+        // The agent's own token reads only `default`, and pods look up names of all namespaces.
         Ok(
-            json!({"join_token": created["Token"], "kubernetes": {"cluster": self.cluster, "token": secret}}),
+            json!({"join_token": created["Token"], "acl": {"tokens": {"dns": secret}}, "kubernetes": {"cluster": self.cluster, "token": secret}}),
         )
     }
 }

@@ -19,6 +19,9 @@ pub(crate) struct ControllerOptions {
     /// The Secret for servers outside the cluster; without it, keys for servers inside are made
     #[arg(long)]
     pub(crate) external_secret: Option<String>,
+    /// Make each Kubernetes namespace a weft namespace
+    #[arg(long)]
+    pub(crate) namespaces: bool,
     /// A name that several namespaces and machines may use; may be repeated
     #[arg(long = "shared-name")]
     pub(crate) shared_names: Vec<String>,

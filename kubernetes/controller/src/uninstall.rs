@@ -5,11 +5,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use weft_proto::clock::{Clock as _, SystemClock};
 
-use crate::apply::catalog::StoredCatalog;
+use crate::apply::deregister_all;
 use crate::keys;
 use crate::kube_api::KubeApi;
 use crate::options::ControllerOptions;
-use crate::plan::ClusterPlan;
 use crate::weft_api::WeftApi;
 
 const TIMEOUT: Duration = Duration::from_mins(4);
@@ -40,10 +39,7 @@ pub(crate) async fn run(options: &ControllerOptions) -> anyhow::Result<()> {
             options,
             &keys::for_servers(&kube, options, SystemClock::new().wall()).await?,
         )?;
-        StoredCatalog::read(&weft, &options.cluster)
-            .await?
-            .apply(&weft, &options.cluster, &mut ClusterPlan::default())
-            .await?;
+        deregister_all(&weft, &options.cluster).await?;
     }
     Ok(())
 }

@@ -11,7 +11,8 @@ use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
-use weft_outbound::{AddressPolicy, ConnectionOptions, fetch, parse_roots, tls_config};
+use weft_outbound::{AddressPolicy, ConnectionOptions, escape, fetch, parse_roots, tls_config};
+use weft_proto::service_name::is_default;
 
 use crate::objects::TextMap;
 use crate::options::ControllerOptions;
@@ -142,6 +143,15 @@ impl WeftApi {
             StatusCode::INTERNAL_SERVER_ERROR if !is_temporary => Ok(Err(ServerRefusal(text()))),
             status => Err(anyhow!("{method} {path}: {status}: {}", text())),
         }
+    }
+}
+
+/// A path with the parameter for a namespace. That of `default` has none, so that older servers accept it.
+pub(crate) fn in_namespace(path: &str, namespace: &str) -> String {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    match is_default(namespace) {
+        true => path.to_owned(),
+        false => format!("{path}{separator}ns={}", escape(namespace)),
     }
 }
 

@@ -12,7 +12,8 @@ pub struct ClusterKeys<'a>(pub &'a str);
 impl ClusterKeys<'_> {
     /// Prefix of the keys of all clusters.
     pub const ALL: &'static str = "weft/kubernetes/clusters/";
-    /// Prefix of the names of services, for all clusters. A value is `CLUSTER/NAMESPACE`.
+    /// Prefix of the names of services, for all clusters. `shop/*` stands for a weft namespace. A value is the owner,
+    /// `CLUSTER/NAMESPACE`.
     pub const NAMES: &'static str = "weft/kubernetes/names/";
 
     #[must_use]
@@ -64,6 +65,7 @@ pub type ClusterAddresses = BTreeMap<IpAddr, Vec<AddressPort>>;
 #[serde(default, rename_all = "PascalCase")]
 pub struct AddressPort {
     pub port: u16,
+    /// A key. An agent without namespaces finds no instance of `shop/db`.
     pub service: String,
     /// Empty: the default port of the service.
     #[serde(skip_serializing_if = "String::is_empty")]

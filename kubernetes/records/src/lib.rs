@@ -18,6 +18,8 @@ pub const CALLERS_PORT: u16 = 15_006;
 pub const POD_META: &str = "pod-name";
 /// Key in the metadata of what a controller has written; the value is the name of its cluster.
 pub const CLUSTER_META: &str = "weft-cluster";
+/// Key in the metadata of a pod's instance for its owner, `CLUSTER/NAMESPACE`. Containers have their Compose project in it.
+pub const PROJECT_META: &str = "weft-project";
 /// The pods of a node are registered on one with this suffix, whose health does not depend on an agent.
 pub const POD_NODE_SUFFIX: &str = "-virtual";
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// Any pod of a node, also one outside the mesh: its record lets it start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
+#[serde(from = "StoredPodRecord", into = "StoredPodRecord")]
 pub struct PodRecord {
     /// `NAMESPACE/NAME`.
     pub name: String,
@@ -16,6 +16,43 @@ pub struct PodRecord {
     pub is_terminating: bool,
     /// `None`: it does not ask for the mesh.
     pub mesh: Option<MeshPod>,
+}
+
+/// Agents without namespaces read only `mesh`, so that has only names in `default`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct StoredPodRecord {
+    name: String,
+    address: Option<IpAddr>,
+    is_terminating: bool,
+    mesh: Option<MeshPod>,
+    /// Replaces `mesh`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespaced_mesh: Option<MeshPod>,
+}
+
+impl From<PodRecord> for StoredPodRecord {
+    fn from(record: PodRecord) -> Self {
+        let mesh = record.mesh.as_ref().map(MeshPod::in_default_only);
+        Self {
+            name: record.name,
+            address: record.address,
+            is_terminating: record.is_terminating,
+            namespaced_mesh: record.mesh.filter(|all| Some(all) != mesh.as_ref()),
+            mesh,
+        }
+    }
+}
+
+impl From<StoredPodRecord> for PodRecord {
+    fn from(stored: StoredPodRecord) -> Self {
+        Self {
+            name: stored.name,
+            address: stored.address,
+            is_terminating: stored.is_terminating,
+            mesh: stored.namespaced_mesh.or(stored.mesh),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,12 +68,38 @@ pub struct MeshPod {
     pub is_gateway: bool,
     pub upstreams: Vec<LoopbackUpstream>,
     pub exceptions: CaptureExceptions,
+    /// `CLUSTER/NAMESPACE`: a name that it looks up means a service of this owner. Empty: the servers have no namespaces.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub project: String,
+    /// The weft namespace of its Kubernetes namespace, also if its own names are in `default`. Empty: there is none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+}
+
+impl MeshPod {
+    /// What an agent without namespaces may do for the pod. It must not call under another name than its first.
+    fn in_default_only(&self) -> Self {
+        let is_in_default = |key: &str| !key.contains('/');
+        let mut mesh = self.clone();
+        mesh.services.retain(|one| is_in_default(&one.name));
+        mesh.upstreams
+            .retain(|one| is_in_default(&one.destination_name));
+        if let Some(first) = (self.services.first()).filter(|one| !is_in_default(&one.name)) {
+            mesh.services.clear();
+            mesh.refusal = Some(format!(
+                "its name {} has a namespace: upgrade the weft-agent of this node",
+                first.name
+            ));
+        }
+        mesh
+    }
 }
 
 /// An upstream on the loopback address of a pod, with the fields of a registration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct LoopbackUpstream {
+    /// A key: `db` or `shop/db`.
     pub destination_name: String,
     pub destination_peer: String,
     pub datacenter: String,
@@ -47,8 +110,9 @@ pub struct LoopbackUpstream {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct PodService {
-    /// Id of the instance.
+    /// Id of the instance, without the namespace.
     pub id: String,
+    /// A key: `db` or `shop/db`.
     pub name: String,
     /// The first is the default port.
     pub ports: Vec<PodPort>,

@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 use super::decode::{DecodeError, JsonObject};
 use super::write::JsonWriter;
 use crate::locality::add_to_meta;
+use crate::service_name::{key_in, parse_namespace};
 use crate::{duration, v1};
 
 /// `LockDelay` numbers below this are seconds instead of nanoseconds: early Consul clients sent `15` for 15 s.
@@ -44,20 +45,36 @@ fn node_with_meta(object: &JsonObject<'_>, meta: &str) -> Result<v1::Node, Decod
     })
 }
 
-/// The body of `/catalog/register`. The node's metadata is called `NodeMeta` there.
-pub fn register(object: &JsonObject<'_>) -> Result<v1::Register, DecodeError> {
+/// The member `Namespace` as records have it; `otherwise` if it is absent.
+pub fn namespace(object: &JsonObject<'_>, otherwise: &str) -> Result<String, DecodeError> {
+    let written = object.text("Namespace")?;
+    parse_namespace(if written.is_empty() {
+        otherwise
+    } else {
+        &written
+    })
+    .map_err(|error| object.bad_value("Namespace", error.to_string()))
+}
+
+/// The body of `/catalog/register`. The node's metadata is called `NodeMeta` there. `requested`: the namespace of a body
+/// that names none.
+pub fn register(object: &JsonObject<'_>, requested: &str) -> Result<v1::Register, DecodeError> {
     let mut node = node_with_meta(object, "NodeMeta")?;
     (node.create_index, node.modify_index) = (0, 0);
+    let requested = namespace(object, requested)?;
     let service = object
         .object("Service")?
-        .map(|inner| service(&inner))
+        .map(|inner| service(&inner, &requested))
         .transpose()?;
+    let requested = service
+        .as_ref()
+        .map_or(&requested, |service| &service.namespace);
     let mut checks = Vec::new();
     if let Some(one) = object.object("Check")? {
-        checks.push(check(&one)?);
+        checks.push(check(&one, requested)?);
     }
     for one in object.objects("Checks")? {
-        checks.push(check(&one)?);
+        checks.push(check(&one, requested)?);
     }
     for check in &mut checks {
         if check.node.is_empty() {
@@ -73,10 +90,10 @@ pub fn register(object: &JsonObject<'_>) -> Result<v1::Register, DecodeError> {
 }
 
 /// A service in the catalog's form. `ID` defaults to the name.
-pub fn service(object: &JsonObject<'_>) -> Result<v1::Service, DecodeError> {
+pub fn service(object: &JsonObject<'_>, requested: &str) -> Result<v1::Service, DecodeError> {
     let name = object.text("Service")?;
     let id = object.text("ID")?;
-    Ok(v1::Service {
+    let mut service = v1::Service {
         id: if id.is_empty() { name.clone() } else { id },
         name,
         tags: object.texts("Tags")?,
@@ -106,7 +123,12 @@ pub fn service(object: &JsonObject<'_>) -> Result<v1::Service, DecodeError> {
         connect_json: section(object, "Connect"),
         create_index: object.unsigned("CreateIndex")?,
         modify_index: object.unsigned("ModifyIndex")?,
-    })
+        namespace: String::new(),
+    };
+    service
+        .move_to_namespace(&namespace(object, requested)?)
+        .map_err(|error| object.bad_value("Proxy", error.to_string()))?;
+    Ok(service)
 }
 
 fn service_addresses(
@@ -161,11 +183,11 @@ fn section(object: &JsonObject<'_>, name: &str) -> String {
 }
 
 /// A check in the catalog's form. `CheckID` defaults to the name, the status to critical.
-pub fn check(object: &JsonObject<'_>) -> Result<v1::Check, DecodeError> {
+pub fn check(object: &JsonObject<'_>, requested: &str) -> Result<v1::Check, DecodeError> {
     let name = object.text("Name")?;
     let id = object.text("CheckID")?;
     let status = object.text("Status")?;
-    Ok(v1::Check {
+    let mut check = v1::Check {
         node: object.text("Node")?,
         id: if id.is_empty() { name.clone() } else { id },
         name,
@@ -186,7 +208,10 @@ pub fn check(object: &JsonObject<'_>) -> Result<v1::Check, DecodeError> {
         definition_json: definition(object)?,
         create_index: object.unsigned("CreateIndex")?,
         modify_index: object.unsigned("ModifyIndex")?,
-    })
+        namespace: String::new(),
+    };
+    check.move_to_namespace(&namespace(object, requested)?);
+    Ok(check)
 }
 
 /// `Definition` with Consul's spelling, durations as Go text, and without zero values.
@@ -254,11 +279,20 @@ fn definition(object: &JsonObject<'_>) -> Result<String, DecodeError> {
 }
 
 /// The body of `/catalog/deregister`.
-pub fn deregister(object: &JsonObject<'_>) -> Result<v1::Deregister, DecodeError> {
+pub fn deregister(object: &JsonObject<'_>, requested: &str) -> Result<v1::Deregister, DecodeError> {
+    let namespace = namespace(object, requested)?;
+    let (service_id, check_id) = (object.text("ServiceID")?, object.text("CheckID")?);
+    // Removing the node would also remove the services of other namespaces.
+    if !namespace.is_empty() && service_id.is_empty() && check_id.is_empty() {
+        return Err(object.bad_value(
+            "Namespace",
+            "needs a ServiceID or CheckID: nodes are in the namespace default",
+        ));
+    }
     Ok(v1::Deregister {
         node: object.text("Node")?,
-        service_id: object.text("ServiceID")?,
-        check_id: object.text("CheckID")?,
+        service_id: key_in(&namespace, &service_id),
+        check_id: key_in(&namespace, &check_id),
         ..Default::default()
     })
 }
@@ -310,7 +344,7 @@ pub fn session(
         service_checks: object
             .objects("ServiceChecks")?
             .iter()
-            .map(|check| check.text("ID"))
+            .map(|check| Ok::<_, DecodeError>(key_in(&namespace(check, "")?, &check.text("ID")?)))
             .collect::<Result<_, _>>()?,
         ..Default::default()
     })
@@ -427,7 +461,7 @@ mod tests {
     fn a_registration_fills_ids_from_names() {
         let body = json!({"Node": "n", "Address": "a", "NodeMeta": {"k": "v"}, "Service": {"Service": "pg"},
             "Check": {"Name": "c", "Definition": {"http": "http://x/<", "IntervalDuration": 10_000_000_000_u64}}});
-        let register = register(&JsonObject::root(&body).unwrap()).unwrap();
+        let register = register(&JsonObject::root(&body).unwrap(), "").unwrap();
         let (node, service, check) = (
             register.node.unwrap(),
             register.service.unwrap(),

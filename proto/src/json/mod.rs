@@ -7,6 +7,7 @@
 
 pub mod decode;
 pub mod input;
+mod namespaces;
 pub mod records;
 pub mod txn;
 pub mod write;

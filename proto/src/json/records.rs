@@ -36,6 +36,13 @@ fn peer_name(json: &mut JsonWriter, peer: &str) {
     }
 }
 
+/// The member `Namespace`. It is left out for `default`, as by a Consul without namespaces.
+pub fn namespace(json: &mut JsonWriter, namespace: &str) {
+    if !crate::service_name::is_default(namespace) {
+        json.key("Namespace").string(namespace);
+    }
+}
+
 fn indexes(json: &mut JsonWriter, create_index: u64, modify_index: u64) {
     json.key("CreateIndex").number(create_index);
     json.key("ModifyIndex").number(modify_index);
@@ -52,8 +59,8 @@ pub fn service_of(json: &mut JsonWriter, service: &v1::Service, peer: &str) {
         if !service.kind.is_empty() {
             json.key("Kind").string(&service.kind);
         }
-        json.key("ID").string(&service.id);
-        json.key("Service").string(&service.name);
+        json.key("ID").string(service.short_id());
+        json.key("Service").string(service.service_name().name());
         json.key("Tags").strings(&service.tags);
         json.key("Address").string(&service.address);
         json.key("TaggedAddresses");
@@ -72,10 +79,11 @@ pub fn service_of(json: &mut JsonWriter, service: &v1::Service, peer: &str) {
         json.key("EnableTagOverride")
             .boolean(service.enable_tag_override);
         json.key("Proxy")
-            .raw(or_else(&service.proxy_json, EMPTY_PROXY));
+            .raw(or_else(&service.shown_proxy_json(), EMPTY_PROXY));
         json.key("Connect")
             .raw(or_else(&service.connect_json, "{}"));
         locality(json, "Locality", service.locality.as_ref());
+        namespace(json, &service.namespace);
         json.key("PeerName").string(peer);
         indexes(json, service.create_index, service.modify_index);
     });
@@ -99,8 +107,8 @@ pub fn agent_service(
         if !service.kind.is_empty() {
             json.key("Kind").string(&service.kind);
         }
-        json.key("ID").string(&service.id);
-        json.key("Service").string(&service.name);
+        json.key("ID").string(service.short_id());
+        json.key("Service").string(service.service_name().name());
         json.key("Tags").strings(&service.tags);
         json.key("Meta").string_map(&service.meta);
         json.key("Port").number(service.port.into());
@@ -119,12 +127,13 @@ pub fn agent_service(
         json.key("EnableTagOverride")
             .boolean(service.enable_tag_override);
         if !service.proxy_json.is_empty() {
-            json.key("Proxy").raw(&service.proxy_json);
+            json.key("Proxy").raw(&service.shown_proxy_json());
         }
         if !service.connect_json.is_empty() {
             json.key("Connect").raw(&service.connect_json);
         }
         locality(json, "Locality", service.locality.as_ref());
+        namespace(json, &service.namespace);
         json.key("Datacenter").string(datacenter);
         more(json);
     });
@@ -141,8 +150,9 @@ pub fn service_node(json: &mut JsonWriter, node: &v1::Node, service: &v1::Servic
             .string_map(&node.tagged_addresses);
         json.key("NodeMeta").string_map(&node.meta);
         json.key("ServiceKind").string(&service.kind);
-        json.key("ServiceID").string(&service.id);
-        json.key("ServiceName").string(&service.name);
+        json.key("ServiceID").string(service.short_id());
+        json.key("ServiceName")
+            .string(service.service_name().name());
         json.key("ServiceTags").strings(&service.tags);
         json.key("ServiceAddress").string(&service.address);
         json.key("ServiceTaggedAddresses");
@@ -159,10 +169,11 @@ pub fn service_node(json: &mut JsonWriter, node: &v1::Node, service: &v1::Servic
         json.key("ServiceEnableTagOverride")
             .boolean(service.enable_tag_override);
         json.key("ServiceProxy")
-            .raw(or_else(&service.proxy_json, EMPTY_PROXY));
+            .raw(or_else(&service.shown_proxy_json(), EMPTY_PROXY));
         json.key("ServiceConnect")
             .raw(or_else(&service.connect_json, "{}"));
         locality(json, "ServiceLocality", service.locality.as_ref());
+        namespace(json, &service.namespace);
         peer_name(json, peer);
         indexes(json, service.create_index, service.modify_index);
     });
@@ -219,18 +230,19 @@ pub fn check(json: &mut JsonWriter, check: &v1::Check) {
 pub fn check_of(json: &mut JsonWriter, check: &v1::Check, peer: &str) {
     json.object(|json| {
         json.key("Node").string(&check.node);
-        json.key("CheckID").string(&check.id);
+        json.key("CheckID").string(check.short_id());
         json.key("Name").string(&check.name);
         json.key("Status").string(&check.status);
         json.key("Notes").string(&check.notes);
         json.key("Output").string(&check.output);
-        json.key("ServiceID").string(&check.service_id);
-        json.key("ServiceName").string(&check.service_name);
+        json.key("ServiceID").string(check.short_service_id());
+        json.key("ServiceName").string(check.service().name());
         json.key("ServiceTags").strings(&check.service_tags);
         json.key("Type").string(&check.r#type);
         json.key("Interval").string(&check.interval);
         json.key("Timeout").string(&check.timeout);
         json.key("ExposedPort").number(check.exposed_port.into());
+        namespace(json, &check.namespace);
         peer_name(json, peer);
         json.key("Definition")
             .raw(or_else(&check.definition_json, "{}"));

@@ -68,7 +68,7 @@ fn op(object: &JsonObject<'_>) -> Result<Op, DecodeError> {
     if let Some(service) = object.object("Service")? {
         let record = service
             .object("Service")?
-            .map(|inner| input::service(&inner))
+            .map(|inner| input::service(&inner, ""))
             .transpose()?;
         let node = service.text("Node")?;
         return Ok(Op::Service(v1::ServiceOp {
@@ -80,7 +80,7 @@ fn op(object: &JsonObject<'_>) -> Result<Op, DecodeError> {
     if let Some(check) = object.object("Check")? {
         let record = check
             .object("Check")?
-            .map(|inner| input::check(&inner))
+            .map(|inner| input::check(&inner, ""))
             .transpose()?;
         return Ok(Op::Check(v1::CheckOp {
             verb: catalog_verb(&check)?,

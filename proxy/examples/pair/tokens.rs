@@ -38,8 +38,7 @@ pub(super) struct ServiceAccess {
 /// Allows all requests. `PAIR_TOKENS`: `0` to decide by an intention with a path, `1` to require a token in addition.
 pub(super) fn access(dir: &Path) -> ServiceAccess {
     let intentions = DestinationIntentions {
-        exact: None,
-        any: None,
+        entries: [None, None, None],
         default: DefaultPolicy::Allow,
         index: Some(1),
         audits_all: false,
@@ -74,9 +73,9 @@ pub(super) fn access(dir: &Path) -> ServiceAccess {
         },
     };
     ServiceAccess {
-        rules: RequestRules::new(Some(&entry), None),
+        rules: RequestRules::new([Some(&entry), None, None]),
         intentions: DestinationIntentions {
-            exact: Some(entry),
+            entries: [Some(entry), None, None],
             default: DefaultPolicy::Deny,
             ..intentions
         },

@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_catalog::mesh::server_name::MeshServerName;
+
 use crate::balance::{Endpoint, EndpointBalancer, EndpointState, GatewayHop};
 use crate::config::RunningConfig;
 use crate::plan::{EndpointPlan, TargetPlan};
@@ -53,10 +55,12 @@ impl EndpointStates {
         let (state, behind) = match &plan.instance {
             None => (self.at(service, port, plan.address), None),
             Some(instance) => {
-                let cluster = target.server_name.split_once(".default.");
-                let cluster = cluster.map_or("", |(_, cluster)| cluster);
+                let cluster = MeshServerName::parse(&target.server_name);
+                let cluster = cluster.map_or_else(String::new, |name| {
+                    format!("{} {}", name.place, name.domain)
+                });
                 let place = |gateway| EndpointPlace::Instance {
-                    cluster: cluster.to_owned(),
+                    cluster: cluster.clone(),
                     label: instance.clone(),
                     gateway,
                 };

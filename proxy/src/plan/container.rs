@@ -1,5 +1,6 @@
 //! The container that a service runs in.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -22,7 +23,22 @@ pub struct ContainerPlan {
     pub agent_dns: Option<SocketAddr>,
     /// The domain that `agent_dns` answers, in lowercase and without dots at its ends.
     pub domain: String,
+    /// `None`: the names that it looks up are those of `default`.
+    pub project: Option<ProjectPlan>,
     pub pod: Option<PodPlan>,
+}
+
+/// The Compose project or Kubernetes namespace whose services a name without a namespace means (ADR 64).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProjectPlan {
+    /// As in the metadata of its instances.
+    pub name: String,
+    /// Empty: it has none. Some or all of its services may be in `default` nevertheless.
+    pub namespace: String,
+    /// Names that the project has even while they have no instance.
+    pub services: BTreeSet<String>,
+    /// Whether other projects may call this container by the name of its service.
+    pub is_shared: bool,
 }
 
 /// A pod has a proxy for each of its names. They accept callers in its network, at its own ports (ADR 56).
@@ -57,6 +73,12 @@ impl From<&ContainerPlan> for control::ContainerMessage {
             virtual_address: text_or_empty(plan.virtual_address),
             agent_dns: text_or_empty(plan.agent_dns),
             domain: plan.domain.clone(),
+            project: plan.project.clone().map(|project| control::ProjectMessage {
+                name: project.name,
+                namespace: project.namespace,
+                services: project.services.into_iter().collect(),
+                is_shared: project.is_shared,
+            }),
             pod_address: text_or_empty(plan.pod.map(|pod| pod.address)),
             is_pod_caller: plan.pod.is_some_and(|pod| pod.is_caller),
         }
@@ -83,6 +105,12 @@ impl TryFrom<control::ContainerMessage> for ContainerPlan {
             helper: message.helper.into(),
             namespace: message.namespace.into(),
             domain: message.domain,
+            project: message.project.map(|project| ProjectPlan {
+                name: project.name,
+                namespace: project.namespace,
+                services: project.services.into_iter().collect(),
+                is_shared: project.is_shared,
+            }),
         })
     }
 }
@@ -117,6 +145,12 @@ mod tests {
             resolver: None,
             agent_dns: Some(([127, 0, 0, 1], 8600).into()),
             domain: "consul".to_owned(),
+            project: Some(ProjectPlan {
+                name: "shop".to_owned(),
+                namespace: "shop".to_owned(),
+                services: ["db".to_owned()].into(),
+                is_shared: true,
+            }),
             pod: Some(PodPlan {
                 address: [10, 244, 1, 7].into(),
                 is_caller: true,

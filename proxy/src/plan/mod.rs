@@ -20,7 +20,7 @@ use prost::Message as _;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::config_entry::authorization::ExtAuthz;
 use weft_catalog::config_entry::filters::RouteFilters;
-use weft_catalog::intention::DefaultPolicy;
+use weft_catalog::intention::{DefaultPolicy, without_namespaces};
 use weft_identity::Secret;
 use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
@@ -40,7 +40,7 @@ use crate::plan::external::ExternalServicePlan;
 use crate::plan::gateway::GatewayPortPlan;
 use crate::plan::passthrough::PassthroughPlan;
 
-pub use self::container::{ContainerPlan, PodPlan};
+pub use self::container::{ContainerPlan, PodPlan, ProjectPlan};
 pub use self::exposed::ExposedPathPlan;
 pub use self::upstream::{
     BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,
@@ -210,17 +210,22 @@ pub struct InboundPlan {
 
 impl From<&MeshTrust> for control::TrustMessage {
     fn from(trust: &MeshTrust) -> Self {
-        let cut_offs = trust
-            .cut_offs
-            .iter()
-            .map(|(id, at)| control::RevocationMessage {
+        let revocations = |of_default: bool| {
+            let cut_offs = trust
+                .cut_offs
+                .iter()
+                .filter(|(id, _)| control::is_in_default(id) == of_default);
+            let cut_offs = cut_offs.map(|(id, at)| control::RevocationMessage {
                 spiffe: id.to_string(),
                 at_millis: at.get(),
             });
+            cut_offs.collect()
+        };
         Self {
             domain: trust.domain.to_string(),
             roots: trust.roots.clone(),
-            revocations: cut_offs.collect(),
+            revocations: revocations(true),
+            namespaced_revocations: revocations(false),
         }
     }
 }
@@ -229,7 +234,10 @@ impl TryFrom<control::TrustMessage> for MeshTrust {
     type Error = io::Error;
 
     fn try_from(message: control::TrustMessage) -> io::Result<Self> {
-        let cut_offs = message.revocations.iter();
+        let cut_offs = message
+            .revocations
+            .iter()
+            .chain(&message.namespaced_revocations);
         let cut_offs = cut_offs.map(|cut| Ok((spiffe(&cut.spiffe)?, UnixMillis(cut.at_millis))));
         Ok(Self {
             domain: TrustDomain::parse(&message.domain)
@@ -262,15 +270,23 @@ impl TryFrom<control::PeerTrustMessage> for PeerTrustPlan {
 
 impl From<&ServicePlan> for control::ServiceMessage {
     fn from(plan: &ServicePlan) -> Self {
-        Self {
-            id: plan.id.clone(),
-            name: plan.name.to_string(),
-            leaf: plan.leaf.as_ref().map(|leaf| control::LeafMessage {
+        let leaf = |of_default: bool| {
+            let leaf = plan
+                .leaf
+                .as_ref()
+                .filter(|leaf| control::is_in_default(&leaf.spiffe) == of_default);
+            leaf.map(|leaf| control::LeafMessage {
                 spiffe: leaf.spiffe.to_string(),
                 serial: leaf.serial.clone(),
                 chain: leaf.chain.clone(),
                 key: leaf.key.reveal().clone(),
-            }),
+            })
+        };
+        Self {
+            id: plan.id.clone(),
+            name: plan.name.to_string(),
+            leaf: leaf(true),
+            namespaced_leaf: leaf(false),
             inbound: plan.inbound.as_ref().map(control::InboundMessage::from),
             upstreams: plan
                 .upstreams
@@ -305,7 +321,7 @@ impl TryFrom<control::ServiceMessage> for ServicePlan {
     type Error = io::Error;
 
     fn try_from(message: control::ServiceMessage) -> io::Result<Self> {
-        let leaf = message.leaf.map(|leaf| {
+        let leaf = message.leaf.or(message.namespaced_leaf).map(|leaf| {
             Ok::<_, io::Error>(LeafPlan {
                 spiffe: spiffe(&leaf.spiffe)?,
                 serial: leaf.serial,
@@ -353,15 +369,7 @@ impl TryFrom<control::ServiceMessage> for ServicePlan {
 
 impl From<&InboundPlan> for control::InboundMessage {
     fn from(plan: &InboundPlan) -> Self {
-        let entry =
-            |entry: &Option<Arc<ParsedConfigEntry>>| entry.as_ref().map(|entry| entry.row());
-        let intentions = Some(control::IntentionsMessage {
-            exact: entry(&plan.intentions.exact),
-            any: entry(&plan.intentions.any),
-            allow_by_default: plan.intentions.default == DefaultPolicy::Allow,
-            index: plan.intentions.index,
-            audits_all: plan.intentions.audits_all,
-        });
+        let (intentions, namespaced_intentions) = intentions_messages(&plan.intentions);
         let (intentions, guarded_intentions) = match plan.authorizers.is_empty() {
             true => (intentions, None),
             false => (None, intentions),
@@ -375,6 +383,7 @@ impl From<&InboundPlan> for control::InboundMessage {
             max_connections: plan.max_connections,
             intentions,
             guarded_intentions,
+            namespaced_intentions,
             filters_json: filters_json(&RouteFilters {
                 authorizers: plan.authorizers.clone(),
                 ..RouteFilters::default()
@@ -414,7 +423,8 @@ impl TryFrom<control::InboundMessage> for InboundPlan {
 
     fn try_from(message: control::InboundMessage) -> io::Result<Self> {
         let intentions = message
-            .guarded_intentions
+            .namespaced_intentions
+            .or(message.guarded_intentions)
             .or(message.intentions)
             .unwrap_or_default();
         Ok(Self {
@@ -425,8 +435,11 @@ impl TryFrom<control::InboundMessage> for InboundPlan {
             idle_timeout: Duration::from_nanos(message.idle_timeout_nanos),
             max_connections: message.max_connections,
             intentions: DestinationIntentions {
-                exact: intentions.exact.map(entry).transpose()?,
-                any: intentions.any.map(entry).transpose()?,
+                entries: [
+                    entry(intentions.exact)?,
+                    entry(intentions.any)?,
+                    entry(intentions.every)?,
+                ],
                 default: match intentions.allow_by_default {
                     true => DefaultPolicy::Allow,
                     false => DefaultPolicy::Deny,
@@ -522,12 +535,50 @@ impl TryFrom<control::SnapshotMessage> for ProxySnapshot {
     }
 }
 
-/// Parses a stored entry, which was validated when it was written.
-fn entry(row: v1::ConfigEntry) -> io::Result<Arc<ParsedConfigEntry>> {
+/// The intentions for versions without namespaces, and the whole ones if these differ.
+fn intentions_messages(
+    intentions: &DestinationIntentions,
+) -> (
+    Option<control::IntentionsMessage>,
+    Option<control::IntentionsMessage>,
+) {
+    let message = |entries: &[Option<Arc<ParsedConfigEntry>>; 3]| {
+        let [exact, any, every] = entries.each_ref().map(|entry| Some(entry.as_ref()?.row()));
+        control::IntentionsMessage {
+            exact,
+            any,
+            every,
+            allow_by_default: intentions.default == DefaultPolicy::Allow,
+            index: intentions.index,
+            audits_all: intentions.audits_all,
+        }
+    };
+    let whole = &intentions.entries;
+    if !whole
+        .iter()
+        .flatten()
+        .all(|entry| entry.service_name().is_in_default())
+    {
+        return (None, Some(message(whole)));
+    }
+    let of_default = whole
+        .each_ref()
+        .map(|entry| without_namespaces(entry.as_ref()?));
+    (
+        Some(message(&of_default)),
+        (of_default != *whole).then(|| message(whole)),
+    )
+}
+
+/// Parses a stored entry. Unknown fields are refused, because they might restrict what the entry allows.
+fn entry(row: Option<v1::ConfigEntry>) -> io::Result<Option<Arc<ParsedConfigEntry>>> {
+    let Some(row) = row else {
+        return Ok(None);
+    };
     let value =
         serde_json::from_str(&row.json).map_err(|why| invalid_value("config entry", &why))?;
     let mut entry =
         ParsedConfigEntry::parse(&value).map_err(|why| invalid_value("config entry", &why))?;
     (entry.create_index, entry.modify_index) = (row.create_index, row.modify_index);
-    Ok(Arc::new(entry))
+    Ok(Some(Arc::new(entry)))
 }

@@ -246,10 +246,18 @@ impl From<&TargetPlan> for control::TargetMessage {
             None => (endpoints, None),
             Some(name) => (Vec::new(), Some(control::NamedPort { name, endpoints })),
         };
+        let expected = |of_default: bool| {
+            let ids = plan
+                .expected
+                .iter()
+                .filter(|id| control::is_in_default(id) == of_default);
+            ids.map(ToString::to_string).collect()
+        };
         Self {
             service: plan.service.to_string(),
             server_name: plan.server_name.clone(),
-            expected: plan.expected.iter().map(ToString::to_string).collect(),
+            expected: expected(true),
+            namespaced_expected: expected(false),
             endpoints,
             named_port,
             policy: policy.map_or("", |(word, _)| word).to_owned(),
@@ -289,8 +297,9 @@ impl TryFrom<control::TargetMessage> for TargetPlan {
             port,
             server_name: message.server_name,
             expected: message
-                .expected
+                .namespaced_expected
                 .iter()
+                .chain(&message.expected)
                 .map(|id| spiffe(id))
                 .collect::<io::Result<_>>()?,
             endpoints: endpoints.collect::<io::Result<_>>()?,

@@ -1,6 +1,7 @@
 //! Conversion to and from messages, passing of sockets, and the control connection.
 
 mod gateway_plans;
+mod namespaces;
 mod plan_parts;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -88,8 +89,7 @@ fn snapshot() -> ProxySnapshot {
             idle_timeout: Duration::from_secs(3),
             max_connections: 4,
             intentions: DestinationIntentions {
-                exact: Some(Arc::new(entry)),
-                any: None,
+                entries: [Some(Arc::new(entry)), None, None],
                 default: DefaultPolicy::Allow,
                 index: Some(0),
                 audits_all: true,

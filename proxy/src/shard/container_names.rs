@@ -2,10 +2,14 @@
 //!
 //! A name of the agent's domain goes to the agent, and any other to the container's own resolver. If that names a container of the
 //! mesh, or does not know a short name that a service has, the answer is the service's virtual address: it stays valid while instances
-//! come and go.
+//! come and go. `project` decides which service a name means.
 //!
-//! Never: needs the agent for a service of this host, or one that the container has called before.
+//! Never: needs the agent for a service of the container's project on this host, or one that it has looked up before.
 
+mod project;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +19,9 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
+use weft_proto::service_name::{ServiceName, key_in};
 
+use self::project::{FoundService, ServiceQuery, is_of_another};
 use super::ProxyShard;
 use super::listen::pause;
 use crate::config::{CapturedContainer, ConcurrencyLimit, TcpOrUnixAddress};
@@ -32,17 +38,27 @@ const SHORT_NAME_TIMEOUT: Duration = Duration::from_millis(200);
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between queries to an agent that does not listen.
 const AGENT_PAUSE: Duration = Duration::from_millis(50);
+/// After this time the agent's last answer counts, if there is one.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
+/// Maximum number of such answers for a container.
+const LAST_ANSWERS_MAX: usize = 1_024;
 const TTL_SECONDS: u32 = 10;
 
 struct ContainerNames {
     shard: Rc<ProxyShard>,
     /// Id of the container's proxy.
     id: Arc<str>,
+    /// By name, for when the agent does not answer.
+    last_answers: RefCell<BTreeMap<String, Vec<String>>>,
 }
 
 /// Answers the queries of the container of the proxy `id`.
 pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSocket>) {
-    let names = Rc::new(ContainerNames { shard, id });
+    let names = Rc::new(ContainerNames {
+        shard,
+        id,
+        last_answers: RefCell::default(),
+    });
     let (limit, mut received) = (ConcurrencyLimit::new(QUERIES_MAX), vec![0; QUERY_BYTES_MAX]);
     loop {
         let (length, client) = match socket.recv_from(&mut received).await {
@@ -85,13 +101,8 @@ impl ContainerNames {
             .strip_suffix(&container.plan.domain)
             .and_then(|rest| rest.strip_suffix('.'))
         {
-            if let Some(service) = rest.strip_suffix(".virtual").filter(|_| asks_address) {
-                return match self.virtual_address(container, service).await {
-                    Ok(address) => response(&query, ResponseCode::NoError, Some(address)),
-                    Err(code) => response(&query, code, None),
-                };
-            }
-            return ask_agent(container, packet)
+            return self
+                .answer_in_domain(container, (&query, packet), rest)
                 .await
                 .or_else(|| response(&query, ResponseCode::ServFail, None));
         }
@@ -113,12 +124,18 @@ impl ContainerNames {
             &mut resolving,
         )
         .await;
-        let has_records = matches!(&early, Ok(Some(resolved)) if !addresses(resolved).is_empty());
+        // Projects may share a network, and then the resolver also names the other project's `db`.
+        let is_hidden = |address| self.is_hidden(container, name, address);
+        let has_records =
+            matches!(&early, Ok(Some(resolved)) if !addresses(resolved).into_iter().all(is_hidden));
         if is_short
             && !has_records
-            && let Ok(address) = self.virtual_address(container, name).await
+            && let Ok(found) = self
+                .find(container, &ServiceQuery::of_short_name(name))
+                .await
+            && found.virtual_address.is_some()
         {
-            return response(&query, ResponseCode::NoError, Some(address));
+            return response(&query, ResponseCode::NoError, found.virtual_address);
         }
         let resolved = match early {
             Ok(resolved) => resolved,
@@ -127,60 +144,203 @@ impl ContainerNames {
         let Some(resolved) = resolved else {
             return response(&query, ResponseCode::ServFail, None);
         };
-        let config = self.shard.context.config();
-        match addresses(&resolved)
+        let (hidden, shown): (Vec<_>, Vec<_>) = addresses(&resolved)
             .into_iter()
-            .find_map(|address| config.container_at(address)?.virtual_address)
-        {
-            Some(address) => response(&query, ResponseCode::NoError, Some(address)),
-            None => Some(resolved),
+            .partition(|address| is_hidden(*address));
+        let (config, own) = (self.shard.context.config(), container.plan.project.as_ref());
+        let in_mesh = shown
+            .iter()
+            .filter_map(|address| config.container_at(*address))
+            .filter(|other| other.virtual_address.is_some())
+            .min_by_key(|other| {
+                other.project.as_ref().map(|of| &of.name) != own.map(|own| &own.name)
+            });
+        match in_mesh {
+            Some(other) => response(&query, ResponseCode::NoError, other.virtual_address),
+            None if hidden.is_empty() => Some(resolved),
+            None if shown.is_empty() => response(&query, ResponseCode::NXDomain, None),
+            None => {
+                let mut resolved = Message::from_vec(&resolved).ok()?;
+                resolved
+                    .answers
+                    .retain(|record| !record.data.ip_addr().is_some_and(is_hidden));
+                resolved.to_vec().ok()
+            }
         }
     }
 
-    async fn virtual_address(
+    /// Whether `address` belongs to another project's container whose service is called `name`.
+    fn is_hidden(&self, container: &CapturedContainer, name: &str, address: IpAddr) -> bool {
+        let config = self.shard.context.config();
+        config.services.iter().any(|local| {
+            local.container().is_some_and(|other| {
+                other.plan.addresses.contains(&address)
+                    && ServiceName::parse(&local.name).name() == name
+                    && is_of_another(container.plan.project.as_ref(), other.plan.project.as_ref())
+            })
+        })
+    }
+
+    /// `name`: that of the query, without the agent's domain. `None`: the agent does not answer.
+    async fn answer_in_domain(
         &self,
         container: &CapturedContainer,
-        service: &str,
-    ) -> Result<Ipv4Addr, ResponseCode> {
-        if let Some(address) = self.configured_address(service) {
-            return Ok(address);
+        (query, packet): (&Message, &[u8]),
+        name: &str,
+    ) -> Option<Vec<u8>> {
+        let Some(wanted) = ServiceQuery::parse(name) else {
+            return ask_agent(container, packet).await;
+        };
+        let question = query.queries.first()?;
+        let asks_address = matches!(question.query_type(), RecordType::A | RecordType::AAAA);
+        let asks_virtual = asks_address && wanted.is_plain("virtual") && wanted.is_local();
+        if !asks_virtual && wanted.namespace.is_none() && container.plan.project.is_none() {
+            return ask_agent(container, packet).await;
         }
-        let name = Name::from_ascii(format!("{service}.virtual.{}.", container.plan.domain))
-            .map_err(|_| ResponseCode::NXDomain)?;
-        let mut query = Message::new(1, MessageType::Query, OpCode::Query);
-        query.add_query(Query::query(name, RecordType::A));
-        let packet = query.to_vec().map_err(|_| ResponseCode::NXDomain)?;
-        let answer = ask_agent(container, &packet).await.unwrap_or_default();
-        if let Some(IpAddr::V4(address)) = addresses(&answer).first() {
-            return Ok(*address);
+        let found = match self.find(container, &wanted).await {
+            Ok(found) => found,
+            Err(code) => return response(query, code, None),
+        };
+        // The address of a container on another host is not routed, and may be that of another project's container here.
+        let leads_into_mesh = asks_address
+            && wanted.is_plain("service")
+            && !found.is_fallback
+            && container.plan.pod.is_none();
+        match found.virtual_address {
+            Some(address) if asks_virtual || leads_into_mesh => {
+                return response(query, ResponseCode::NoError, Some(address));
+            }
+            None if asks_virtual => return response(query, ResponseCode::NXDomain, None),
+            _ => {}
         }
-        match Message::from_vec(&answer).map(|answer| answer.metadata.response_code) {
-            Ok(ResponseCode::NXDomain | ResponseCode::NoError) => Err(ResponseCode::NXDomain),
-            _ => Err(ResponseCode::ServFail),
+        let meant = wanted.in_namespace(&found.namespace);
+        if meant == name {
+            return ask_agent(container, packet).await;
         }
+        let meant = Name::from_ascii(format!("{meant}.{}.", container.plan.domain)).ok()?;
+        let mut renamed = query.clone();
+        renamed.queries = vec![Query::query(meant.clone(), question.query_type())];
+        let answer = ask_agent(container, &renamed.to_vec().ok()?).await?;
+        let mut answer = Message::from_vec(&answer).ok()?;
+        answer.queries.clone_from(&query.queries);
+        for record in answer
+            .answers
+            .iter_mut()
+            .filter(|record| record.name == meant)
+        {
+            record.name = question.name().clone();
+        }
+        answer.to_vec().ok()
     }
 
-    fn configured_address(&self, service: &str) -> Option<Ipv4Addr> {
-        let config = self.shard.context.config();
-        let mut here = config
-            .services
-            .iter()
-            .filter(|local| local.name.eq_ignore_ascii_case(service));
-        let mut called = config
-            .service(&self.id)?
+    async fn find(
+        &self,
+        container: &CapturedContainer,
+        wanted: &ServiceQuery,
+    ) -> Result<FoundService, ResponseCode> {
+        if let Some(found) = self.configured_service(container, wanted) {
+            return Ok(found);
+        }
+        let is_silent = Cell::new(false);
+        let ask = async |name, kind| self.records(container, (name, kind), &is_silent).await;
+        let mut found = project::find(wanted, container.plan.project.as_ref(), ask).await?;
+        // A service loses its address with its last instance, but may have a failover.
+        if found.virtual_address.is_none() {
+            found.virtual_address = self.called_address(wanted, &found.namespace);
+        }
+        Ok(found)
+    }
+
+    /// A service of this host, or one that the container has called before, if no other can be meant.
+    fn configured_service(
+        &self,
+        container: &CapturedContainer,
+        wanted: &ServiceQuery,
+    ) -> Option<FoundService> {
+        let (config, own) = (self.shard.context.config(), container.plan.project.as_ref());
+        let found = |namespace: &str, address| FoundService {
+            namespace: namespace.to_owned(),
+            virtual_address: Some(address),
+            is_fallback: false,
+        };
+        let here = config.services.iter().find_map(|local| {
+            let (name, plan) = (ServiceName::parse(&local.name), &local.container()?.plan);
+            let is_meant = wanted.means(own, (name, plan.project.as_ref()));
+            Some(found(
+                name.namespace(),
+                plan.virtual_address.filter(|_| is_meant)?,
+            ))
+        });
+        here.or_else(|| {
+            let namespace = match (&wanted.namespace, own) {
+                (Some(namespace), _) => namespace,
+                (None, Some(own)) => Some(&own.namespace).filter(|name| !name.is_empty())?,
+                (None, None) => "",
+            };
+            Some(found(namespace, self.called_address(wanted, namespace)?))
+        })
+    }
+
+    /// The virtual address at which the container has called the service of this name in `namespace`.
+    fn called_address(&self, wanted: &ServiceQuery, namespace: &str) -> Option<Ipv4Addr> {
+        let (config, key) = (
+            self.shard.context.config(),
+            key_in(namespace, &wanted.service),
+        );
+        let own = config.service(&self.id).filter(|_| wanted.is_local())?;
+        let mut called = own
             .outbounds
             .iter()
-            .filter(|outbound| outbound.name.eq_ignore_ascii_case(service));
-        here.find_map(|local| local.container()?.plan.virtual_address)
-            .or_else(|| {
-                called.find_map(|outbound| match outbound.bind {
-                    TcpOrUnixAddress::Tcp(SocketAddr::V4(at)) if is_virtual((*at.ip()).into()) => {
-                        Some(*at.ip())
-                    }
-                    _ => None,
-                })
-            })
+            .filter(|one| one.name.eq_ignore_ascii_case(&key));
+        called.find_map(|outbound| match outbound.bind {
+            TcpOrUnixAddress::Tcp(SocketAddr::V4(at)) if is_virtual((*at.ip()).into()) => {
+                Some(*at.ip())
+            }
+            _ => None,
+        })
     }
+
+    /// The agent's records for a name in its domain, as texts. `is_silent`: it has not answered an earlier query of this lookup.
+    async fn records(
+        &self,
+        container: &CapturedContainer,
+        (name, kind): (String, RecordType),
+        is_silent: &Cell<bool>,
+    ) -> Result<Vec<String>, ResponseCode> {
+        let last = self.last_answers.borrow().get(&name).cloned();
+        if is_silent.get() {
+            return last.ok_or(ResponseCode::ServFail);
+        }
+        let whole = Name::from_ascii(format!("{name}.{}.", container.plan.domain))
+            .map_err(|_| ResponseCode::NXDomain)?;
+        let mut query = Message::new(1, MessageType::Query, OpCode::Query);
+        query.add_query(Query::query(whole, kind));
+        let packet = query.to_vec().map_err(|_| ResponseCode::NXDomain)?;
+        let patience = last.as_ref().map_or(AGENT_TIMEOUT, |_| REFRESH_TIMEOUT);
+        let answer = timeout(patience, ask_agent(container, &packet)).await;
+        let Some(records) = answer.ok().flatten().as_deref().and_then(texts) else {
+            is_silent.set(true);
+            return last.ok_or(ResponseCode::ServFail);
+        };
+        let mut all = self.last_answers.borrow_mut();
+        if all.len() >= LAST_ANSWERS_MAX && last.is_none() {
+            all.clear();
+        }
+        all.insert(name, records.clone());
+        Ok(records)
+    }
+}
+
+/// The records of a response; `None`: it reports a failure.
+fn texts(response: &[u8]) -> Option<Vec<String>> {
+    let response = Message::from_vec(response).ok()?;
+    let records = response
+        .answers
+        .iter()
+        .map(|record| record.data.to_string());
+    [ResponseCode::NoError, ResponseCode::NXDomain]
+        .contains(&response.metadata.response_code)
+        .then(|| records.collect())
 }
 
 async fn ask_resolver(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {

@@ -48,7 +48,7 @@ impl ProxyShard {
         let is_observed = here.is_ok_and(|port| port == observed_port(captured.bind).port());
         let denies_others = policy.as_ref().is_none_or(|one| one.plan.denies_others);
         let is_denied = denies_others && !is_observed;
-        let find = |host: &str| policy.as_ref()?.destination(host, to.port());
+        let find = |host: &str| policy.as_ref()?.destination(&service.name, host, to.port());
         let (ip, mut received) = (to.ip().to_string(), BytesMut::new());
         let has_names = || {
             policy

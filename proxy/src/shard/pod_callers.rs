@@ -9,6 +9,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::net::TcpStream;
 
+use weft_catalog::mesh::server_name::MeshServerName;
+
 use super::egress::read_host;
 use super::{ProxyShard, RefusalCause, captured};
 use crate::app_socket::AppSocket;
@@ -117,15 +119,10 @@ impl ProxyShard {
     }
 }
 
-/// `[subset.]service.default.….internal.domain`, or `external` from a peer. The names of pods have no dots.
+/// Whether it is a server name of the mesh for the service with this key. The names of pods have no dots.
 fn is_server_name_of(server_name: &str, service: &str) -> bool {
-    split_instance(server_name)
-        .1
-        .split_once(".default.")
-        .is_some_and(|(name, rest)| {
-            name.rsplit('.').next() == Some(service)
-                && (rest.contains(".internal.") || rest.contains(".external."))
-        })
+    let name = MeshServerName::parse(split_instance(server_name).1);
+    name.is_some_and(|name| name.subset_and_key().map_or(name.key(), |(_, key)| key) == service)
 }
 
 #[cfg(test)]
@@ -144,6 +141,7 @@ mod tests {
         for name in [
             "db.default.svc.cluster.local",
             "db.web.default.dc1.internal.1234.consul",
+            "db.shop.dc1.internal.1234.consul",
             "db",
         ] {
             assert!(!is_server_name_of(name, "db"), "{name}");

@@ -11,6 +11,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::net::TcpStream;
 
+use weft_catalog::mesh::server_name::MeshServerName;
+
 use super::handshakes::CLOSED_WITHOUT_HELLO;
 use super::{ProxyShard, RefusalCause};
 use crate::config::{MeshService, RunningConfig};
@@ -76,8 +78,7 @@ fn linked_service(
 ) -> Option<Arc<MeshService>> {
     // A peer names an instance, but the gateway chooses it.
     let (_, server_name) = split_instance(server_name);
-    // The only namespace is `default`.
-    let (name, _) = server_name.split_once(".default.")?;
+    let name = MeshServerName::parse(server_name)?;
     let find = |subset: &str, name: &str| {
         config.services.iter().find(|service| {
             let inbound = service.inbound.as_ref();
@@ -87,10 +88,9 @@ fn linked_service(
                 && service.name.eq_ignore_ascii_case(name)
         })
     };
-    // Names of services may contain dots, those of subsets may not.
     let of_subset = || {
-        name.split_once('.')
-            .and_then(|(subset, name)| find(subset, name))
+        name.subset_and_key()
+            .and_then(|(subset, key)| find(subset, &key))
     };
-    find("", name).or_else(of_subset).cloned()
+    find("", &name.key()).or_else(of_subset).cloned()
 }

@@ -105,9 +105,11 @@ fn read_node_rows(
     let reply = v1::NodeRowsReply {
         index: index.max(1),
         node: node.rows.map(|node| v1::Node::clone(node)),
-        services: cloned(&services.rows, |service| may_read(&service.name)),
+        services: cloned(&services.rows, |service| {
+            may_read(&service.qualified_name())
+        }),
         checks: cloned(&checks.rows, |check| {
-            check.service_id.is_empty() || may_read(&check.service_name)
+            check.service_id.is_empty() || may_read(&check.qualified_service_name())
         }),
         coordinate: state.coordinate(name).map(|row| v1::Coordinate::clone(row)),
         nodes: state.counts().nodes as u64,

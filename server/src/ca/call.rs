@@ -15,6 +15,7 @@ use weft_identity::ca::{
 };
 use weft_identity::pki::clock_refusal;
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proto::v1::ca_reply::Result as Reply;
 use weft_proto::v1::ca_request::Op;
@@ -257,6 +258,9 @@ impl CertificateAuthority {
                     format!("{:?} cannot be a service of the mesh: {why}", sign.service),
                 )
             })?;
+        let namespace = ServiceName::parse(&sign.service).namespace();
+        let exists = self.server.state().require_namespace(namespace);
+        exists.map_err(|refusal| invalid_request("namespace.unknown", refusal.message))?;
         let signing = self.open_active_root(&row)?;
         let wanted = WantedLeaf {
             id: &id,

@@ -27,7 +27,12 @@ pub(super) fn certificate_names(
             Some((_, "")) => begin.to_owned(),
             Some((_, parent)) => format!("*.{parent}"),
         };
+        let namespace = begin.strip_prefix("*.ingress.").unwrap_or_default();
         for domain in domains.iter().map(|domain| domain.trim_matches('.')) {
+            if !namespace.is_empty() {
+                names.insert(format!("{begin}ns.{domain}"));
+                names.insert(format!("{begin}ns.{datacenter}.dc.{domain}"));
+            }
             names.insert(format!("{begin}{domain}"));
             names.insert(format!("{begin}{datacenter}.{domain}"));
         }
@@ -64,6 +69,10 @@ mod tests {
             (
                 &["api.shop.example", "*.shop.example"],
                 "*.shop.example api.shop.example",
+            ),
+            (
+                &["web.ingress.shop.*"],
+                "*.ingress.shop.consul *.ingress.shop.dc1.consul *.ingress.shop.ns.consul *.ingress.shop.ns.dc1.dc.consul",
             ),
             (&["api.*"], "api.consul api.dc1.consul"),
             (&["*", "", "a b.example", "web.*.example"], ""),

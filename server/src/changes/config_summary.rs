@@ -10,7 +10,8 @@ use weft_catalog::config_entry::intentions::IntentionSource;
 use weft_catalog::config_entry::quantity::SplitWeight;
 use weft_catalog::config_entry::routing::ServiceSplit;
 use weft_catalog::config_entry::{ConfigEntryBody, ParsedConfigEntry};
-use weft_catalog::intention::ANY_SERVICE;
+use weft_catalog::intention::{ANY_SERVICE, EVERY_SERVICE, is_wildcard};
+use weft_proto::service_name::ServiceName;
 
 use super::difference::{describe_difference, json_text, limited_list};
 
@@ -125,6 +126,11 @@ fn intention_sentence(source: &IntentionSource, destination: &str) -> String {
     // Intentions that name a service take precedence over those for all.
     let service = |name: &str| match name {
         ANY_SERVICE => "any other service".to_owned(),
+        EVERY_SERVICE => "any other service of any namespace".to_owned(),
+        name if is_wildcard(name) => format!(
+            "any other service of {}",
+            ServiceName::parse(name).namespace()
+        ),
         name => name.to_owned(),
     };
     let (caller, called) = (service(&source.name), service(destination));

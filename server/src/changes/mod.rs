@@ -175,7 +175,7 @@ impl ChangeContent {
         }
     }
 
-    /// The name of the record, as [`ChangedKind`] describes it.
+    /// The name of the record, as [`ChangedKind`] describes it. That of a service is qualified.
     fn name(&self) -> String {
         let change = match self {
             Self::Leader { server, .. } => return server.clone(),
@@ -189,7 +189,7 @@ impl ChangeContent {
             RecordChange::Service { before, after, .. } => {
                 let service = after.as_ref().or(before.as_ref());
                 service
-                    .map(|service| service.name.clone())
+                    .map(|service| service.qualified_name().into_owned())
                     .unwrap_or_default()
             }
             RecordChange::Check { before, after } => {
@@ -198,13 +198,13 @@ impl ChangeContent {
                 };
                 match check.service_name.as_str() {
                     "" => check.node.clone(),
-                    service => service.to_owned(),
+                    _ => check.qualified_service_name().into_owned(),
                 }
             }
             RecordChange::ConfigEntry { before, after } => {
                 let entry = after.as_ref().or(before.as_ref());
                 entry
-                    .map(|entry| format!("{}/{}", entry.kind, entry.name))
+                    .map(|entry| format!("{}/{}", entry.kind, entry.service_name()))
                     .unwrap_or_default()
             }
             RecordChange::CaRoot { after, .. } => after.clone(),
@@ -224,6 +224,9 @@ impl ChangeContent {
             _ => None,
         };
         let is_wanted = |name: &str| name.eq_ignore_ascii_case(wanted);
+        // A name with a slash in `default` is also found by its key.
+        let is_wanted =
+            |name: &str| is_wanted(name) || is_wanted(&name.replacen("default/", "", 1));
         is_wanted(&name) || short.is_some_and(is_wanted)
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message as _;
 use weft_catalog::CatalogState;
 use weft_catalog::exported_routes::leave_routes_to_gateways;
-use weft_catalog::peering::{exported_service, exported_services, service_hash};
+use weft_catalog::peering::{exported_service, exported_services, name_of_key, service_hash};
 use weft_proto::v1;
 
 /// Maximum size of a message, except one with a single service. The peer writes each message as one entry of its log.
@@ -31,6 +31,8 @@ pub(super) struct PeerExports {
     exported: BTreeSet<std::sync::Arc<str>>,
     /// Earlier versions apply routes themselves.
     needs_routes: bool,
+    /// Earlier versions get only the services of `default`: they would store the others there.
+    has_namespaces: bool,
 }
 
 impl PeerExports {
@@ -40,6 +42,7 @@ impl PeerExports {
             round: imported.round,
             peer_has: imported.hashes,
             needs_routes: !imported.leaves_routes_to_gateways,
+            has_namespaces: imported.has_namespaces,
             ..Self::default()
         }
     }
@@ -47,6 +50,10 @@ impl PeerExports {
     /// Finds what differs from `state`; [`Self::next_message`] returns it.
     pub(super) fn compare(&mut self, state: &CatalogState, peer: &str) {
         self.exported = exported_services(state, peer);
+        if !self.has_namespaces {
+            self.exported
+                .retain(|key| name_of_key(state, key).is_in_default());
+        }
         let exported: BTreeSet<&str> = self.exported.iter().map(|name| &**name).collect();
         let has = self.peer_has.keys();
         let removed = has.filter(|name| !exported.contains(name.as_str()));

@@ -11,6 +11,7 @@ use weft_catalog::MESH_CUT_OFFS_MAX;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_identity::ca::{SpiffeId, TrustDomain, root_facts};
 use weft_proto::compact_map::CompactMap;
+use weft_proto::service_name::{ServiceName, parse_namespace};
 use weft_proto::v1;
 
 use super::token::{check_peer_name, is_host_port};
@@ -26,13 +27,17 @@ const ROOT_BYTES_MAX: usize = 16 << 10;
 const ADDRESSES_MAX: usize = 64;
 
 /// The services of a message that may be imported. `refused` gets the name of each other one, and what is wrong.
+/// `has_namespaces`: services outside `default` can be stored.
 pub(super) fn valid_services(
     mut services: Vec<v1::PeerService>,
+    has_namespaces: bool,
     mut refused: impl FnMut(&str, &str),
 ) -> Vec<v1::PeerService> {
     let mut nodes = BTreeMap::new();
     services.retain(|service| {
-        let checked = check_service(service).and_then(|()| check_same_nodes(service, &mut nodes));
+        let checked = check_service(service)
+            .and_then(|()| check_namespace(service, has_namespaces))
+            .and_then(|()| check_same_nodes(service, &mut nodes));
         checked.map_err(|why| refused(&service.name, &why)).is_ok()
     });
     services
@@ -92,11 +97,31 @@ fn check_service(service: &v1::PeerService) -> Result<(), String> {
     for entry in &service.entries {
         let parsed = ParsedConfigEntry::from_row(entry);
         // Stored entries are not validated again, so this one must be valid now.
-        let checked = parsed
-            .and_then(|parsed| ParsedConfigEntry::checked(parsed.kind, parsed.name, parsed.body));
+        let checked = parsed.and_then(|parsed| {
+            ParsedConfigEntry::checked(parsed.kind, parsed.service_name().to_string(), parsed.body)
+        });
         checked.map_err(|why| format!("{} {:?}: {why}", entry.kind, entry.name))?;
     }
     Ok(())
+}
+
+/// All instances are in the same namespace, and have its keys as name and id.
+fn check_namespace(service: &v1::PeerService, has_namespaces: bool) -> Result<(), String> {
+    let mut instances = service
+        .instances
+        .iter()
+        .flat_map(|one| &one.service)
+        .peekable();
+    let namespace = instances.peek().map_or("", |first| &first.namespace);
+    if !namespace.is_empty() && !has_namespaces {
+        return Err("this cluster is at a version without namespaces".to_owned());
+    }
+    let is_key = |key: &str| ServiceName::from_key(namespace, key).key() == key;
+    let is_valid = parse_namespace(namespace).is_ok_and(|parsed| parsed == namespace)
+        && instances.all(|one| one.namespace == namespace && is_key(&one.name) && is_key(&one.id));
+    is_valid
+        .then_some(())
+        .ok_or_else(|| "the namespace of an instance does not fit its name or id".to_owned())
 }
 
 fn check_node(node: &v1::Node) -> Result<(), String> {
@@ -246,7 +271,7 @@ mod tests {
         let mut moved = service();
         moved.instances[0].node.as_mut().unwrap().address = "192.0.2.8".into();
         let mut refused = Vec::new();
-        let valid = valid_services(vec![service(), moved, service()], |name, why| {
+        let valid = valid_services(vec![service(), moved, service()], true, |name, why| {
             refused.push(format!("{name}: {why}"));
         });
         assert_eq!(valid, [service(), service()]);
@@ -254,6 +279,30 @@ mod tests {
             refused,
             [r#"web: the message has two different nodes "n1""#]
         );
+    }
+
+    #[test]
+    fn an_instance_has_the_keys_of_its_namespace() {
+        for (namespace, name, id, has_namespaces, is_valid) in [
+            ("shop", "shop/web", "shop/web-1", true, true),
+            ("", "team/web", "web-1", false, true),
+            ("shop", "shop/web", "shop/web-1", false, false),
+            ("shop", "web", "shop/web-1", true, false),
+            ("shop", "mail/web", "shop/web-1", true, false),
+            ("shop", "shop/web", "web-1", true, false),
+            ("default", "web", "web-1", true, false),
+            ("*", "*/web", "*/web-1", true, false),
+        ] {
+            let mut service = service();
+            let instance = service.instances[0].service.as_mut().unwrap();
+            (instance.namespace, instance.name, instance.id) =
+                (namespace.into(), name.into(), id.into());
+            assert_eq!(
+                check_namespace(&service, has_namespaces).is_ok(),
+                is_valid,
+                "{namespace} {name} {id}"
+            );
+        }
     }
 
     #[test]

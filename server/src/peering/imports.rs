@@ -20,6 +20,9 @@ use super::import_size::ImportSizeLimit;
 use super::records::PeeringWriteError;
 use crate::error::WriteFailure;
 
+/// Lowest cluster version with namespaces.
+const NAMESPACES_MIN_VERSION: u32 = 6;
+
 /// The imports from one peer during one connection.
 #[derive(Debug)]
 pub(super) struct PeerImports {
@@ -32,6 +35,8 @@ pub(super) struct PeerImports {
     /// The last difference that led to a new round.
     difference: Option<BTreeMap<String, u64>>,
     size_limit: ImportSizeLimit,
+    /// Whether this round accepts services outside `default`.
+    has_namespaces: bool,
 }
 
 impl PeerImports {
@@ -43,6 +48,7 @@ impl PeerImports {
             expected: BTreeMap::new(),
             difference: None,
             size_limit: ImportSizeLimit::new(bytes_max),
+            has_namespaces: false,
         }
     }
 
@@ -51,7 +57,9 @@ impl PeerImports {
         self.round += 1;
         self.size_limit.reset();
         self.expected = imported_services(state, &self.name);
+        self.has_namespaces = has_namespaces(state);
         v1::PeerImported {
+            has_namespaces: self.has_namespaces,
             round: self.round,
             hashes: self.expected.clone(),
             leaves_routes_to_gateways: true,
@@ -60,7 +68,9 @@ impl PeerImports {
 
     /// Whether `state` differs from what was written, or has room for refused services, so that a new round is needed.
     pub(super) fn needs_round(&mut self, state: &CatalogState) -> bool {
-        if self.size_limit.has_room_again(state, &self.name) {
+        if self.size_limit.has_room_again(state, &self.name)
+            || self.has_namespaces != has_namespaces(state)
+        {
             return true;
         }
         let current = imported_services(state, &self.name);
@@ -87,7 +97,7 @@ impl PeerImports {
         if export.round != self.round {
             return Ok(());
         }
-        let mut services = valid_services(export.services, |service, why| {
+        let mut services = valid_services(export.services, self.has_namespaces, |service, why| {
             tracing::warn!(peering.peer = %self.name, service.name = ?service, error = %why, "refused a service that a peer exports");
         });
         let refused = self
@@ -153,6 +163,11 @@ impl PeerImports {
             .extend(written.map(|service| (service.name.clone(), service_hash(service))));
         Ok(())
     }
+}
+
+/// Whether all servers store the namespace of an instance.
+fn has_namespaces(state: &CatalogState) -> bool {
+    state.cluster_version() >= NAMESPACES_MIN_VERSION
 }
 
 fn is_refused(why: &PeeringWriteError) -> bool {

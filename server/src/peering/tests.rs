@@ -12,6 +12,7 @@ use weft_identity::ServerKey;
 use weft_proto::v1::PeeringStage;
 use weft_proto::v1::stamped::Command;
 
+use super::exports::PeerExports;
 use super::imports::PeerImports;
 use super::records::peering_by_name;
 use super::*;
@@ -319,4 +320,28 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
     );
     assert!(!imports.needs_round(&server.state()));
     server.shutdown().await;
+}
+
+#[test]
+fn only_a_peer_with_namespaces_gets_their_services() {
+    let mut catalog = weft_catalog::Catalog::new();
+    let services =
+        ["db", "shop/db"].map(|name| json!({"Name": name, "Consumers": [{"Peer": "west"}]}));
+    catalog.write_config_entry(
+        &json!({"Kind": "exported-services", "Name": "default", "Services": services}),
+    );
+    for (has_namespaces, expected) in [(false, &["db"][..]), (true, &["db", "shop/db"])] {
+        let mut exports = PeerExports::new(v1::PeerImported {
+            has_namespaces,
+            ..v1::PeerImported::default()
+        });
+        exports.compare(catalog.state(), "west");
+        let sent = exports.next_message(catalog.state()).unwrap().services;
+        let sent =
+            super::import_check::valid_services(sent, true, |name, why| panic!("{name}: {why}"));
+        assert_eq!(
+            sent.iter().map(|one| &one.name).collect::<Vec<_>>(),
+            expected
+        );
+    }
 }

@@ -127,6 +127,7 @@ const fn kind(record: &SnapshotRecord) -> &'static str {
         SnapshotRecord::JoinToken(_) => "JoinToken",
         SnapshotRecord::RevokedNode(_) => "RevokedNode",
         SnapshotRecord::ClusterCa(_) => "ClusterCA",
+        SnapshotRecord::Namespace(_) => "Namespace",
         SnapshotRecord::Migration(_) => "Migration",
         SnapshotRecord::MeshCa(_) => "ConnectCA",
         SnapshotRecord::AclToken(_) => "ACLToken",

@@ -25,7 +25,7 @@ use weft_proto::v1::subscribe_request::Request;
 use weft_proto::v1::{self, SubscribeReply};
 
 use super::topic_feed::{NextUpdate, SubscriberPosition, TopicFeed, TopicNotifier};
-use super::topic_permission::{check_topic, missing_permission};
+use super::topic_permission::{missing_permission, permitted_schema};
 use super::{StreamPermit, SubscribeRefusal};
 use crate::state_machine::published::PublishedState;
 use crate::token_permissions::AclVersion;
@@ -66,8 +66,8 @@ pub(super) struct SubscriberStream {
     schema: RecordSchema,
     /// Restore epoch when the stream was opened.
     restore_epoch: u64,
-    /// When the topics were last checked against the token, on the monotonic clock, and for which ACL tables.
-    permissions_checked: (Duration, AclVersion),
+    /// When the topics were last checked against the token, on the monotonic clock, and for which ACL tables and namespaces.
+    permissions_checked: (Duration, (AclVersion, u64)),
     /// A topic that only the default policy allows was reported. One for each stream is enough.
     is_default_noted: bool,
     /// Replies that have not been handed to the transport yet.
@@ -115,7 +115,7 @@ impl SubscriberStream {
             is_retry_due: false,
             schema: RecordSchema::default(),
             restore_epoch: 0,
-            permissions_checked: (Duration::ZERO, AclVersion::default()),
+            permissions_checked: Default::default(),
             is_default_noted: false,
             pending: VecDeque::new(),
             bookmark_due: false,
@@ -268,10 +268,14 @@ impl SubscriberStream {
         Ok(())
     }
 
-    /// Checks the topics again if the ACL tables have changed.
+    /// Checks the topics again if the ACL tables or the namespaces have changed.
     fn check_permissions(&mut self) {
         let shared = &self.permit.shared;
-        let (now, version) = (shared.clock.monotonic(), shared.tokens.version());
+        let now = shared.clock.monotonic();
+        let version = (
+            shared.tokens.version(),
+            shared.published.load().namespaces_digest(),
+        );
         let (checked, checked_version) = self.permissions_checked;
         if version == checked_version || now < checked + PERMISSION_CHECK_INTERVAL {
             return;
@@ -280,20 +284,12 @@ impl SubscriberStream {
         self.apply_permissions();
     }
 
-    /// Whether one of the agent's tokens allows a topic. Errors: the refusal for its own token.
-    fn check_topic(&self, topic: &ViewTopic) -> Result<(), String> {
-        let check = |token: &Secret<String>| {
-            check_topic(
-                &self.permit.shared.tokens.permissions(token.reveal()),
-                topic,
-            )
-        };
-        check(&self.token).or_else(|why| {
-            match self.further_tokens.iter().any(|token| check(token).is_ok()) {
-                true => Ok(()),
-                false => Err(why),
-            }
-        })
+    /// The schema of the view that the agent's tokens allow. Errors: the refusal for its own token.
+    fn check_topic(&self, topic: &ViewTopic) -> Result<RecordSchema, String> {
+        let shared = &self.permit.shared;
+        let secrets = [&self.token].into_iter().chain(&self.further_tokens);
+        let tokens = secrets.map(|secret| shared.tokens.permissions(secret.reveal()));
+        permitted_schema(tokens, &shared.published.load(), topic, &self.schema)
     }
 
     /// Ends the topics that the agent's tokens no longer allow, and tells it if they allow others now.
@@ -306,18 +302,20 @@ impl SubscriberStream {
             self.denied.clear();
             (self.is_retry_due, self.bookmark_due) = (true, true);
         }
-        let denied = self.topics.iter().filter_map(|(id, seat)| {
-            let denied = self.check_topic(&seat.feed.topic).err()?;
-            Some((*id, seat.feed.topic.clone(), denied))
+        let changed = self.topics.iter().filter(|(_, seat)| {
+            let schema = self.check_topic(&seat.feed.topic);
+            !schema.is_ok_and(|schema| schema == seat.feed.schema)
         });
-        for (id, topic, message) in denied.collect::<Vec<_>>() {
-            self.denied.insert(topic);
-            self.end_topic(id);
-            self.refuse(SubscribeRefusal {
-                id,
-                reason: "subscribe.denied",
-                message,
-                retry_after: REFUSED_TOPIC_PAUSE,
+        let changed = changed.map(|(id, seat)| v1::SubscribeTopic {
+            id: *id,
+            topic: Some(seat.feed.topic.to_wire()),
+            ..v1::SubscribeTopic::default()
+        });
+        // As a new request, each is refused, or gets the whole view with the namespaces that are allowed now.
+        for request in changed.collect::<Vec<_>>() {
+            self.end_topic(request.id);
+            self.handle_request(v1::SubscribeRequest {
+                request: Some(Request::Topic(request)),
             });
         }
     }
@@ -390,13 +388,16 @@ impl SubscriberStream {
                 format!("an agent may have {max} views from a server (views.server_per_agent)");
             return Err(("subscribe.too_many_topics", message));
         }
-        if let Err(why) = self.check_topic(&topic) {
-            if self.denied.len() < max {
-                self.denied.insert(topic);
+        let schema = match self.check_topic(&topic) {
+            Ok(schema) => schema,
+            Err(why) => {
+                if self.denied.len() < max {
+                    self.denied.insert(topic);
+                }
+                return Err(("subscribe.denied", why));
             }
-            return Err(("subscribe.denied", why));
-        }
-        let material = shared.topic_feed(&topic, &self.schema).map_err(|reason| {
+        };
+        let material = shared.topic_feed(&topic, &schema).map_err(|reason| {
             let max = shared.limits.topics;
             (
                 reason,

@@ -4,17 +4,78 @@
 //! node identity has to be enough for DNS and for the proxies of its node: it allows to read all services, and with
 //! them their intentions.
 //!
-//! Owns: the right that each topic needs.
-//! Never: removes rows from a view, because all agents share its content.
+//! Owns: the right that each topic needs, and which namespaces a view contains.
+//! Never: removes single rows from a view, because agents with the same namespaces share its content.
+
+use std::collections::BTreeSet;
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
 use weft_catalog::view::ViewTopic;
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_proto::schema::RecordSchema;
+use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use crate::token_permissions::TokenPermissions;
 
+/// The schema of the view that an agent with these tokens gets of a topic. Errors: the refusal for the first token.
+pub(super) fn permitted_schema(
+    tokens: impl Iterator<Item = TokenPermissions> + Clone,
+    state: &CatalogState,
+    topic: &ViewTopic,
+    known: &RecordSchema,
+) -> Result<RecordSchema, String> {
+    let check = |topic: &ViewTopic| {
+        let mut results = tokens.clone().map(|token| check_topic(&token, topic));
+        let first = results.next().unwrap_or(Err(String::new()));
+        first.or_else(|why| results.find(Result::is_ok).unwrap_or(Err(why)))
+    };
+    if let Err(why) = check(topic) {
+        // An empty view of a service in a namespace would look as if it had no instances and no intentions.
+        let in_default = as_name_in_default(topic, state).ok_or(why)?;
+        return check(&in_default).map(|()| known.only_namespaces(BTreeSet::new()));
+    }
+    // The right on the name covers these, and the namespaces of a peer are not those that rules name.
+    let is_named = matches!(
+        topic,
+        ViewTopic::Service(_)
+            | ViewTopic::Connect(_)
+            | ViewTopic::Ingress(_)
+            | ViewTopic::ConfigEntry(..)
+            | ViewTopic::Peer(..)
+    );
+    if is_named {
+        return Ok(known.clone());
+    }
+    let tokens: Vec<_> = tokens.collect();
+    let reads = |namespace: &str| {
+        let mut tokens = tokens.iter();
+        tokens.any(|token| token.may_read_all_in(namespace, AclResource::Service))
+    };
+    if reads(WILDCARD) {
+        return Ok(known.clone());
+    }
+    let trace = ReadTrace::off();
+    let namespaces = state.read(&trace).namespaces().rows.into_iter();
+    let readable = namespaces
+        .map(|row| row.name.as_str())
+        .filter(|name| reads(name));
+    // The intentions for all namespaces apply to every service.
+    Ok(known.only_namespaces(readable.chain([WILDCARD]).map(str::to_owned).collect()))
+}
+
+/// A topic about a name such as `team/api`, with the qualified name that it has if there is no such namespace.
+fn as_name_in_default(topic: &ViewTopic, state: &CatalogState) -> Option<ViewTopic> {
+    // Such a name cannot be in the mesh, which the other topics are for.
+    let ViewTopic::Service(key) = topic else {
+        return None;
+    };
+    let is_in_default = !state.has_namespace(ServiceName::parse(key).namespace());
+    is_in_default.then(|| ViewTopic::service(&ServiceName::new("", key).to_string()))
+}
+
 /// Checks whether the agent may have a view of the topic. Errors: text for the user.
-pub(super) fn check_topic(permissions: &TokenPermissions, topic: &ViewTopic) -> Result<(), String> {
+fn check_topic(permissions: &TokenPermissions, topic: &ViewTopic) -> Result<(), String> {
     match missing_permission(permissions, topic) {
         None => Ok(()),
         Some((resource, name)) => Err(permissions.refusal(resource, &name, AclAccess::Read)),
@@ -147,6 +208,52 @@ mod tests {
         }
         let certificate = ViewTopic::config_entry(Kind::InlineCertificate, "web");
         assert!(!is_allowed(&agent, &certificate));
+    }
+
+    #[test]
+    fn a_view_has_only_the_namespaces_that_the_agent_knows_and_may_read() {
+        let mut catalog = weft_catalog::Catalog::new();
+        for name in ["shop", "mail"] {
+            catalog.apply_accepted(v1::stamped::Command::Namespace(v1::NamespaceCommand {
+                verb: v1::NamespaceVerb::Create.into(),
+                namespace: Some(v1::Namespace {
+                    name: name.to_owned(),
+                    ..v1::Namespace::default()
+                }),
+            }));
+        }
+        let (node, web) = (
+            identity::node_rules("n1"),
+            identity::service_rules("shop/web"),
+        );
+        let namespaces = |rules: &[&Vec<v1::AclRule>], topic: ViewTopic, known: RecordSchema| {
+            let tokens = rules.iter().map(|rules| holder_of((*rules).clone()));
+            let schema = permitted_schema(tokens, catalog.state(), &topic, &known).ok()?;
+            Some(["shop", "mail"].map(|name| schema.has_namespace(name)))
+        };
+        let (current, older) = (RecordSchema::default, || {
+            RecordSchema::of_agent(&Default::default())
+        });
+        assert_eq!(
+            namespaces(&[&node], ViewTopic::Services, current()),
+            Some([false, false])
+        );
+        assert_eq!(
+            namespaces(&[&node, &web], ViewTopic::Services, current()),
+            Some([true, false])
+        );
+        assert_eq!(
+            namespaces(&[&node, &web], ViewTopic::Services, older()),
+            Some([false, false])
+        );
+        assert_eq!(
+            namespaces(&[&node], ViewTopic::service("shop/db"), current()),
+            None
+        );
+        assert_eq!(
+            namespaces(&[&node], ViewTopic::service("team/api"), current()),
+            Some([false, false])
+        );
     }
 
     #[test]

@@ -110,7 +110,7 @@ pub(crate) fn run(args: HealthCheckArgs) -> CliResult {
     }
     weft_cli::with_client(&args.client, async |client: AgentHttpClient| {
         let (format, clock) = (client.format(), SystemClock::new());
-        let agent = QueriedAgent(client);
+        let agent = QueriedAgent(client.without_namespace());
         let reports = loop {
             let reports = weft_diagnostics::run_checks(&agent, &clock, &is_wanted).await;
             let give_up_at = match report::first_failure(&reports) {

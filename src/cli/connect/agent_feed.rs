@@ -40,8 +40,8 @@ pub(super) enum FeedTopic {
     Leaf(String),
     /// Intentions for callers of this service.
     Intentions(String),
-    /// The agent's services that match this filter: the application behind the proxy.
-    Application(String),
+    /// The agent's services beside this one that match this filter: the application behind the proxy.
+    Application(String, String),
     /// Proxies of this upstream service.
     Endpoints(String),
     /// Instances of this upstream service, which have its named ports.
@@ -80,7 +80,8 @@ impl AgentFeed {
         let mut before = std::mem::take(&mut self.tasks);
         for topic in topics {
             let task = before.remove(&topic).unwrap_or_else(|| {
-                let following = follow(self.client.clone(), topic.clone(), self.updates.clone());
+                let client = Arc::new(self.client.in_namespace_of(topic.key()));
+                let following = follow(client, topic.clone(), self.updates.clone());
                 tokio::spawn(following).abort_handle()
             });
             self.tasks.insert(topic, task);
@@ -166,7 +167,7 @@ async fn next_response(
     topic: &FeedTopic,
     at: &FeedPosition,
 ) -> Result<(Value, FeedPosition), CliFailure> {
-    if matches!(topic, FeedTopic::Application(_)) {
+    if matches!(topic, FeedTopic::Application(..)) {
         // The list of an agent's services does not support blocking queries.
         if *at != FeedPosition::Start {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -244,6 +245,21 @@ fn header<'a>(answer: &'a AgentResponse, name: &str) -> Option<&'a str> {
 }
 
 impl FeedTopic {
+    /// The key of the service or proxy in whose namespace the data is.
+    fn key(&self) -> &str {
+        match self {
+            Self::Roots => "",
+            Self::Plan(key)
+            | Self::Registration(key)
+            | Self::Leaf(key)
+            | Self::Intentions(key)
+            | Self::Application(key, _)
+            | Self::Endpoints(key)
+            | Self::Instances(key)
+            | Self::Chain(key) => key,
+        }
+    }
+
     fn request(&self) -> (String, Vec<(&str, &str)>) {
         match self {
             Self::Registration(id) => (format!("/v1/agent/service/{id}"), vec![]),
@@ -254,7 +270,7 @@ impl FeedTopic {
                 "/v1/connect/intentions/match".to_owned(),
                 vec![("by", "destination"), ("name", service)],
             ),
-            Self::Application(filter) => (
+            Self::Application(_, filter) => (
                 "/v1/agent/services".to_owned(),
                 vec![("filter", filter.as_str())],
             ),

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, field_text};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName};
 
 use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget};
 use super::envoy_settings;
@@ -137,7 +138,7 @@ pub(super) async fn run_envoy(
     ready: Option<SocketAddr>,
     arguments: &[String],
 ) -> CliResult {
-    let configuration = configuration(client, args, id, ready).await?;
+    let configuration = configuration(&client.without_namespace(), args, id, ready).await?;
     match &args.envoy_binary {
         Some(program) if !args.bootstrap => Err(start(program, &configuration, arguments)),
         _ => output::json(&configuration),
@@ -171,6 +172,9 @@ async fn configuration(
         .map_or(Ok(ADMIN), admin_address)?;
     let bootstrap = EnvoyBootstrap {
         proxy_id: id,
+        namespace: registration["Namespace"]
+            .as_str()
+            .unwrap_or(DEFAULT_NAMESPACE),
         service: &service,
         agent: &agent,
         token: client.token().unwrap_or_default(),
@@ -198,7 +202,11 @@ async fn configuration(
             address.to_string().into(),
         );
     }
-    envoy_settings::apply(&mut json, &config, &service)?;
+    envoy_settings::apply(
+        &mut json,
+        &config,
+        ServiceName::new(bootstrap.namespace, &service),
+    )?;
     Ok(json)
 }
 

@@ -13,8 +13,9 @@ const AGENT: &str = "local_agent";
 
 /// What an Envoy has to know before it connects to the agent.
 pub(super) struct EnvoyBootstrap<'a> {
-    /// Id of the proxy's registration.
+    /// Key of the proxy's registration. An older agent, which ignores `namespace`, has no such proxy.
     pub(super) proxy_id: &'a str,
+    pub(super) namespace: &'a str,
     /// Name of the service that the proxy represents.
     pub(super) service: &'a str,
     pub(super) agent: &'a GrpcTarget,
@@ -161,7 +162,7 @@ impl EnvoyBootstrap<'_> {
             "node": {
                 "id": self.proxy_id,
                 "cluster": self.service,
-                "metadata": {"namespace": "default", "partition": "default"},
+                "metadata": {"namespace": self.namespace, "partition": "default"},
             },
             "dynamic_resources": {
                 "cds_config": from_agent,
@@ -235,6 +236,7 @@ mod tests {
         let agent = GrpcTarget::parse("127.0.0.1:8502", None).unwrap();
         let bootstrap = |token| {
             let bootstrap = EnvoyBootstrap {
+                namespace: "default",
                 proxy_id: "web-sidecar-proxy",
                 service: "web",
                 agent: &agent,

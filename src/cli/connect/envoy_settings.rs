@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Map, Value, json};
 use weft_cli::failure::CliFailure;
+use weft_proto::service_name::ServiceName;
 
 /// Name of the cluster with Envoy's own API, as in Consul.
 const ADMIN: &str = "self_admin";
@@ -16,7 +17,7 @@ const TYPES: &str = "type.googleapis.com/envoy";
 pub(super) fn apply(
     bootstrap: &mut Value,
     config: &Map<String, Value>,
-    service: &str,
+    service: ServiceName<'_>,
 ) -> Result<(), CliFailure> {
     let text = |key: &str| {
         config
@@ -99,7 +100,7 @@ pub(super) fn apply(
 }
 
 /// Tags of all metrics: those of `envoy_stats_tags`, and Consul's for the service.
-fn stats_config(config: &Map<String, Value>, service: &str) -> Value {
+fn stats_config(config: &Map<String, Value>, service: ServiceName<'_>) -> Value {
     let written = config
         .get("envoy_stats_tags")
         .and_then(Value::as_array)
@@ -107,9 +108,12 @@ fn stats_config(config: &Map<String, Value>, service: &str) -> Value {
         .flatten()
         .filter_map(Value::as_str);
     let mut tags = std::collections::BTreeMap::from([
-        ("local_cluster", service),
-        ("consul.source.service", service),
+        ("local_cluster", service.name()),
+        ("consul.source.service", service.name()),
     ]);
+    if !service.is_in_default() {
+        tags.insert("consul.source.namespace", service.namespace());
+    }
     tags.extend(written.map(|tag| tag.split_once('=').unwrap_or((tag, "1"))));
     let tags: Vec<Value> = tags
         .iter()

@@ -5,6 +5,7 @@
 
 use serde_json::{Value, json};
 use weft_cli::failure::CliFailure;
+use weft_proto::service_name::{ServiceName, is_default};
 
 /// An upstream service: `name:port` or `name:address:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +39,7 @@ impl std::str::FromStr for UpstreamFlag {
 
 /// A proxy that is described by flags instead of a registration.
 pub(super) struct DescribedProxy<'a> {
+    pub(super) namespace: &'a str,
     pub(super) service: &'a str,
     /// Address of the service's application.
     pub(super) application: Option<&'a str>,
@@ -82,17 +84,25 @@ impl DescribedProxy<'_> {
             }
         }
         registration["Proxy"] = proxy;
+        if !is_default(self.namespace) {
+            registration["Namespace"] = self.namespace.into();
+        }
         Ok(registration)
     }
 
     fn upstreams(&self) -> Vec<Value> {
         let shown = self.upstreams.iter().map(|upstream| {
-            json!({
+            let name = ServiceName::parse_in(self.namespace, &upstream.name);
+            let mut shown = json!({
                 "DestinationType": "service",
-                "DestinationName": upstream.name,
+                "DestinationName": name.name(),
                 "LocalBindAddress": upstream.address,
                 "LocalBindPort": upstream.port,
-            })
+            });
+            if !name.is_in_default() || !is_default(self.namespace) {
+                shown["DestinationNamespace"] = name.namespace().into();
+            }
+            shown
         });
         shown.collect()
     }
@@ -146,6 +156,7 @@ mod tests {
     fn a_description_is_a_registration() {
         let upstreams = ["db:8181".parse().unwrap()];
         let mut described = DescribedProxy {
+            namespace: "",
             service: "web",
             application: Some(":8080"),
             listen: Some("10.0.0.1:8443"),

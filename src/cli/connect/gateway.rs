@@ -16,10 +16,12 @@ use weft_cli::child::ForwardedSignals;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, field_text};
+use weft_cli::service_names::key_of;
 use weft_config::{address_template, interfaces};
+use weft_proto::service_name::ServiceName;
 
 use super::envoy::{self, EnvoySidecarArgs};
-use super::register::ProxyRegistrationKeeper;
+use super::register::{ProxyRegistrationKeeper, in_namespace_of};
 
 /// Port of an -address without one, as in Consul.
 const DEFAULT_PORT: u16 = 443;
@@ -166,10 +168,10 @@ async fn run_gateway(
 ) -> CliResult {
     let mut signals = ForwardedSignals::listen();
     let (id, keeper) = if args.register {
-        let registration = args.registration(kind)?;
-        let id = field_text(&registration, "ID");
+        let registration = args.registration(kind, client.namespace())?;
+        let id = key_of(&registration, "ID");
         let after = &args.deregister_after_critical;
-        let keeper = ProxyRegistrationKeeper::of_gateway(client.clone(), &registration, after);
+        let keeper = ProxyRegistrationKeeper::of_gateway(&client, &registration, after);
         signals.defer_during(keeper.register()).await?;
         output::line(format!("Registered service: {id}"))?;
         (id, Some(keeper))
@@ -197,7 +199,7 @@ async fn run_gateway(
 /// Registers the gateway if that is wanted, and continues as for a sidecar. The registration outlasts the command, as in Consul.
 async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: &str) -> CliResult {
     let id = if args.register {
-        let mut registration = args.registration(kind)?;
+        let mut registration = args.registration(kind, client.namespace())?;
         registration["Proxy"]["Config"]["builtin_proxy"] = false.into();
         // An ingress gateway listens only at the ports of its config entry.
         if kind != "ingress-gateway" {
@@ -214,7 +216,7 @@ async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: 
                 "DeregisterCriticalServiceAfter": args.deregister_after_critical,
             });
         }
-        client
+        in_namespace_of(&client, &registration)
             .call(
                 Method::PUT,
                 "/v1/agent/service/register",
@@ -222,7 +224,7 @@ async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: 
                 registration.to_string().into(),
             )
             .await?;
-        field_text(&registration, "ID")
+        key_of(&registration, "ID")
     } else {
         args.registered(&client, kind).await?
     };
@@ -252,7 +254,10 @@ async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
     let (mut last, mut known) = (String::new(), BTreeSet::new());
     loop {
         // Without a response, the last state is the best guess.
-        if let Ok(proxies) = client.get("/v1/agent/connect/proxies", &[]).await {
+        if let Ok(proxies) = client
+            .get_in_all_namespaces("/v1/agent/connect/proxies", &[])
+            .await
+        {
             let mut proxies = proxies.as_array().into_iter().flatten();
             let gateway = proxies.find(|proxy| proxy["ID"] == id);
             let items = |name: &str| {
@@ -304,10 +309,15 @@ impl ConnectEnvoyArgs {
         }
     }
 
-    /// The registration of the gateway, in the agent's input format.
-    fn registration(&self, kind: &str) -> Result<Value, CliFailure> {
-        let name = weft_cli::require_path_segment(self.service.as_deref().unwrap_or(kind))?;
-        let id = self.proxy_id.as_deref().unwrap_or(name);
+    /// The registration of the gateway, in the agent's input format. `own`: the namespace, unless `-service` has one.
+    fn registration(&self, kind: &str, own: &str) -> Result<Value, CliFailure> {
+        let service = ServiceName::parse_in(own, self.service.as_deref().unwrap_or(kind));
+        let name = weft_cli::require_path_segment(service.name())?;
+        let id = ServiceName::from_key(
+            service.namespace(),
+            self.proxy_id.as_deref().unwrap_or(name),
+        )
+        .name();
         let mut tagged = Map::new();
         let (mut address, mut port) = (String::new(), DEFAULT_PORT);
         if let Some(text) = &self.address {
@@ -336,25 +346,35 @@ impl ConnectEnvoyArgs {
             config.insert(no_default.to_owned(), json!(true));
             config.insert("envoy_gateway_bind_addresses".to_owned(), json!(bound));
         }
-        Ok(json!({
+        let mut registration = json!({
             "Kind": kind, "ID": id, "Name": name, "Address": address, "Port": port,
             "TaggedAddresses": tagged, "Proxy": {"Config": config},
-        }))
+        });
+        if !service.is_in_default() {
+            registration["Namespace"] = service.namespace().into();
+        }
+        Ok(registration)
     }
 
     /// Id of the gateway that is registered with the agent.
     async fn registered(&self, client: &AgentHttpClient, kind: &str) -> Result<String, CliFailure> {
+        let named = self.service.as_deref().or(self.proxy_id.as_deref());
+        let own = ServiceName::parse_in(client.namespace(), named.unwrap_or_default());
+        let client = client.in_namespace(own.namespace());
         let services = client.get("/v1/agent/services", &[]).await?;
         let services = services.as_object().into_iter().flatten();
-        let is_meant = |id: &str, service: &Value| {
-            let name = self.service.as_deref();
-            service["Kind"] == kind
-                && self.proxy_id.as_deref().is_none_or(|wanted| wanted == id)
-                && name.is_none_or(|name| service["Service"] == name)
+        let has = |service: &Value, field: &str, wanted: &Option<String>| {
+            wanted
+                .iter()
+                .all(|wanted| key_of(service, field) == client.key(wanted))
         };
-        let found = services.filter(|(id, service)| is_meant(id, service));
-        let found: Vec<&String> = found.map(|(id, _)| id).collect();
-        match found[..] {
+        let found = services.map(|(_, service)| service).filter(|service| {
+            service["Kind"] == kind
+                && has(service, "ID", &self.proxy_id)
+                && has(service, "Service", &self.service)
+        });
+        let found: Vec<String> = found.map(|service| key_of(service, "ID")).collect();
+        match &found[..] {
             [one] => Ok(one.clone()),
             [] => {
                 let text = format!("no such {kind} is registered with this agent");
@@ -446,7 +466,7 @@ mod tests {
             ),
         ] {
             let args = parse(&format!("--gateway api --register {line}"));
-            let made = args.registration(args.kind().unwrap()).unwrap();
+            let made = args.registration(args.kind().unwrap(), "").unwrap();
             let found = (&made["Name"], &made["Address"], &made["Port"]);
             let expected = (&json!(name), &json!(address), &json!(port));
             assert_eq!(found, expected, "{line}");
@@ -458,7 +478,7 @@ mod tests {
     fn a_mesh_gateway_has_an_address_for_other_clusters() {
         let line = "--gateway mesh --register --address 10.0.0.5:8443 --wan-address 198.51.100.5:443 --expose-servers";
         let args = parse(line);
-        let made = args.registration(args.kind().unwrap()).unwrap();
+        let made = args.registration(args.kind().unwrap(), "").unwrap();
         assert_eq!(
             (&made["Kind"], &made["Name"]),
             (&json!("mesh-gateway"), &json!("mesh-gateway"))
@@ -483,7 +503,7 @@ mod tests {
         }
         for line in ["--address edge:80", "--bind-address 10.0.0.9:80"] {
             let args = parse(&format!("--gateway api --register {line}"));
-            assert!(args.registration("api-gateway").is_err(), "{line}");
+            assert!(args.registration("api-gateway", "").is_err(), "{line}");
         }
         let ignored = parse("--gateway api --admin-bind localhost:19000 -- -l debug");
         let names = ["-admin-bind", "the arguments after --"];

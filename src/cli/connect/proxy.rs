@@ -15,11 +15,13 @@ use weft_catalog::intention::DefaultPolicy;
 use weft_cli::child::ForwardedSignals;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
+use weft_cli::service_names::key_of;
 use weft_config::runtime::{LogConfig, MinimumLogLevel};
 use weft_mesh::PENDING_DATA_TIMEOUT;
 use weft_mesh::standalone::StandaloneProxy;
 use weft_mesh::standalone::{StandaloneRecords, compiled_plan};
 use weft_proto::clock::{Clock as _, SystemClock};
+use weft_proto::service_name::ServiceName;
 use weft_proxy::data_plane::{DataPlane, SnapshotFault};
 use weft_proxy::plan::ProxySnapshot;
 
@@ -152,13 +154,15 @@ impl ForegroundProxy {
         clock: Arc<SystemClock>,
     ) -> Result<Self, CliFailure> {
         let id = args.registration(&client).await?;
+        let service = client.key(args.service.as_deref().unwrap_or_default());
+        let client = Arc::new(client.in_namespace_of(id.as_deref().unwrap_or(&service)));
         let mut registered = None;
         let registration = match &id {
             Some(id) => client.get(&format!("/v1/agent/service/{id}"), &[]).await?,
             None => {
-                let described = args.described()?.registration()?;
+                let described = args.described(&service)?.registration()?;
                 if args.register {
-                    let one = ProxyRegistrationKeeper::new(client.clone(), &described);
+                    let one = ProxyRegistrationKeeper::new(&client, &described);
                     one.register().await?;
                     registered = Some(one);
                 }
@@ -265,8 +269,8 @@ impl ForegroundProxy {
         let mut topics = vec![
             FeedTopic::Roots,
             FeedTopic::Leaf(service.clone()),
-            FeedTopic::Intentions(service),
-            FeedTopic::Application(self.proxy.application_filter()),
+            FeedTopic::Intentions(self.proxy.intentions_name()),
+            FeedTopic::Application(service, self.proxy.application_filter()),
         ];
         topics.extend(self.id.clone().map(FeedTopic::Registration));
         for upstream in self.proxy.upstreams() {
@@ -295,7 +299,7 @@ impl ForegroundProxy {
                 self.pending_intentions = Some(update.answer);
                 Ok(())
             }
-            FeedTopic::Application(_) => {
+            FeedTopic::Application(..) => {
                 self.proxy.application(&update.answer);
                 Ok(())
             }
@@ -457,9 +461,12 @@ impl ConnectProxyArgs {
         found.map(Some)
     }
 
-    fn described(&self) -> Result<DescribedProxy<'_>, CliFailure> {
+    /// `key`: that of `-service`.
+    fn described<'a>(&'a self, key: &'a str) -> Result<DescribedProxy<'a>, CliFailure> {
+        let service = ServiceName::parse(key);
         Ok(DescribedProxy {
-            service: weft_cli::require_path_segment(self.service.as_deref().unwrap_or_default())?,
+            namespace: service.namespace(),
+            service: weft_cli::require_path_segment(service.name())?,
             application: self.service_addr.as_deref(),
             listen: self.listen.as_deref(),
             upstreams: &self.upstream,
@@ -480,8 +487,8 @@ pub(super) async fn registered_proxy(
     };
     let sidecar_for = given(sidecar_for, "CONNECT_SIDECAR_FOR");
     match (given(proxy_id, "CONNECT_PROXY_ID"), sidecar_for) {
-        (Some(id), None) => Ok(id),
-        (None, Some(id)) => sidecar_of(client, &id).await,
+        (Some(id), None) => Ok(client.key(&id)),
+        (None, Some(id)) => sidecar_of(client, &client.key(&id)).await,
         (Some(_), Some(_)) => Err(CliFailure::usage(
             "-proxy-id and -sidecar-for exclude each other: use one of them",
         )),
@@ -493,16 +500,22 @@ pub(super) async fn registered_proxy(
 
 /// Finds the proxy that is registered for a service instance.
 async fn sidecar_of(client: &AgentHttpClient, id: &str) -> Result<String, CliFailure> {
-    let services = client.get("/v1/agent/services", &[]).await?;
+    let services = client
+        .get_in_all_namespaces("/v1/agent/services", &[])
+        .await?;
     let services = services.as_object().into_iter().flatten();
     let is_its = |service: &Value| {
-        service["Kind"] == "connect-proxy" && service["Proxy"]["DestinationServiceID"] == id
+        let namespace = service["Namespace"].as_str().unwrap_or_default();
+        let destination = service["Proxy"]["DestinationServiceID"]
+            .as_str()
+            .unwrap_or_default();
+        service["Kind"] == "connect-proxy" && ServiceName::new(namespace, destination).key() == id
     };
-    let found: Vec<&String> = services
+    let found: Vec<String> = services
         .filter(|(_, service)| is_its(service))
-        .map(|(id, _)| id)
+        .map(|(_, service)| key_of(service, "ID"))
         .collect();
-    match found[..] {
+    match &found[..] {
         [one] => Ok(one.clone()),
         [] => {
             let text =

@@ -3,7 +3,6 @@
 //! Owns: the registration, and the heartbeat of its TTL check.
 //! Source: Consul docs, "Commands: Connect Proxy" and "Commands: Connect Envoy", `-register`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,15 +16,17 @@ const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// A registration that this process maintains.
 pub(super) struct ProxyRegistrationKeeper {
-    client: Arc<AgentHttpClient>,
+    client: AgentHttpClient,
+    /// Without the namespace, which is that of the client.
     id: String,
     body: String,
 }
 
 impl ProxyRegistrationKeeper {
     /// Converts a registration from the agent's output format to its input format.
-    pub(super) fn new(client: Arc<AgentHttpClient>, registration: &Value) -> Self {
+    pub(super) fn new(client: &AgentHttpClient, registration: &Value) -> Self {
         let id = registration["ID"].as_str().unwrap_or_default().to_owned();
+        let client = in_namespace_of(client, registration);
         let mut proxy = registration["Proxy"].clone();
         // The agent must not run a proxy for it, because this process does.
         proxy["Config"] = json!({"builtin_proxy": false});
@@ -48,11 +49,12 @@ impl ProxyRegistrationKeeper {
     /// Keeps a gateway, which the agent runs. `deregister_after`: how long its registration stays if this process was
     /// killed.
     pub(super) fn of_gateway(
-        client: Arc<AgentHttpClient>,
+        client: &AgentHttpClient,
         registration: &Value,
         deregister_after: &str,
     ) -> Self {
         let id = registration["ID"].as_str().unwrap_or_default().to_owned();
+        let client = in_namespace_of(client, registration);
         let mut body = registration.clone();
         body["Check"] = heartbeat_check(&id, "gateway heartbeat", "weft connect envoy");
         body["Check"]["DeregisterCriticalServiceAfter"] = json!(deregister_after);
@@ -90,6 +92,11 @@ impl ProxyRegistrationKeeper {
             tracing::warn!(proxy.id = %self.id, error = %failure, "could not deregister the service");
         }
     }
+}
+
+/// The client that registers a service. An older agent refuses its namespace, instead of registering in `default`.
+pub(super) fn in_namespace_of(client: &AgentHttpClient, registration: &Value) -> AgentHttpClient {
+    client.in_namespace(registration["Namespace"].as_str().unwrap_or_default())
 }
 
 /// The check that is critical when `command` has not sent a heartbeat in time.

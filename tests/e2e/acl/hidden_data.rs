@@ -143,7 +143,11 @@ fn observe(api: &Api, request: &str) -> Vec<String> {
         .map(|(name, value)| format!("{name}: {value}"))
         .collect();
     lines.sort();
-    let text = reply.text();
+    let mut text = reply.text();
+    // The agents whose checks are running at this moment.
+    if let Some((before, rest)) = text.split_once(",\"Pending\":[") {
+        text = format!("{before}{}", rest.split_once(']').unwrap().1);
+    }
     let text = text
         .split_once("\"KnownAfter\"")
         .filter(|_| is_history)
@@ -294,8 +298,13 @@ fn no_response_depends_on_what_a_token_may_not_read() {
             .ok();
     }
     add_hidden(&w, "omega");
+    assert_same(&probes, &before);
+}
+
+/// Fails if a response has changed, or shows something hidden.
+fn assert_same(probes: &[(Api, String)], before: &[Vec<String>]) {
     let mut leaks = BTreeMap::new();
-    for (((api, request), before), after) in probes.iter().zip(&before).zip(observe_all(&probes)) {
+    for (((api, request), before), after) in probes.iter().zip(before).zip(observe_all(probes)) {
         let differs = before
             .iter()
             .zip(&after)
@@ -333,6 +342,89 @@ fn no_response_depends_on_what_a_token_may_not_read() {
         "\n{}",
         leaks.into_values().collect::<Vec<_>>().join("\n")
     );
+}
+
+/// Fills a namespace with things that have this name. Returns the requests that remove them.
+fn add_to_namespace(w: &World, namespace: &str, name: &str) -> Vec<(usize, &'static str, String)> {
+    let (api, meta) = (w.at(1), json!({"owner": name, "value": SECRET_VALUE}));
+    let mut removals = Vec::new();
+    for n in [1, 11] {
+        let check = json!({"TTL": "1h", "Notes": SECRET_VALUE});
+        w.at(n).register(&json!({"Namespace": namespace, "ID": format!("{name}-1"), "Name": name, "Tags": [SECRET_VALUE], "Meta": meta, "Check": check}));
+        removals.push((
+            n,
+            "PUT",
+            format!("/v1/agent/service/deregister/{name}-1?ns={namespace}"),
+        ));
+    }
+    for (kind, field, value) in [
+        ("service-defaults", "Protocol", json!("http")),
+        (
+            "service-intentions",
+            "Sources",
+            json!([{"Name": name, "Action": "allow", "Description": SECRET_VALUE}]),
+        ),
+        (
+            "ingress-gateway",
+            "Listeners",
+            json!([{"Port": 1, "Services": [{"Name": format!("{name}-1")}]}]),
+        ),
+        ("tcp-route", "Parents", json!([{"Name": name}])),
+    ] {
+        api.write_entry(&json!({"Kind": kind, "Namespace": namespace, "Name": name, "Meta": meta, field: value}));
+        removals.push((
+            1,
+            "DELETE",
+            format!("/v1/config/{kind}/{name}?ns={namespace}"),
+        ));
+    }
+    w.until("the hidden service to be in the catalog", || {
+        let checks = api.try_json(&format!("/v1/health/checks/{name}?ns={namespace}"))?;
+        (checks.as_array()?.len() == 2).then_some(())
+    });
+    removals
+}
+
+#[test]
+fn no_response_depends_on_a_namespace_that_a_token_may_not_read() {
+    let w = World::servers(1)
+        .clients(1)
+        .with("-hcl=disable_coordinates = true")
+        .start();
+    add_visible(&w);
+    for name in ["shop", "mail"] {
+        put(&w.at(1), "/v1/namespace", &json!({"Name": name}));
+    }
+    // All that a token could have in `default` before there were namespaces, and all of another namespace.
+    let rules = r#"service_prefix "" { policy = "write" intentions = "write" } node_prefix "" { policy = "read" } mesh = "write"
+        namespace "mail" { policy = "write" }"#;
+    let secret = acl::token(&w.at(1), rules).secret;
+    let removals = add_to_namespace(&w, "shop", "alpha");
+    let mut probes = Vec::new();
+    for request in requests()
+        .iter()
+        .filter(|request| !request.contains(HIDDEN_ID))
+    {
+        let separator = if request.contains('?') { '&' } else { '?' };
+        let in_namespaces =
+            ["shop", "*"].map(|namespace| format!("{request}{separator}ns={namespace}"));
+        for request in in_namespaces
+            .into_iter()
+            .chain([request.replace("alpha", "shop/alpha")])
+        {
+            let is_local = request.starts_with("/v1/agent/") || request.contains("?cached");
+            probes.push((
+                w.at(if is_local { 11 } else { 1 }).with_token(&secret),
+                request,
+            ));
+        }
+    }
+    let before = observe_all(&probes);
+    for (n, method, path) in removals {
+        w.at(n).request(method, &path, b"").unwrap().ok();
+    }
+    add_to_namespace(&w, "shop", "omega");
+    assert_same(&probes, &before);
 }
 
 /// The test above has only idle things that are hidden as a whole. Here a token sees a node or a service, and not all that

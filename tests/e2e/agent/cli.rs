@@ -246,6 +246,7 @@ impl Stage {
         std::fs::create_dir(files.join("shop")).unwrap();
         std::os::unix::fs::symlink(weft(), bin.join("weft")).unwrap();
         for (name, text) in [
+            ("namespace.hcl", "Name = \"shop\""),
             ("value.txt", "blue"),
             ("shop.hcl", "intention \"shop\" \"db\" {}"),
             ("shop/mesh.hcl", "intention \"shop\" \"web\" {}"),
@@ -386,6 +387,14 @@ impl Stage {
     fn play(&self, example: &str) -> Output {
         self.prepare();
         let at = self.world.at(1);
+        for path in ["/v1/namespace/shop", "/v1/namespace/staging"] {
+            match example.starts_with("weft namespace create")
+                || example.starts_with("weft migrate")
+            {
+                false => at.put(path, "{}").unwrap().ok(),
+                true => at.delete(&format!("{path}?force")).unwrap().ok(),
+            };
+        }
         if example.starts_with("weft intention create") {
             for source in ["web", "*"] {
                 let pair = format!("/v1/connect/intentions/exact?source={source}&destination=db");

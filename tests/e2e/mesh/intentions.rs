@@ -180,7 +180,7 @@ fn legacy_ids_and_entries_are_the_same_intentions() {
     );
     for (parameters, status) in [
         ("source=web", 500),
-        ("source=web&destination=ns2/db", 400),
+        ("source=web&destination=part2/ns2/db", 400),
         ("source=web&destination=db", 404),
     ] {
         let path = format!("/v1/connect/intentions/exact?{parameters}");

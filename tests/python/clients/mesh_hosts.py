@@ -31,9 +31,11 @@ class Host(Api):
         return [f"-http-addr={self.address}:8500", f"-token={self.token_of(*services)}"]
 
     def service(self, name, port=1, proxy_port=None, upstreams=None, **config):
-        """A service on this host and its proxy, `NAME-proxy`. `upstreams`: name or name@peer → local port."""
+        """A service (`web` or `shop/web`) on this host and its proxy, `NAME-proxy`. `upstreams`: name or name@peer → local port."""
         own = Api(self.address, self.token_of(name))
-        own.put("/agent/service/register", {"Name": name, "Port": port, "Address": self.address})
+        namespace, _, name = name.rpartition("/")
+        register = "/agent/service/register" + (f"?ns={namespace}" if namespace else "")
+        own.put(register, {"Name": name, "Port": port, "Address": self.address})
         if proxy_port is None:
             return
         bound = []
@@ -44,8 +46,8 @@ class Host(Api):
             bound.append({"DestinationName": other, "LocalBindAddress": self.address, "LocalBindPort": at} | of_peer)
         proxy = {"DestinationServiceName": name, "DestinationServiceID": name, "LocalServiceAddress": self.address,
                  "LocalServicePort": port, "Upstreams": bound, "Config": config}
-        own.put("/agent/service/register", {"Kind": "connect-proxy", "ID": f"{name}-proxy", "Name": f"{name}-sidecar-proxy",
-                                            "Port": proxy_port, "Address": self.address, "Proxy": proxy})
+        own.put(register, {"Kind": "connect-proxy", "ID": f"{name}-proxy", "Name": f"{name}-sidecar-proxy",
+                           "Port": proxy_port, "Address": self.address, "Proxy": proxy})
 
     def intend(self, action, source, destination):
         """The one intention of the pair from now on; no action: none."""

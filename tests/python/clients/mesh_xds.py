@@ -12,13 +12,15 @@ ADDRESS = "127.0.91.9"
 
 
 def sidecar(part, agent, service, admin_port):
-    """The Envoy of a service, started as Nomad and scripts for Consul do it."""
-    arguments = ["connect", "envoy", f"-sidecar-for={service}", "-bootstrap", f"-admin-bind={agent.address}:{admin_port}",
-                 *agent.flags(service)]
+    """The Envoy of a service (`web` or `shop/web`), started as Nomad and scripts for Consul do it."""
+    namespace, _, name = service.rpartition("/")
+    arguments = ["connect", "envoy", f"-sidecar-for={name}", "-bootstrap", f"-admin-bind={agent.address}:{admin_port}",
+                 *agent.flags(service), *([f"-namespace={namespace}"] if namespace else [])]
+    label = service.replace("/", "-")
     written = subprocess.run([part.weft, *arguments], check=True, capture_output=True, text=True)
-    configuration = part.folder / f"{service}-envoy.json"
+    configuration = part.folder / f"{label}-envoy.json"
     configuration.write_text(written.stdout)
-    envoy = part.run(f"{service}-envoy", [ENVOY, "-c", str(configuration), "--concurrency", "1", "--disable-hot-restart", "-l", "warning"])
+    envoy = part.run(f"{label}-envoy", [ENVOY, "-c", str(configuration), "--concurrency", "1", "--disable-hot-restart", "-l", "warning"])
     part.soon(f"Envoy takes the proxy of {service} over", lambda: (agent.carrier(f"{service}-proxy") or "")[:6], "Envoy ")
     return envoy
 
@@ -48,11 +50,24 @@ def xds(part):
     sidecar(part, agent, "near", 19002)
     both_ways(part, agent)
     requests(part, agent)
+    namespaces(part, agent)
     part.report.check("the Envoys have refused nothing", rejected(agent), [])
     far.process.terminate()
     far.process.wait(SOON)
     part.soon("without its Envoy, the agent runs the proxy again", lambda: agent.carrier("far-proxy"), "")
     part.soon("and it works", lambda: agent.call(9101), "far")
+
+
+def namespaces(part, agent):
+    """The same two services in a namespace call each other, and not those of `default`."""
+    agent.put("/namespace/staging", {})
+    part.backend("staging/far", agent.address, 9006)
+    agent.service("staging/far", 9006, 21006)
+    agent.service("staging/near", 9007, 21007, {"far": 9106})
+    agent.put("/config", {"Kind": "service-intentions", "Namespace": "staging", "Name": "far", "Sources": [{"Name": "near", "Action": "allow"}]})
+    sidecar(part, agent, "staging/far", 19006)
+    sidecar(part, agent, "staging/near", 19007)
+    part.soon("Envoys call each other within their namespace", lambda: agent.call(9106), "staging/far")
 
 
 def requests(part, agent):

@@ -342,7 +342,7 @@ class Checks:
             lambda: host.status("cache"),
             "docker.token",
         )
-        rules = 'mesh = "write"\nservice_prefix "" { policy = "write" intentions = "write" }\nnode_prefix "" { policy = "read" }'
+        rules = 'mesh = "write"\nnode_prefix "" { policy = "read" }\nnamespace_prefix "" { service_prefix "" { policy = "write" intentions = "write" } }'
         policy = api.put("/acl/policy", {"Name": "containers", "Rules": rules})
         host.cluster.docker["token"] = api.put(
             "/acl/token", {"Policies": [{"ID": policy["ID"]}]}
@@ -363,6 +363,70 @@ class Checks:
             False,
         )
         host.docker("rm", "-f", "cache")
+
+    def answers(self, name, caller, target, project):
+        """Whether the container `caller` reaches the store of `project` under the name `target`."""
+        self.soon(name, lambda: self.host.curl(caller, target), f"{project}:80")
+
+    def project_rights(self):
+        """Runs with the join token, which has `job` and `live/front`."""
+        host = self.host
+        host.run_in_project("one", "job")
+        host.allow("job", "ledger")
+        self.soon("a project reaches a machine", lambda: host.curl("one-job", "ledger"), "vm:9100")
+        host.run_in_project("live", "job")
+        self.soon(
+            "a namespace that the token may not create",
+            lambda: host.status("live-job"),
+            "closed: the name job belongs to the project one, and weft cannot create the namespace live: the token",
+        )
+        got = host.inside("outside", "curl", "-sm1", "-w%{num_connects} %{exitcode}", host.address("live-job"))
+        self.report.check("it lets nobody in", got in (f"0 {CURL_REJECTED}", f"0 {CURL_TIMED_OUT}") or got, True)
+        host.weft("namespace", "create", "-name", "live")
+        self.soon("a service that it may not register", lambda: host.status("live-job"), "may not register live/job")
+        host.docker("rm", "-f", "one-job", "live-job")
+
+    def projects(self):
+        """All are in one network, so Docker knows both stores by one name."""
+        host = self.host
+        host.run_in_project("live", "store", "allow=front")
+        host.run_in_project("test", "front")
+        until(lambda: host.status("test-front"), "captured")
+        for target in ("store", "store.service.consul", "store.virtual.consul"):
+            self.now(f"{target} is not another project's", host.curl("test-front", target), "Could not resolve")
+        host.run_in_project("test", "store", "allow=front route=test.example")
+        host.run_in_project("live", "front")
+        for project in ("live", "test"):
+            for target in ("store", "store.service.consul", "store.virtual.consul"):
+                self.answers(f"{project} calls its own {target}", f"{project}-front", target, project)
+        self.report.check("each project is split", host.services("live", "test"), ["front", "live/front", "store", "test/store"])
+        self.now("a label allows no other project", host.curl("test-front", "store.service.live.ns.consul"), "curl: (5")
+        self.soon(
+            "a route to a namespace",
+            lambda: subprocess.getoutput(f"curl -sm5 -H 'Host: test.example' {host.agent.address}:8080"),
+            "test:80",
+        )
+        host.docker("rm", "-f", "live-store")
+        until(lambda: host.cluster.operator().get("/catalog/connect/store"), [])
+        lookup = "import socket; print(socket.gethostbyname('store'))"
+        self.now("a called name outlives its last instance", host.inside("live-front", "python3", "-c", lookup), "240.")
+        host.docker("rm", "-f", "live-front")
+        host.restart_agent()
+        host.docker("restart", "-t0", "test-store")
+        self.answers("the first project has gone", "test-front", "store", "test")
+        self.report.check("the second stays where it is", host.services("test"), ["front", "test/store"])
+
+        host.cluster.docker["namespaces"] = True
+        host.restart_agent()
+        host.run_in_project("my_shop", "front")
+        host.run_in_project("my_shop", "store", "allow=front,test/*")
+        self.answers("with the setting", "my_shop-front", "store", "my_shop")
+        self.answers("a project that it has moved", "test-front", "store", "test")
+        self.answers("a call to another namespace", "test-front", "store.service.my--shop.ns.consul", "my_shop")
+        self.now("one that is not allowed", host.curl("my_shop-front", "store.service.test.ns.consul"), "does not allow it")
+        names = ["my--shop/front", "my--shop/store", "test/front", "test/store"]
+        self.report.check("each project is a namespace", host.services("my_shop", "test"), names)
+        host.docker("rm", "-f", "my_shop-front", "my_shop-store", "test-front", "test-store")
 
     def discovery(self):
         host = self.host
@@ -407,18 +471,9 @@ class Checks:
         host = self.host
         host.run("misspelt", "service=cache mseh=true", "redis")
         host.run("wrong-port", "service=cache port=7000 mesh=true", "redis")
-        for project in ("one", "two"):
-            host.run(
-                project,
-                "service=job mesh=true",
-                f"--label=com.docker.compose.project={project}",
-                "redis",
-            )
-            until(lambda name=project: host.status(name))
         for name, finding in [
             ("misspelt", "closed: there is no label weft.mseh"),
             ("wrong-port", "captured: nothing listens at its port 7000"),
-            ("two", "closed: the name job belongs to the project one"),
         ]:
             self.soon(
                 f"the container {name}", lambda name=name: host.status(name), finding
@@ -450,7 +505,7 @@ class Checks:
         self.report.check(
             "closed ports are no finding", "db does not accept" in findings, False
         )
-        host.docker("rm", "-f", "misspelt", "wrong-port", "one", "two", "worker")
+        host.docker("rm", "-f", "misspelt", "wrong-port", "worker")
         self.now(
             "an engine that is gone",
             host.restart_docker(),
@@ -504,7 +559,9 @@ def main():
                 checks.first_millisecond,
                 checks.changes,
                 checks.last_instance,
+                checks.project_rights,
                 checks.declarations,
+                checks.projects,
                 checks.discovery,
                 checks.bad_input,
             ]

@@ -15,7 +15,7 @@ from ..harness.cluster import write_secret
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 ADDRESSES = {"s1": "10.77.0.1", "host": "10.77.0.2", "vm": "10.77.0.3"}
-SERVICES = ["web", "api", "db", "cache", "early", "plain", "job"]
+SERVICES = ["web", "api", "db", "cache", "early", "plain", "job", "live/front", "test/front", "my--shop/front"]
 # Answers with its version. It ends two seconds after SIGTERM, so that no request is on its way.
 SERVER = """
 import http.server, signal, sys, threading, time
@@ -130,6 +130,22 @@ class DockerHost:
             "8000",
             "8001",
         )
+
+    def run_in_project(self, project, service, labels=""):
+        """Starts `PROJECT-SERVICE` as Compose would. It answers with the name of its project."""
+        self.run(
+            f"{project}-{service}",
+            f"mesh=true {labels}",
+            f"--label=com.docker.compose.project={project}",
+            f"--label=com.docker.compose.service={service}",
+            f"--network-alias={service}",
+            "--expose=80",
+            *("python", "python3", "-c", SERVER, project, "80"),
+        )
+
+    def services(self, *projects):
+        containers = self.agent.api.get("/agent/containers")["Containers"]
+        return sorted(name for one in containers if one["Name"].split("-")[0] in projects for name in one["Services"])
 
     def inside(self, name, *command):
         return self.docker("exec", name, *command, check=False)

@@ -1,6 +1,6 @@
 # The resources and data sources of Terraform's provider for Consul. terraform.py adds the provider and the backend.
 #
-# Left out, because only Consul Enterprise has them: namespaces, partitions, licenses, network areas and segments.
+# Left out, because only Consul Enterprise has them: ACL records in namespaces, partitions, licenses, network areas and segments.
 # Left out, because Consul has removed its API: consul_config_entry_v2_exported_services.
 # Left out, because it needs a second cluster: the resource consul_peering.
 
@@ -387,6 +387,88 @@ resource "consul_config_entry_service_intentions" "web" {
   depends_on = [consul_config_entry.proxies]
 }
 
+# A namespace, with names that `default` has too
+
+resource "consul_namespace" "staging" {
+  name        = "staging"
+  description = "Beside production"
+  meta        = { team = "shop" }
+}
+
+resource "consul_acl_policy" "staging" {
+  name  = "staging"
+  rules = <<-RULES
+    namespace "${consul_namespace.staging.name}" {
+      service_prefix "" {
+        policy = "write"
+      }
+    }
+  RULES
+}
+
+resource "consul_service" "staging" {
+  name      = "billing"
+  namespace = consul_namespace.staging.name
+  node      = consul_node.outside.name
+  port      = 8443
+  check {
+    check_id = "billing-http"
+    name     = "Responds"
+    status   = "passing"
+    tcp      = "127.0.0.31:8443"
+    interval = "5s"
+    timeout  = "1s"
+  }
+}
+
+resource "consul_config_entry" "staging" {
+  kind        = "service-resolver"
+  name        = "web"
+  namespace   = consul_namespace.staging.name
+  config_json = jsonencode({ Redirect = { Service = "billing" } })
+  depends_on  = [consul_config_entry.proxies]
+}
+
+resource "consul_config_entry_service_defaults" "staging" {
+  name      = "shop"
+  namespace = consul_namespace.staging.name
+  protocol  = "http"
+  # The provider reads these three blocks whether they were written or not.
+  expose {
+    checks = true
+  }
+  mesh_gateway {
+    mode = "local"
+  }
+  transparent_proxy {
+    outbound_listener_port = 15001
+    dialed_directly        = true
+  }
+}
+
+resource "consul_config_entry_service_intentions" "staging" {
+  name      = "web"
+  namespace = consul_namespace.staging.name
+  dynamic "sources" {
+    for_each = ["default", consul_namespace.staging.name]
+    content {
+      name       = "audit"
+      namespace  = sources.value
+      type       = "consul"
+      precedence = 9
+      action     = "allow"
+    }
+  }
+}
+
+resource "consul_intention" "staging" {
+  source_name           = "web"
+  source_namespace      = consul_namespace.staging.name
+  destination_name      = "db"
+  destination_namespace = consul_namespace.staging.name
+  action                = "allow"
+}
+
 # The cluster
 
 resource "consul_certificate_authority" "built_in" {
@@ -471,6 +553,13 @@ data "consul_service_health" "billing" {
   passing = true
 }
 
+data "consul_service" "staging" {
+  name = consul_service.staging.name
+  query_options {
+    namespace = consul_service.staging.namespace
+  }
+}
+
 data "consul_peering" "east" {
   peer_name = consul_peering_token.east.peer_name
 }
@@ -501,6 +590,7 @@ output "read" {
     nodes            = [contains(data.consul_nodes.all.node_names, "outside"), true]
     services         = [contains(data.consul_services.all.names, "billing"), true]
     service          = [data.consul_service.billing.service[*].node_name, ["outside"]]
+    staging_service  = [data.consul_service.staging.service[*].port, ["8443"]]
     service_health   = [data.consul_service_health.billing.results[*].service[0].port, [443]]
     peering          = [data.consul_peering.east.state, "PENDING"]
     peerings         = [data.consul_peerings.all.peers[*].name, ["east"]]

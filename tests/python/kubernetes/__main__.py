@@ -14,7 +14,7 @@ from .faults import Faults
 from .figures import Figures
 from .gateway_api import Replay
 
-JOURNEY = ["install", "label", "calls", "machine", "gateway", "proxies"]
+JOURNEY = ["install", "label", "calls", "namespaces", "machine", "gateway", "proxies"]
 LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot", "install_again"]
 
 

@@ -37,14 +37,21 @@ class Faults(Journey):
         cluster.apply("other", *workload("web"))
         cluster.rolled_out("other", "deployment/web")
         cluster.kubectl("other", "label", "namespace", "other", "weft/mesh=enabled")
-        self.soon("the same account in another namespace gets an Event", lambda: cluster.events("other"), "NameTaken the name web belongs to the namespace shop")
-        self.soon("and is closed", lambda: cluster.get("mail", "web.other/", "plain"), REJECTED)
+        self.soon("the same account in another namespace gets a name there", lambda: cluster.weft("catalog", "services", "-namespace=other", check=False), "web")
+        self.now("an agent gets no leaf for other names there", cluster.on("node1", *leaf, "127.0.0.1:8500/v1/agent/connect/ca/leaf/db?ns=other"), "Permission denied")
+        cluster.apply("other", manifest("ServiceAccount", "ledger"), manifest("Pod", "ledger", spec=pod_spec("ledger")))
+        self.soon("so does a pod with a machine's name", lambda: cluster.weft("catalog", "services", "-namespace=other"), "ledger")
+        cluster.kubectl("other", "wait", "--for=condition=Ready", "pod/ledger", PATIENCE)
+        call = ["exec", "ledger", "--", "/usr/bin/python3", "/application.py", "get", "db.shop/"]
+        self.now("and has none of the machine's intentions", cluster.kubectl("other", *call, check=False), CLOSED)
+        self.report.check("the weft namespace of a deleted namespace goes", last_result(lambda: "staging" in cluster.weft("namespace", "list"), False), False)
+        cluster.kubectl("other", "annotate", "namespace", "other", "weft/name-suffix=Test")
+        self.soon("a name that is not valid gets an Event", lambda: cluster.events("other"), "InvalidName")
+        self.soon("and its pod is closed", lambda: cluster.get("mail", "web.other/", "plain"), REJECTED)
         # By address, because its name lookups fail too.
         self.now("also for its own calls", cluster.get("web", f"{cluster.address('db')}:8000/", "other"), REJECTED)
-        cluster.apply("other", manifest("ServiceAccount", "ledger"), manifest("Pod", "ledger", spec=pod_spec("ledger")))
-        self.soon("a pod with a machine's name does not start", lambda: cluster.events("other"), "cannot join the mesh: the name ledger belongs to a service outside")
-        cluster.kubectl("other", "annotate", "namespace", "other", "weft/name-suffix=test")
-        self.soon("a suffix gives it a name of its own", lambda: cluster.dig("web-test.service.consul"), cluster.address("web", "other"))
+        cluster.kubectl("other", "annotate", "--overwrite", "namespace", "other", "weft/name-suffix=test")
+        self.soon("a suffix gives it a name in default", lambda: cluster.dig("web-test.service.consul"), cluster.address("web", "other"))
         cluster.kubectl("other", "label", "--overwrite", "namespace", "other", "weft/mesh=permissive")
         self.soon("permissive mode accepts other callers", lambda: cluster.get("mail", "web.other/", "plain"), "web-")
         self.now("also if the server speaks first", cluster.run("mail", "greeting", "web.other", namespace="plain"), "hello")
@@ -163,8 +170,8 @@ class Faults(Journey):
         self.soon("a bad resource gets the reason", lambda: self.condition("shop", "servicedefaults/cart"), "smtp")
         self.now("and the last good entry stays", cluster.get("web", "cart/old/7"), ":8000/new/7")
         intentions = {"destination": {"name": "db"}, "sources": [{"name": name, "action": "allow"} for name in ("web", "ledger")]}
-        cluster.apply("plain", resource("ServiceIntentions", "db", **intentions))
-        self.soon("a resource cannot configure another namespace's name", lambda: self.condition("plain", "serviceintentions/db"), "False the name db belongs")
+        cluster.apply("plain", resource("ServiceIntentions", "db", **intentions | {"destination": {"name": "db", "namespace": "shop"}}))
+        self.soon("a resource cannot configure another namespace's name", lambda: self.condition("plain", "serviceintentions/db"), "False this concerns another namespace")
         cluster.apply("shop", resource("ServiceIntentions", "db", **intentions))
         self.soon("nor replace an entry that was written by other means", lambda: self.condition("shop", "serviceintentions/db"), "migrate-entry")
         cluster.kubectl("shop", "annotate", "serviceintentions/db", "consul.hashicorp.com/migrate-entry=true")
@@ -177,14 +184,14 @@ class Faults(Journey):
 
     def annotations(self):
         cluster, prefix = self.cluster, "consul.hashicorp.com/"
-        wanted = {"connect-inject": "true", "connect-service-upstreams": "db:1234", "transparent-proxy-exclude-inbound-ports": "8001", "enable-metrics": "true"}
+        wanted = {"connect-inject": "true", "connect-service-upstreams": "db.shop:1234", "transparent-proxy-exclude-inbound-ports": "8001", "enable-metrics": "true"}
         cluster.apply("plain", *workload("moved", metadata={"annotations": {prefix + name: value for name, value in wanted.items()}}))
         cluster.weft("intention", "create", "-allow", "moved", "api")
         cluster.rolled_out("plain", "deployment/moved")
         self.soon("an annotated pod joins from any namespace", lambda: cluster.get("moved", "api.shop/", "plain"), "api-")
         self.now("an excluded port is open", cluster.get_from("vm", f"{cluster.address('moved', 'plain')}:8001/"), "moved-")
         self.soon("an annotation without effect gets an Event", lambda: cluster.events("plain"), "no effect in weft: enable-metrics")
-        cluster.kubectl("plain", "annotate", "--overwrite", "pods", "-l", "app=moved", f"{prefix}connect-service-upstreams=api:1234")
+        cluster.kubectl("plain", "annotate", "--overwrite", "pods", "-l", "app=moved", f"{prefix}connect-service-upstreams=api.shop:1234")
         self.soon("an upstream listens in the pod", lambda: cluster.get("moved", "127.0.0.1:1234/", "plain"), "api-")
         cluster.kubectl("plain", "delete", "deployment,service", "moved")
         cluster.apply("shop", manifest("Pod", "misspelt", metadata={"labels": {"weft/mesh": "enable"}}, spec=pod_spec("web")))

@@ -42,6 +42,8 @@ class Journey:
         cluster.apply("shop", *workload("web", "node1"), *workload("db", "node2", service_type="NodePort"), *workload("api", replicas=2))
         cluster.namespace("plain")
         cluster.apply("plain", *workload("mail", "node1"))
+        cluster.namespace("staging")
+        cluster.apply("staging", *workload("web", "node2"))
         began = time.monotonic()
         cluster.helm("install", "--create-namespace", "--set", "sync.toWeft=true,sync.toKubernetes=true")
         print(f"      helm install took {time.monotonic() - began:.0f} s", flush=True)
@@ -83,6 +85,22 @@ class Journey:
         cluster.apply("shop", manifest("ServiceAccount", "batch"), manifest("Job", "batch", "batch/v1", spec=job))
         self.soon("a Job's first call passes, and it ends", lambda: cluster.kubectl("shop", "get", "job", "batch"), "Complete")
         self.report.check("probes pass", [pod["status"]["containerStatuses"][0]["ready"] for pod in cluster.pods("shop", "app")], [True] * 4)
+
+    def namespaces(self):
+        """`staging` has a `web` too, whose name is taken in `default`."""
+        cluster = self.cluster
+        cluster.rolled_out("staging", "deployment/web")
+        own = cluster.pods("staging", "app=web")[0]["metadata"]["name"]
+        cluster.kubectl("staging", "label", "namespace", "staging", "weft/mesh=enabled")
+        cluster.apply("staging", resource("ServiceIntentions", "web", destination={"name": "web"}, sources=[{"name": "web", "action": "allow"}]))
+        self.soon("a second namespace with the same names joins", lambda: cluster.get("mail", "web.staging/", "plain"), CLOSED)
+        for target in ("web", "web.virtual.consul"):
+            self.soon(f"{target} is its own service", lambda to=target: cluster.get("web", f"{to}/", "staging"), own)
+        self.now("the intentions for web in one do not admit the other's", cluster.get("web", "db.shop/", "staging"), CLOSED)
+        self.now("nor the other way round", cluster.get("web", "web.staging/"), CLOSED)
+        cluster.apply("staging", resource("ServiceIntentions", "web", destination={"name": "web"}, sources=[{"name": "shop/*", "action": "allow"}]))
+        self.soon("until shop/* is allowed", lambda: cluster.get("web", "web.staging/"), own)
+        cluster.kubectl("staging", "delete", "namespace", "staging", "--wait=false")
 
     def machine(self):
         cluster = self.cluster

@@ -25,6 +25,7 @@ from .upgrade_machines import (
     cloud_query,
     start_applications,
 )
+from .upgrade_namespaces import check_older_agent
 from .upgrade_users import Data, Use
 
 JOIN = [f"-retry-join={address}" for address in SERVERS.values()]
@@ -36,8 +37,8 @@ READ_REMOTE = "weft kv get -datacenter=dc2 color"
 # What the last release lacks, each with a part of the reason for which it is refused: keys of `server_settings`, and
 # commands. Remove what a release has.
 NEW_SETTINGS: dict[str, str] = {}
-NEW_COMMANDS = {"weft tls ca retire": "weft operator upgrade finalize"}
 FINALIZE = "weft operator upgrade finalize"
+NEW_COMMANDS = {"weft tls ca retire": FINALIZE, "weft namespace create -name staging": FINALIZE}
 # Checks that warn while versions differ.
 VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
 
@@ -80,6 +81,9 @@ class Upgrade:
         for machine in self.machines:
             self.report.check(f"{machine.node} finds one version", await machine.problems(*VERSION_CHECKS), [])
         await self.finish_new_features()
+        await self.install(self.clients[0], self.released)
+        await check_older_agent(self.report, self.clients[0], self.clients[1])
+        await self.verify("a namespace has the same names")
         await self.refuse_downgrade()
         await self.use.end()
         for listener in listeners:

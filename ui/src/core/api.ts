@@ -4,6 +4,8 @@
  * Errors are values, not exceptions, so that each caller decides what they mean. Use `useResource` for data that is shown,
  * and {@link write} for changes.
  */
+import { withKeys } from "./service-name";
+import { inNamespace } from "./namespace";
 import { classifyError, lostAnswer, type ApiError } from "./api-error";
 import { datacenter, inDatacenter, isOfOtherAgent } from "./datacenter";
 import { withQuery } from "./paths";
@@ -35,6 +37,9 @@ export interface RequestOptions {
   cas?: number;
 }
 
+/** Answers that have a namespace beside each name. */
+const CONSUL_FORMS = /^\/v1\/(internal\/ui|health|config|connect\/intentions)\b/;
+
 const READ_MILLIS = 30_000;
 /** Writes may wait for a new leader. */
 const WRITE_MILLIS = 60_000;
@@ -54,7 +59,7 @@ async function request<T>(method: string, path: string, options: RequestOptions)
     const text = `This page comes from an agent of another datacenter. Only the agents in ${datacenter} can answer this: open the web UI there.`;
     return { ok: false, error: { kind: "not-found", status: 0, reason: "", text } };
   }
-  const target = withQuery(inDatacenter(path), { cas: options.cas });
+  const target = withQuery(inDatacenter(inNamespace(path)), { cas: options.cas });
   const timeout = AbortSignal.timeout(options.timeoutMillis ?? READ_MILLIS);
   let response: Response;
   let text: string;
@@ -72,7 +77,8 @@ async function request<T>(method: string, path: string, options: RequestOptions)
     return { ok: false, error: lostAnswer(method, timeout.aborted) };
   }
   if (!response.ok) return { ok: false, error: classifyError(method, response.status, response.headers.get("X-Weft-Reason") ?? "", text) };
-  const data = parseBody(text, response.headers.get("Content-Type") ?? "");
+  const body = parseBody(text, response.headers.get("Content-Type") ?? "");
+  const data = CONSUL_FORMS.test(path) && /"(\w*Namespace|SourceNS)"/.test(text) ? withKeys(body) : body;
   // With `wait-for-proxies`, the usual answer is a part of this one.
   const isRefused = data === false || (typeof data === "object" && data !== null && "Result" in data && data.Result === false);
   if (options.cas !== undefined && isRefused) {

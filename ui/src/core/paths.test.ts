@@ -25,6 +25,11 @@ test("addresses of Consul's UI are read", () => {
   for (const [address = "", ...expected] of cases) assert.deepEqual(parse(address), ["dc1", ...expected], address);
 });
 
+test("a namespace comes before the datacenter", () => {
+  const namespace = (address: string) => parseAddress("/ui/", "dc1", new URL(address, "http://localhost")).namespace;
+  assert.deepEqual(["/ui/dc1/nodes", "/ui/_default/~Shop/dc1/nodes", "/ui/~*/dc1/"].map(namespace), ["default", "shop", "*"]);
+});
+
 test("a pattern selects parts of a path", () => {
   const cases: [string, string, Record<string, string> | undefined][] = [
     ["services", "services", {}],

@@ -1,9 +1,11 @@
 /**
  * Addresses of the UI as pure functions: building, reading and matching them.
  *
- * An address is `CONTENT_PATH DATACENTER/PATH?QUERY`, such as `/ui/dc1/services/web?filter=x`. Addresses of Consul's UI
- * are read too: with a namespace (`/ui/~default/dc1/…`), a partition (`/ui/_default/…`), or behind `#` (`/ui/#/dc1/…`).
+ * An address is `CONTENT_PATH DATACENTER/PATH?QUERY`, such as `/ui/dc1/services/web?filter=x`. A namespace comes before
+ * the datacenter: `/ui/~shop/dc1/…`, or `~*` for all. Other addresses of Consul's UI are read too: with a partition
+ * (`/ui/_default/…`), or behind `#` (`/ui/#/dc1/…`).
  */
+import { DEFAULT_NAMESPACE } from "./service-name";
 
 /** Text that is already encoded, and that {@link url} inserts as it is. */
 export interface EncodedText {
@@ -36,6 +38,7 @@ export function withQuery(address: string, parameters: Record<string, string | n
 /** What an address selects. */
 export interface PageAddress {
   datacenter: string;
+  namespace: string;
   /** Below the datacenter, still encoded, without slashes at the ends of a screen's name: `services/web`. */
   path: string;
   query: URLSearchParams;
@@ -51,11 +54,15 @@ export function parseAddress(contentPath: string, own: string, location: Pick<Lo
   }
   const below = pathname.startsWith(contentPath) ? pathname.slice(contentPath.length) : pathname.replace(/^\//, "");
   const parts = below.split("/");
-  while (parts.length > 1 && /^[_~]/.test(parts[0] ?? "") && parts[0] !== own) parts.shift();
+  let namespace = DEFAULT_NAMESPACE;
+  while (parts.length > 1 && /^[_~]/.test(parts[0] ?? "") && parts[0] !== own) {
+    const scope = decode(parts.shift() ?? "");
+    if (/^~./.test(scope)) namespace = scope.slice(1).toLowerCase();
+  }
   const first = decode(parts[0] ?? "");
   const hasDatacenter = first === own || (parts.length > 1 && !SCREEN_NAMES.has(first));
   if (hasDatacenter) parts.shift();
-  return { datacenter: hasDatacenter ? first : own, path: parts.join("/"), query: new URLSearchParams(search) };
+  return { datacenter: hasDatacenter ? first : own, namespace, path: parts.join("/"), query: new URLSearchParams(search) };
 }
 
 /** First parts of addresses without a datacenter. */

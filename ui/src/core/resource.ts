@@ -7,6 +7,7 @@
 import { signal, type Signal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 
+import { inNamespace } from "./namespace";
 import { read, type ReplyInfo } from "./api";
 import type { ApiError } from "./api-error";
 import { lastDataAt, subscribe, type LiveTopic } from "./live";
@@ -140,7 +141,7 @@ const nothing = new CachedResource("");
 
 /** Shows an answer of the API and follows its changes. Without a path, nothing is read. */
 export function useResource<T>(path: string | undefined, topics: readonly LiveTopic[] = [], options: ResourceOptions = {}): Resource<T> {
-  const resource = path === undefined ? nothing : resourceOf(path);
+  const resource = path === undefined ? nothing : resourceOf(inNamespace(path));
   const every = options.atMostEveryMillis ?? 0;
   useEffect(() => (resource === nothing ? undefined : resource.use(topics, every)), [resource, topics.join(), every]);
   const state = resource.state.value as ResourceState<T>;

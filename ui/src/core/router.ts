@@ -4,9 +4,10 @@
  * Links are ordinary `<a href={link`services/${name}`}>`: clicks on them are handled here. Inside an element with
  * `data-stay`, such as tabs, a click keeps the focus where it is; otherwise it moves to the new screen's heading.
  */
-import { signal } from "@preact/signals";
+import { computed, signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 
+import { DEFAULT_NAMESPACE } from "./service-name";
 import { datacenter } from "./datacenter";
 import { ask } from "./questions";
 import { parseAddress, url, type PageAddress } from "./paths";
@@ -17,9 +18,12 @@ const { contentPath, datacenter: own } = settings;
 /** The address that is shown. */
 export const address = signal<PageAddress>(
   typeof window === "undefined"
-    ? { datacenter, path: "overview", query: new URLSearchParams() }
+    ? { datacenter, namespace: DEFAULT_NAMESPACE, path: "overview", query: new URLSearchParams() }
     : parseAddress(contentPath, own, window.location),
 );
+
+/** The namespace that lists show; `*`: all. */
+export const namespace = computed(() => address.value.namespace);
 
 /** Whether the screen's heading gets the focus as soon as it is drawn. */
 let wantsHeadingFocus = false;
@@ -29,9 +33,9 @@ export function link(texts: TemplateStringsArray, ...values: Parameters<typeof u
   return linkToPath(url(texts, ...values));
 }
 
-/** Address of a path that is already encoded, in this datacenter or another one. */
-export function linkToPath(path: string, to = datacenter): string {
-  return `${contentPath}${encodeURIComponent(to)}/${path}`;
+/** Address of a path that is already encoded, in this datacenter and namespace or other ones. */
+export function linkToPath(path: string, to = datacenter, within = namespace.value): string {
+  return `${contentPath}${within === DEFAULT_NAMESPACE ? "" : url`~${within}/`}${encodeURIComponent(to)}/${path}`;
 }
 
 interface NavigationOptions {
@@ -116,7 +120,7 @@ export function startRouter(): void {
   if (first.path === "" || here.hash.startsWith("#/")) {
     const path = first.path === "" ? "overview" : first.path;
     const query = first.query.toString();
-    window.history.replaceState(null, "", `${contentPath}${encodeURIComponent(first.datacenter)}/${path}${query && `?${query}`}`);
+    window.history.replaceState(null, "", `${linkToPath(path, first.datacenter, first.namespace)}${query && `?${query}`}`);
   } else if (hadToken) {
     window.history.replaceState(null, "", here);
   }

@@ -38,7 +38,7 @@ export function App() {
 }
 
 function CurrentScreen() {
-  const { path } = address.value;
+  const { namespace, path } = address.value;
   const datacenters = useDatacenters();
   const found = useMemo(() => {
     for (const screen of screens) {
@@ -66,5 +66,5 @@ function CurrentScreen() {
     );
   }
   const { screen, parameters } = found;
-  return <screen.component key={screen.path} parameters={parameters} />;
+  return <screen.component key={`${namespace} ${screen.path}`} parameters={parameters} />;
 }

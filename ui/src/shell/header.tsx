@@ -5,6 +5,7 @@ import { settings } from "../core/settings";
 import { openSignIn } from "../core/sign-in";
 import { switchTheme } from "../core/theme";
 import { DatacenterChoice } from "./datacenter-choice";
+import { NamespaceChoice } from "./namespace-choice";
 import { useTokenName } from "./token-name";
 import { SearchBox } from "./search-box";
 
@@ -20,6 +21,7 @@ export function Header() {
         weft
       </a>
       <DatacenterChoice />
+      <NamespaceChoice />
       <SearchBox />
       <LiveState />
       {(settings.aclsEnabled || tokenName) && (

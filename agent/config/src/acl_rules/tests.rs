@@ -153,8 +153,8 @@ fn errors_have_a_position_and_a_correction() {
             "1:9: key has no setting \"b\"; it can only have policy",
         ),
         (
-            "namespace \"default\" { acl = \"read\" }",
-            "1:1: namespace belongs to Consul Enterprise and is not supported: write the rules in it at the top level, because weft has one namespace and one partition",
+            "partition \"default\" { acl = \"read\" }",
+            "1:1: partition belongs to Consul Enterprise and is not supported: write the rules in it at the top level, because weft has one partition",
         ),
         (
             "key \"a\" { policy = \"write\" sentinel { code = \"main = rule { true }\" } }",
@@ -227,6 +227,7 @@ fn any_rule() -> impl Strategy<Value = AclRule> {
             prefix,
             access,
             intentions: intentions.unwrap_or_default(),
+            ..AclRule::default()
         }
     });
     let without_label = (prop::sample::select(UNLABELLED.to_vec()), any_access());

@@ -105,6 +105,7 @@ fn docker(raw: super::raw::RawDocker) -> Option<super::runtime::DockerConfig> {
         .then(|| super::runtime::DockerConfig {
             socket: given(raw.socket).map(|path| path.trim_start_matches("unix://").into()),
             capture_socket: given(raw.capture_socket).map(PathBuf::from),
+            namespaces: raw.namespaces.unwrap_or(false),
             token: given(raw.token).map(Secret::new),
         })
 }

@@ -2,10 +2,14 @@
 //!
 //! Never: comes from a file or a request. A client that could name a namespace would get into that container's network.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+
+/// Key in the metadata of an instance; the value is [`ContainerProject::name`].
+pub const PROJECT_META: &str = "weft-project";
 
 /// Marks a registration that the agent has made for a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,9 +32,25 @@ pub struct ContainerNetwork {
     pub resolver: Option<Ipv4Addr>,
     /// Calls of other containers to these addresses go to its service.
     pub addresses: Vec<IpAddr>,
+    /// `None`: the names that it looks up are those of `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<ContainerProject>,
     /// Pods are not saved with the registrations.
     #[serde(skip)]
     pub pod: Option<PodOrigin>,
+}
+
+/// The Compose project or Kubernetes namespace whose services a name without a namespace means.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ContainerProject {
+    pub name: String,
+    /// Empty: it has none. Some or all of its services may be in `default` nevertheless.
+    pub namespace: String,
+    /// Names that the project has even while they have no instance.
+    pub services: BTreeSet<String>,
+    /// Whether other projects may call this container by the name of its service.
+    pub is_shared: bool,
 }
 
 /// A proxy of a pod, which has one for each of its names.

@@ -9,6 +9,7 @@ pub mod check_json;
 pub mod check_parse;
 mod container;
 mod fields;
+mod namespace;
 mod script_check_policy;
 mod service;
 pub mod service_parse;
@@ -28,7 +29,7 @@ pub use check::{
     OsServiceCheck, SCRIPT_TIMEOUT_DEFAULT, ScriptCheck, TIMEOUT_DEFAULT, TargetTls, TcpCheck,
     UdpCheck,
 };
-pub use container::{ContainerNetwork, ContainerOrigin, PodOrigin};
+pub use container::{ContainerNetwork, ContainerOrigin, ContainerProject, PROJECT_META, PodOrigin};
 pub use fields::{ObjectReader, UnknownKeys};
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};
 pub use service::{DefinitionError, ServiceDefinition};

@@ -10,6 +10,7 @@ use weft_proto::v1;
 use super::check::CheckDefinition;
 use super::check_parse::parse_check;
 use super::fields::UnknownKeys;
+use super::namespace;
 use super::service_parse::{self, prefix_check_error};
 
 /// Why a definition is invalid. Nothing changed; the user must correct the definition.
@@ -93,7 +94,18 @@ impl ServiceDefinition {
     /// Errors: [`DefinitionError`], whose text is the body of the 400 response, as in Consul.
     /// Source: Consul HTTP API, "Register Service".
     pub fn parse(value: &Value, unknown: UnknownKeys) -> Result<Self, DefinitionError> {
-        service_parse::parse(value, unknown)
+        Self::parse_in("", value, unknown)
+    }
+
+    /// As [`Self::parse`]; a definition without `Namespace` is in `requested`. Names and ids become keys.
+    ///
+    /// Errors: as there.
+    pub fn parse_in(
+        requested: &str,
+        value: &Value,
+        unknown: UnknownKeys,
+    ) -> Result<Self, DefinitionError> {
+        service_parse::parse(requested, value, unknown)
     }
 
     /// Validates the named ports of a service that is registered directly in the catalog, and sets `port` to the
@@ -111,6 +123,17 @@ impl CheckDefinition {
     ///
     /// Errors: [`DefinitionError`], whose text is the body of the 400 response, as in Consul.
     pub fn parse(value: &Value, unknown: UnknownKeys) -> Result<Self, DefinitionError> {
+        Self::parse_in("", value, unknown)
+    }
+
+    /// As [`Self::parse`]; a check without `Namespace` belongs to a service in `requested`. Its ids become keys.
+    ///
+    /// Errors: as there.
+    pub fn parse_in(
+        requested: &str,
+        value: &Value,
+        unknown: UnknownKeys,
+    ) -> Result<Self, DefinitionError> {
         let mut check = parse_check("", value, unknown).map_err(prefix_check_error)?;
         if check.name.is_empty() {
             return Err(DefinitionError::invalid(
@@ -121,6 +144,13 @@ impl CheckDefinition {
         if check.id.is_empty() {
             check.id.clone_from(&check.name);
         }
+        let namespace = namespace::of_definition(value, requested)?;
+        if !namespace.is_empty() && check.service_id.is_empty() {
+            return Err(namespace::invalid(
+                "a check without a ServiceID belongs to the node, which is in the namespace default",
+            ));
+        }
+        namespace::move_check(&mut check, &namespace);
         Ok(check)
     }
 }

@@ -17,7 +17,7 @@ use super::check::CheckDefinition;
 use super::check_parse::parse_check;
 use super::fields::{ObjectReader, UnknownKeys, normalized_key};
 use super::service::{DefinitionError, ServiceDefinition};
-use super::sidecar;
+use super::{namespace, sidecar};
 
 const META_PAIRS_MAX: usize = 64;
 const META_KEY_MAX: usize = 128;
@@ -39,16 +39,27 @@ const KINDS: [&str; 6] = [
     "api-gateway",
 ];
 
-pub fn parse(value: &Value, unknown: UnknownKeys) -> Result<ServiceDefinition, DefinitionError> {
+pub(super) fn parse(
+    requested: &str,
+    value: &Value,
+    unknown: UnknownKeys,
+) -> Result<ServiceDefinition, DefinitionError> {
     let mut fields = ObjectReader::open("", value, unknown)?;
+    let namespace = namespace::of_definition(value, requested)?;
     let (service, nested) = record(&mut fields, unknown, "")?;
     let mut definition = complete(fields, service, unknown)?;
     judge_reachable(&definition.service)?;
     definition.service = with_tagged_address(definition.service);
     if let Some(nested) = nested {
         let sidecar = sidecar::parse(&definition, nested, unknown)?;
+        if namespace::of_definition(nested, &namespace)? != namespace {
+            return Err(namespace::invalid(
+                "a SidecarService is in the namespace of its service",
+            ));
+        }
         definition.sidecar = Some(Box::new(sidecar));
     }
+    namespace::move_service(&mut definition, &namespace)?;
     Ok(definition)
 }
 
@@ -590,7 +601,7 @@ pub fn prefix_check_error(error: DefinitionError) -> DefinitionError {
     }
 }
 
-/// Returns the registration body of `service`, with sorted keys. [`parse`] converts it back to the same record.
+/// Returns the registration body of `service`, with sorted keys. `parse` converts it back to the same record.
 pub fn to_value(service: &v1::Service, token: &str) -> Value {
     let addresses: BTreeMap<_, _> = service
         .tagged_addresses
@@ -603,7 +614,7 @@ pub fn to_value(service: &v1::Service, token: &str) -> Value {
         .map(|port| json!({"Name": port.name, "Port": port.port, "Default": port.default}))
         .collect();
     let mesh = |text: &str| serde_json::from_str::<Value>(text).unwrap_or(Value::Null);
-    json!({
+    let mut value = json!({
         "ID": service.id,
         "Name": service.name,
         "Tags": service.tags,
@@ -621,7 +632,11 @@ pub fn to_value(service: &v1::Service, token: &str) -> Value {
         "Proxy": mesh(&service.proxy_json),
         "Connect": mesh(&service.connect_json),
         "Token": token,
-    })
+    });
+    if !service.namespace.is_empty() {
+        value["Namespace"] = json!(service.namespace);
+    }
+    value
 }
 
 #[cfg(test)]
@@ -636,7 +651,7 @@ mod tests {
     fn every_field_that_is_read_is_in_the_table_of_effects() {
         let read = || READ.with_borrow(Clone::clone);
         let mut tried = BTreeSet::from([String::new()]);
-        drop(parse(&json!({"Name": "x"}), UnknownKeys::Ignore));
+        drop(parse("", &json!({"Name": "x"}), UnknownKeys::Ignore));
         while let Some(field) = read().difference(&tried).next().cloned() {
             // Checks have a separate parser, and a sidecar has the same fields as a service.
             let is_other = field.starts_with("Check") || field.contains("SidecarService");
@@ -645,7 +660,7 @@ mod tests {
                 let nested = names.fold(inside, |inside, name| json!({ name: inside }));
                 let mut registration = nested;
                 registration["Name"] = json!("x");
-                drop(parse(&registration, UnknownKeys::Ignore));
+                drop(parse("", &registration, UnknownKeys::Ignore));
             }
             tried.insert(field);
         }

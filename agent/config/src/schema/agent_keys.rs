@@ -75,6 +75,7 @@ pub(crate) const TOP: &[SchemaKey] = &[
         Section(&[
             key("capture_socket", Text),
             key("enabled", Bool),
+            key("namespaces", Bool),
             key("socket", Text),
             key("token", Text),
         ]),

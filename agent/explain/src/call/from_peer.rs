@@ -28,7 +28,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
             .mended_by("weft peering list"),
     }];
     let is_exported = reader.exported_services().any(|exported| {
-        (exported.name == "*" || exported.name.eq_ignore_ascii_case(destination))
+        weft_catalog::mesh::stands_for(&exported.name, destination)
             && exported
                 .consumers
                 .iter()
@@ -46,15 +46,10 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
             )),
     });
     let found = reader.intentions_of(destination);
-    let [exact, any] = found.rows.map(|entry| entry.map(|entry| &**entry));
-    let decision = decide(
-        (exact, any),
-        caller,
-        cluster.default_policy,
-        found.index.get(),
-    );
+    let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
+    let decision = decide(entries, caller, cluster.default_policy, found.index.get());
     let is_allowed =
-        decision.allowed || RequestRules::new(exact, any).may_allow(caller, cluster.default_policy);
+        decision.allowed || RequestRules::new(entries).may_allow(caller, cluster.default_policy);
     steps.push(match is_allowed {
         true => INTENTION.ok(format!(
             "the intentions allow {service} of {peer} to call {destination}"
@@ -64,7 +59,7 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
                 "no intention allows {service} of the peer {peer} to call {destination}"
             ))
             .because(decision.reason)
-            .decided_by(exact)
+            .decided_by(entries[0])
             .mended_by(change_entry(
                 reader,
                 Kind::ServiceIntentions,

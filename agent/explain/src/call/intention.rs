@@ -7,9 +7,11 @@ use serde_json::{Value, json};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::{
-    ANY_SERVICE, CallingService, IntentionDecision, decide, intentions, is_in_audit_mode,
+    ANY_SERVICE, CallingService, EVERY_SERVICE, IntentionDecision, decide, intentions,
+    is_in_audit_mode, is_wildcard,
 };
 use weft_catalog::request_conditions::RequestAttributes;
+use weft_proto::service_name::ServiceName;
 
 use super::{CallCase, combined};
 use crate::explanation::ExplainStep;
@@ -58,12 +60,12 @@ fn decision(
 ) -> IntentionDecision {
     let cluster = &case.facts.cluster;
     let found = cluster.reader.intentions_of(service);
-    let [exact, any] = found.rows.map(|entry| entry.map(|entry| &**entry));
+    let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
     let caller = CallingService::local(&case.caller.name);
     let (default, floor) = (cluster.default_policy, found.index.get());
     match request.filter(|_| is_http(case)) {
-        Some(request) => RequestRules::new(exact, any).decide(caller, request, default, floor),
-        None => decide((exact, any), caller, default, floor),
+        Some(request) => RequestRules::new(entries).decide(caller, request, default, floor),
+        None => decide(entries, caller, default, floor),
     }
 }
 
@@ -96,10 +98,10 @@ fn intentions_unknown(case: &CallCase<'_>, service: &str) -> Option<ExplainStep>
 fn some_requests(case: &CallCase<'_>, service: &str, decision: &IntentionDecision) -> ExplainStep {
     let cluster = &case.facts.cluster;
     let found = cluster.reader.intentions_of(service);
-    let [exact, any] = found.rows.map(|entry| entry.map(|entry| &**entry));
+    let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
     let caller = CallingService::local(&case.caller.name);
     let rule = rule_name(decision);
-    if RequestRules::new(exact, any).may_allow(caller, cluster.default_policy) {
+    if RequestRules::new(entries).may_allow(caller, cluster.default_policy) {
         let text = format!(
             "the intention {rule} allows some requests; add -method and -path for a certain one"
         );
@@ -205,6 +207,12 @@ fn judged(
                 ("Protocol", json!("http")),
             ),
         ),
+        "intention.deny" if is_of_other_namespace(caller, decision) => (
+            format!(
+                "the intention {rule} also denies callers of other namespaces, such as {caller}"
+            ),
+            allow(caller, service, false),
+        ),
         "intention.deny" => (
             format!("the intention {rule} denies {caller} to call {service}"),
             allow(caller, service, replaces),
@@ -234,6 +242,15 @@ fn judged(
         .mended_by(remedy)
 }
 
+/// Whether the deciding source is a wildcard that does not stand for the caller, and closes the destination all the same.
+fn is_of_other_namespace(caller: &str, decision: &IntentionDecision) -> bool {
+    let source = decision
+        .matched
+        .as_ref()
+        .map(|rule| ServiceName::parse(&rule.source));
+    source.is_some_and(|source| !source.covers(ServiceName::parse(caller)))
+}
+
 fn change_intentions(
     case: &CallCase<'_>,
     decision: &IntentionDecision,
@@ -242,6 +259,12 @@ fn change_intentions(
     let destination = decision.matched.as_ref();
     let destination = destination.map_or(ANY_SERVICE, |rule| &rule.destination);
     let reader = case.facts.cluster.reader;
+    // This entry may name services of every namespace.
+    if destination == EVERY_SERVICE {
+        return format!(
+            "weft config read -kind service-intentions -name '{EVERY_SERVICE}' # correct it, then: weft config write FILE"
+        );
+    }
     change_entry(reader, Kind::ServiceIntentions, destination, change)
 }
 
@@ -262,24 +285,45 @@ fn permit(entry: &mut Value, decision: &IntentionDecision, (method, path): (&str
     }
 }
 
-/// An intention that names a service like the caller or the called one, but not these.
+/// An intention that names a service like the caller or the called one, but not these, or the caller's name in another
+/// namespace.
 fn misspelt_intention(case: &CallCase<'_>, service: &str) -> Option<String> {
     let reader = case.facts.cluster.reader;
     let caller = case.caller.name.as_str();
-    let is_unknown =
-        |name: &&str| *name != ANY_SERVICE && reader.health_rows(name).next().is_none();
+    let is_shown = |name: &&str| {
+        ServiceName::parse(name).is_in_default() || (case.facts.cluster.shows_service)(name)
+    };
+    let is_unknown = |name: &&str| {
+        !is_wildcard(name) && is_shown(name) && reader.health_rows(name).next().is_none()
+    };
     let own = reader.config_entry(Kind::ServiceIntentions, service).rows;
     let own = own.and_then(|entry| intentions(entry));
     let sources = own.into_iter().flat_map(|entry| &entry.sources);
+    let allowed = sources
+        .clone()
+        .filter(|source| source.peer.is_empty() && source.action != "deny");
+    let mut allowed = allowed
+        .map(|source| source.name.as_str())
+        .filter(is_shown)
+        .map(ServiceName::parse);
+    let wanted = ServiceName::parse(caller);
+    if let Some(other) = allowed.find(|other| {
+        !other.is_in(wanted.namespace()) && wanted.sibling(other.name()).covers(wanted)
+    }) {
+        return Some(format!(
+            "and the one for {other} is about the namespace {}",
+            other.namespace()
+        ));
+    }
     let sources = sources.map(|source| source.name.as_str());
-    if let Some(name) = similar::names(caller, sources.filter(is_unknown)).first() {
+    if let Some(name) = similar::services(caller, sources.filter(is_unknown)).first() {
         return Some(format!(
             "but there is one for {name}, which is not registered"
         ));
     }
     let entries = reader.config_entries(Kind::ServiceIntentions).rows;
     let names = entries.iter().map(|entry| entry.name.as_str());
-    let similar = similar::names(service, names.filter(is_unknown));
+    let similar = similar::services(service, names.filter(is_unknown));
     let name = similar.first()?;
     Some(format!(
         "but there is one to {name}, which is not registered"

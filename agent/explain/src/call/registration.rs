@@ -10,7 +10,7 @@ use crate::counted_noun::counted;
 use crate::explanation::ExplainStep;
 use crate::facts::ClusterFacts;
 use crate::presence::ServicePresence;
-use crate::remedy::shell_word;
+use crate::remedy::{shell_word, two_services};
 use crate::similar;
 use crate::step_kind::{CALLER, DESTINATION, SERVERS, StepKind};
 
@@ -167,11 +167,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
         true => (*meant, case.facts.destination),
         false => (case.facts.caller, *meant),
     };
-    let remedy = format!(
-        "weft explain call {} {}",
-        shell_word(caller),
-        shell_word(destination)
-    );
+    let remedy = format!("weft explain call {}", two_services(caller, destination));
     kind.failed(text)
         .because("call.unknown_service")
         .mended_by(remedy)
@@ -215,7 +211,9 @@ fn misnamed_proxy(
     let mut instances = instances.filter(|instance| (cluster.shows_node)(&instance.node.name));
     instances.find_map(|instance| {
         let neighbours = cluster.reader.node_services(&instance.node.name).rows;
-        let mut proxies = neighbours.iter().filter(|one| one.kind == CONNECT_PROXY);
+        let mut proxies = neighbours
+            .iter()
+            .filter(|one| one.kind == CONNECT_PROXY && one.namespace == instance.service.namespace);
         proxies.find_map(|proxy| {
             let registration = ProxyRegistration::from_service(proxy).ok()?;
             let represented = registration.destination_name;
@@ -225,7 +223,7 @@ fn misnamed_proxy(
             let is_unknown = cluster.reader.health_rows(&represented).next().is_none();
             let is_similar = || {
                 let names = std::iter::once(represented.as_str());
-                !similar::names(&service.name, names).is_empty()
+                !similar::services(&service.name, names).is_empty()
             };
             let is_meant = is_its || is_unknown && is_similar();
             is_meant.then(|| (proxy.id.clone(), represented.clone()))

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration, RegisteredUpstream};
 use weft_mesh::{ChainSummary, summarize_chain, upstream_label};
+use weft_proto::service_name::ServiceName;
 
 use super::{CallCase, combined};
 use crate::explanation::ExplainStep;
@@ -245,12 +246,17 @@ fn missing(
     let unknown = upstreams
         .map(|upstream| upstream.name.as_str())
         .filter(|name| reader.health_rows(name).next().is_none());
-    if let Some(misspelt) = similar::names(destination, unknown).first() {
+    let called = ServiceName::parse(destination);
+    if let Some(misspelt) = similar::services(destination, unknown).first() {
         let text = format!(
             "{caller} on {node} has no upstream {destination}, but one to {misspelt}, which is not registered"
         );
+        let (field, right) = match ServiceName::parse(misspelt).is_in(called.namespace()) {
+            true => ("destination_name", called.name()),
+            false => ("destination_namespace", called.namespace()),
+        };
         let remedy = format!(
-            "correct destination_name of the upstream {misspelt} to {destination}, and register {caller} again"
+            "correct {field} of the upstream {misspelt} to {right}, and register {caller} again"
         );
         return UPSTREAM
             .failed(text)
@@ -265,8 +271,13 @@ fn missing(
     let port = ports
         .max()
         .map_or(FIRST_PORT, |port| port.saturating_add(1));
+    let name = called.name();
+    let namespace = match called.is_in(ServiceName::parse(caller).namespace()) {
+        true => String::new(),
+        false => format!(", destination_namespace = {:?}", called.namespace()),
+    };
     let remedy = format!(
-        "add {{ destination_name = {destination:?}, local_bind_port = {port} }} to proxy.upstreams of {caller}, and register it again"
+        "add {{ destination_name = {name:?}{namespace}, local_bind_port = {port} }} to proxy.upstreams of {caller}, and register it again"
     );
     UPSTREAM
         .failed(format!("{caller} on {node} has no upstream {destination}"))

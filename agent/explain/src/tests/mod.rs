@@ -3,6 +3,7 @@
 mod calls;
 mod locks;
 mod names;
+mod namespaces;
 mod observations;
 mod outside;
 mod peers;

@@ -5,6 +5,7 @@ use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::DefaultPolicy;
 use weft_catalog::{CLUSTER_VERSION_MAX, Catalog, CatalogState, ReadTrace, StateReader};
 use weft_proto::ids::{LogIndex, UnixMillis};
+use weft_proto::service_name::{ServiceName, key_in, parse_namespace};
 use weft_proto::v1::{self, peering_command::Change, stamped::Command};
 
 use crate::{CallFacts, ClusterFacts, Explanation, explain_call};
@@ -61,8 +62,11 @@ impl TestWorld {
         world
     }
 
-    fn register(&mut self, node: &'static str, name: &str, upstreams: Value) {
+    /// `name` is a key.
+    pub(super) fn register(&mut self, node: &'static str, name: &str, upstreams: Value) {
+        let own = ServiceName::parse(name);
         let service = v1::Service {
+            namespace: parse_namespace(own.namespace()).unwrap(),
             id: name.to_owned(),
             name: name.to_owned(),
             port: 9_090,
@@ -93,8 +97,16 @@ impl TestWorld {
         };
         self.checks.extend([
             check("serfHealth".to_owned(), "", ""),
-            check(format!("check:{name}"), name, "tcp"),
-            check(format!("alias:{name}"), &sidecar.id, "alias"),
+            check(
+                key_in(own.namespace(), &format!("check:{}", own.name())),
+                name,
+                "tcp",
+            ),
+            check(
+                key_in(own.namespace(), &format!("alias:{}", own.name())),
+                &sidecar.id,
+                "alias",
+            ),
         ]);
         let observed = v1::ObservedProxy {
             id: sidecar.id.clone(),
@@ -299,6 +311,20 @@ impl TestWorld {
 
     fn commands(&self) -> Vec<Command> {
         let mut commands = Vec::new();
+        let version = Command::ClusterVersion(v1::ClusterVersion {
+            version: CLUSTER_VERSION_MAX,
+        });
+        let mut services = self.services.iter();
+        if let Some((_, service)) = services.find(|(_, service)| !service.namespace.is_empty()) {
+            let namespace = v1::NamespaceCommand {
+                verb: v1::NamespaceVerb::Set.into(),
+                namespace: Some(v1::Namespace {
+                    name: service.namespace.clone(),
+                    ..v1::Namespace::default()
+                }),
+            };
+            commands.extend([version.clone(), Command::Namespace(namespace)]);
+        }
         for (node, service) in &self.services {
             let checks = self.checks.iter().filter(|check| {
                 check.node == *node
@@ -322,9 +348,7 @@ impl TestWorld {
                 entry: Some(entry.row()),
             }));
         }
-        commands.push(Command::ClusterVersion(v1::ClusterVersion {
-            version: CLUSTER_VERSION_MAX,
-        }));
+        commands.push(version);
         let peerings = self.peerings.iter().cloned().map(|change| {
             Command::Peering(v1::PeeringCommand {
                 change: Some(change),

@@ -7,7 +7,9 @@
 use std::fmt::Write as _;
 
 use http::StatusCode;
-use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclAccess, AclResource, Authorizer, MatchedRule};
+use weft_catalog::acl::{
+    ANONYMOUS_ACCESSOR, AclAccess, AclResource, Authorizer, MatchedRule, identity,
+};
 use weft_proto::v1::{self, AclRuleAccess, AclRuleResource};
 
 use super::permission_check::PermissionCheck;
@@ -116,7 +118,13 @@ fn identity_flag(datacenter: &str, check: &PermissionCheck) -> Option<String> {
     // In other names, a shell would find more than a name.
     let is_plain = |name: &&str| {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-        !name.is_empty() && name.bytes().all(plain)
+        let parts = if check.resource.has_namespaces() {
+            2
+        } else {
+            1
+        };
+        name.splitn(parts, '/')
+            .all(|part| !part.is_empty() && part.bytes().all(plain))
     };
     let name = name.filter(is_plain)?;
     match (check.resource, check.access) {
@@ -157,7 +165,7 @@ fn granting_rule(check: &PermissionCheck) -> v1::AclRule {
     } else {
         rule.set_access(access);
     }
-    rule
+    identity::in_namespace_of_label(rule)
 }
 
 fn rule_resource(resource: AclResource) -> AclRuleResource {

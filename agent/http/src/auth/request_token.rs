@@ -58,7 +58,8 @@ fn bearer_token(authorization: &str) -> Option<&str> {
 }
 
 /// The routes that `weft run` and `weft services` need.
-const REGISTRATION_ROUTES: [&str; 4] = [
+const REGISTRATION_ROUTES: [&str; 5] = [
+    "/v1/namespaces",
     "/v1/agent/service/register",
     "/v1/agent/service/deregister/",
     "/v1/agent/service/maintenance/",
@@ -87,7 +88,7 @@ impl HttpApi {
         let sent = sent_token(query, headers);
         let default_token = if sent.is_empty() && !is_forwarded {
             self.default_token()
-                .or_else(|| self.machine_token(route, headers, client))
+                .or_else(|| self.machine_token(route.path, headers, client))
         } else {
             None
         };
@@ -120,13 +121,13 @@ impl HttpApi {
 
     /// The token for a program on this machine that registers a service without one (`acl.local_registration`). It opens
     /// no other route, so such a program gets no private key.
-    fn machine_token(
+    pub(crate) fn machine_token(
         &self,
-        route: &ApiRoute,
+        path: &str,
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Option<Arc<str>> {
-        if !self.config.local_registration || !REGISTRATION_ROUTES.contains(&route.path) {
+        if !self.config.local_registration || !REGISTRATION_ROUTES.contains(&path) {
             return None;
         }
         // A reverse proxy on this machine brings the requests of others.

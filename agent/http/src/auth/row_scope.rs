@@ -60,7 +60,12 @@ impl ApiCall {
             let (some, all) = authorizer.reads_keys_below(&name);
             return Some((resource, some, all));
         }
-        let is_allowed = authorizer.allows(resource, &name, AclAccess::Read).allowed;
+        let service = str::from_utf8(&name)
+            .ok()
+            .filter(|_| resource == AclResource::Service);
+        let service = service.map(|key| self.qualified_name(key));
+        let name = service.as_ref().map_or(&*name, |name| name.as_bytes());
+        let is_allowed = authorizer.allows(resource, name, AclAccess::Read).allowed;
         Some((resource, is_allowed, is_allowed))
     }
 
@@ -122,7 +127,7 @@ impl ApiCall {
         read.any(|(resource, access)| match named {
             Some((AclResource::Key, _, all)) => !all,
             Some((named, _, all)) if named == *resource => !all,
-            _ => !authorizer.allows_all(*resource, *access),
+            _ => !authorizer.allows_all_in(self.namespace(), *resource, *access),
         })
     }
 }

@@ -17,6 +17,7 @@ use weft_client::datacenters::RemoteDatacenters;
 use weft_config::definition::ServiceDefinition;
 use weft_config::definition::service_parse::check_meta;
 use weft_proto::json::{JsonObject, JsonWriter, decode, input, records};
+use weft_proto::service_name::{ServiceName, qualified};
 use weft_proto::v1::{self, stamped::Command};
 
 use super::catalog_permissions::{authorize_deregister, authorize_register};
@@ -38,7 +39,7 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
-    let mut register = input::register(&object)?;
+    let mut register = input::register(&object, call.namespace())?;
     let node = register.node.get_or_insert_default();
     if node.name.is_empty() || (node.address.is_empty() && !register.skip_node_update) {
         return Err(ApiError::bad_request(
@@ -85,7 +86,7 @@ pub(crate) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> 
     };
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
-    let deregister = input::deregister(&object)?;
+    let deregister = input::deregister(&object, call.namespace())?;
     if deregister.node.is_empty() {
         return Err(ApiError::bad_request(
             "catalog.node.missing",
@@ -182,8 +183,14 @@ pub(crate) async fn services(call: ApiCall) -> Result<ApiReply, ApiError> {
         let mut json = JsonWriter::with_capacity(answer.rows.len() * 48 + 2);
         json.object(|json| {
             for (name, tags) in &answer.rows {
-                if call.guard.may_read(AclResource::Service, name.as_bytes()) {
-                    json.dynamic_key(name).strings(tags);
+                let service = pass.reader.service_name(name);
+                let qualified = qualified(service.namespace(), name);
+                if call.lists(service)
+                    && call
+                        .guard
+                        .may_read(AclResource::Service, qualified.as_bytes())
+                {
+                    json.dynamic_key(call.listed_name(name)).strings(tags);
                 }
             }
         });
@@ -251,9 +258,10 @@ async fn instances(call: ApiCall, whose: InstanceScope) -> Result<ApiReply, ApiE
             let shown = rows.iter().filter(|row| {
                 selection.matches_instance(row.node, row.service)
                     && selection.matches_filter(*row)
-                    && call
-                        .guard
-                        .may_read(AclResource::Service, row.service.name.as_bytes())
+                    && call.guard.may_read(
+                        AclResource::Service,
+                        row.service.qualified_name().as_bytes(),
+                    )
                     && call
                         .guard
                         .may_read(AclResource::Node, row.node.name.as_bytes())
@@ -298,10 +306,13 @@ pub(crate) async fn gateway_services(call: ApiCall) -> Result<ApiReply, ApiError
 /// Writes the link between a gateway and a service. Empty fields are left out, as in Consul.
 fn write_link(json: &mut JsonWriter, link: &GatewayService<'_>) {
     json.object(|json| {
-        json.key("Gateway")
-            .object(|json| json.key("Name").string(link.gateway));
-        json.key("Service")
-            .object(|json| json.key("Name").string(&link.service));
+        for (member, key) in [("Gateway", link.gateway), ("Service", &link.service)] {
+            let name = ServiceName::parse(key);
+            json.key(member).object(|json| {
+                json.key("Name").string(name.name());
+                records::namespace(json, name.namespace());
+            });
+        }
         json.key("GatewayKind").string(link.kind.as_str());
         if link.port != 0 {
             json.key("Port").number(link.port.into());
@@ -375,10 +386,11 @@ async fn one_node(call: ApiCall, shape: NodeServicesForm) -> Result<ApiReply, Ap
         };
         let services = pass.reader.node_services(name).rows;
         let shown = services.iter().filter(|service| {
-            selection.matches_filter(&****service)
+            call.lists(service.service_name())
+                && selection.matches_filter(&****service)
                 && call
                     .guard
-                    .may_read(AclResource::Service, service.name.as_bytes())
+                    .may_read(AclResource::Service, service.qualified_name().as_bytes())
         });
         let mut json = JsonWriter::with_capacity(512 + services.len() * 768);
         json.object(|json| {
@@ -390,7 +402,11 @@ async fn one_node(call: ApiCall, shape: NodeServicesForm) -> Result<ApiReply, Ap
                 }),
                 NodeServicesForm::Map => json.key("Services").object(|json| {
                     for service in shown {
-                        records::service_of(json.dynamic_key(&service.id), service, peer);
+                        records::service_of(
+                            json.dynamic_key(call.listed_name(&service.id)),
+                            service,
+                            peer,
+                        );
                     }
                 }),
             }

@@ -66,7 +66,7 @@ fn authorize_service(
     node: &str,
     service: &v1::Service,
 ) -> Result<(), ApiError> {
-    write(call, AclResource::Service, &service.name)?;
+    write(call, AclResource::Service, &service.qualified_name())?;
     // The id may belong to an existing service with another name.
     write_service(call, reader, node, &service.id)?;
     if mesh::needs_mesh_write(service, reader.txn_service(node, service).map(|row| &**row)) {
@@ -142,10 +142,11 @@ fn write_service(
         ..v1::Service::default()
     };
     match reader.txn_service(node, &wanted) {
-        Some(stored) => {
-            call.guard
-                .require_for_id(AclResource::Service, (&stored.name, id), AclAccess::Write)
-        }
+        Some(stored) => call.guard.require_for_id(
+            AclResource::Service,
+            (&stored.qualified_name(), id),
+            AclAccess::Write,
+        ),
         None => Ok(()),
     }
 }
@@ -157,7 +158,7 @@ fn write_owner(call: &ApiCall, check: &v1::Check) -> Result<(), ApiError> {
     } else {
         call.guard.require_for_id(
             AclResource::Service,
-            (&check.service_name, &check.id),
+            (&check.qualified_service_name(), &check.id),
             AclAccess::Write,
         )
     }

@@ -65,9 +65,11 @@ impl InstanceScope {
     /// to, so its name is checked as well. As in Consul, the result is empty without the permission.
     pub(crate) fn may_see(self, call: &ApiCall, name: &str) -> bool {
         self == Self::Own
-            || call
-                .guard
-                .allows(AclResource::Service, name.as_bytes(), AclAccess::Read)
+            || call.guard.allows(
+                AclResource::Service,
+                call.qualified_name(name).as_bytes(),
+                AclAccess::Read,
+            )
     }
 
     /// The index of [`InstanceScope::rows`].
@@ -157,11 +159,12 @@ fn is_passing(row: &InstanceHealth<'_>) -> bool {
 }
 
 fn may_see(call: &ApiCall, row: &InstanceHealth<'_>) -> bool {
-    call.guard
-        .may_read(AclResource::Service, row.service.name.as_bytes())
-        && call
-            .guard
-            .may_read(AclResource::Node, row.node.name.as_bytes())
+    call.guard.may_read(
+        AclResource::Service,
+        row.service.qualified_name().as_bytes(),
+    ) && call
+        .guard
+        .may_read(AclResource::Node, row.node.name.as_bytes())
 }
 
 fn write_row(json: &mut JsonWriter, row: &InstanceHealth<'_>, service: &v1::Service, peer: &str) {
@@ -178,7 +181,7 @@ pub(crate) async fn node(call: ApiCall) -> Result<ApiReply, ApiError> {
     let node = call.required_name("Missing node name")?;
     let selection = RowSelection::parse::<v1::Check>(&call)?.of_one_node();
     checks(&call, ReadFeatures::DISCOVERY, selection, |pass| {
-        pass.reader.checks_of_node(&node)
+        listed(&call, pass.reader.checks_of_node(&node))
     })
     .await
 }
@@ -198,7 +201,7 @@ pub(crate) async fn state(call: ApiCall) -> Result<ApiReply, ApiError> {
     let selection = RowSelection::parse::<v1::Check>(&call)?;
     let by_node = selection.by_node();
     checks(&call, ReadFeatures::DISCOVERY, selection, |pass| {
-        let mut answer = pass.reader.checks_in_state(&status);
+        let mut answer = listed(&call, pass.reader.checks_in_state(&status));
         if by_node {
             answer.index = answer.index.max(pass.reader.nodes().index);
         }
@@ -208,6 +211,12 @@ pub(crate) async fn state(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 type ChecksAnswer<'a> = IndexedResult<Vec<&'a Arc<v1::Check>>>;
+
+/// Keeps the checks in the requested namespace. Those of nodes are in `default`.
+fn listed<'a>(call: &ApiCall, mut answer: ChecksAnswer<'a>) -> ChecksAnswer<'a> {
+    answer.rows.retain(|check| call.lists(check.service()));
+    answer
+}
 
 async fn checks(
     call: &ApiCall,
@@ -245,7 +254,8 @@ fn may_see_check(call: &ApiCall, check: &v1::Check) -> bool {
     call.guard
         .may_read(AclResource::Node, check.node.as_bytes())
         && (check.service_name.is_empty()
-            || call
-                .guard
-                .may_read(AclResource::Service, check.service_name.as_bytes()))
+            || call.guard.may_read(
+                AclResource::Service,
+                check.qualified_service_name().as_bytes(),
+            ))
 }

@@ -10,6 +10,7 @@ pub(crate) mod coordinate;
 pub(crate) mod event;
 pub(crate) mod health;
 pub(crate) mod kv;
+pub(crate) mod namespace;
 pub(crate) mod openapi;
 pub(crate) mod operator;
 pub(crate) mod peered_services;

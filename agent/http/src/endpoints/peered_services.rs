@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
-use weft_catalog::peering::exported_services;
+use weft_catalog::peering::{exported_services, name_of_key};
 use weft_catalog::{CatalogState, ReadTrace};
+use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
@@ -31,10 +33,11 @@ pub(crate) async fn exported(call: ApiCall) -> Result<ApiReply, ApiError> {
                 consumers.entry(service).or_default().push(peer);
             }
         }
+        consumers.retain(|key, _| call.lists(name_of_key(pass.state, key)));
         let reply = ApiReply::json_from(|json| {
-            json.list(&consumers, |json, (service, peers)| {
+            json.list(&consumers, |json, (key, peers)| {
                 json.object(|json| {
-                    json.key("Service").string(service);
+                    write_service(json, name_of_key(pass.state, key));
                     json.key("Consumers")
                         .object(|json| json.key("Peers").strings(peers));
                 });
@@ -43,6 +46,13 @@ pub(crate) async fn exported(call: ApiCall) -> Result<ApiReply, ApiError> {
         ReadResult::coarse(index, reply)
     })
     .await
+}
+
+fn write_service(json: &mut JsonWriter, service: ServiceName<'_>) {
+    json.key("Service").string(service.name());
+    if !service.is_in_default() {
+        json.key("Namespace").string(service.namespace());
+    }
 }
 
 /// The index of the config entry, and the peers that it names.
@@ -57,7 +67,7 @@ fn peers_of_exports(pass: &ReadPass<'_>) -> (u64, BTreeSet<String>) {
     (answer.index.get(), peers.collect())
 }
 
-/// The services that are imported from a peer, and their index. Each has a `service-defaults` entry, even if it has no
+/// The keys of the services that are imported from a peer, and their index. Each has a `service-defaults` entry, even if it has no
 /// instance.
 pub(crate) fn imported_services(
     state: &CatalogState,
@@ -77,10 +87,15 @@ pub(crate) async fn imported(call: ApiCall) -> Result<ApiReply, ApiError> {
         let mut index = peerings.index.get();
         let mut rows = BTreeSet::new();
         for peering in &peerings.rows {
-            let (changed, services) = imported_services(pass.state, &peering.name, pass.trace);
+            let (changed, keys) = imported_services(pass.state, &peering.name, pass.trace);
             index = index.max(changed);
-            let services = services.into_iter();
-            rows.extend(services.map(|service| (service, peering.name.as_str())));
+            let imports = pass.state.imported(&peering.name);
+            for key in &keys {
+                let service = name_of_key(&imports, key);
+                if call.lists(service) {
+                    rows.insert((service.to_string(), peering.name.as_str()));
+                }
+            }
         }
         if !pass.wants(index) {
             return ReadResult::unchanged(index);
@@ -88,7 +103,7 @@ pub(crate) async fn imported(call: ApiCall) -> Result<ApiReply, ApiError> {
         let reply = ApiReply::json_from(|json| {
             json.list(&rows, |json, (service, peer)| {
                 json.object(|json| {
-                    json.key("Service").string(service);
+                    write_service(json, ServiceName::parse(service));
                     json.key("SourcePeer").string(peer);
                 });
             });

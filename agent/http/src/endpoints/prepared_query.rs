@@ -16,7 +16,9 @@ use weft_catalog::prepared_query::{self, QUERY_RENAMED_REASON, REDACTED, render,
 use weft_catalog::{CatalogState, InstanceHealth, ReadTrace, StateReader};
 use weft_cluster::ReadConsistency;
 use weft_cluster::distance::nearest_first;
+use weft_proto::json::input;
 use weft_proto::json::{JsonObject, JsonWriter, records};
+use weft_proto::service_name::key_in;
 use weft_proto::v1::{self, PreparedQuery, PreparedQueryVerb as Verb, stamped::Command};
 use weft_proto::{duration, ids};
 
@@ -280,7 +282,8 @@ impl QueryToken {
             }
             return is_visible;
         }
-        let (service, node) = (row.service.name.as_bytes(), row.node.name.as_bytes());
+        let service = row.service.qualified_name();
+        let (service, node) = (service.as_bytes(), row.node.name.as_bytes());
         let Some(authorizer) = &self.authorizer else {
             return call.guard.may_read(AclResource::Service, service)
                 && call.guard.may_read(AclResource::Node, node);
@@ -555,7 +558,7 @@ fn parse(body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
         session: body.text("Session")?,
         token: body.text("Token")?,
         template: (template != v1::QueryTemplate::default()).then_some(template),
-        service: service.text("Service")?,
+        service: key_in(&input::namespace(&service, "")?, &service.text("Service")?),
         failover: service
             .object("Failover")?
             .map(|at| failover(&at))

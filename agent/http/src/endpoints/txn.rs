@@ -215,14 +215,19 @@ fn may_read(call: &ApiCall, row: &v1::TxnResult) -> bool {
         Some(txn_result::Result::Kv(entry)) => (AclResource::Key, &*entry.key),
         Some(txn_result::Result::Node(node)) => (AclResource::Node, node.name.as_bytes()),
         Some(txn_result::Result::Service(row)) => {
-            let name = row.service.as_ref().map_or("", |service| &service.name);
-            (AclResource::Service, name.as_bytes())
+            let name = row.service.as_ref().map(v1::Service::qualified_name);
+            return call
+                .guard
+                .may_read(AclResource::Service, name.unwrap_or_default().as_bytes());
         }
         Some(txn_result::Result::Check(check)) if check.service_name.is_empty() => {
             (AclResource::Node, check.node.as_bytes())
         }
         Some(txn_result::Result::Check(check)) => {
-            (AclResource::Service, check.service_name.as_bytes())
+            return call.guard.may_read(
+                AclResource::Service,
+                check.qualified_service_name().as_bytes(),
+            );
         }
         // The caller ended this session.
         Some(txn_result::Result::Session(_)) | None => return true,
@@ -260,8 +265,8 @@ fn rights(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResource, String)
             let there = reader.txn_service(&op.node, &wanted);
             let needs_mesh =
                 makes(op.verb) && mesh::needs_mesh_write(&wanted, there.map(|row| &**row));
-            let there = there.map(|row| row.name.clone());
-            let mut names = changed(op.verb, there, wanted.name.clone());
+            let there = there.map(|row| row.qualified_name().into_owned());
+            let mut names = changed(op.verb, there, wanted.qualified_name().into_owned());
             // Callers of the destination are sent to its proxies.
             names.extend(mesh::destination(&wanted).filter(|_| makes(op.verb)));
             let mut rights: Vec<_> = write(AclResource::Service, names);
@@ -306,7 +311,10 @@ fn check_owner(check: &v1::Check) -> (AclResource, String) {
     if check.service_id.is_empty() {
         (AclResource::Node, check.node.clone())
     } else {
-        (AclResource::Service, check.service_name.clone())
+        (
+            AclResource::Service,
+            check.qualified_service_name().into_owned(),
+        )
     }
 }
 
@@ -320,7 +328,10 @@ fn new_check_owner(reader: &StateReader<'_>, wanted: &v1::Check) -> (AclResource
     let service = reader
         .txn_service(&wanted.node, &by_id)
         .filter(|_| resource == AclResource::Service);
-    (resource, service.map_or(claimed, |row| row.name.clone()))
+    (
+        resource,
+        service.map_or(claimed, |row| row.qualified_name().into_owned()),
+    )
 }
 
 /// Permission for an operation on a key; `None` if the response is filtered instead.

@@ -55,7 +55,9 @@ impl ConsulData {
             | "/v1/canary/start/"
             | "/v1/agent/explain/lock/"
             | "/v1/operator/ca/rotate" => Self::Unavailable,
-            "/v1/connect/ca/configuration" if !is_read => Self::Unavailable,
+            "/v1/connect/ca/configuration" | "/v1/namespace" | "/v1/namespace/" if !is_read => {
+                Self::Unavailable
+            }
             path if path.starts_with("/v1/session/") => Self::Keys,
             path if path.starts_with("/v1/acl/")
                 && !LOCAL_ACL_ROUTES.iter().any(|local| path.starts_with(local)) =>

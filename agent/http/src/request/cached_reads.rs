@@ -11,14 +11,17 @@ use arc_swap::ArcSwap;
 use http::StatusCode;
 use http::request::Parts;
 use weft_catalog::view::ViewTopic;
-use weft_catalog::{CatalogState, WatchHub};
+use weft_catalog::{CatalogState, ReadTrace, WatchHub};
 use weft_client::views::{CatalogViews, ViewUnavailable};
 use weft_cluster::StateFreshness;
 
 use super::error::ApiError;
+use super::namespace::RequestedNamespace;
 use super::options::{CacheControl, ReadOptions};
 use super::query::{QueryString, percent_decode};
 use crate::api::HttpApi;
+use crate::route::ApiRoute;
+use weft_proto::service_name::is_default;
 
 /// Timeout for the servers to confirm that a view is current. After that, an older view is used if the request allows
 /// it, and the request is forwarded otherwise.
@@ -63,6 +66,22 @@ impl PinnedView {
         state
     }
 
+    /// Whether the view is about a name with a slash, and has no instance which shows that this name is one in `default`.
+    /// Only servers know which namespaces exist.
+    fn may_be_of_namespace(&self) -> bool {
+        let (ViewTopic::Service(key) | ViewTopic::Connect(key) | ViewTopic::Ingress(key)) =
+            &self.topic
+        else {
+            return false;
+        };
+        key.contains('/')
+            && !self
+                .state()
+                .read(&ReadTrace::off())
+                .service_name(key)
+                .is_in_default()
+    }
+
     pub(crate) fn hub(&self) -> &WatchHub {
         self.views.hub()
     }
@@ -86,8 +105,8 @@ impl HttpApi {
     /// Decides where a client agent answers the request.
     pub(crate) async fn answer_source(
         &self,
-        route: &str,
-        tail: &str,
+        route: &ApiRoute,
+        namespace: &RequestedNamespace,
         head: &Parts,
         query: &QueryString,
     ) -> Result<AnswerSource, ApiError> {
@@ -101,13 +120,20 @@ impl HttpApi {
         let Some(control) = options.cached else {
             return Ok(AnswerSource::Servers);
         };
-        if route == "/v1/catalog/datacenters" {
+        if route.path == "/v1/catalog/datacenters" {
             return Ok(AnswerSource::Agent);
         }
-        match topic_of(route, tail, query) {
-            // Boxed, because it is large, and most requests need no view.
-            Some(topic) => Box::pin(self.pin_view(views, topic, control, query)).await,
-            None => Ok(AnswerSource::Servers),
+        let Some(topic) = topic_of(route, route.raw_name(head.uri.path()), namespace, query) else {
+            return Ok(AnswerSource::Servers);
+        };
+        // Boxed, because it is large, and most requests need no view.
+        match Box::pin(self.pin_view(views, topic, control, query)).await? {
+            AnswerSource::View(view)
+                if is_default(namespace.as_str()) && view.may_be_of_namespace() =>
+            {
+                Ok(AnswerSource::Servers)
+            }
+            source => Ok(source),
         }
     }
 
@@ -195,18 +221,27 @@ impl HttpApi {
 }
 
 /// The topic of the view that can answer a read.
-fn topic_of(route: &str, tail: &str, query: &QueryString) -> Option<ViewTopic> {
+fn topic_of(
+    route: &ApiRoute,
+    tail: &str,
+    namespace: &RequestedNamespace,
+    query: &QueryString,
+) -> Option<ViewTopic> {
     if query.has("merge-central-config") {
         // The response depends on config entries with many names.
         return None;
     }
-    let name = percent_decode(tail.as_bytes())?;
+    let name = namespace.path_key(route, percent_decode(tail.as_bytes())?);
     let name = std::str::from_utf8(&name).ok()?;
-    if name.is_empty() != (route == "/v1/catalog/services") {
+    if name.is_empty() != (route.path == "/v1/catalog/services") {
+        return None;
+    }
+    // The list of all services has only the namespaces that the agent's own token reads.
+    if name.is_empty() && !is_default(namespace.as_str()) {
         return None;
     }
     let peer = query.get("peer").filter(|peer| !peer.is_empty());
-    let topic = match route {
+    let topic = match route.path {
         "/v1/health/service/" | "/v1/health/checks/" | "/v1/catalog/service/" => {
             ViewTopic::service(name)
         }

@@ -21,6 +21,7 @@ use weft_proto::v1;
 
 use super::cached_reads::PinnedView;
 use super::error::ApiError;
+use super::namespace::RequestedNamespace;
 use super::options::ReadOptions;
 use super::query::{QueryString, percent_decode};
 use super::reply::ApiReply;
@@ -40,6 +41,7 @@ pub(crate) struct ApiCall {
     pub(crate) route: &'static ApiRoute,
     pub(crate) head: Parts,
     pub(crate) query: QueryString,
+    pub(crate) requested_namespace: RequestedNamespace,
     pub(crate) guard: RouteAuthorization,
     /// Cached view to answer from, on client agents; `None`: the backend's state.
     pub(crate) view: Option<Box<PinnedView>>,
@@ -77,6 +79,7 @@ impl ApiCall {
             route,
             head: request.0,
             query,
+            requested_namespace: RequestedNamespace::default(),
             guard,
             view: None,
             client,
@@ -216,10 +219,11 @@ impl ApiCall {
         self.node.as_ref().unwrap_or(&self.api.deps.info.node_name)
     }
 
-    /// The percent-decoded name at the end of the path.
+    /// The percent-decoded name at the end of the path; for a service or a check, its key.
     pub(crate) fn path_name_bytes(&self) -> Result<std::borrow::Cow<'_, [u8]>, ApiError> {
         let raw = self.route.raw_name(self.head.uri.path());
         percent_decode(raw.as_bytes())
+            .map(|name| self.requested_namespace.path_key(self.route, name))
             .ok_or_else(|| ApiError::bad_request("http.path", "Invalid URL escape in path"))
     }
 

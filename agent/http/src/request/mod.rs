@@ -7,6 +7,7 @@ pub(crate) mod call;
 pub(crate) mod clean_path;
 pub(crate) mod datacenters;
 pub(crate) mod error;
+pub(crate) mod namespace;
 pub(crate) mod options;
 pub(crate) mod parameters;
 pub(crate) mod primary_datacenter;

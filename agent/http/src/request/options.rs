@@ -1,6 +1,6 @@
 //! The parameters that most endpoints share.
 //!
-//! Owns: [`ReadOptions`] for consistency and blocking, and the check of `dc`, namespace and partition.
+//! Owns: [`ReadOptions`] for consistency and blocking, and the check of `dc` and the partition.
 //! Never: waits or reads.
 //! Source: Consul HTTP API, "Consistency modes", "Blocking queries".
 
@@ -123,24 +123,17 @@ fn cache_control(headers: &HeaderMap) -> CacheControl {
     control
 }
 
-/// Refuses requests for a namespace or partition.
+/// Refuses requests for a partition.
 pub(crate) fn check_scope(query: &QueryString) -> Result<(), ApiError> {
-    for (name, what) in [("ns", "Namespaces are"), ("partition", "Partitions are")] {
-        refuse_enterprise_scope(query.get(name), ("query parameter", name), what)?;
-    }
-    Ok(())
+    let name = "partition";
+    refuse_enterprise_scope(query.get(name), ("query parameter", name), "Partitions are")
 }
 
-/// Refuses requests whose headers name a namespace or partition.
+/// Refuses requests whose headers name a partition.
 pub(crate) fn check_scope_headers(headers: &HeaderMap) -> Result<(), ApiError> {
-    for (name, what) in [
-        ("X-Consul-Namespace", "Namespaces are"),
-        ("X-Consul-Partition", "Partitions are"),
-    ] {
-        let sent = headers.get(name).and_then(|value| value.to_str().ok());
-        refuse_enterprise_scope(sent, ("header", name), what)?;
-    }
-    Ok(())
+    let name = "X-Consul-Partition";
+    let sent = headers.get(name).and_then(|value| value.to_str().ok());
+    refuse_enterprise_scope(sent, ("header", name), "Partitions are")
 }
 
 pub(crate) fn refuse_enterprise_scope(
@@ -202,12 +195,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_default_scope_exists() {
+    fn only_the_default_partition_exists() {
         let check = |text: &str| check_scope(&QueryString::parse(text).unwrap());
         assert_eq!(check("dc=dc9&ns=default&partition="), Ok(()));
         assert_eq!(
-            check("ns=team").unwrap_err().text,
-            "Invalid query parameter: \"ns\" - Namespaces are a Consul Enterprise feature"
+            check("partition=team").unwrap_err().text,
+            "Invalid query parameter: \"partition\" - Partitions are a Consul Enterprise feature"
         );
         let mut headers = HeaderMap::new();
         headers.insert("x-consul-partition", "team".parse().unwrap());

@@ -33,7 +33,7 @@ use crate::transport::body_timeout::PacedBody;
 const ORIGIN_DATACENTER: HeaderName = HeaderName::from_static("x-weft-origin-datacenter");
 
 /// Paths whose changes all belong to the primary datacenter.
-const SHARED: [&str; 17] = [
+const SHARED: [&str; 19] = [
     "/v1/acl/bootstrap",
     "/v1/acl/policy",
     "/v1/acl/policy/",
@@ -48,6 +48,8 @@ const SHARED: [&str; 17] = [
     "/v1/connect/intentions",
     "/v1/connect/intentions/",
     "/v1/connect/intentions/exact",
+    "/v1/namespace",
+    "/v1/namespace/",
     "/v1/operator/ca/cut-off/",
     "/v1/operator/ca/retire/",
     "/v1/operator/ca/rotate",

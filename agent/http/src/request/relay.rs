@@ -120,8 +120,10 @@ impl HttpApi {
     ) -> Parts {
         let has_token = !sent_token(query, &head.headers).is_empty();
         let Some(node) = node else {
+            let of_machine = || self.machine_token(head.uri.path(), &head.headers, client);
+            let token = (!has_token).then(|| self.default_token().or_else(of_machine));
             let mut head = forwarded_head(head, client, &self.deps.info.node_name);
-            if let Some(token) = self.default_token().filter(|_| !has_token) {
+            if let Some(token) = token.flatten() {
                 add_default_token(&mut head.headers, &token);
             }
             return head;

@@ -12,11 +12,12 @@ use http::{Method, StatusCode};
 use weft_config::address_template::contains;
 
 use super::error::ApiError;
+use super::namespace::RequestedNamespace;
 use super::options::{check_scope, check_scope_headers};
 use super::query::{PARAMETERS_MAX, QueryString, QueryStringError, percent_decode};
 use crate::api::HttpApi;
 use crate::overload::rates::ExceededLimit;
-use crate::route::is_local;
+use crate::route::{ApiRoute, is_local};
 
 /// Kinds of optional headers in a request, found in one pass: looking up each of them costs more than the pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,18 +98,22 @@ impl HttpApi {
         Ok(())
     }
 
-    /// Parses the query string and checks namespace and partition, for all routes alike.
+    /// Parses the query string and the namespace, and checks the partition.
     pub(crate) fn parse_query(
         &self,
+        route: &ApiRoute,
         head: &Parts,
         summary: HeadSummary,
-    ) -> Result<QueryString, ApiError> {
-        if summary.has_consul_headers {
-            check_scope_headers(&head.headers)?;
-        }
-        let Some(text) = head.uri.query() else {
-            return Ok(QueryString::default());
-        };
+    ) -> Result<(QueryString, RequestedNamespace), ApiError> {
+        let headers = summary.has_consul_headers.then_some(&head.headers);
+        headers.map_or(Ok(()), check_scope_headers)?;
+        let query = head.uri.query().map(Self::parse_parameters).transpose()?;
+        let query = query.unwrap_or_default();
+        let namespace = RequestedNamespace::parse(route, &query, headers)?;
+        Ok((query, namespace))
+    }
+
+    fn parse_parameters(text: &str) -> Result<QueryString, ApiError> {
         let query = QueryString::parse(text).map_err(|refused| match refused {
             QueryStringError::TooMany => {
                 let text = format!("too many query parameters, max {PARAMETERS_MAX}");

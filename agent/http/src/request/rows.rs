@@ -184,6 +184,7 @@ impl ApiCall {
                 let _ = write!(name, "\0{parameter}={}:{value}", value.len());
             }
         }
+        name.extend(["\0ns=", self.namespace()]);
         if self.query.get("near") == Some(NEAR_AGENT) {
             let _ = write!(name, "\0{NEAR_AGENT}={}", self.agent_node());
         }

@@ -1,5 +1,7 @@
 //! Permissions of tokens: every family of routes, filtered lists, and the texts of refusals.
 
+mod blocking;
+
 use weft_acl::TokenSlot;
 use weft_catalog::acl::AclDefaults;
 

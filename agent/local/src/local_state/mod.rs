@@ -370,7 +370,7 @@ impl LocalState {
         services
             .map(|entry| {
                 (
-                    entry.local.service.name.clone(),
+                    entry.local.service.qualified_name().into_owned(),
                     tokens.for_service(&entry.local).secret,
                 )
             })

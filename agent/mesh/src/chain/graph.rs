@@ -17,6 +17,7 @@ use weft_catalog::config_entry::routing::{
 use weft_catalog::config_entry::service::{EnvoyExtension, FailoverPolicy, PrioritizeByLocality};
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_identity::ca::TrustDomain;
+use weft_proto::service_name::ServiceName;
 
 use super::entries::{
     ChainEntryReader, FollowedTarget, LINKS_MAX, PROXY_DEFAULTS_ENTRY, SHARES_MAX, TargetFault,
@@ -27,9 +28,6 @@ use super::resolver::DiscoveryTarget;
 use crate::compile::proxy::{CONNECT_TIMEOUT, server_name};
 use crate::compile::route_fault::time;
 use crate::problem::ProxyProblem;
-
-/// Namespace and partition in the names of nodes; there is only one of each.
-const SCOPE: &str = "default.default";
 
 /// Which chain to compile.
 #[derive(Clone, Copy, Debug)]
@@ -248,7 +246,7 @@ impl GraphCompiler<'_, '_> {
             definition: None,
             next: self.destination(own, "")?,
         });
-        let name = format!("router:{own}.{SCOPE}");
+        let name = format!("router:{}", scoped(own));
         let node = ChainNode::Router(routes);
         self.graph.nodes.insert(name.clone(), node);
         Ok(name)
@@ -263,7 +261,7 @@ impl GraphCompiler<'_, '_> {
         let Some(splits) = splits else {
             return self.resolver(service, subset);
         };
-        let name = format!("splitter:{service}.{SCOPE}");
+        let name = format!("splitter:{}", scoped(service));
         let balancer = splits.iter().find_map(|split| self.hashing(split));
         let node = ChainNode::Splitter(splits, balancer);
         self.graph.nodes.insert(name.clone(), node);
@@ -481,8 +479,14 @@ fn named_or<'a>(named: &'a str, own: &'a str) -> &'a str {
     }
 }
 
+/// A service with its namespace and the only partition, as in the names of nodes and targets.
+fn scoped(key: &str) -> String {
+    let service = ServiceName::parse(key);
+    format!("{}.{}.default", service.name(), service.namespace())
+}
+
 fn target_id(at: &TargetLocation) -> String {
-    let service = format!("{}.{SCOPE}", at.service);
+    let service = scoped(&at.service);
     match (at.peer.as_str(), at.subset.as_str()) {
         ("", "") => format!("{service}.{}", at.datacenter),
         ("", subset) => format!("{subset}.{service}.{}", at.datacenter),

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::registration::RegisteredUpstream;
+use weft_catalog::mesh::server_name::external_server_name;
 use weft_identity::ca::{SpiffeError, SpiffeId};
 use weft_proxy::plan::EndpointPlan;
 
@@ -66,9 +67,7 @@ impl TargetIdentity {
                         .chain(known.is_routed.then_some(ROUTING_GATEWAY))
                         .map(|name| SpiffeId::service(domain, &peer.datacenter, name))
                         .collect::<Result<_, _>>()?,
-                    server_name: format!(
-                        "{service}.default.default.{name_there}.external.{domain}"
-                    ),
+                    server_name: external_server_name(service, name_there, domain),
                 }));
             }
         };

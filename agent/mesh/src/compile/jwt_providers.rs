@@ -92,8 +92,8 @@ pub(crate) fn plans_of(
 
 /// Names of the providers that the intentions refer to, in lowercase.
 pub(crate) fn names(intentions: &DestinationIntentions) -> BTreeSet<String> {
-    let entries = [&intentions.exact, &intentions.any].into_iter().flatten();
-    let entries = entries.filter_map(|entry| intention::intentions(entry));
+    let entries = intentions.entries().into_iter().flatten();
+    let entries = entries.filter_map(intention::intentions);
     let names = entries.flat_map(|entry| entry.providers());
     names.map(str::to_ascii_lowercase).collect()
 }

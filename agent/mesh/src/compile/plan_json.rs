@@ -70,8 +70,7 @@ pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
 
 fn inbound(plan: &InboundPlan) -> Value {
     let intentions = &plan.intentions;
-    let entries = [&intentions.exact, &intentions.any];
-    let entries = entries.into_iter().flatten();
+    let entries = intentions.entries().into_iter().flatten();
     let filters = RouteFilters {
         authorizers: plan.authorizers.clone(),
         ..RouteFilters::default()

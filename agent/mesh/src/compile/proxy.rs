@@ -17,6 +17,7 @@ use weft_catalog::config_entry::service::{REQUEST_HEADERS_KB_MAX, RateLimits};
 use weft_catalog::filter;
 use weft_catalog::mesh::default_port;
 use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration, RegisteredUpstream};
+use weft_catalog::mesh::server_name::internal_server_name;
 use weft_identity::ca::TrustDomain;
 use weft_proto::v1;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
@@ -436,7 +437,12 @@ fn upstream(
         ));
     }
     if branches.is_empty() || branches.iter().any(|branch| branch.targets.is_empty()) {
-        let why = "its instances are not known yet, or it resolves to no service";
+        let why = match weft_proto::service_name::ServiceName::parse(&wanted.name).is_in_default() {
+            true => "its instances are not known yet, or it resolves to no service",
+            false => {
+                "its instances are not known yet, it resolves to no service, or no token of this agent may read its namespace (see weft views)"
+            }
+        };
         problems.push(unusable("proxy.endpoints_unknown", why.to_owned()));
     }
     let mut targets = branches.iter().flat_map(|branch| &branch.targets);
@@ -614,11 +620,7 @@ pub(crate) fn server_name(
     datacenter: &str,
     domain: &TrustDomain,
 ) -> String {
-    let service = match target.subset.as_str() {
-        "" => target.service.clone(),
-        subset => format!("{subset}.{}", target.service),
-    };
-    format!("{service}.default.{datacenter}.internal.{domain}")
+    internal_server_name(&target.service, &target.subset, datacenter, domain)
 }
 
 fn policy(settings: OpaqueSettings<'_>) -> Option<BalancingPolicy> {

@@ -14,9 +14,11 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_catalog::exported_routes::is_routed;
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_catalog::mesh::server_name::{MeshServerName, external_server_name, internal_server_name};
 use weft_catalog::peering::instance_label;
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{InstanceHealth, ServiceInstance};
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proxy::plan::ServicePlan;
 use weft_proxy::plan::passthrough::RoutedExportPlan;
@@ -141,39 +143,49 @@ impl MeshGatewayCompiler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CalledTarget<'a> {
     /// `service` or `subset.service`.
-    Service { name: &'a str, datacenter: &'a str },
+    Service {
+        name: ServiceName<'a>,
+        datacenter: &'a str,
+    },
     /// A service of the trust domain's cluster for one of its peers, by the name that the cluster has for it.
-    Exported { service: &'a str, peer: &'a str },
+    Exported {
+        service: ServiceName<'a>,
+        peer: &'a str,
+    },
     /// The ports of a datacenter's servers for other clusters.
     Servers { datacenter: &'a str },
 }
 
 impl<'a> CalledTarget<'a> {
-    /// `name`: the server name without the trust domain; `None`: it has another form.
-    fn parse(name: &'a str) -> Option<Self> {
-        // The only namespace and the only partition are `default`. Names of services may contain dots.
-        if let Some(name) = name.strip_suffix(".internal") {
-            let (name, datacenter) = name.rsplit_once('.')?;
-            let name = name.strip_suffix(".default")?;
-            return Some(Self::Service { name, datacenter });
+    /// `None`: the server name has another form, or is not in this trust domain.
+    fn parse(server_name: &'a str, domain: &str) -> Option<Self> {
+        let name = without_domain(server_name, domain)?;
+        if let Some(servers) = name.strip_suffix(".peering") {
+            return Some(Self::Servers {
+                datacenter: servers.strip_prefix("server.")?,
+            });
         }
-        if let Some(name) = name.strip_suffix(".external") {
-            let (name, peer) = name.rsplit_once('.')?;
-            let service = name.strip_suffix(".default.default")?;
-            return Some(Self::Exported { service, peer });
-        }
-        let datacenter = name.strip_prefix("server.")?.strip_suffix(".peering")?;
-        Some(Self::Servers { datacenter })
+        let name = MeshServerName::parse(server_name).filter(|name| name.domain == domain)?;
+        Some(match name.is_external {
+            true => Self::Exported {
+                service: name.called,
+                peer: name.place,
+            },
+            false => Self::Service {
+                name: name.called,
+                datacenter: name.place,
+            },
+        })
     }
 
     /// The name of the called service in metrics. `place`: its cluster.
     fn label(self, place: &ClusterPlace) -> Arc<str> {
         let name = match self {
-            Self::Service { name, .. } => name,
-            Self::Exported { service, .. } => service,
-            Self::Servers { .. } => SERVERS,
+            Self::Service { name, .. } => name.key(),
+            Self::Exported { service, .. } => service.key(),
+            Self::Servers { .. } => SERVERS.into(),
         };
-        place.label(name).into()
+        place.label(&name).into()
     }
 }
 
@@ -268,8 +280,7 @@ impl<'a> ServerNameReader<'a> {
         };
         let exports = self.catalog.named_exports().unwrap_or_default();
         let exports = exports.into_iter().filter(|(_, peer)| is_known(peer));
-        let names = exports
-            .map(|(service, peer)| format!("{service}.default.default.{peer}.external.{domain}"));
+        let names = exports.map(|(service, peer)| external_server_name(&service, &peer, domain));
         names.take(PREPARED_MAX).collect()
     }
 
@@ -286,7 +297,7 @@ impl<'a> ServerNameReader<'a> {
         }
         let mut names = BTreeSet::from([format!("server.{here}.peering.{domain}")]);
         for service in services.iter().flatten().take(ADVANCE_SERVICES_MAX) {
-            names.insert(format!("{service}.default.{here}.internal.{domain}"));
+            names.insert(internal_server_name(service, "", here, domain));
             if let Some(ConfigEntryBody::Resolver(resolver)) = self
                 .entry(Kind::ServiceResolver, service)
                 .flatten()
@@ -294,16 +305,17 @@ impl<'a> ServerNameReader<'a> {
                 .map(|entry| &entry.body)
             {
                 names.extend(
-                    resolver.subsets.keys().map(|subset| {
-                        format!("{subset}.{service}.default.{here}.internal.{domain}")
-                    }),
+                    resolver
+                        .subsets
+                        .keys()
+                        .map(|subset| internal_server_name(service, subset, here, domain)),
                 );
             }
             let peers = self.catalog.exported_to(service).unwrap_or_default();
             names.extend(
                 peers
                     .iter()
-                    .map(|peer| format!("{service}.default.default.{peer}.external.{domain}")),
+                    .map(|peer| external_server_name(service, peer, domain)),
             );
         }
         let others = self
@@ -312,16 +324,19 @@ impl<'a> ServerNameReader<'a> {
             .datacenters()
             .into_iter()
             .filter(|name| !name.eq_ignore_ascii_case(here));
-        names.extend(others.map(|name| format!("*.default.{name}.internal.{domain}")));
+        // Calls to `default` have a route of their own, and so their own statistics.
+        for name in others {
+            names.insert(internal_server_name("*", "", &name, domain));
+            names.insert(format!("*.{name}.internal.{domain}"));
+        }
         for KnownPeer {
             name_there,
             trust_domain,
             ..
         } in self.peers.iter().flatten()
         {
-            names.insert(format!(
-                "*.default.default.{name_there}.external.{trust_domain}"
-            ));
+            names.insert(external_server_name("*", name_there, trust_domain));
+            names.insert(format!("*.default.{name_there}.external.{trust_domain}"));
         }
         names.iter().map(|name| name.to_ascii_lowercase()).collect()
     }
@@ -350,12 +365,12 @@ impl<'a> ServerNameReader<'a> {
     /// The route for a server name; `None`: not known yet.
     fn route(&self, server_name: &str) -> Option<PassthroughRoutePlan> {
         let of_peers = self.peers.iter().flatten();
-        let mut of_peers = of_peers.filter_map(|peer| {
-            let called = without_domain(server_name, &peer.trust_domain)?;
-            Some((CalledTarget::parse(called)?, peer))
-        });
-        let called = without_domain(server_name, self.domain.as_deref()?);
-        let (destination, endpoints) = match called.map(CalledTarget::parse) {
+        let mut of_peers = of_peers
+            .filter_map(|peer| Some((CalledTarget::parse(server_name, &peer.trust_domain)?, peer)));
+        let domain = self.domain.as_deref()?;
+        let called =
+            without_domain(server_name, domain).map(|_| CalledTarget::parse(server_name, domain));
+        let (destination, endpoints) = match called {
             Some(Some(called)) => self.own_target(called),
             Some(None) => (server_name.into(), Some(Vec::new())),
             None => match of_peers.next() {
@@ -376,8 +391,10 @@ impl<'a> ServerNameReader<'a> {
                 None => (server_name.into(), Some(Vec::new())),
             },
         };
-        let routed = match called.and_then(CalledTarget::parse) {
-            Some(CalledTarget::Exported { service, peer }) => self.routed_export(service, peer)?,
+        let routed = match called.flatten() {
+            Some(CalledTarget::Exported { service, peer }) => {
+                self.routed_export(&service.key(), peer)?
+            }
             _ => None,
         };
         Some(PassthroughRoutePlan {
@@ -402,7 +419,9 @@ impl<'a> ServerNameReader<'a> {
                 let target = self.target(name);
                 target.and_then(|target| self.instances(&target))
             }
-            CalledTarget::Exported { service, peer } => self.exported_instances(service, peer),
+            CalledTarget::Exported { service, peer } => {
+                self.exported_instances(&service.key(), peer)
+            }
             CalledTarget::Servers { .. } => self.servers(),
         };
         (called.label(&ClusterPlace::Local), endpoints)
@@ -422,10 +441,11 @@ impl<'a> ServerNameReader<'a> {
     }
 
     /// The service that `name` stands for, or its subset; `None`: not known yet.
-    fn target(&self, name: &str) -> Option<DiscoveryTarget> {
-        let Some((subset, service)) = name.split_once('.') else {
-            return Some(whole_service(name));
+    fn target(&self, name: ServiceName<'_>) -> Option<DiscoveryTarget> {
+        let Some((subset, service)) = name.name().split_once('.') else {
+            return Some(whole_service(&name.key()));
         };
+        let service = &name.sibling(service).key();
         let entry = self.entry(Kind::ServiceResolver, service)?;
         let subsets = match entry.as_deref().map(|entry| &entry.body) {
             Some(ConfigEntryBody::Resolver(resolver)) => Some(&resolver.subsets),
@@ -435,7 +455,7 @@ impl<'a> ServerNameReader<'a> {
         let found = subsets.find(|(known, _)| known.eq_ignore_ascii_case(subset));
         let Some((subset, definition)) = found else {
             // A service may have a dot in its name.
-            return Some(whole_service(name));
+            return Some(whole_service(&name.key()));
         };
         let mut target = whole_service(service);
         target.subset.clone_from(subset);
@@ -647,8 +667,18 @@ mod tests {
 
     #[test]
     fn a_server_name_identifies_the_called_service() {
-        let service = |name, datacenter| Some(CalledTarget::Service { name, datacenter });
-        let exported = |service, peer| Some(CalledTarget::Exported { service, peer });
+        let service = |key, datacenter| {
+            Some(CalledTarget::Service {
+                name: ServiceName::parse(key),
+                datacenter,
+            })
+        };
+        let exported = |key, peer| {
+            Some(CalledTarget::Exported {
+                service: ServiceName::parse(key),
+                peer,
+            })
+        };
         for (name, expected) in [
             ("db.default.dc1.internal", service("db", "dc1")),
             ("v1.db.default.dc2.internal", service("v1.db", "dc2")),
@@ -657,13 +687,17 @@ mod tests {
                 "server.dc1.peering",
                 Some(CalledTarget::Servers { datacenter: "dc1" }),
             ),
-            ("db.other.dc1.internal", None),
+            ("v1.db.shop.dc1.internal", service("shop/v1.db", "dc1")),
+            ("db.shop.default.west.external", exported("shop/db", "west")),
+            ("*.dc2.internal", service("*/*", "dc2")),
+            ("*.default.west.external", exported("*/*", "west")),
             ("db.default.other.west.external", None),
             ("db.default.dc1", None),
             ("dc1.peering", None),
             ("", None),
         ] {
-            assert_eq!(CalledTarget::parse(name), expected, "{name}");
+            let name = format!("{name}.1.consul");
+            assert_eq!(CalledTarget::parse(&name, "1.consul"), expected, "{name}");
         }
         for (name, domain, expected) in [
             ("db.1.consul", "1.consul", Some("db")),

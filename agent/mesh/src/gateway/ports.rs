@@ -189,7 +189,7 @@ impl GatewayPortCompiler<'_> {
         let leaf = self.leaf?;
         let fields = CertificateFields::read_pem(leaf.chain.as_bytes());
         let names = fields.map(|fields| fields.dns_names).unwrap_or_default();
-        let hosts = listener.hosts.iter();
+        let hosts = listener.hosts.iter().filter(|host| !host.rules.is_empty());
         let mut others = hosts.filter(|host| !has_name(&names, &host.hostname));
         if let Some(host) = others.next() {
             self.lacks_host_name = true;

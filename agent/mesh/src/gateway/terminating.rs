@@ -18,7 +18,7 @@ use weft_catalog::config_entry::gateway::LinkedService;
 use weft_catalog::config_entry::resolver::ServiceSubset;
 use weft_catalog::config_entry::service::ExternalDestination;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
-use weft_catalog::mesh::default_port;
+use weft_catalog::mesh::{default_port, is_wildcard, stands_for};
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1;
 use weft_proxy::balance::BalancingPolicy;
@@ -36,8 +36,6 @@ use crate::problem::{ProblemSeverity, ProxyProblem};
 
 /// Maximum number of services of one gateway. Each needs a certificate.
 const LINKS_MAX: usize = 1_000;
-/// Wildcard for all services outside the mesh.
-const EVERY_SERVICE: &str = "*";
 /// Default port of HTTPS.
 const HTTPS_PORT: u16 = 443;
 
@@ -114,9 +112,15 @@ impl TerminatingGatewayCompiler {
             return Some(Vec::new());
         };
         let mut links = BTreeMap::new();
-        let every = entry.services.iter().find(|one| one.name == EVERY_SERVICE);
-        if let Some(every) = every {
+        let (wildcards, named): (Vec<_>, Vec<_>) = entry
+            .services
+            .iter()
+            .partition(|one| is_wildcard(&one.name));
+        if !wildcards.is_empty() {
             for name in outside_services(catalog)? {
+                let Some(&every) = wildcards.iter().find(|one| stands_for(&one.name, &name)) else {
+                    continue;
+                };
                 let link = LinkedService {
                     name: name.clone(),
                     ..every.clone()
@@ -124,8 +128,7 @@ impl TerminatingGatewayCompiler {
                 links.insert(name.to_ascii_lowercase(), link);
             }
         }
-        let named = entry.services.iter();
-        let named = named.filter(|one| one.name != EVERY_SERVICE);
+        let named = named.into_iter();
         links.extend(named.map(|link| (link.name.to_ascii_lowercase(), link.clone())));
         if links.len() > LINKS_MAX {
             let what = format!(
@@ -331,7 +334,7 @@ impl TerminatingGatewayCompiler {
     }
 }
 
-/// The services that a gateway's wildcard stands for, by name: those with instances outside the mesh, and those with a
+/// The services that the wildcards of gateways stand for, by key: those with instances outside the mesh, and those with a
 /// `Destination` that have no instances. `None`: not known yet.
 fn outside_services(catalog: &CatalogInputReader) -> Option<Vec<String>> {
     let registered = catalog.catalog.read(&ViewTopic::Services, |reader| {

@@ -1,6 +1,7 @@
 //! Compiles gateways from config entries, services and certificates.
 
 mod mesh_gateway;
+mod namespaces;
 mod terminating;
 
 use base64::Engine as _;

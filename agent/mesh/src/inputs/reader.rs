@@ -16,13 +16,14 @@ use serde_json::{Map, Value, json};
 use weft_catalog::config_entry::authorization::{ExtAuthz, SIDECARS};
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
-use weft_catalog::intention::{ANY_SERVICE, is_in_audit_mode};
+use weft_catalog::intention::{entry_names, is_in_audit_mode};
 use weft_catalog::mesh::is_imported_address;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::mesh::{CONNECT_PROXY, is_transparent};
 use weft_catalog::view::ViewTopic;
 use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proxy::config::DestinationIntentions;
 use weft_proxy::egress::{EgressPlan, is_virtual};
@@ -301,8 +302,10 @@ impl CatalogInputReader {
             "LocalServicePort": 1,
             "Mode": "direct", });
         self.with_central(&v1::Service {
-            id: format!("{}/{service}", gateway.id),
+            // A further slash is that of a subset.
+            id: format!("{}/{}", gateway.id, service.replace('/', ":")),
             name: gateway.name.clone(),
+            namespace: ServiceName::parse(service).namespace().to_owned(),
             kind: CONNECT_PROXY.to_owned(),
             address: gateway.address.clone(),
             port: gateway.port,
@@ -515,15 +518,13 @@ impl CatalogInputReader {
 
     /// The intentions with `destination` as destination.
     pub(crate) fn intentions(&self, destination: &str) -> DestinationIntentions {
-        let entry = |name: &str| self.entry(Kind::ServiceIntentions, name);
-        let (exact, any) = (entry(destination), entry(ANY_SERVICE));
-        let index = match (&exact, &any) {
-            (Some((exact, _)), Some((any, _))) => Some((*exact).max(*any)),
-            _ => None,
-        };
+        let found = entry_names(destination).map(|name| self.entry(Kind::ServiceIntentions, &name));
+        // Unknown until all entries are known.
+        let index = found
+            .iter()
+            .try_fold(0, |index, entry| Some(entry.as_ref()?.0.max(index)));
         DestinationIntentions {
-            exact: exact.and_then(|(_, entry)| entry),
-            any: any.and_then(|(_, entry)| entry),
+            entries: found.map(|entry| entry?.1),
             default: self.config.default_policy,
             index,
             audits_all: self.audits_all(),
@@ -532,17 +533,22 @@ impl CatalogInputReader {
 
     /// The data of a proxy that the servers refuse to send, so that it is unknown.
     pub(crate) fn refused_views(&self, proxy: &ProxyRegistration) -> Vec<ProxyProblem> {
-        let intentions = ViewTopic::config_entry(Kind::ServiceIntentions, &proxy.destination_name);
+        let intentions = entry_names(&proxy.destination_name).into_iter();
+        let mut intentions =
+            intentions.map(|name| ViewTopic::config_entry(Kind::ServiceIntentions, &name));
+        let intentions = intentions.find(|topic| self.catalog.refusal(topic).is_some());
         let upstreams = proxy.upstreams.iter().map(|upstream| {
             (
                 format!("the instances of {}", upstream.name),
                 ViewTopic::connect(&upstream.name),
             )
         });
-        let topics = upstreams.chain([(
-            "the intentions, so all callers are refused".to_owned(),
-            intentions,
-        )]);
+        let topics = upstreams.chain(intentions.map(|topic| {
+            (
+                "the intentions, so all callers are refused".to_owned(),
+                topic,
+            )
+        }));
         let refused = topics.filter_map(|(what, topic)| {
             let why = self.catalog.refusal(&topic)?;
             Some(ProxyProblem::new(

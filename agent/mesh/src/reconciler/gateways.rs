@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_catalog::mesh::server_name::MeshServerName;
 use weft_local::LocalService;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proxy::plan::ServicePlan;
 
@@ -85,7 +87,9 @@ impl MeshReconciler {
             return;
         }
         self.routing_gateway = Some(gateway.name.clone());
-        let (leaf, refusal) = self.leaf_follower.leaf_plan(ROUTING_GATEWAY);
+        let (leaf, refusal) = self
+            .leaf_follower
+            .leaf_plan(ServiceName::parse(ROUTING_GATEWAY));
         plan.leaf = leaf.or_else(|| self.plan_in_force(&gateway.id)?.leaf.clone());
         problems.extend(refusal.clone().map(|problem| ProxyProblem {
             detail: format!("to route the requests of peers, the gateway's token needs service:write for {ROUTING_GATEWAY}: {}", problem.detail),
@@ -114,7 +118,10 @@ impl MeshReconciler {
         );
         (plan.log, plan.tracing) = (sidecar.log, sidecar.tracing);
         // Only proxies of this datacenter believe what the gateway says about the caller.
-        let here = format!(".default.{}.internal.", seen.node.datacenter);
+        let is_here = |name: &str| {
+            MeshServerName::parse(name)
+                .is_some_and(|name| !name.is_external && name.place == seen.node.datacenter)
+        };
         let has_leaf = plan.leaf.is_some();
         routes.retain(|route| {
             let Some(routed) = &route.routed else {
@@ -127,9 +134,9 @@ impl MeshReconciler {
             if let Some(mut upstream) = upstream.filter(|_| has_leaf).cloned() {
                 upstream.name = routed.upstream.clone();
                 for branch in &mut upstream.branches {
-                    branch.targets.retain(|target| {
-                        target.peer.is_none() && target.server_name.contains(&here)
-                    });
+                    branch
+                        .targets
+                        .retain(|target| target.peer.is_none() && is_here(&target.server_name));
                 }
                 plan.upstreams.push(upstream);
                 return true;

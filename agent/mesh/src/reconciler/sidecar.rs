@@ -10,8 +10,9 @@ use weft_catalog::config_entry::effect::ENVOY_BOOTSTRAP_ONLY;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::mesh;
 use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
-use weft_proxy::plan::{ContainerPlan, PodPlan, ServicePlan};
+use weft_proxy::plan::{ContainerPlan, PodPlan, ProjectPlan, ServicePlan};
 
 use super::MeshReconciler;
 use super::warming::{self, PendingParts};
@@ -79,7 +80,9 @@ impl MeshReconciler {
         let name = registration.destination_name.as_str();
         let intentions = self.inputs.intentions(name);
         *index = (*index).max(intentions.index.unwrap_or_default());
-        let (leaf, late) = self.leaf_follower.leaf_plan(name);
+        let (leaf, late) = self
+            .leaf_follower
+            .leaf_plan(ServiceName::from_key(&service.namespace, name));
         let defaults = self.inputs.entry(Kind::ServiceDefaults, name);
         let defaults = defaults.and_then(|(_, entry)| entry);
         let rates = match defaults.as_ref().map(|entry| &entry.body) {
@@ -95,7 +98,7 @@ impl MeshReconciler {
             chains: &seen.chains,
             endpoints: &seen.endpoints,
         };
-        let of_intentions = [&known.intentions.exact, &known.intentions.any].map(Clone::clone);
+        let of_intentions = known.intentions.entries.clone();
         let (mut plan, mut problems) = proxy::plan(
             known,
             &seen
@@ -154,6 +157,12 @@ impl MeshReconciler {
             resolver: network.resolver,
             agent_dns: self.inputs.config.dns,
             domain: self.inputs.config.domain.clone(),
+            project: network.project.clone().map(|project| ProjectPlan {
+                name: project.name,
+                namespace: project.namespace,
+                services: project.services,
+                is_shared: project.is_shared,
+            }),
             pod: network.pod.map(|pod| PodPlan {
                 address: pod.address,
                 is_caller: pod.is_caller,

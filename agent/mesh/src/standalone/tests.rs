@@ -284,3 +284,38 @@ fn another_service_begins_with_nothing() {
     assert!(proxy.registration(&json!({"Kind": "", "ID": "y"})).is_err());
     assert_eq!(proxy.service(), "api");
 }
+
+#[test]
+fn a_proxy_in_a_namespace_tells_namesakes_apart() {
+    let mut proxy = known();
+    let registration = json!({"Kind": "connect-proxy", "ID": "x", "Namespace": "shop", "Port": 1,
+        "Proxy": {"DestinationServiceName": "db", "LocalServicePort": 1,
+            "Upstreams": [{"DestinationName": "cache", "LocalBindPort": 9191}]}});
+    proxy.registration(&registration).unwrap();
+    assert_eq!(Vec::from_iter(proxy.upstreams()), ["shop/cache"]);
+    assert_eq!(proxy.application_filter(), r#"Service == "db""#);
+    let row = |source, destination, action| {
+        let [source, destination] = [source, destination].map(ServiceName::parse);
+        let mut row = intention(source.name(), destination.name(), action);
+        (row["SourceNS"], row["DestinationNS"]) =
+            (source.namespace().into(), destination.namespace().into());
+        row
+    };
+    let rows = [
+        row("shop/web", "shop/db", "allow"),
+        row("api", "shop/*", "allow"),
+        row("*/*", "*/*", "deny"),
+    ];
+    let answer = json!({proxy.intentions_name(): rows});
+    proxy.intentions(&answer, DefaultPolicy::Allow).unwrap();
+    let is_allowed = |caller| {
+        proxy
+            .intentions
+            .decide(CallingService::local(caller))
+            .allowed
+    };
+    assert_eq!(
+        ["shop/web", "web", "api", "shop/api"].map(is_allowed),
+        [true, false, true, false]
+    );
+}

@@ -19,14 +19,14 @@ use weft_catalog::config_entry::intentions::{HttpPermission, IntentionPermission
 use weft_catalog::config_entry::routing::HeaderMatch;
 use weft_catalog::exported_routes::PEER_CALLER;
 use weft_catalog::intention::{
-    ANY_SERVICE, DefaultPolicy, IntentionAction, IntentionRule, intentions, is_in_audit_mode, rules,
+    ANY_SERVICE, DefaultPolicy, IntentionAction, IntentionEntries, IntentionRule, intentions,
+    is_in_audit_mode, rules,
 };
 use weft_proxy::http::path::EscapedSlashes;
 use weft_proxy::plan::InboundPlan;
 
 use super::EnvoyResources;
-use super::caller_set::CallerSet;
-use super::caller_set::all_but;
+use super::caller_set::{CallerSet, RemainingCallers, all_but};
 use super::route_match::{method_matcher, presence_matcher, value_matcher, wanted_value};
 use super::short_forms::{regex_matcher, text_matcher};
 use super::tls::TlsMaterial;
@@ -48,8 +48,7 @@ impl CallerAccess {
         if known.index.is_none() {
             return Self::default();
         }
-        let entries = [known.exact.as_deref(), known.any.as_deref()];
-        report_audit_mode(known.audits_all, entries, out);
+        report_audit_mode(known.audits_all, known.entries(), out);
         let mut access = Self::default();
         let gateway = CallerSet::routing_gateway(tls.place());
         let is_routed = all_of(vec![
@@ -57,18 +56,13 @@ impl CallerAccess {
             header_condition(presence_matcher(PEER_CALLER)),
         ]);
         for (peer, trust) in tls.calling_clusters(plan) {
-            // Services with revoked certificates are denied in any case.
-            let revoked = trust
-                .cut_offs
-                .iter()
-                .filter_map(|(id, _)| id.service_name());
             let own = Vec::from_iter(
                 (plan.http.is_some() && peer.is_empty()).then(|| not(is_routed.clone())),
             );
-            let callers = |names: &str| (CallerSet::matching(&trust.domain, names), own.clone());
+            let callers = |path: &str| (CallerSet::matching(&trust.domain, path), own.clone());
             access.add_cluster(
                 plan,
-                (peer, revoked.map(str::to_ascii_lowercase).collect()),
+                (peer, RemainingCallers::not_revoked(trust)),
                 &callers,
                 out,
             );
@@ -86,13 +80,8 @@ impl CallerAccess {
         gateway: &CallerSet,
         out: &mut EnvoyResources,
     ) {
-        let rules = rules(
-            plan.intentions.exact.as_deref(),
-            plan.intentions.any.as_deref(),
-        );
-        let peers = rules
-            .into_iter()
-            .map(|rule| rule.source.peer.to_ascii_lowercase());
+        let peers =
+            rules(plan.intentions.entries()).map(|rule| rule.source.peer.to_ascii_lowercase());
         let peers: BTreeSet<String> = peers.filter(|peer| !peer.is_empty()).collect();
         let named = peers
             .iter()
@@ -104,55 +93,45 @@ impl CallerAccess {
                 .replace(".*", "[^ ]*")
                 .replace(".+", "[^ ]+"),
         )]) {
-            let callers = |names: &str| {
-                let caller = regex_matcher(format!(
-                    "(?i){pattern} spiffe://[^/]+/ns/default/dc/[^/]+/svc/{names}"
-                ));
+            let callers = |path: &str| {
+                let caller = regex_matcher(format!("(?i){pattern} spiffe://[^/]+/{path}"));
                 let several = text_matcher(MatchPattern::Contains(",".to_owned()), false);
                 let value = |value| header_condition(value_matcher(PEER_CALLER, value));
                 (gateway.clone(), vec![value(caller), not(value(several))])
             };
-            self.add_cluster(plan, (peer, BTreeSet::new()), &callers, out);
+            self.add_cluster(plan, (peer, RemainingCallers::default()), &callers, out);
         }
     }
 
-    /// Adds the allowed callers of a cluster. `peer`: its name; empty for this one. `decided`: names that are denied.
-    /// `callers`: how to recognize the services whose names match a pattern.
+    /// Adds the allowed callers of a cluster. `peer`: its name; empty for this one. `remaining`: those that are not denied in any case.
+    /// `callers`: how to recognize the services whose ids match a pattern.
     fn add_cluster(
         &mut self,
         plan: &InboundPlan,
-        (peer, mut decided): (&str, BTreeSet<String>),
+        (peer, mut remaining): (&str, RemainingCallers),
         callers: &dyn Fn(&str) -> (CallerSet, Conjunction),
         out: &mut EnvoyResources,
     ) {
         let known = &plan.intentions;
-        let entries = [known.exact.as_deref(), known.any.as_deref()];
+        let entries = known.entries();
         let allows_by_default = known.default == DefaultPolicy::Allow;
-        for rule in rules(entries[0], entries[1]) {
-            let name = rule.source.name.to_ascii_lowercase();
-            // A rule with a higher precedence hides this one.
-            if !rule.source.peer.eq_ignore_ascii_case(peer) || decided.contains(&name) {
-                continue;
+        for rule in rules(entries).filter(|rule| rule.source.peer.eq_ignore_ascii_case(peer)) {
+            for path in remaining.take(rule.callers()) {
+                let (callers, conditions) = callers(&path);
+                let requests = allowed_requests(&rule, plan, allows_by_default, out).into_iter();
+                self.0.extend(
+                    requests
+                        .map(|request| (callers.clone(), [conditions.clone(), request].concat())),
+                );
             }
-            let is_wildcard = name == ANY_SERVICE;
-            let (callers, conditions) = callers(&if is_wildcard {
-                all_but(&decided)
-            } else {
-                regex::escape(&name)
-            });
-            let requests = allowed_requests(&rule, plan, allows_by_default, out).into_iter();
-            self.0.extend(
-                requests.map(|request| (callers.clone(), [conditions.clone(), request].concat())),
-            );
-            if is_wildcard {
-                return;
-            }
-            decided.insert(name);
         }
-        if allows_by_default && entries.into_iter().flatten().any(requires_token) {
-            out.deny_token(ANY_SERVICE);
-        } else if allows_by_default {
-            self.0.push(callers(&all_but(&decided)));
+        let rest = remaining.rest();
+        if !allows_by_default || rest.is_empty() {
+            return;
+        }
+        match entries.into_iter().flatten().any(requires_token) {
+            true => out.deny_token(ANY_SERVICE),
+            false => self.0.extend(rest.iter().map(|path| callers(path))),
         }
     }
 
@@ -197,11 +176,7 @@ fn requires_token(entry: &ParsedConfigEntry) -> bool {
     intentions(entry).is_some_and(|entry| entry.jwt.is_some())
 }
 
-fn report_audit_mode(
-    audits_all: bool,
-    entries: [Option<&ParsedConfigEntry>; 2],
-    out: &mut EnvoyResources,
-) {
+fn report_audit_mode(audits_all: bool, entries: IntentionEntries<'_>, out: &mut EnvoyResources) {
     if audits_all || entries.into_iter().flatten().any(is_in_audit_mode) {
         out.ignore("audit mode: Envoy enforces the intentions");
     }

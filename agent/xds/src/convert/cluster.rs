@@ -4,10 +4,12 @@
 //! request; routes do.
 //! Source: Envoy docs, "Cluster", "Priority levels", "Transport socket matches".
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weft_catalog::mesh::server_name::MeshServerName;
 use weft_proxy::plan::passthrough::PassthroughEndpointPlan;
 use weft_proxy::plan::external::ExternalServicePlan;
 use envoy_types::pb::envoy::config::cluster::v3::circuit_breakers::Thresholds;
@@ -183,7 +185,7 @@ fn assignment(name: &str, lb_endpoints: Vec<LbEndpoint>) -> ClusterLoadAssignmen
 pub(super) fn cluster_names(upstream: &UpstreamPlan) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for branch in &upstream.branches {
-        let mut labels: Vec<&str> = branch.targets.iter().map(target_label).collect();
+        let mut labels: Vec<_> = branch.targets.iter().map(target_label).collect();
         labels.dedup();
         let labels = labels.join(",");
         let is_plain = labels.is_empty() || labels == *upstream.name;
@@ -204,10 +206,10 @@ pub(super) fn cluster_names(upstream: &UpstreamPlan) -> Vec<String> {
     names
 }
 
-/// `db`, or `v2.db` for a subset.
-fn target_label(target: &TargetPlan) -> &str {
-    let label = target.server_name.split_once(".default.");
-    label.map_or(&target.service, |(label, _)| label)
+/// `db`, or `v2.db` for a subset; in a namespace `shop/db` and `shop/v2.db`.
+fn target_label(target: &TargetPlan) -> Cow<'_, str> {
+    MeshServerName::parse(&target.server_name)
+        .map_or(Cow::Borrowed(&target.service), MeshServerName::key)
 }
 
 /// A branch of an upstream. Its endpoints arrive separately, because they change often.

@@ -12,6 +12,7 @@ use envoy_types::pb::envoy::extensions::filters::listener::tls_inspector::v3::Tl
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::util::pack_any;
 use weft_catalog::exported_routes::PEER_CALLER;
+use weft_catalog::mesh::server_name::{external_server_name, internal_server_name};
 use weft_proxy::config::{HttpSettings, TcpOrUnixAddress};
 use weft_proxy::plan::external::ExternalServicePlan;
 use weft_proxy::plan::gateway::{ClientAddressPlan, GatewayListenerPlan};
@@ -138,8 +139,13 @@ impl EnvoyResources {
         let (name, (datacenter, domain)) = (format!("linked~{label}"), tls.place());
         self.add_cluster(cluster::external_cluster(&name, inbound, external));
         let peers = inbound.peers.iter().filter(|_| external.subset.is_empty());
-        let names = peers.map(|peer| format!("{label}.default.default.{peer}.external.{domain}"));
-        let names = names.chain([format!("{label}.default.{datacenter}.internal.{domain}")]);
+        let names = peers.map(|peer| external_server_name(&plan.name, peer, domain));
+        let names = names.chain([internal_server_name(
+            &plan.name,
+            &external.subset,
+            datacenter,
+            domain,
+        )]);
         let names = names.flat_map(|name| [any_instance(&name), name]).collect();
         for_names(
             names,

@@ -30,6 +30,7 @@ use envoy_types::pb::envoy::extensions::filters::http::rbac::v3::{Rbac as HttpRb
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
 use weft_mesh::{ProblemSeverity, ProxyProblem};
+use weft_proto::service_name::ServiceName;
 use weft_proxy::config::{PlaintextPolicy, TcpOrUnixAddress};
 use weft_proxy::egress::EgressPlan;
 use weft_proxy::plan::ProxySnapshot;
@@ -70,7 +71,7 @@ pub fn envoy_resources(snapshot: &ProxySnapshot) -> Option<EnvoyResources> {
                 linked.extend(out.add_service(plan, &tls, snapshot.egress.as_deref()))
             }
             // A terminating gateway serves its other services meanwhile.
-            (None, None) if plan.id.contains('/') => {}
+            (None, None) if is_linked(plan) => {}
             (None, None) => return None,
         }
         if plan.tracing.is_some() {
@@ -79,6 +80,14 @@ pub fn envoy_resources(snapshot: &ProxySnapshot) -> Option<EnvoyResources> {
     }
     out.add_terminating_gateway(snapshot, linked);
     Some(out)
+}
+
+/// Whether the plan is that of a service behind a terminating gateway, whose id is the gateway's, a slash and its name.
+fn is_linked(plan: &ServicePlan) -> bool {
+    let namespace = ServiceName::parse(&plan.name).namespace();
+    ServiceName::from_key(namespace, &plan.id)
+        .name()
+        .contains('/')
 }
 
 impl EnvoyResources {

@@ -13,6 +13,7 @@ use envoy_types::pb::envoy::extensions::filters::listener::original_dst::v3::Ori
 use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use envoy_types::util::pack_any;
 use weft_catalog::config_entry::routing::HttpMatch;
+use weft_catalog::mesh::is_destination_for;
 use weft_proxy::config::{HttpSettings, TcpOrUnixAddress};
 use weft_proxy::egress::EgressPlan;
 use weft_proxy::plan::{ServicePlan, UpstreamPlan};
@@ -66,7 +67,8 @@ impl EnvoyResources {
             }
         }
         let Some(bind) = plan.captured else { return };
-        if egress.is_some_and(|egress| !egress.destinations.is_empty()) {
+        let mut destinations = egress.into_iter().flat_map(|egress| &egress.destinations);
+        if destinations.any(|one| is_destination_for(&one.service, &plan.name)) {
             self.ignore(
                 "Destination of service-defaults: call such a service by its virtual address",
             );

@@ -89,8 +89,11 @@ fn inbound(
         idle_timeout: Duration::ZERO,
         max_connections: 10,
         intentions: DestinationIntentions {
-            exact: entry.map(|entry| Arc::new(ParsedConfigEntry::parse(entry).unwrap())),
-            any: None,
+            entries: [
+                entry.map(|entry| Arc::new(ParsedConfigEntry::parse(entry).unwrap())),
+                None,
+                None,
+            ],
             default,
             index: Some(1),
             audits_all: false,
@@ -420,7 +423,15 @@ const CONDITIONS: [&str; 12] = [
     r#"{"Header":[{"Name":"x","Regex":"a.?b?","Invert":true}]}"#,
     r#"{"Header":[{"Name":"x","Contains":".","Invert":true}]}"#,
 ];
-const CALLERS: [&str; 4] = ["web", "WEB", "api", "other"];
+const CALLERS: [&str; 7] = [
+    "web",
+    "WEB",
+    "api",
+    "other",
+    "shop/web",
+    "shop/api",
+    "shop2/web",
+];
 /// This cluster, a peer to which the service is exported, and another one.
 const PEERS: [&str; 3] = ["", "east", "south"];
 const PATHS: [&str; 5] = ["/", "/a", "/a/x", "/b/x", "/c"];
@@ -433,7 +444,7 @@ proptest! {
     #[test]
     fn envoy_decides_as_weft_does(
         sources in prop::collection::btree_map(
-            (prop::sample::select(vec!["web", "api", "*"]), prop::sample::select(&PEERS[..])),
+            (prop::sample::select(vec!["web", "api", "*", "shop/web", "shop/*", "*/*"]), prop::sample::select(&PEERS[..])),
             (any::<bool>(), prop::collection::vec((any::<bool>(), prop::bool::weighted(0.1), 0..CONDITIONS.len()), 0..4)),
             1..7,
         ),
@@ -470,7 +481,7 @@ proptest! {
             same.map(|(_, value)| value.as_bytes()).collect()
         };
         let request = RequestAttributes { method, path, query: "", field: &field };
-        let rules = RequestRules::new(plan.intentions.exact.as_deref(), None);
+        let rules = RequestRules::new(plan.intentions.entries());
         let calling = CallingService { peer, ..CallingService::local(caller) };
         let expected = peer != "south" && rules.decide(calling, &request, default, 1).allowed;
 
@@ -482,7 +493,7 @@ proptest! {
         let tls = TlsMaterial::new(&leaf, &trust, &peers);
         let access = CallerAccess::new(&plan, &tls, &mut EnvoyResources::default()).rules();
         let domain = if peer.is_empty() { DOMAIN } else { peer };
-        let caller = &format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{caller}");
+        let caller = &SpiffeId::service(&TrustDomain::parse(domain).unwrap(), datacenter, caller).unwrap().to_string();
         let request = SentRequest { caller, method, path, fields: &fields };
         let mut principals = access.policies.values().flat_map(|policy| &policy.principals);
         let found = principals.any(|principal| request.matches(principal));

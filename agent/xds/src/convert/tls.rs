@@ -24,7 +24,7 @@ use weft_proxy::plan::external::{ExternalServicePlan, ExternalTlsPlan};
 use weft_proxy::plan::gateway::GatewayTlsPlan;
 use weft_proxy::plan::{InboundPlan, LeafPlan, MeshTrust, PeerTrustPlan, TargetPlan};
 
-use super::caller_set::{CallerSet, all_but};
+use super::caller_set::{CallerSet, RemainingCallers};
 use super::short_forms::{boolean, inline, text_matcher, tls_socket};
 
 /// The certificate of a service, and the roots that it trusts.
@@ -87,17 +87,9 @@ impl<'a> TlsMaterial<'a> {
     /// TLS for the services of one peer; `None`: its roots are not known.
     pub(super) fn for_peer(&self, name: &str) -> Option<TransportSocket> {
         let trust = &self.peers.iter().find(|peer| *peer.name == *name)?.trust;
-        let revoked = trust
-            .cut_offs
-            .iter()
-            .filter_map(|(id, _)| id.service_name());
-        let names = all_but(&revoked.map(str::to_ascii_lowercase).collect());
-        self.mutual(
-            by_roots(trust),
-            name_matchers(vec![
-                CallerSet::matching(&trust.domain, &names).into_matcher(),
-            ]),
-        )
+        let paths = RemainingCallers::not_revoked(trust).rest().into_iter();
+        let names = paths.map(|path| CallerSet::matching(&trust.domain, &path).into_matcher());
+        self.mutual(by_roots(trust), name_matchers(names.collect()))
     }
 
     /// TLS for callers, which need a certificate with one of these names; `None`: any certificate of the mesh.

@@ -434,7 +434,7 @@ pub(super) const REGISTRATION: &[SettingRow] = &[
     applied("Locality.Region Locality.Zone Weights.Passing Weights.Warning Ports.Name Ports.Port Ports.Default"),
     applied("Connect.Native Connect.SidecarService"),
     applied("Kind"),
-    ignored("Namespace Partition", "there is only the default one")
+    ignored("Partition", "there is only the default one")
         .when("other than default", |value, _| is_other(value, &["", "default"])),
     applied("Namespace Partition EnterpriseMeta"),
     applied("DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort LocalServiceSocketPath Mode MeshGateway.Mode TransparentProxy.OutboundListenerPort")
@@ -461,7 +461,7 @@ PROXY_ENVOY.within("Proxy.Config"),
         .within("Proxy.Upstreams")
         .when("other than service", |value, _| is_other(value, &["", "service"]))
         .found_by_proxy(),
-    ignored("DestinationNamespace DestinationPartition", "there is only the default one")
+    ignored("DestinationPartition", "there is only the default one")
         .within("Proxy.Upstreams")
         .when("other than default", |value, _| is_other(value, &["", "default"])),
     applied("DestinationType DestinationPeer DestinationName DestinationNamespace DestinationPartition DestinationPort Datacenter LocalBindAddress LocalBindPort LocalBindSocketPath LocalBindSocketMode MeshGateway.Mode CentrallyConfigured")

@@ -80,6 +80,9 @@ spec:
             - /weft-kubernetes
             - controller
             {{- include "weft.controllerFlags" . | nindent 12 }}
+            {{- if .Values.namespaces }}
+            - --namespaces
+            {{- end }}
             {{- range .Values.sharedNames }}
             - --shared-name={{ . }}
             {{- end }}

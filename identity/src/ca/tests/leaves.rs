@@ -308,8 +308,8 @@ const BAD_LEAVES: &[(&str, Change, &str)] = &[
         "identity.spiffe.form",
     ),
     (
-        "another namespace",
-        |p| p.subject_alt_names = vec![uri("spiffe://DOMAIN/ns/other/dc/dc1/svc/web")],
+        "an invalid namespace",
+        |p| p.subject_alt_names = vec![uri("spiffe://DOMAIN/ns/Other/dc/dc1/svc/web")],
         "identity.spiffe.namespace",
     ),
     (

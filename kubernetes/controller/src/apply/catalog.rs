@@ -6,9 +6,10 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
 use serde_json::{Value, json};
 use weft_outbound::escape;
+use weft_proto::service_name::{ServiceName, key_in};
 
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, PlannedInstance, content_hash};
-use crate::weft_api::{ServerRefusal, WeftApi, items, text};
+use crate::weft_api::{ServerRefusal, WeftApi, in_namespace, items, text};
 
 const REQUESTS_AT_ONCE: usize = 16;
 const PASSING: &str = "Kubernetes health checks passing";
@@ -17,7 +18,7 @@ pub(crate) struct StoredCatalog {
     nodes: BTreeSet<String>,
     /// Those of others, in lower case.
     other_nodes: BTreeSet<String>,
-    /// By node and id.
+    /// By node, and id with its namespace.
     instances: BTreeMap<(String, String), StoredInstance>,
 }
 
@@ -25,11 +26,17 @@ pub(crate) struct StoredCatalog {
 struct StoredInstance {
     /// The hash of the service, and the output of its check.
     content: (String, String),
+    namespace: String,
     refusal: Option<ServerRefusal>,
 }
 
 impl StoredCatalog {
-    pub(crate) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
+    /// `namespaces`: those to read, `*` or `default`.
+    pub(crate) async fn read(
+        weft: &WeftApi,
+        cluster: &str,
+        namespaces: &str,
+    ) -> anyhow::Result<Self> {
         let mut stored = Self {
             nodes: BTreeSet::new(),
             other_nodes: BTreeSet::new(),
@@ -46,7 +53,7 @@ impl StoredCatalog {
         let reads = stored
             .nodes
             .iter()
-            .map(|node| read_node(weft, node))
+            .map(|node| read_node(weft, node, namespaces))
             .collect::<Vec<_>>();
         let instances: Vec<_> = stream::iter(reads)
             .buffer_unordered(REQUESTS_AT_ONCE)
@@ -68,11 +75,13 @@ impl StoredCatalog {
                 content_hash(&format!("{} {}", instance.node_address, instance.service)),
                 instance.illness.unwrap_or(PASSING).to_owned(),
             );
+            let namespace = text(&instance.service["Namespace"]).to_owned();
             if self.other_nodes.contains(&key.0.to_lowercase()) {
                 self.instances.insert(
                     key.clone(),
                     StoredInstance {
                         content,
+                        namespace,
                         refusal: Some(ServerRefusal(format!(
                             "the node {} was registered by other means",
                             key.0
@@ -84,17 +93,16 @@ impl StoredCatalog {
                 .get(key)
                 .is_none_or(|stored| stored.content != content)
             {
-                let body = registration(cluster, key, instance, &content);
+                let body = registration(cluster, &key.0, instance, &content);
+                let path = in_namespace("/v1/catalog/register", &namespace);
                 self.nodes.insert(key.0.clone());
                 writes.push(async move {
                     anyhow::Ok((
                         key.clone(),
                         StoredInstance {
                             content,
-                            refusal: weft
-                                .offer(Method::PUT, "/v1/catalog/register", &body)
-                                .await?
-                                .err(),
+                            namespace,
+                            refusal: weft.offer(Method::PUT, &path, &body).await?.err(),
                         },
                     ))
                 });
@@ -111,7 +119,14 @@ impl StoredCatalog {
             .extract_if(.., |key, _| !plan.instances.contains_key(key))
             .filter(|((node, _), _)| self.nodes.contains(node));
         let removals = gone
-            .map(|((node, id), _)| deregister(weft, json!({"Node": node, "ServiceID": id})))
+            .map(|((node, id), StoredInstance { namespace, .. })| {
+                let id = ServiceName::from_key(&namespace, &id).name();
+                deregister(
+                    weft,
+                    json!({"Node": node, "ServiceID": id}),
+                    namespace.clone(),
+                )
+            })
             .collect::<Vec<_>>();
         stream::iter(removals)
             .buffer_unordered(REQUESTS_AT_ONCE)
@@ -127,7 +142,7 @@ impl StoredCatalog {
             .extract_if(.., |node| !used.contains(node))
             .collect::<Vec<_>>()
         {
-            deregister(weft, json!({"Node": node})).await?;
+            deregister(weft, json!({"Node": node}), String::new()).await?;
         }
         for (key, stored) in &self.instances {
             if let (Some(refusal), Some(origin)) = (
@@ -146,30 +161,32 @@ impl StoredCatalog {
 async fn read_node(
     weft: &WeftApi,
     node: &str,
+    namespaces: &str,
 ) -> anyhow::Result<Vec<((String, String), StoredInstance)>> {
-    let (services, checks) = (
-        weft.get(&format!("/v1/catalog/node-services/{}", escape(node)))
-            .await?,
-        weft.get(&format!("/v1/health/node/{}", escape(node)))
-            .await?,
-    );
+    let [services, checks] = ["/v1/catalog/node-services", "/v1/health/node"]
+        .map(|route| in_namespace(&format!("{route}/{}", escape(node)), namespaces));
+    let (services, checks) = (weft.get(&services).await?, weft.get(&checks).await?);
     let outputs: BTreeMap<_, _> = items(&checks)
-        .map(|check| (text(&check["CheckID"]), text(&check["Output"])))
+        .map(|check| {
+            let id = key_in(text(&check["Namespace"]), text(&check["CheckID"]));
+            (id, text(&check["Output"]))
+        })
         .collect();
     let stored = items(&services["Services"]).map(|service| {
-        let id = text(&service["ID"]);
+        let (namespace, id) = (text(&service["Namespace"]), text(&service["ID"]));
         let content = (
             text(&service["Meta"][HASH_META]).to_owned(),
             outputs
-                .get(check_id(id).as_str())
+                .get(&key_in(namespace, &check_id(id)))
                 .copied()
                 .unwrap_or_default()
                 .to_owned(),
         );
         (
-            (node.to_owned(), id.to_owned()),
+            (node.to_owned(), key_in(namespace, id)),
             StoredInstance {
                 content,
+                namespace: namespace.to_owned(),
                 refusal: None,
             },
         )
@@ -177,10 +194,10 @@ async fn read_node(
     Ok(stored.collect())
 }
 
-async fn deregister(weft: &WeftApi, what: Value) -> anyhow::Result<()> {
-    weft.call(Method::PUT, "/v1/catalog/deregister", &what)
-        .await
-        .map(drop)
+async fn deregister(weft: &WeftApi, what: Value, namespace: String) -> anyhow::Result<()> {
+    let path = in_namespace("/v1/catalog/deregister", &namespace);
+    // An instance that was refused may be in a namespace that does not exist.
+    weft.offer(Method::PUT, &path, &what).await.map(drop)
 }
 
 fn check_id(instance: &str) -> String {
@@ -189,11 +206,11 @@ fn check_id(instance: &str) -> String {
 
 fn registration(
     cluster: &str,
-    (node, id): &(String, String),
+    node: &str,
     instance: &PlannedInstance,
     (hash, output): &(String, String),
 ) -> Value {
-    let mut service = instance.service.clone();
+    let (mut service, id) = (instance.service.clone(), text(&instance.service["ID"]));
     if !service["Meta"].is_object() {
         service["Meta"] = json!({});
     }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use http::Method;
 use serde_json::{Value, json};
 use weft_outbound::escape;
+use weft_proto::service_name::{ServiceName, key_in};
 
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, WantedEntry, content_hash};
-use crate::weft_api::{ServerRefusal, WeftApi, items, text};
+use crate::weft_api::{ServerRefusal, WeftApi, in_namespace, items, text};
 
 type EntryKindAndName = (String, String);
 
@@ -19,14 +20,22 @@ pub(super) struct ManagedEntries {
 }
 
 impl ManagedEntries {
-    pub(super) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
-        let entries = weft.get("/v1/config/").await?;
+    /// `namespaces`: those to read, `*` or `default`.
+    pub(super) async fn read(
+        weft: &WeftApi,
+        cluster: &str,
+        namespaces: &str,
+    ) -> anyhow::Result<Self> {
+        let entries = weft.get(&in_namespace("/v1/config/", namespaces)).await?;
         let own = items(&entries).filter(|entry| entry["Meta"][CLUSTER_META] == cluster);
         let own = own.map(|entry| {
             (
                 (
                     text(&entry["Kind"]).to_owned(),
-                    entry["Name"].as_str().unwrap_or("mesh").to_owned(),
+                    key_in(
+                        text(&entry["Namespace"]),
+                        entry["Name"].as_str().unwrap_or("mesh"),
+                    ),
                 ),
                 text(&entry["Meta"][HASH_META]).to_owned(),
             )
@@ -120,7 +129,11 @@ async fn write(
     (kind, name): &EntryKindAndName,
     wanted: Option<(&WantedEntry, &str)>,
 ) -> anyhow::Result<Result<(), ServerRefusal>> {
-    let path = format!("/v1/config/{kind}/{}", escape(name));
+    // The key in the path names the namespace. As a parameter, `*` would ask for a list.
+    let (path, parsed) = (
+        format!("/v1/config/{kind}/{}", escape(name)),
+        ServiceName::parse(name),
+    );
     let stored = match weft.offer(Method::GET, &path, &Value::Null).await? {
         Ok(stored) => stored,
         Err(refusal) => return Ok(Err(refusal)),
@@ -142,6 +155,10 @@ async fn write(
         }
         Some((planned, hash)) => {
             let (mut entry, origin) = (planned.entry.clone(), &planned.origin);
+            if !parsed.is_in_default() {
+                (entry["Namespace"], entry["Name"]) =
+                    (json!(parsed.namespace()), json!(parsed.name()));
+            }
             entry["Meta"] = json!({CLUSTER_META: cluster, HASH_META: hash, "external-source": "kubernetes", "weft-resource": format!("{} {}/{}", origin.kind, origin.namespace, origin.name)});
             weft.offer(Method::PUT, &format!("/v1/config?cas={index}"), &entry)
                 .await?

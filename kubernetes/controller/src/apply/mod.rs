@@ -1,37 +1,50 @@
 //! Writes the difference between a plan and what weft has.
 //!
-//! Owns: the order: a pod's record comes after its name, its node's right to that name, and the addresses that it may call.
+//! Owns: the order: a pod's record comes after its name, the intentions that its name changes, its node's right to that name, and the addresses that it may call.
 //! Never: deletes what it has not marked. After an error, everything is read again.
 
-pub(crate) mod catalog;
+mod catalog;
 mod entries;
 pub(crate) mod gateway_pods;
 mod keys;
+mod namespaces;
 mod node_access;
 mod peerings;
 mod status;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use weft_outbound::escape;
-use weft_pod_records::ClusterKeys;
+use weft_pod_records::{ClusterKeys, PROJECT_META};
+use weft_proto::clock::Clock;
+use weft_proto::service_name::{DEFAULT_NAMESPACE, WILDCARD};
 
 use self::catalog::StoredCatalog;
 use self::entries::ManagedEntries;
 use self::keys::StoredKeys;
+use self::namespaces::StoredNamespaces;
 use self::node_access::NodeAccess;
 use self::peerings::StoredPeerings;
 pub(crate) use self::status::StatusReporter;
 use crate::controller::ClusterController;
 use crate::objects::ClusterObjects;
-use crate::plan::{ClusterPlan, HASH_META, NameOwners, plan};
+use crate::plan::{ClusterPlan, HASH_META, NameOwners, OutsideServices, plan};
 use crate::weft_api::WeftApi;
+
+/// Interval at which the services outside Kubernetes are read, while a reference depends on them.
+const OUTSIDE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What weft has of a Kubernetes cluster.
 pub(crate) struct StoredCluster {
     keys: StoredKeys,
     names: StoredKeys,
-    outside: BTreeSet<String>,
+    outside: OutsideServices,
+    depends_on_outside: bool,
+    /// When `outside` is read again.
+    outside_due: Duration,
+    /// `None`: the servers have no namespaces yet.
+    namespaces: Option<StoredNamespaces>,
     access: NodeAccess,
     catalog: StoredCatalog,
     entries: ManagedEntries,
@@ -41,15 +54,43 @@ pub(crate) struct StoredCluster {
 impl StoredCluster {
     pub(crate) async fn read(controller: &ClusterController) -> anyhow::Result<Self> {
         let (weft, cluster) = (&controller.weft, &controller.options.cluster);
+        let names = StoredKeys::read(weft, ClusterKeys::NAMES).await?;
+        // A server that lags behind may report an earlier version; the names must not move back then.
+        let is_placed = |(key, _): (&String, _)| key.ends_with(WILDCARD);
+        let namespaces =
+            match names.values().any(is_placed) || namespaces::are_available(weft).await? {
+                true => Some(StoredNamespaces::read(weft, cluster).await?),
+                false => None,
+            };
+        let scope = scope(namespaces.is_some());
         Ok(Self {
             keys: StoredKeys::read(weft, &ClusterKeys(cluster).all()).await?,
-            names: StoredKeys::read(weft, ClusterKeys::NAMES).await?,
+            names,
+            depends_on_outside: false,
+            outside_due: Duration::ZERO,
+            namespaces,
             outside: outside_services(weft).await?,
             access: NodeAccess::read(weft, cluster).await?,
-            catalog: StoredCatalog::read(weft, cluster).await?,
-            entries: ManagedEntries::read(weft, cluster).await?,
+            catalog: StoredCatalog::read(weft, cluster, scope).await?,
+            entries: ManagedEntries::read(weft, cluster, scope).await?,
             peerings: StoredPeerings::read(weft, cluster).await?,
         })
+    }
+
+    /// Returns when the services outside Kubernetes have changed, if the last plan depends on them.
+    pub(crate) async fn outside_change(&mut self, weft: &WeftApi, clock: &dyn Clock) {
+        loop {
+            tokio::time::sleep(self.outside_due.saturating_sub(clock.monotonic())).await;
+            self.outside_due = clock.monotonic() + OUTSIDE_INTERVAL;
+            // After an error, the next attempt follows.
+            if self.depends_on_outside
+                && let Ok(outside) = outside_services(weft).await
+                && outside != self.outside
+            {
+                self.outside = outside;
+                return;
+            }
+        }
     }
 
     /// Returns the plan, with what the servers have refused.
@@ -69,23 +110,22 @@ impl StoredCluster {
                 )
             })
             .collect();
-        let make = |outside: &BTreeSet<String>| {
+        let has_namespaces = self.namespaces.is_some();
+        let make = |outside: &OutsideServices| {
             plan(
                 objects,
                 &controller.options,
                 NameOwners {
                     namespaces: namespaces.clone(),
                     outside: outside.clone(),
+                    has_namespaces,
                 },
                 controller.resolver,
             )
         };
         let mut planned = make(&self.outside);
-        if planned
-            .names
-            .keys()
-            .any(|name| !namespaces.contains_key(name))
-        {
+        let has_new_names = (planned.names.keys()).any(|name| !namespaces.contains_key(name));
+        if has_new_names {
             // A machine may have registered a new name just now.
             self.outside = outside_services(weft).await?;
             planned = make(&self.outside);
@@ -100,22 +140,62 @@ impl StoredCluster {
                     .collect(),
             )
             .await?;
-        self.access.apply(controller, &planned.node_names).await?;
+        if let Some(stored) = &mut self.namespaces {
+            stored.create(weft, cluster, &planned.namespaces).await?;
+            if has_new_names {
+                // An intention that has named it in `default` moves before the pod runs. An error must not hold up the pods; it recurs below.
+                let _ = self.entries.apply(weft, cluster, &mut planned).await;
+            }
+        }
+        (self
+            .access
+            .apply(controller, &planned.node_names, has_namespaces))
+        .await?;
         self.keys.apply(weft, &planned.keys).await?;
         self.catalog.apply(weft, cluster, &mut planned).await?;
         self.entries.apply(weft, cluster, &mut planned).await?;
         self.peerings.apply(controller, &mut planned).await?;
+        if let Some(stored) = &mut self.namespaces {
+            stored.delete_others(weft, &planned.namespaces).await?;
+        }
+        self.depends_on_outside = planned.depends_on_outside;
         Ok(planned)
     }
 }
 
-/// The names of the services that no controller has registered.
-async fn outside_services(weft: &WeftApi) -> anyhow::Result<BTreeSet<String>> {
+/// The namespaces that lists are read from.
+const fn scope(has_namespaces: bool) -> &'static str {
+    if has_namespaces {
+        WILDCARD
+    } else {
+        DEFAULT_NAMESPACE
+    }
+}
+
+/// Removes the instances of a cluster from the catalog.
+pub(crate) async fn deregister_all(weft: &WeftApi, cluster: &str) -> anyhow::Result<()> {
+    let scope = scope(namespaces::are_available(weft).await?);
+    let mut catalog = StoredCatalog::read(weft, cluster, scope).await?;
+    catalog
+        .apply(weft, cluster, &mut ClusterPlan::default())
+        .await
+}
+
+async fn outside_services(weft: &WeftApi) -> anyhow::Result<OutsideServices> {
+    let filter = format!("{HASH_META:?} not in ServiceMeta");
+    Ok(OutsideServices {
+        all: service_names(weft, &filter).await?,
+        of_projects: service_names(
+            weft,
+            &format!("{filter} and {PROJECT_META:?} in ServiceMeta"),
+        )
+        .await?,
+    })
+}
+
+async fn service_names(weft: &WeftApi, filter: &str) -> anyhow::Result<BTreeSet<String>> {
     let services = weft
-        .get(&format!(
-            "/v1/catalog/services?filter={}",
-            escape(&format!("{HASH_META:?} not in ServiceMeta"))
-        ))
+        .get(&format!("/v1/catalog/services?filter={}", escape(filter)))
         .await?;
     Ok(services
         .as_object()

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use http::Method;
 use serde_json::{Value, json};
 use weft_pod_records::ClusterKeys;
+use weft_proto::service_name::ServiceName;
 
 use crate::controller::ClusterController;
 use crate::plan::content_hash;
@@ -56,11 +57,12 @@ impl NodeAccess {
         &mut self,
         controller: &ClusterController,
         nodes: &BTreeMap<String, BTreeSet<String>>,
+        has_namespaces: bool,
     ) -> anyhow::Result<()> {
         let (weft, cluster) = (&controller.weft, &controller.options.cluster);
         for (node, names) in nodes {
             let (rules, description) = (
-                rules(ClusterKeys(cluster), node, names),
+                rules(ClusterKeys(cluster), node, names, has_namespaces),
                 description(cluster, node),
             );
             let (hash, stored) = (content_hash(&rules), self.policies.get(node));
@@ -144,8 +146,48 @@ fn agent_description(node: &str) -> String {
     format!("Agent token of {node}, created by its join token")
 }
 
-fn rules(keys: ClusterKeys<'_>, node: &str, names: &BTreeSet<String>) -> String {
+fn rules(
+    keys: ClusterKeys<'_>,
+    node: &str,
+    names: &BTreeSet<String>,
+    has_namespaces: bool,
+) -> String {
     let (read, write) = (json!({"policy": "read"}), json!({"policy": "write"}));
-    let services: BTreeMap<_, _> = names.iter().map(|name| (name, &write)).collect();
-    json!({"key_prefix": {keys.shared(): read, keys.pods(node): read}, "mesh": "read", "node_prefix": {"": read}, "service_prefix": {"": read}, "service": services}).to_string()
+    let mut rules = json!({"key_prefix": {keys.shared(): read, keys.pods(node): read}, "mesh": "read", "node_prefix": {"": read}, "service_prefix": {"": read}, "service": {}});
+    if has_namespaces {
+        rules["namespace_prefix"] = json!({"": {"service_prefix": {"": read}}});
+    }
+    for name in names.iter().map(|key| ServiceName::parse(key)) {
+        let block = match name.is_in_default() {
+            true => &mut rules,
+            false => &mut rules["namespace"][name.namespace()],
+        };
+        // The block of a namespace comes before that of the prefix.
+        block["service_prefix"][""] = read.clone();
+        block["service"][name.name()] = write.clone();
+    }
+    rules.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_writes_only_the_names_of_its_pods_in_their_namespaces() {
+        let names = ["web".to_owned(), "staging/db".to_owned()].into();
+        let written: Value =
+            serde_json::from_str(&rules(ClusterKeys("k"), "n1", &names, true)).unwrap();
+        let write = json!({"policy": "write"});
+        assert_eq!(written["service"], json!({"web": write}));
+        assert_eq!(
+            written["namespace"]["staging"]["service"],
+            json!({"db": write})
+        );
+        assert_eq!(
+            written["namespace_prefix"],
+            json!({"": {"service_prefix": {"": {"policy": "read"}}}})
+        );
+        assert!(!rules(ClusterKeys("k"), "n1", &BTreeSet::new(), false).contains("namespace"));
+    }
 }

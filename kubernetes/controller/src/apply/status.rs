@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use weft_proto::clock::Clock;
 
 use crate::kube_api::{KubeApi, plural};
+use crate::objects::CONSUL_GROUP;
 use crate::plan::{ClusterPlan, ObjectWarning, content_hash};
 
 /// The watch needs a moment to show a status that was written.
@@ -96,7 +97,10 @@ impl<'a> StatusReporter<'a> {
 /// Its name is the same for the next controller, which therefore does not repeat it.
 fn event(warning: &ObjectWarning, now: &str) -> Value {
     let mut object = json!(warning.object);
-    object["apiVersion"] = "v1".into();
+    object["apiVersion"] = match warning.object.is_resource() {
+        true => format!("{CONSUL_GROUP}/v1alpha1").into(),
+        false => "v1".into(),
+    };
     json!({
         "metadata": {"name": format!("weft.{}", content_hash(&format!("{warning:?}")))}, "involvedObject": object, "type": "Warning", "reason": warning.reason,
         "message": warning.message, "source": {"component": "weft-controller"}, "firstTimestamp": now, "lastTimestamp": now, "count": 1,

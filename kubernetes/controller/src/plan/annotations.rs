@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use weft_pod_records::{CaptureExceptions, LoopbackUpstream};
+use weft_proto::service_name::{ServiceName, parse_namespace};
 
 use super::{ObjectProblem, PORTS_MAX};
 use crate::objects::{CONSUL_GROUP, ObjectMetadata, TextMap, WatchedPod};
@@ -169,30 +170,43 @@ pub(super) fn upstreams(pod: &ObjectMetadata) -> Result<Vec<LoopbackUpstream>, O
     parsed(
         pod,
         "connect-service-upstreams",
-        "NAME:PORT, NAME:PORT:DATACENTER, or NAME.svc.PEER.peer:PORT",
+        "NAME:PORT, NAME.NAMESPACE:PORT, NAME:PORT:DATACENTER, or NAME.svc.NAMESPACE.ns.PEER.peer:PORT",
         upstream,
     )
 }
 
+/// The name is `NAMESPACE/NAME` if a namespace is given, also for `default`.
 fn upstream(text: &str) -> Option<LoopbackUpstream> {
     let (service, port, datacenter) = match text.split(':').collect::<Vec<_>>()[..] {
         [service, port] => (service, port, ""),
         [service, port, datacenter] => (service, port, datacenter),
         _ => return None,
     };
-    let service = service.replace(".default.ns", "");
-    let (name, peer, datacenter) = match service.split('.').collect::<Vec<_>>()[..] {
-        [name] | [name, "svc" | "default"] => (name, "", datacenter),
-        [name, "svc", peer, "peer"] => (name, peer, ""),
-        [name, "svc", datacenter, "dc"] => (name, "", datacenter),
+    let labels: Vec<_> = service.split('.').collect();
+    let (name, namespace, rest) = match labels[..] {
+        [name, "svc", namespace, "ns", ref rest @ ..] => (name, Some(namespace), rest),
+        [name, "svc", ref rest @ ..] => (name, None, rest),
+        [name, namespace] | [name, namespace, "ns"] => (name, Some(namespace), &[][..]),
+        [name] => (name, None, &[][..]),
         _ => return None,
     };
-    let local_bind_port = port
-        .parse()
-        .ok()
-        .filter(|port| *port != 0 && !name.is_empty())?;
+    let (peer, datacenter) = match *rest {
+        [] => ("", datacenter),
+        [peer, "peer"] => (peer, ""),
+        [datacenter, "dc"] => ("", datacenter),
+        _ => return None,
+    };
+    let destination_name = match namespace {
+        Some(namespace) => format!("{namespace}/{name}"),
+        None => name.to_owned(),
+    };
+    let parsed = ServiceName::parse(&destination_name);
+    let is_valid = !parsed.name().is_empty()
+        && !parsed.name().contains('/')
+        && parse_namespace(parsed.namespace()).is_ok();
+    let local_bind_port = port.parse().ok().filter(|port| *port != 0 && is_valid)?;
     Some(LoopbackUpstream {
-        destination_name: name.to_owned(),
+        destination_name,
         destination_peer: peer.to_owned(),
         datacenter: datacenter.to_owned(),
         local_bind_port,

@@ -6,6 +6,7 @@ mod annotations;
 pub(crate) mod gateway_api;
 mod names;
 mod pods;
+mod references;
 pub(crate) mod resources;
 mod services;
 mod synced_services;
@@ -19,12 +20,13 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings};
+use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings, PodRecord};
+use weft_proto::service_name::ServiceName;
 
 pub(crate) use weft_pod_records::CLUSTER_META;
 
 use self::gateway_api::GatewayApi;
-pub(crate) use self::names::NameOwners;
+pub(crate) use self::names::{NameOwners, OutsideServices};
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
 use crate::options::ControllerOptions;
 
@@ -42,11 +44,15 @@ pub(crate) struct ClusterPlan {
     pub(crate) keys: BTreeMap<String, String>,
     /// The owner of each name, also of those in other clusters.
     pub(crate) names: BTreeMap<String, String>,
+    /// The weft namespaces that have to exist.
+    pub(crate) namespaces: BTreeSet<String>,
+    /// Whether a reference gets another meaning when services outside Kubernetes come or go.
+    pub(crate) depends_on_outside: bool,
     /// The names whose certificates each node may have.
     pub(crate) node_names: BTreeMap<String, BTreeSet<String>>,
-    /// By node and id.
+    /// By node, and id with its namespace.
     pub(crate) instances: BTreeMap<(String, String), PlannedInstance>,
-    /// By kind and name.
+    /// By kind and key.
     pub(crate) entries: BTreeMap<(String, String), WantedEntry>,
     /// By name.
     pub(crate) peerings: BTreeMap<String, Arc<CustomObject>>,
@@ -75,6 +81,11 @@ impl ObjectReference {
             name: object.name.clone(),
             uid: object.uid.clone(),
         }
+    }
+
+    /// Whether it is a custom resource of consul-k8s.
+    pub(crate) fn is_resource(&self) -> bool {
+        resources::KINDS.iter().any(|(kind, _)| *kind == self.kind)
     }
 }
 
@@ -155,6 +166,12 @@ struct ClusterPlanner<'a> {
     options: &'a ControllerOptions,
     namespaces: BTreeMap<&'a str, &'a ObjectMetadata>,
     owners: NameOwners,
+    /// The keys that the objects of each Kubernetes namespace have now.
+    used_names: BTreeMap<String, BTreeSet<String>>,
+    /// The names in `default` that resources in weft's namespace declare.
+    declared_outside: BTreeSet<String>,
+    /// Each with its key. Their upstreams are still as they were written.
+    pod_records: Vec<(String, ObjectReference, PodRecord)>,
     settings: ClusterSettings,
     /// By the part of the keys that they are stored in.
     addresses: BTreeMap<String, ClusterAddresses>,
@@ -184,6 +201,9 @@ pub(crate) fn plan(
             .map(|namespace| (namespace.metadata.name.as_str(), &namespace.metadata))
             .collect(),
         owners,
+        used_names: BTreeMap::new(),
+        declared_outside: BTreeSet::new(),
+        pod_records: Vec::new(),
         settings: ClusterSettings {
             resolver,
             api_addresses: api.filter_map(|address| address.parse().ok()).collect(),
@@ -206,6 +226,9 @@ pub(crate) fn plan(
     planner.add_resources(&objects.resources);
     planner.add_gateways(objects);
     planner.add_routes();
+    planner.resolve_entries();
+    planner.add_pod_records();
+    planner.keep_weft_namespaces();
     let ClusterPlanner {
         mut plan,
         settings,
@@ -232,6 +255,16 @@ pub(crate) fn plan(
     }
     plan.names = owners.namespaces;
     plan
+}
+
+/// Names an instance of the service `key` in its registration. Returns its id with the namespace.
+fn name_instance(service: &mut Value, key: &str, id: &str) -> String {
+    let name = ServiceName::parse(key);
+    (service["ID"], service["Service"]) = (json!(id), json!(name.name()));
+    if !name.is_in_default() {
+        service["Namespace"] = name.namespace().into();
+    }
+    name.sibling(id).key().into_owned()
 }
 
 pub(crate) fn content_hash(content: &impl ToString) -> String {

@@ -1,24 +1,43 @@
-//! Which namespace a name of the mesh belongs to. Intentions know only names, so two teams must not share one by accident.
+//! Where the names of a Kubernetes namespace are placed in weft: in `default`, or in a weft namespace of its own.
+//!
+//! Owns: the owner of each name and of each weft namespace. These are stored, so a name stays where it is.
+//! Never: gives two Kubernetes namespaces the same name, unless the chart lists it as shared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ClusterPlanner, ObjectProblem};
+use weft_pod_records::{CLUSTER_META, PROJECT_META};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, key_in, parse_namespace};
+
+use super::{ClusterPlanner, ObjectProblem, content_hash};
 
 const SUFFIX_ANNOTATION: &str = "weft/name-suffix";
 const NAME_BYTES_MAX: usize = 63;
+/// The weft namespace of Kubernetes' `default`; weft's `default` has the machines. Kubernetes reserves the prefix.
+const OF_DEFAULT: &str = "kube-default";
+/// How users get namespaces.
+pub(super) const FINALIZE_HINT: &str = "namespaces need cluster version 6: upgrade the servers, and run weft operator upgrade finalize";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NameOwners {
-    /// `CLUSTER/NAMESPACE` by name.
+    /// `CLUSTER/NAMESPACE` by key. `shop/*` stands for the weft namespace.
     pub(crate) namespaces: BTreeMap<String, String>,
-    /// The services that were registered by other means.
-    pub(crate) outside: BTreeSet<String>,
+    pub(crate) outside: OutsideServices,
+    /// Whether the servers have namespaces.
+    pub(crate) has_namespaces: bool,
+}
+
+/// The names in `default` that no controller has registered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OutsideServices {
+    pub(crate) all: BTreeSet<String>,
+    /// Those with containers of a Compose project. The others are services of machines.
+    pub(crate) of_projects: BTreeSet<String>,
 }
 
 impl ClusterPlanner<'_> {
     /// A name stays with its namespace for as long as that exists, also without pods: its intentions are still there.
     pub(super) fn release_names(&mut self) {
-        let own = format!("{}/", self.options.cluster);
+        let own = self.owner("");
         self.owners.namespaces.retain(|_, owner| {
             owner
                 .strip_prefix(&own)
@@ -26,12 +45,78 @@ impl ClusterPlanner<'_> {
         });
     }
 
-    /// The name in the mesh for a Service or a service account.
-    pub(super) fn mesh_name(
-        &mut self,
-        namespace: &str,
-        name: &str,
-    ) -> Result<String, ObjectProblem> {
+    pub(super) fn owner(&self, namespace: &str) -> String {
+        format!("{}/{namespace}", self.options.cluster)
+    }
+
+    /// Marks an instance of the service `key`, so that the name does not lead other projects to it, unless it is shared.
+    pub(super) fn owner_meta(&self, namespace: &str, key: &str) -> Vec<(String, String)> {
+        let mut meta = vec![(CLUSTER_META.to_owned(), self.options.cluster.clone())];
+        meta.extend(
+            (!self.is_shared(key)).then(|| (PROJECT_META.to_owned(), self.owner(namespace))),
+        );
+        meta
+    }
+
+    /// Whether all names of a Kubernetes namespace are in its weft namespace. weft's own namespace stands for `default`.
+    pub(super) fn is_mirrored(&self, namespace: &str) -> bool {
+        self.options.namespaces && self.owners.has_namespaces && namespace != self.options.namespace
+    }
+
+    fn is_shared(&self, key: &str) -> bool {
+        self.options.shared_names.iter().any(|shared| shared == key)
+    }
+
+    /// The weft namespace that a Kubernetes namespace has, or would get. Another cluster may have that of its name.
+    pub(super) fn weft_namespace(&self, namespace: &str) -> String {
+        let own = self.owner(namespace);
+        let first = match namespace {
+            DEFAULT_NAMESPACE => OF_DEFAULT,
+            other => other,
+        };
+        let second = format!("{first}-{}", self.options.cluster.replace('_', "-"));
+        let last = || format!("kube-{}", content_hash(&own));
+        let owner = |name: &str| self.owners.namespaces.get(&key_in(name, WILDCARD));
+        let is_own = |name: &str| owner(name) == Some(&own);
+        if is_own(first) || self.is_shared(&key_in(first, WILDCARD)) {
+            return first.to_owned();
+        }
+        let names = [first.to_owned(), second, last()];
+        let is_free = |name: &&String| owner(name).is_none() && parse_namespace(name).is_ok();
+        (names.iter().find(|name| is_own(name)))
+            .or_else(|| names.iter().find(is_free))
+            .map_or_else(last, Clone::clone)
+    }
+
+    /// The weft namespace of a Kubernetes namespace, if it has one already.
+    pub(super) fn existing_weft_namespace(&self, namespace: &str) -> Option<String> {
+        let name = self.weft_namespace(namespace);
+        (self.owners.namespaces)
+            .contains_key(&key_in(&name, WILDCARD))
+            .then_some(name)
+    }
+
+    /// As [`Self::weft_namespace`], and has it created.
+    pub(super) fn claim_weft_namespace(&mut self, namespace: &str) -> String {
+        let (name, own) = (self.weft_namespace(namespace), self.owner(namespace));
+        let all = key_in(&name, WILDCARD);
+        self.owners.namespaces.entry(all).or_insert(own);
+        self.plan.namespaces.insert(name.clone());
+        name
+    }
+
+    /// Keeps the weft namespaces that this cluster owns, also while nothing is in them.
+    pub(super) fn keep_weft_namespaces(&mut self) {
+        let own = self.owner("");
+        let owned = (self.owners.namespaces.iter()).filter(|(_, owner)| owner.starts_with(&own));
+        let keys = owned.map(|(key, _)| ServiceName::parse(key));
+        self.plan.namespaces.extend(
+            keys.filter(|key| !key.is_in_default())
+                .map(|key| key.namespace().to_owned()),
+        );
+    }
+
+    pub(super) fn with_suffix(&self, namespace: &str, name: &str) -> String {
         let suffix = self
             .namespaces
             .get(namespace)
@@ -43,12 +128,30 @@ impl ClusterPlanner<'_> {
             Some(suffix) => format!("{name}-{suffix}"),
             None => name.to_owned(),
         };
-        let name = name.replace('.', "-");
-        self.claim(namespace, &name)?;
-        Ok(name)
+        name.replace('.', "-")
     }
 
-    pub(super) fn claim(&mut self, namespace: &str, name: &str) -> Result<(), ObjectProblem> {
+    /// The key for a Service or a service account.
+    pub(super) fn mesh_name(
+        &mut self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<String, ObjectProblem> {
+        self.claim(namespace, &self.with_suffix(namespace, name))
+    }
+
+    /// The key of a name that the Kubernetes namespace has already.
+    pub(super) fn placed(&self, namespace: &str, name: &str) -> Option<String> {
+        let has_in_default = self.owners.namespaces.get(name) == Some(&self.owner(namespace));
+        if self.is_shared(name) || (has_in_default && !self.is_mirrored(namespace)) {
+            return Some(name.to_owned());
+        }
+        let key = key_in(&self.existing_weft_namespace(namespace)?, name);
+        (has_in_default || self.owners.namespaces.contains_key(&key)).then_some(key)
+    }
+
+    /// The key for a name that an object of the Kubernetes namespace has.
+    pub(super) fn claim(&mut self, namespace: &str, name: &str) -> Result<String, ObjectProblem> {
         let is_label = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name
                 .bytes()
@@ -61,32 +164,37 @@ impl ClusterPlanner<'_> {
                 ),
             ));
         }
-        let own = format!("{}/{namespace}", self.options.cluster);
-        let owner = match self.owners.namespaces.get(name) {
-            _ if self
-                .options
-                .shared_names
-                .iter()
-                .any(|shared| shared == name) =>
-            {
-                return Ok(());
+        let key = match (self.placed(namespace, name), self.holder(name)) {
+            (Some(key), _) => key,
+            (None, None) if !self.is_mirrored(namespace) => name.to_owned(),
+            (None, Some(holder)) if !self.owners.has_namespaces => {
+                return Err((
+                    "NameTaken",
+                    format!(
+                        "the name {name} belongs to {holder}, and {FINALIZE_HINT}. Until then choose another name, give this namespace the annotation {SUFFIX_ANNOTATION}, or list the name in the chart's sharedNames"
+                    ),
+                ));
             }
-            Some(owner) if *owner == own => return Ok(()),
-            Some(owner) => format!(
-                "the namespace {}",
-                owner.trim_start_matches(&format!("{}/", self.options.cluster))
-            ),
-            None if self.owners.outside.contains(name) => "a service outside Kubernetes".to_owned(),
-            None => {
-                self.owners.namespaces.insert(name.to_owned(), own);
-                return Ok(());
-            }
+            (None, _) => key_in(&self.claim_weft_namespace(namespace), name),
         };
-        Err((
-            "NameTaken",
-            format!(
-                "the name {name} belongs to {owner}: choose another, give this namespace the annotation {SUFFIX_ANNOTATION}, or list the name in the chart's sharedNames"
-            ),
-        ))
+        if !self.is_shared(&key) {
+            let own = self.owner(namespace);
+            self.owners.namespaces.entry(key.clone()).or_insert(own);
+        }
+        let used = self.used_names.entry(namespace.to_owned()).or_default();
+        used.insert(key.clone());
+        Ok(key)
+    }
+
+    /// The owner of a name in `default`, for a message.
+    pub(super) fn holder(&self, name: &str) -> Option<String> {
+        match self.owners.namespaces.get(name) {
+            Some(owner) => Some(format!(
+                "the namespace {}",
+                owner.trim_start_matches(&self.owner(""))
+            )),
+            None => (self.owners.outside.all.contains(name))
+                .then(|| "a service outside Kubernetes".to_owned()),
+        }
     }
 }

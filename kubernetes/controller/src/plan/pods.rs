@@ -8,10 +8,13 @@ use weft_pod_records::{
     AddressPort, CALLERS_PORT, CaptureExceptions, ClusterKeys, MeshPod, POD_META, POD_NODE_SUFFIX,
     PodPort, PodRecord, PodService,
 };
+use weft_proto::service_name::ServiceName;
 
 use super::annotations::{self, MeshMode};
+use super::names::FINALIZE_HINT;
+use super::references::{DEFAULT_ACCOUNT_PREFIX, WrittenName};
 use super::services::port_name;
-use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance};
+use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, name_instance};
 use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService};
 
 /// Far below the limit of a value, which would hold up all other pods.
@@ -40,6 +43,11 @@ impl ClusterPlanner<'_> {
             .filter(|namespace| self.is_in_mesh(namespace))
             .map(|namespace| namespace.name.clone());
         self.settings.mesh_namespaces = of_mesh.collect();
+        for namespace in self.settings.mesh_namespaces.clone() {
+            if self.is_mirrored(&namespace) {
+                self.claim_weft_namespace(&namespace);
+            }
+        }
         let (mut planned, mut outside) = (
             BTreeMap::<&str, Vec<_>>::new(),
             BTreeMap::<&str, Vec<_>>::new(),
@@ -61,7 +69,8 @@ impl ClusterPlanner<'_> {
                 self.mesh_pod(pod, services.get(namespace).map_or(&[], Vec::as_slice))
             };
             for service in one.iter_mut().flat_map(|one| &mut one.mesh.services) {
-                if !ids.insert((node, service.id.clone())) {
+                let id = ServiceName::parse(&service.name).sibling(&service.id);
+                if !ids.insert((node, id.key().into_owned())) {
                     service.id = format!("{}-{}", service.id, pod.metadata.uid);
                 }
             }
@@ -74,10 +83,11 @@ impl ClusterPlanner<'_> {
                 is_terminating: pod.metadata.deletion_timestamp.is_some(),
                 mesh: gateway.or_else(|| Some(one.as_ref()?.mesh.clone())),
             };
-            self.plan.keys.insert(
+            self.pod_records.push((
                 ClusterKeys(&self.options.cluster).pods(node) + &pod.metadata.uid,
-                json!(record).to_string(),
-            );
+                ObjectReference::new("Pod", &pod.metadata),
+                record,
+            ));
             match one {
                 Some(one) => planned.entry(namespace).or_default().push(one),
                 None => outside.entry(namespace).or_default().push(&**pod),
@@ -88,6 +98,15 @@ impl ClusterPlanner<'_> {
             .flatten()
             .flat_map(|pod| pod.names.values())
             .collect();
+        if self.options.namespaces && !self.owners.has_namespaces {
+            for first in planned.values().filter_map(|pods| pods.first()) {
+                let why = format!(
+                    "the names of this namespace are in default for now, because {FINALIZE_HINT}"
+                );
+                let object = ObjectReference::new("Pod", &first.pod.metadata);
+                self.plan.warn(&object, ("NoNamespaces", why));
+            }
+        }
         for pod in planned.values().flatten() {
             self.add_mesh_pod(
                 pod,
@@ -104,6 +123,30 @@ impl ClusterPlanner<'_> {
                 planned.get(namespace).map_or(&[], Vec::as_slice),
                 outside.get(namespace).map_or(&[], Vec::as_slice),
             );
+        }
+    }
+
+    /// Runs when all names are placed, which decides what the upstreams mean.
+    pub(super) fn add_pod_records(&mut self) {
+        let mut records = std::mem::take(&mut self.pod_records);
+        for (_, origin, record) in &mut records {
+            for upstream in record.mesh.iter_mut().flat_map(|mesh| &mut mesh.upstreams) {
+                let written = WrittenName {
+                    name: &upstream.destination_name,
+                    namespace: "",
+                    peer: &upstream.destination_peer,
+                    datacenter: &upstream.datacenter,
+                };
+                upstream.destination_name = self.resolve(origin, written);
+            }
+        }
+        for (key, origin, mut record) in records {
+            if let Some(mesh) = record.mesh.as_mut().filter(|_| self.owners.has_namespaces) {
+                mesh.project = self.owner(&origin.namespace);
+                mesh.namespace =
+                    (self.existing_weft_namespace(&origin.namespace)).unwrap_or_default();
+            }
+            self.plan.keys.insert(key, json!(record).to_string());
         }
     }
 
@@ -194,12 +237,12 @@ impl ClusterPlanner<'_> {
         let replaces_names = chosen.len() == 1;
         if chosen.is_empty() {
             chosen.push(match pod.spec.service_account_name.as_str() {
-                "" | "default" => format!("default-{namespace}"),
+                "" | "default" => format!("{DEFAULT_ACCOUNT_PREFIX}{namespace}"),
                 account => account.to_owned(),
             });
         }
         let new = |name: String| PodService {
-            id: format!("{}-{name}", pod.metadata.name),
+            id: format!("{}-{}", pod.metadata.name, ServiceName::parse(&name).name()),
             name,
             ports: Vec::new(),
         };
@@ -264,8 +307,8 @@ impl ClusterPlanner<'_> {
             services: called,
             is_permissive: mode == MeshMode::Permissive,
             upstreams,
-            is_gateway: false,
             exceptions,
+            ..MeshPod::default()
         };
         match json!(mesh).to_string().len() <= RECORD_BYTES_MAX {
             true => Ok(PlannedPod { pod, mesh, names }),
@@ -338,24 +381,22 @@ impl ClusterPlanner<'_> {
                     .chain(service.map(|service| ("k8s-service-name", &service.metadata.name)))
                     .map(|(key, value)| (key.to_owned(), value.clone())),
             );
+            meta.extend(self.owner_meta(&pod.metadata.namespace, &called.name));
             let port = called.ports.first().map_or(0, |port| port.port);
-            let mut application = json!({"ID": called.id, "Service": called.name, "Address": address, "Port": port, "Tags": annotations::tags(&pod.metadata), "Meta": meta});
+            let mut application = json!({"Address": address, "Port": port, "Tags": annotations::tags(&pod.metadata), "Meta": meta});
             let mut proxy = application.clone();
             if called.ports.len() > 1 {
                 application["Port"] = 0.into();
                 application["Ports"] = called.ports.iter().map(|one| json!({"Name": one.name, "Port": one.port, "Default": one.port == port})).collect();
             }
-            let id = format!("{}-sidecar-proxy", called.id);
-            (proxy["ID"], proxy["Service"], proxy["Kind"]) = (
-                json!(id),
-                json!(format!("{}-sidecar-proxy", called.name)),
-                json!("connect-proxy"),
-            );
-            proxy["Proxy"] = json!({"DestinationServiceName": called.name, "DestinationServiceID": called.id, "LocalServicePort": port, "Mode": "transparent"});
+            proxy["Kind"] = "connect-proxy".into();
+            proxy["Proxy"] = json!({"DestinationServiceName": ServiceName::parse(&called.name).name(), "DestinationServiceID": called.id, "LocalServicePort": port, "Mode": "transparent"});
             if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
                 proxy["Port"] = CALLERS_PORT.into();
             }
-            for (id, service) in [(called.id.clone(), application), (id, proxy)] {
+            for (suffix, mut service) in [("", application), ("-sidecar-proxy", proxy)] {
+                let [name, id] = [&called.name, &called.id].map(|text| format!("{text}{suffix}"));
+                let id = name_instance(&mut service, &name, &id);
                 let instance = PlannedInstance {
                     origin: ObjectReference::new("Pod", &pod.metadata),
                     node_address: pod.status.host_ip.clone(),

@@ -5,7 +5,10 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use weft_proto::service_name::{ServiceName, WILDCARD, is_default, key_in, parse_namespace};
 
+use super::names::FINALIZE_HINT;
+use super::references::{WrittenName, field_text, is_field};
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, WantedEntry};
 use crate::objects::CustomObject;
 use crate::weft_api::text;
@@ -55,24 +58,25 @@ impl ClusterPlanner<'_> {
             .find(|(kind, _)| *kind == resource.kind)
             .map_or("", |(_, entry)| entry);
         let mut fields = resource.spec.as_object().cloned().unwrap_or_default();
-        let name = match kind {
-            "service-intentions" => {
-                text(&fields.remove("destination").unwrap_or_default()["name"]).to_owned()
-            }
-            _ => origin.name.clone(),
+        let subject = match kind {
+            "service-intentions" => fields.remove("destination").unwrap_or_default(),
+            _ => json!({"name": origin.name, "namespace": field_text(&fields, "namespace")}),
         };
-        if origin.namespace != self.options.namespace {
-            if !kind.starts_with("service-") || name == "*" {
-                return Err((
-                    "Forbidden",
-                    format!(
-                        "this concerns all services: create it in the namespace {}",
-                        self.options.namespace
-                    ),
-                ));
-            }
-            self.claim(&origin.namespace, &name)?;
-        }
+        // The spec must not choose another entry.
+        fields.retain(|name, _| {
+            !["kind", "name", "namespace", "storednamespace"]
+                .iter()
+                .any(|own| is_field(name, own))
+        });
+        let written = WrittenName {
+            name: text(&subject["name"]),
+            namespace: text(&subject["namespace"]),
+            ..WrittenName::default()
+        };
+        let name = match origin.namespace == self.options.namespace {
+            true => self.any_subject(kind, written.parts())?,
+            false => self.own_subject(kind, &origin.namespace, written.parts())?,
+        };
         match resource.kind.as_str() {
             "Registration" => return self.add_registration(&resource.spec, origin),
             "PeeringAcceptor" | "PeeringDialer" => {
@@ -124,6 +128,88 @@ impl ClusterPlanner<'_> {
         Ok(())
     }
 
+    /// The key of the entry for a resource in weft's namespace, which may configure any service.
+    fn any_subject(
+        &mut self,
+        kind: &str,
+        (given, name): (&str, &str),
+    ) -> Result<String, ObjectProblem> {
+        if is_default(given) {
+            if kind == "service-defaults" || kind == "service-resolver" {
+                self.declared_outside.insert(name.to_owned());
+            }
+            return Ok(name.to_owned());
+        }
+        match self.kubernetes_namespace(given) {
+            Some(namespace) if kind.starts_with("service-") => self.subject_in(&namespace, name),
+            _ if self.owners.has_namespaces && (given, name) == (WILDCARD, WILDCARD) => {
+                Ok(key_in(given, name))
+            }
+            _ => Ok(key_in(&self.wanted_namespace(given)?, name)),
+        }
+    }
+
+    /// Has a weft namespace created that a resource in weft's namespace names.
+    fn wanted_namespace(&mut self, given: &str) -> Result<String, ObjectProblem> {
+        let namespace = parse_namespace(given).map_err(|why| ("Invalid", why.to_string()))?;
+        if !namespace.is_empty() {
+            if !self.owners.has_namespaces {
+                return Err(("NoNamespaces", FINALIZE_HINT.to_owned()));
+            }
+            self.plan.namespaces.insert(namespace.clone());
+        }
+        Ok(namespace)
+    }
+
+    /// The key of the entry for a resource in the Kubernetes namespace `own`, which may configure only its own services.
+    fn own_subject(
+        &mut self,
+        kind: &str,
+        own: &str,
+        (given, name): (&str, &str),
+    ) -> Result<String, ObjectProblem> {
+        let concerns =
+            if !kind.starts_with("service-") || (name == WILDCARD && !self.is_mirrored(own)) {
+                "all services"
+            } else if is_default(given) || given == own || given == self.weft_namespace(own) {
+                // Manifests for Consul without namespaces have `default` here.
+                return self.subject_in(own, name);
+            } else {
+                "another namespace"
+            };
+        let weft = &self.options.namespace;
+        Err((
+            "Forbidden",
+            format!("this concerns {concerns}: create it in the namespace {weft}"),
+        ))
+    }
+
+    fn subject_in(&mut self, namespace: &str, name: &str) -> Result<String, ObjectProblem> {
+        if name == WILDCARD {
+            return match self.is_mirrored(namespace) {
+                true => Ok(key_in(&self.claim_weft_namespace(namespace), name)),
+                false => Err((
+                    "Invalid",
+                    format!(
+                        "services of {namespace} may be in default, where {namespace}/* does not apply: name each one, or set the chart's namespaces=true"
+                    ),
+                )),
+            };
+        }
+        match self.own_key(namespace, name) {
+            Some(key) => self.claim(namespace, ServiceName::parse(&key).name()),
+            // If the resource took the name, the calls of its namespace would no longer reach the machine.
+            None if self.owners.has_namespaces && self.is_of_machine(name) => Err((
+                "NameTaken",
+                format!(
+                    "the name {name} belongs to a service outside Kubernetes, and no Service or pod of {namespace} has it: configure that one in the namespace {}",
+                    self.options.namespace
+                ),
+            )),
+            None => self.claim(namespace, name),
+        }
+    }
+
     fn add_registration(
         &mut self,
         spec: &Value,
@@ -135,10 +221,15 @@ impl ClusterPlanner<'_> {
             return Err(("Invalid", "it needs node and service.name".to_owned()));
         }
         let id = given["id"].as_str().unwrap_or(name);
-        let service = json!({"ID": id, "Service": name, "Address": given["address"], "Port": given["port"], "Tags": given["tags"], "Meta": given["meta"], "Weights": given["weights"]});
+        let namespace = self.wanted_namespace(text(&given["namespace"]))?;
+        let mut service = json!({"ID": id, "Service": name, "Address": given["address"], "Port": given["port"], "Tags": given["tags"], "Meta": given["meta"], "Weights": given["weights"]});
+        match namespace.is_empty() {
+            true => _ = self.declared_outside.insert(name.to_lowercase()),
+            false => service["Namespace"] = namespace.as_str().into(),
+        }
         let illness = (spec["check"]["status"] == "critical").then_some("its Registration says so");
         self.plan.instances.insert(
-            (node.to_owned(), id.to_owned()),
+            (node.to_owned(), key_in(&namespace, id)),
             PlannedInstance {
                 origin: origin.clone(),
                 node_address: text(&spec["address"]).to_owned(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use weft_pod_records::AddressPort;
+use weft_proto::service_name::ServiceName;
 
 use super::pods::{PlannedPod, destination};
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, WantedEntry};
@@ -119,9 +120,8 @@ impl ClusterPlanner<'_> {
         let mut ports = service.tcp_ports().enumerate();
         match ports.find(|(_, first)| first.target_port == port.target_port) {
             Some((1.., first)) if self.gateways.routed_ports(&service.metadata).is_some() => {
-                let name = format!("{own}-{}", port_name(first));
+                let name = format!("{}-{}", ServiceName::parse(own).name(), port_name(first));
                 self.claim(&service.metadata.namespace, &name)
-                    .map(|()| name)
             }
             _ => Ok(own.to_owned()),
         }

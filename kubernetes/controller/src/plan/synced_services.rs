@@ -30,7 +30,10 @@ impl ClusterPlanner<'_> {
     ) -> Result<(), ObjectProblem> {
         let metadata = &service.metadata;
         let name = metadata.annotation("service-name").map_or_else(
-            || format!("{}-{}", metadata.name, metadata.namespace),
+            || match self.is_mirrored(&metadata.namespace) {
+                true => metadata.name.clone(),
+                false => format!("{}-{}", metadata.name, metadata.namespace),
+            },
             str::to_owned,
         );
         let weight = metadata.annotation("service-weight").unwrap_or("1");
@@ -42,7 +45,7 @@ impl ClusterPlanner<'_> {
                 annotations::invalid("service-weight", weight, "a number from 1 to 65535")
             })?;
         let endpoints = endpoints(service, pods)?;
-        self.claim(&metadata.namespace, &name)?;
+        let key = self.claim(&metadata.namespace, &name)?;
         let mut meta = annotations::meta(metadata);
         meta.extend(
             [
@@ -51,6 +54,7 @@ impl ClusterPlanner<'_> {
             ]
             .map(|(key, value)| (key.to_owned(), value.to_owned())),
         );
+        meta.extend(self.owner_meta(&metadata.namespace, &key));
         let tags = [vec!["k8s".to_owned()], annotations::tags(metadata)].concat();
         // Each cluster deletes what is on its own nodes.
         let node = if self.options.cluster == "kubernetes" {
@@ -63,7 +67,8 @@ impl ClusterPlanner<'_> {
                 "{name}-{}",
                 super::content_hash(&format!("{address}:{port}"))
             );
-            let service = json!({"ID": id, "Service": name, "Address": address, "Port": port, "Tags": tags, "Meta": meta, "Weights": {"Passing": weight, "Warning": 1}});
+            let mut service = json!({"Address": address, "Port": port, "Tags": tags, "Meta": meta, "Weights": {"Passing": weight, "Warning": 1}});
+            let id = super::name_instance(&mut service, &key, &id);
             self.plan.instances.insert(
                 (node.clone(), id),
                 PlannedInstance {

@@ -1,3 +1,5 @@
+mod namespaces;
+
 use serde::de::DeserializeOwned;
 use weft_pod_records::{MeshPod, PodRecord};
 
@@ -6,7 +8,7 @@ use super::*;
 /// A cluster in which the namespaces `shop` and `mail` are in the mesh, and `plain` is not.
 pub(super) struct TestCluster {
     pub(super) objects: ClusterObjects,
-    options: ControllerOptions,
+    pub(super) options: ControllerOptions,
     owners: NameOwners,
 }
 
@@ -50,7 +52,10 @@ impl TestCluster {
                 sync_to_weft: true,
                 ..ControllerOptions::default()
             },
-            owners: NameOwners::default(),
+            owners: NameOwners {
+                has_namespaces: true,
+                ..NameOwners::default()
+            },
         }
     }
 
@@ -155,7 +160,8 @@ fn a_name_belongs_to_one_namespace_until_that_is_deleted() {
         .owners
         .namespaces
         .insert("web".to_owned(), "kubernetes/shop".to_owned());
-    cluster.owners.outside.insert("ledger".to_owned());
+    cluster.owners.outside.all.insert("ledger".to_owned());
+    cluster.owners.has_namespaces = false;
     cluster.pod("mail/a", "web", json!({}));
     cluster.pod("mail/b", "mailer", json!({}));
     cluster.service("mail/ledger", "mailer", json!({}));
@@ -307,7 +313,15 @@ fn a_resource_configures_only_the_names_of_its_namespace() {
         .filter(|(_, status)| status["conditions"][0]["status"] == "True")
         .map(|(resource, _)| resource.metadata.path())
         .collect();
-    assert_eq!(in_force, ["shop/db", "shop/own", "weft/all"]);
+    assert_eq!(
+        in_force,
+        ["mail/foreign", "shop/db", "shop/own", "weft/all"]
+    );
+    let of_db = |key: &str| &plan.entries[&("service-intentions".to_owned(), key.to_owned())];
+    assert_eq!(
+        [&of_db("db").origin.name, &of_db("mail/db").origin.name],
+        ["own", "foreign"]
+    );
     assert_eq!(
         plan.entries[&("service-defaults".to_owned(), "db".to_owned())].entry["protocol"],
         "http"

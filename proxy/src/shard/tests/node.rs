@@ -37,8 +37,7 @@ pub(super) fn intentions(sources: &str) -> DestinationIntentions {
     let json = format!(r#"{{"Kind":"service-intentions","Name":"db","Sources":{sources}}}"#);
     let entry = ParsedConfigEntry::parse(&serde_json::from_str(&json).unwrap()).unwrap();
     DestinationIntentions {
-        exact: Some(Arc::new(entry)),
-        any: None,
+        entries: [Some(Arc::new(entry)), None, None],
         default: DefaultPolicy::Deny,
         index: Some(7),
         audits_all: false,
@@ -193,7 +192,7 @@ impl Node {
             handshake_timeout: Duration::from_secs(2),
             idle_timeout: Duration::ZERO,
             gate: ConcurrencyLimit::new(100),
-            rules: RequestRules::new(intentions(sources).exact.as_deref(), None),
+            rules: RequestRules::new(intentions(sources).entries()),
             intentions: DestinationIntentions {
                 audits_all: self.audits_all,
                 index: intentions(sources).index.filter(|_| self.has_intentions),

@@ -182,6 +182,12 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/txn/config", "", r#"[{"Verb":"set","Entry":{"Kind":"service-defaults","Name":"web","Protocol":"tcp"}}]"#, WEB_WRITE),
     hide("/v1/config/", "service-defaults", WEB_READ, r#""web""#),
     deny("DELETE", "/v1/config/", "service-defaults/web", "", WEB_WRITE),
+    // Namespaces
+    deny("PUT", "/v1/namespace", "", r#"{"Name":"mail"}"#, r#"namespace "mail" { policy = "write" }"#),
+    deny("PUT", "/v1/namespace/", "shop", r#"{"Description":"sells"}"#, OPERATOR_WRITE),
+    hide("/v1/namespace/", "shop", r#"namespace "shop" { policy = "read" }"#, "sells"),
+    hide("/v1/namespaces", "", r#"namespace "shop" { policy = "read" }"#, "sells"),
+    deny("DELETE", "/v1/namespace/", "mail", "", OPERATOR_WRITE),
     // Canaries
     Sample { method: "GET", route: "/v1/canaries", tail: "", body: "", rules: WEB_READ, without: Without::UnknownToken },
     deny("GET", "/v1/canary/status/", "web", "", WEB_READ),

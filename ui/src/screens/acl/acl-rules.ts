@@ -42,6 +42,15 @@ function readBlock(tokens: string[]): RuleBlock {
   return block;
 }
 
+/** The rules that apply in the namespace `default`: those outside blocks for namespaces, and those in its own. */
+function rulesOfDefault(block: RuleBlock): RuleBlock {
+  return block.flatMap(([kind, value]): RuleBlock => {
+    if (!kind.startsWith("namespace") || typeof value === "string") return [[kind, value]];
+    const isAbout = (label: string) => (kind === "namespace" ? label === "default" : "default".startsWith(label));
+    return value.flatMap(([label, rules]) => (isAbout(label) && typeof rules !== "string" ? rules : []));
+  });
+}
+
 const STRENGTH = ["", "read", "list", "write", "deny"];
 const stronger = (a = "", b = "") => (STRENGTH.indexOf(a) > STRENGTH.indexOf(b) ? a : b);
 
@@ -65,7 +74,7 @@ export function mergeRules(texts: readonly string[], isAllowedByDefault = false)
       const written = quoted?.replace(/\\(.)/g, "$1") ?? word;
       return written === undefined ? (brace ?? []) : ` ${written}`;
     });
-    for (const [kind, value] of readBlock(tokens.reverse())) {
+    for (const [kind, value] of rulesOfDefault(readBlock(tokens.reverse()))) {
       const resource = kind.toLowerCase().replace(/_prefix$/, "");
       if (typeof value === "string") {
         add(resource, "*", value.toLowerCase());

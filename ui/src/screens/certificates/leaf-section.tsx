@@ -9,6 +9,7 @@ import { ask, notify } from "../../core/questions";
 import { useResource } from "../../core/resource";
 import { useMissingRight } from "../../core/rights";
 import { link } from "../../core/router";
+import { keyIn } from "../../core/service-name";
 import { useWrite } from "../../core/use-write";
 import type { ProxyReport } from "../../data/observations";
 import type { CaReport } from "./index";
@@ -39,7 +40,7 @@ export function LeafSection({ roots, onChanged }: { roots: TrustedRoots; onChang
       </LoadedData>
       {(roots.CutOffs ?? []).map((cut) => (
         <p key={cut.SpiffeID} class="soft">
-          Certificates of {cut.SpiffeID.split("/").at(-1)} that were issued before {moment(cut.NotIssuedBefore)} are refused.
+          Certificates of {keyIn(/\/ns\/([^/]+)/.exec(cut.SpiffeID)?.[1], cut.SpiffeID.split("/").at(-1) ?? "")} that were issued before {moment(cut.NotIssuedBefore)} are refused.
         </p>
       ))}
     </Section>

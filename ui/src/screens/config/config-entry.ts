@@ -1,4 +1,6 @@
 /** Config entries: their kinds, their text, and what is wrong with them. */
+import { namespaceOf } from "../../core/namespace";
+import { DEFAULT_NAMESPACE, keyIn, nameMembers, withoutKeys } from "../../core/service-name";
 
 /** An entry as the API returns it. The other fields depend on the kind. */
 export interface ConfigEntry {
@@ -58,11 +60,12 @@ export function withoutComputed(entry: ConfigEntry): ConfigEntry {
 }
 
 export function entryText(entry: ConfigEntry): string {
-  return JSON.stringify(withoutComputed(entry), null, 2);
+  return JSON.stringify(withoutKeys(withoutComputed(entry)), null, 2);
 }
 
 export function exampleText(kind: string, name: string): string {
-  return JSON.stringify({ Kind: kind, Name: name, ...ENTRY_KINDS[kind]?.example }, null, 2);
+  const named = namespaceOf(name) === DEFAULT_NAMESPACE ? { Name: name } : withoutKeys(nameMembers(name));
+  return JSON.stringify({ Kind: kind, ...named, ...ENTRY_KINDS[kind]?.example }, null, 2);
 }
 
 /** Fields that the summaries read; the agent has checked them. */
@@ -98,7 +101,7 @@ export function addressProblem(text: string, kind: string, name: string): string
   // Field names may be written in other ways; the agent reads them all.
   const field = (wanted: string) => Object.entries(entry ?? {}).find(([key]) => key.toLowerCase() === wanted)?.[1];
   const [writtenKind = kind, writtenName = name] = [field("kind"), field("name")];
-  if (writtenKind === kind && writtenName === name) return undefined;
+  if (writtenKind === kind && typeof writtenName === "string" && keyIn(field("namespace"), writtenName) === name) return undefined;
   return `This page saves ${kind} ${name} only. Create an entry with the other kind or name instead.`;
 }
 

@@ -5,6 +5,7 @@ import { names, sentence } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
+import { isWildcard, splitKey } from "../../core/service-name";
 import type { ObservedProxy, ProxyReport } from "../../data/observations";
 import { GatewayCertificates } from "./certificate-list";
 import { conditionStatus, matchesText, shareText, type BoundGateway, type EntryReference, type GatewayEntry, type GatewayListener, type RouteEntry, type RouteTarget, type StatusCondition } from "./gateway-entry";
@@ -138,7 +139,7 @@ function Rule({ requests, targets }: { requests: string; targets: readonly Route
       <span class="gateway-links">
         {targets.map((target) => (
           <span key={target.Name}>
-            → {target.Name === "*" ? "all services" : <a href={link`services/${target.Name}`}>{target.Name}</a>} {shareText(target, targets)}
+            → {isWildcard(target.Name) ? `all services${target.Name === "*" ? "" : ` of ${splitKey(target.Name).namespace}`}` : <a href={link`services/${target.Name}`}>{target.Name}</a>} {shareText(target, targets)}
           </span>
         ))}
         {targets.length === 0 && <span class="soft">no service</span>}

@@ -4,7 +4,8 @@ import { EmptyList, LoadedData } from "../../components/loaded-data";
 import { Page } from "../../components/page";
 import { count } from "../../core/format";
 import { useResource } from "../../core/resource";
-import { link, useParameter } from "../../core/router";
+import { link, namespace, useParameter } from "../../core/router";
+import { covers, keyIn } from "../../core/service-name";
 import type { ServiceSummary } from "../../data/catalog";
 import type { TrafficReport } from "../../data/observations";
 import type { ConfigEntry } from "../config/config-entry";
@@ -19,7 +20,9 @@ import { WhoDecides } from "./who-decides";
 import "./intentions.css";
 
 function IntentionsScreen() {
-  const intentions = useIntentions();
+  const all = useIntentions();
+  const isListed = (key: string) => covers(keyIn(namespace.value, "*"), key) || key === "*/*";
+  const intentions = { ...all, data: all.data?.filter((row) => isListed(row.DestinationName)) };
   const defaults = useDefaultPolicy().data?.Allowed;
   const mesh = useResource<ConfigEntry>("/v1/config/mesh/mesh", ["config"]);
   const entries = useResource<ConfigEntry[]>("/v1/config/service-intentions", ["config"]);
@@ -28,8 +31,8 @@ function IntentionsScreen() {
   const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], { atMostEveryMillis: 15_000 }).data;
   const calls = useMemo(() => {
     const meshGateways = services?.filter(({ Kind }) => Kind === "mesh-gateway").map(({ Name }) => Name);
-    return callsByIntention(rows ?? [], traffic.data, meshGateways);
-  }, [rows, traffic.data, services]);
+    return callsByIntention(all.data ?? [], traffic.data, meshGateways);
+  }, [all.data, traffic.data, services]);
   const audited = (entries.data ?? []).filter(isAudited);
   const isMeshAudited = isAudited(mesh.data);
   const isInAudit = (destination: string) => isMeshAudited || audited.some((entry) => entry.Name.toLowerCase() === destination.toLowerCase());
@@ -46,7 +49,7 @@ function IntentionsScreen() {
     >
       <div class="intentions">
         <div>
-          <WhoDecides rows={rows ?? []} isAudited={isInAudit} />
+          <WhoDecides rows={all.data ?? []} isAudited={isInAudit} />
           <LoadedData of={intentions}>
             {(rows) => (
               <>

@@ -10,6 +10,7 @@ import { notify } from "../../core/questions";
 import { useResource } from "../../core/resource";
 import { useMissingRight } from "../../core/rights";
 import { link, useParameter, useUnsavedText } from "../../core/router";
+import { covers, withKeys } from "../../core/service-name";
 import { settledText } from "../../data/settled-write";
 import { splitPeerName } from "../../data/peer-name";
 import type { ScreenProps } from "../screen";
@@ -120,7 +121,7 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
     return entryText(withAudit(withSource(base, destination, next), shown.isAudited));
   };
   const body = written(entry);
-  const own = sourceOf(JSON.parse(body) as IntentionEntry, names);
+  const own = sourceOf(withKeys(JSON.parse(body) as IntentionEntry), names);
   const isOvertaken = draft !== undefined && !write.isBusy && draft.begun !== now && !isPartOf(own, existing);
   const isKnown = quietDestination === destination && (entry !== undefined || stored.error?.kind === "not-found");
   const canPlan = isNamed && !missing && isKnown && (isNew || draft !== undefined);
@@ -240,7 +241,7 @@ function CallersOf({ names: { source, destination, peer = "" }, action, isAllowe
   const intentions = useIntentions();
   const own: IntentionRecord = { SourceName: source || "…", SourcePeer: peer, DestinationName: destination, Action: action, Precedence: precedenceOf({ source, destination }) };
   const isOwn = (row: IntentionRecord) => row.SourceName === own.SourceName && row.DestinationName === destination && (row.SourcePeer ?? "") === peer;
-  const others = (intentions.data ?? []).filter((row) => !isOwn(row) && ["*", destination.toLowerCase()].includes(row.DestinationName.toLowerCase()));
+  const others = (intentions.data ?? []).filter((row) => !isOwn(row) && covers(row.DestinationName, destination));
   return (
     <Section title={`Who may call ${destination}: the first match decides`}>
       <ol class="intention-calls">

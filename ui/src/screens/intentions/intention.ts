@@ -1,7 +1,8 @@
 /** Intentions: what they decide, and how they change the `service-intentions` entry of the called service. */
 import type { EncodedText } from "../../core/paths";
+import { isWildcard, keyIn, nameMembers, splitKey } from "../../core/service-name";
 import type { TrafficReport } from "../../data/observations";
-import { isSourceOf, splitPeerName } from "../../data/peer-name";
+import { firstMatch, splitPeerName } from "../../data/peer-name";
 import type { ConfigEntry } from "../config/config-entry";
 
 /** A condition on a header; one of the texts is set, or `Present`. */
@@ -59,7 +60,7 @@ export interface IntentionRecord extends IntentionRule {
   DestinationName: string;
   /** Tokens that each request needs. */
   JWT?: unknown;
-  /** 9 with two names, 8 for all callers, 6 for all called services, 5 for all. */
+  /** 9 with two names, 8 for all callers of a namespace, down to 1 for all services of all namespaces. */
   Precedence: number;
 }
 
@@ -71,16 +72,16 @@ export interface IntentionNames {
 }
 
 const isSame = (a: string, b: string) => a.toLowerCase() === b.toLowerCase();
-const covers = (pattern: string, name: string) => pattern === "*" || isSame(pattern, name);
 
 /** The intention that decides about a call; `undefined`: the default policy does. `rows`: by precedence. */
 export function decidingIntention(rows: readonly IntentionRecord[], { source, destination, peer }: IntentionNames): IntentionRecord | undefined {
-  return rows.find((row) => isSourceOf(row, peer ? `${source}.${peer}.peer` : source) && covers(row.DestinationName, destination));
+  return firstMatch(rows, peer ? `${source}.${peer}.peer` : source, destination);
 }
 
 /** Consul's precedence of an intention; the highest one decides. */
 export function precedenceOf({ source, destination }: IntentionNames): number {
-  return destination === "*" ? (source === "*" ? 5 : 6) : source === "*" ? 8 : 9;
+  const width = (key: string) => (key === "*/*" ? 2 : Number(isWildcard(key)));
+  return 9 - 3 * width(destination) - width(source);
 }
 
 /** `allow`, `deny`, or `by request`. */
@@ -92,7 +93,8 @@ export function actionOf({ Action, Permissions, JWT }: IntentionRule & { JWT?: u
 export function intentionId({ source, destination, peer }: IntentionNames): EncodedText {
   // Names are encoded twice, since they may contain the colon.
   const name = (text: string) => encodeURIComponent(encodeURIComponent(text));
-  return { encoded: `${peer ? `peer:${name(peer)}` : "default"}:default:${name(source)}:default:default:${name(destination)}` };
+  const service = (key: string) => `${name(splitKey(key).namespace)}:${name(splitKey(key).name)}`;
+  return { encoded: `${peer ? `peer:${name(peer)}` : "default"}:${service(source)}:default:${service(destination)}` };
 }
 
 /** Reads an id; `undefined`: it is one of the ids from before config entries, which only a list knows. */
@@ -102,7 +104,7 @@ export function parseIntentionId(id: string): IntentionNames | undefined {
   const isOfPeer = first === "peer" && parts.length === 7;
   if (!isOfPeer && parts.length !== 6 && parts.length !== 4) return undefined;
   const middle = isOfPeer ? 4 : parts.length / 2;
-  return { source: parts[middle - 1] ?? "", destination: parts.at(-1) ?? "", ...(isOfPeer && { peer: second }) };
+  return { source: keyIn(parts[middle - 2], parts[middle - 1] ?? ""), destination: keyIn(parts.at(-2), parts.at(-1) ?? ""), ...(isOfPeer && { peer: second }) };
 }
 
 function decoded(part: string): string {
@@ -122,9 +124,10 @@ export function sourceOf(entry: IntentionEntry | undefined, { source, peer }: In
 /** The entry of a service with one intention more, or another one. Fields that are not mentioned stay. */
 export function withSource(entry: IntentionEntry | undefined, destination: string, source: IntentionSource): IntentionEntry {
   const sources = entry?.Sources ?? [];
-  const isReplaced = isOf(source.Name, source.Peer);
-  const Sources = sources.some(isReplaced) ? sources.map((old) => (isReplaced(old) ? source : old)) : [...sources, source];
-  return { Kind: "service-intentions", Name: destination, ...entry, Sources };
+  const added = { ...source, ...nameMembers(source.Name, splitKey(destination).namespace) };
+  const isReplaced = isOf(added.Name, added.Peer);
+  const Sources = sources.some(isReplaced) ? sources.map((old) => (isReplaced(old) ? added : old)) : [...sources, added];
+  return { Kind: "service-intentions", ...nameMembers(destination), ...entry, Sources };
 }
 
 /** The entry without an intention; `undefined`: nothing remains, so it has to be deleted. */

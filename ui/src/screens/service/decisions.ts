@@ -1,7 +1,7 @@
 /** Which intention decides about a call. */
 import { names } from "../../core/format";
 import type { TrafficCall } from "../../data/observations";
-import { isSourceOf } from "../../data/peer-name";
+import { firstMatch } from "../../data/peer-name";
 
 export interface IntentionPermission {
   Action: string;
@@ -31,9 +31,9 @@ export interface DecidedCalls {
 /** Divides calls by the first intention that applies to them. `intentions`: the highest precedence first. */
 export function decidedCalls(intentions: readonly Intention[], calls: readonly TrafficCall[]): DecidedCalls[] {
   const rows: DecidedCalls[] = [...intentions, undefined].map((intention) => ({ intention, calls: [] }));
-  const isAbout = (pattern: string, name: string) => pattern === "*" || pattern.toLowerCase() === name.toLowerCase();
   for (const call of calls) {
-    const row = rows.find(({ intention }) => !intention || (isSourceOf(intention, call.Source) && isAbout(intention.DestinationName, call.Destination)));
+    const deciding = firstMatch(intentions, call.Source, call.Destination);
+    const row = rows.find(({ intention }) => intention === deciding);
     row?.calls.push(call);
   }
   return rows;

@@ -61,7 +61,7 @@ function factsOf(row: InstanceRow): ComponentChildren[] {
 
 function InstanceActions({ row, reload }: { row: InstanceRow; reload: () => void }) {
   const { ID, Service } = row.service;
-  const isOn = row.checks.some((check) => check.CheckID === `_service_maintenance:${ID}`);
+  const isOn = row.checks.some((check) => check.CheckID.startsWith("_service_maintenance:") && check.ServiceID === ID);
   return (
     <>
       {!isInService(row) && (

@@ -6,6 +6,7 @@ import { count, names, rate } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
+import { isWildcard, keyIn, splitKey } from "../../core/service-name";
 import type { ServiceSummary } from "../../data/catalog";
 import type { TrafficCall, TrafficReport } from "../../data/observations";
 import { splitPeerName } from "../../data/peer-name";
@@ -40,12 +41,14 @@ interface IntentionTableProps {
 }
 
 function IntentionTable({ name, side, title, calls }: IntentionTableProps) {
-  const found = useResource<Record<string, Intention[]>>(url`/v1/connect/intentions/match?by=${side}&name=${name}`, ["config"]);
+  // Without a namespace, the answer would leave out the sources in other ones.
+  const { namespace, name: short } = splitKey(name);
+  const found = useResource<Record<string, Intention[]>>(url`/v1/connect/intentions/match?by=${side}&name=${namespace}/${short}`, ["config"]);
   // No service has this name: what is decided about it is the default.
-  const others = useResource<{ Allowed: boolean }>(url`/v1/connect/intentions/check?source=*&destination=${name}`, ["config"]).data;
+  const others = useResource<{ Allowed: boolean }>(url`/v1/connect/intentions/check?source=${namespace}/*&destination=${name}`, ["config"]).data;
   // Those about calls to the service itself are in the other table.
   const intentions = found.data && (Object.values(found.data)[0] ?? []).filter((intention) => side === "destination" || intention.DestinationName !== name);
-  const hasDefault = !intentions?.some((intention) => !intention.SourcePeer && (side === "destination" ? intention.SourceName : intention.DestinationName) === "*");
+  const hasDefault = !intentions?.some((intention) => !intention.SourcePeer && (side === "destination" ? intention.SourceName : intention.DestinationName) === keyIn(namespace, "*"));
   const rows = intentions && decidedCalls(intentions, calls).filter(({ intention, calls }) => intention ?? (calls.length > 0 || (hasDefault && side === "destination")));
   const otherOf = (row: Pick<Intention, "SourceName" | "DestinationName">) => (side === "destination" ? row.SourceName : row.DestinationName);
   const columns: TableColumn<DecidedCalls>[] = [
@@ -84,7 +87,7 @@ function IntentionLink({ intention: { SourceName, SourcePeer, DestinationName },
 function RealCalls({ row: { intention, calls }, side }: { row: DecidedCalls; side: IntentionTableProps["side"] }) {
   const [refused] = calls.filter((call) => call.Refusals > 0);
   if (calls.length === 0) return <span class="soft">no calls</span>;
-  const isExact = intention && intention.SourceName !== "*" && intention.DestinationName !== "*";
+  const isExact = intention && !isWildcard(intention.SourceName) && !isWildcard(intention.DestinationName);
   const text = (call: TrafficCall) => `${isExact ? "" : `${side === "destination" ? call.Source : call.Destination} `}${rate(call.PerSecond)}/s`;
   return (
     <span class="shortened">

@@ -95,7 +95,7 @@ function Share({ service, share, instances, calls, history }: ShareProps) {
       </div>
       <ul>
         {Instances.slice(0, INSTANCES_MAX).map((key) => {
-          const [node = "", id = ""] = key.split("/");
+          const [node = "", id = ""] = key.split(/\/(.*)/);
           const row = instances.find((row) => row.key === key);
           return (
             <li key={key}>

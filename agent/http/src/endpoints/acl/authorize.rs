@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use weft_catalog::acl::{AclAccess, AclDefaults, AclResource, Authorizer as _, TokenAuthorizer};
 use weft_proto::json::decode;
+use weft_proto::service_name::ServiceName;
 
 use super::endpoint::{decode_failed, require_enabled};
 use super::right::parse_right;
@@ -43,7 +44,11 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         let (resource, access, segment) = (text("Resource")?, text("Access")?, text("Segment")?);
         let (kind, level) = parse_right(&resource, &access)
             .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
-        let mut allowed = authorizer.allows(kind, segment.as_bytes(), level).allowed;
+        let name = match kind.has_namespaces() {
+            true => ServiceName::new(&text("Namespace")?, &segment).to_string(),
+            false => segment.clone(),
+        };
+        let mut allowed = authorizer.allows(kind, name.as_bytes(), level).allowed;
         // Without `enable_key_list_policy` every token may request a list; the question here is about its rules.
         if let (AclResource::KeyPrefix, AclAccess::List, Some(token)) =
             (kind, level, authorizer.token())

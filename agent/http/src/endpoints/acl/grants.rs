@@ -9,10 +9,12 @@ use std::collections::BTreeSet;
 
 use weft_catalog::StateReader;
 use weft_catalog::acl::identity::{TEMPLATES, TemplateInfo};
+use weft_proto::json::input;
 use weft_proto::json::{DecodeError, JsonObject};
+use weft_proto::service_name::key_in;
 use weft_proto::v1;
 
-use super::names::is_identity_name;
+use super::names::{is_identity_name, is_service_identity_name};
 use crate::request::error::ApiError;
 
 /// Reason id of an invalid identity or templated policy.
@@ -179,7 +181,7 @@ impl GrantedIdentities {
 
 fn service(object: &JsonObject<'_>) -> Result<v1::AclServiceIdentity, DecodeError> {
     Ok(v1::AclServiceIdentity {
-        service_name: object.text("ServiceName")?,
+        service_name: key_in(&input::namespace(object, "")?, &object.text("ServiceName")?),
         datacenters: object.texts("Datacenters")?,
     })
 }
@@ -219,7 +221,7 @@ fn check_service(service: &v1::AclServiceIdentity, owner: GrantOwner) -> Result<
             "Service identity {name:?} cannot specify a list of datacenters on a local token"
         ));
     }
-    if !is_identity_name(name) {
+    if !is_service_identity_name(name) {
         return Err(format!(
             "Service identity {name:?} has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are allowed"
         ));
@@ -275,7 +277,8 @@ pub(super) fn check_variable(info: &TemplateInfo, value: &str) -> Result<(), Str
     }
     let (is_allowed, allowed) = match info.name {
         "builtin/service" | "builtin/node" => (
-            is_identity_name(value),
+            is_identity_name(value)
+                || (info.name == "builtin/service" && is_service_identity_name(value)),
             "Only lowercase alphanumeric characters, '-' and '_' are allowed",
         ),
         // The name becomes a label in rules, which must remain the same when they are parsed again.

@@ -2,6 +2,8 @@
 //!
 //! Source: Consul HTTP API, "ACL Policies", "ACL Roles", "ACL Tokens".
 
+use weft_proto::service_name::{ServiceName, parse_namespace};
+
 /// Maximum length of the name of a policy or an auth method.
 const SHORT_NAME_MAX: usize = 128;
 /// Maximum length of the name of a role, and of a service or node in an identity.
@@ -34,6 +36,14 @@ pub(crate) fn is_identity_name(name: &str) -> bool {
         && name.bytes().next().is_some_and(is_word)
         && name.bytes().next_back().is_some_and(is_word)
         && name.bytes().all(allowed)
+}
+
+/// As [`is_identity_name`], for a service, which may be in a namespace: `shop/web`.
+pub(crate) fn is_service_identity_name(text: &str) -> bool {
+    let name = ServiceName::parse(text);
+    let namespace = parse_namespace(name.namespace());
+    namespace.is_ok_and(|namespace| ServiceName::new(&namespace, name.name()).key() == text)
+        && is_identity_name(name.name())
 }
 
 pub(super) fn is_uuid(text: &str) -> bool {

@@ -27,7 +27,7 @@ fn require(call: &ApiCall, service_id: &str, given_id: &str) -> Result<(), ApiEr
         None => Ok(()),
         Some((local, _)) => guard.require_for_id(
             AclResource::Service,
-            (&local.service.name, given_id),
+            (&local.service.qualified_name(), given_id),
             AclAccess::Write,
         ),
     }
@@ -43,7 +43,7 @@ pub(crate) fn require_on(call: &ApiCall, id: &str) -> Result<(), ApiError> {
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json().await?;
-    let mut check = CheckDefinition::parse(&body, UnknownKeys::Ignore)?;
+    let mut check = CheckDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore)?;
     require(&call, &check.service_id, &check.service_id)?;
     // The id may belong to an existing check of another service: replacing it needs access to both.
     require_on(&call, &check.id)?;
@@ -70,20 +70,22 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let checks = call.api.deps.local.checks();
     let shown = checks.iter().filter(|(_, check)| {
         let record = &check.record;
-        if !selection.matches_filter(record) {
+        if !call.lists(record.service()) || !selection.matches_filter(record) {
             false
         } else if record.service_name.is_empty() {
             call.guard
                 .may_read(AclResource::Node, record.node.as_bytes())
         } else {
-            call.guard
-                .may_read(AclResource::Service, record.service_name.as_bytes())
+            call.guard.may_read(
+                AclResource::Service,
+                record.qualified_service_name().as_bytes(),
+            )
         }
     });
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
             for (id, check) in shown {
-                records::check(json.dynamic_key(id), &check.record);
+                records::check(json.dynamic_key(call.listed_name(id)), &check.record);
             }
         });
     });

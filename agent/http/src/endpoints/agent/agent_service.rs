@@ -17,11 +17,13 @@ use weft_config::definition::{
 };
 use weft_local::{RegisterOptions, ServiceHealth};
 use weft_proto::json::{JsonWriter, records};
+use weft_proto::service_name::qualified;
 use weft_proto::v1;
 
 use super::{agent_check, host_access};
 use crate::endpoints::config::config_entry::with_warnings;
 use crate::endpoints::config::merge_central_config;
+use crate::endpoints::namespace;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::options;
@@ -37,7 +39,7 @@ const ENTRIES_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json().await?;
-    let mut definition = ServiceDefinition::parse(&body, UnknownKeys::Ignore)?;
+    let mut definition = ServiceDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore)?;
     let notices = effect::registration_notices(&body, &call.api.deps.info.datacenter);
     if let Some(notice) = notices.iter().find(|notice| notice.is_refused) {
         return Err(ApiError::bad_request("service.setting", notice.to_string()));
@@ -49,6 +51,7 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         authorize(&call, one)?;
         host_access::authorize(&call, &one.service, &definition.service)?;
     }
+    namespace::require(&call, &definition.service.namespace).await?;
     // The default token is not stored, because it may change. The machine's token for registrations is not the default one.
     let token = if call.api.default_token().is_some() {
         call.sent_token()
@@ -80,7 +83,11 @@ fn authorize(call: &ApiCall, definition: &ServiceDefinition) -> Result<(), ApiEr
         call.guard
             .require(AclResource::Service, name, AclAccess::Write)
     };
-    write(&service.name)?;
+    write(&service.qualified_name())?;
+    // The mesh reads every name with a slash as one in a namespace.
+    if service.name.contains('/') && (!service.kind.is_empty() || mesh::is_native(service)) {
+        write(&service.name)?;
+    }
     // The id may belong to an existing service with another name: replacing it needs access to both.
     require_write(call, &service.id)?;
     for check in &definition.checks {
@@ -114,7 +121,7 @@ fn require_write(call: &ApiCall, id: &str) -> Result<(), ApiError> {
     };
     call.guard.require_for_id(
         AclResource::Service,
-        (&local.service.name, id),
+        (&local.service.qualified_name(), id),
         AclAccess::Write,
     )
 }
@@ -122,7 +129,7 @@ fn require_write(call: &ApiCall, id: &str) -> Result<(), ApiError> {
 /// A service that the caller may not read is answered like one that does not exist.
 fn may_read(call: &ApiCall, service: &v1::Service) -> bool {
     call.guard
-        .may_read(AclResource::Service, service.name.as_bytes())
+        .may_read(AclResource::Service, service.qualified_name().as_bytes())
 }
 
 pub(crate) async fn deregister(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -152,15 +159,22 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let services = call.api.deps.local.services();
     let datacenter = &call.api.deps.info.datacenter;
     let shown = services.iter().filter(|(_, local)| {
-        selection.matches_filter(&local.service)
-            && call
-                .guard
-                .may_read(AclResource::Service, local.service.name.as_bytes())
+        call.lists(local.service.service_name())
+            && selection.matches_filter(&local.service)
+            && call.guard.may_read(
+                AclResource::Service,
+                local.service.qualified_name().as_bytes(),
+            )
     });
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
             for (id, local) in shown {
-                records::agent_service(json.dynamic_key(id), &local.service, datacenter, |_| {});
+                records::agent_service(
+                    json.dynamic_key(call.listed_name(id)),
+                    &local.service,
+                    datacenter,
+                    |_| {},
+                );
             }
         });
     });
@@ -239,9 +253,11 @@ pub(crate) async fn health_by_id(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn health_by_name(call: ApiCall) -> Result<ApiReply, ApiError> {
     let name = call.required_name_or(StatusCode::INTERNAL_SERVER_ERROR, "Missing service Name")?;
+    let qualified = qualified(call.namespace(), &name);
     call.guard
-        .require(AclResource::Service, name.as_bytes(), AclAccess::Read)?;
-    let instances = call.api.deps.local.health_by_name(&name);
+        .require(AclResource::Service, qualified.as_bytes(), AclAccess::Read)?;
+    let mut instances = call.api.deps.local.health_by_name(&name);
+    instances.retain(|health| call.lists(health.service.service.service_name()));
     let Some(worst) = instances.iter().map(|health| health.status).max() else {
         return Ok(absent(&call, format!("ServiceName {name} Not Found"), "[]"));
     };

@@ -16,6 +16,7 @@ use weft_explain::{
     services_of_request,
 };
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use crate::endpoints::ui::observation::visibility::hide_paths;
@@ -44,10 +45,17 @@ const HEADERS_MAX: usize = 64;
 /// `source` calls `destination`.
 pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     let (source, destination) = (named(&call, "source")?, named(&call, "destination")?);
+    let key = |text| {
+        ServiceName::parse(&call.service_key(text))
+            .key()
+            .into_owned()
+    };
+    let source = &key(source);
     require_service(&call, source)?;
     if let Some(target) = outside_target(&call, destination) {
         return outside_call(&call, source, &target).await;
     }
+    let destination = &key(destination);
     require_service(&call, destination)?;
     let headers = headers(&call)?;
     let has_leader = catch_up(&call).await?;
@@ -260,10 +268,19 @@ fn headers(call: &ApiCall) -> Result<Vec<(String, String)>, ApiError> {
         })
 }
 
-fn require_service(call: &ApiCall, service: &str) -> Result<(), ApiError> {
-    let name = service.as_bytes();
-    call.guard
-        .require(AclResource::Service, name, AclAccess::Read)
+fn require_service(call: &ApiCall, key: &str) -> Result<(), ApiError> {
+    let require = |name: &str| {
+        call.guard
+            .require(AclResource::Service, name.as_bytes(), AclAccess::Read)
+    };
+    require(&call.qualified_name(key))?;
+    // With the namespace `team`, the key of `api` is also that of `team/api` in `default`.
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let registered = state.read(&trace).service_name(key);
+    match registered.is_in_default() {
+        true => require(&registered.to_string()),
+        false => Ok(()),
+    }
 }
 
 /// Waits until this server's state is as fresh as the request demands. Returns whether there is a leader: without one,
@@ -473,7 +490,12 @@ fn with_facts<T>(
         now,
         changed_millis: 0,
         observations,
-        shows_service: &|name: &str| shows(AclResource::Service, name),
+        shows_service: &|key: &str| {
+            shows(
+                AclResource::Service,
+                &state.read(&trace).service_name(key).to_string(),
+            )
+        },
         shows_node: &|name: &str| shows(AclResource::Node, name),
     })
 }

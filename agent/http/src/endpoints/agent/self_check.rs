@@ -9,9 +9,11 @@ use weft_acl::{TokenError, TokenSlot};
 use weft_catalog::acl::{AclAccess, AclResource, Authorizer};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::ServiceName;
 
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::namespace::may_see_namespace;
 use crate::request::reply::ApiReply;
 
 /// Maximum number of tokens of services that are examined.
@@ -84,6 +86,7 @@ pub(crate) async fn own_tokens(call: ApiCall) -> Result<ApiReply, ApiError> {
         .local
         .tokens_by_service()
         .into_iter()
+        .filter(|(service, _)| may_see_namespace(&call, ServiceName::parse(service)))
         .take(SERVICE_TOKENS_MAX);
     let all = own
         .chain(of_services.map(|(service, secret)| ("service", service, secret)))
@@ -116,7 +119,8 @@ pub(crate) async fn own_tokens(call: ApiCall) -> Result<ApiReply, ApiError> {
         json.list(&rows, |json, (usage, service, token)| {
             json.object(|json| {
                 json.key("Use").string(usage);
-                json.key("Service").string(service);
+                json.key("Service")
+                    .string(&ServiceName::parse(service).key());
                 json.key("State").string(match token {
                     Ok(token) if suffices(usage, service, token) => "valid",
                     Ok(_) => "insufficient",

@@ -18,6 +18,7 @@ use weft_catalog::{CANARY_MIN_VERSION, CatalogState, FINALIZE_HINT, ReadTrace};
 use weft_cluster::ReadConsistency;
 use weft_proto::duration;
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1::{self, ConfigEntryVerb, outcome, stamped::Command};
 
 use crate::endpoints::ui::observation::{ExpectedNodes, observe, write_decimal};
@@ -46,9 +47,13 @@ pub(crate) async fn start(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         Value::Null => Value::Object(Map::new()),
         body => body,
     };
-    let request = CanaryRequest::parse(&body)
+    let mut request = CanaryRequest::parse(&body)
         .map_err(|error| ApiError::bad_request("canary.setting", error.to_string()))?;
     if !request.to_service.is_empty() {
+        let own = ServiceName::parse(&service).namespace();
+        request.to_service = ServiceName::parse_in(own, &request.to_service)
+            .key()
+            .into_owned();
         let name = request.to_service.as_bytes();
         call.guard
             .require(AclResource::Service, name, AclAccess::Read)?;
@@ -140,7 +145,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         let answer = pass.reader.config_entries(Kind::Canary);
         let visible = answer.rows.iter().filter(|entry| {
             let name = entry.name.as_bytes();
-            call.guard.may_read(AclResource::Service, name)
+            call.lists(entry.service_name()) && call.guard.may_read(AclResource::Service, name)
         });
         let canaries = visible.filter_map(|entry| match &entry.body {
             ConfigEntryBody::Canary(canary) => Some((&entry.name, canary)),

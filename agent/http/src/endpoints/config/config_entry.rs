@@ -17,6 +17,7 @@ use weft_catalog::intention::DefaultPolicy;
 use weft_catalog::{CatalogState, ReadTrace, required_cluster_version};
 use weft_catalog::{FINALIZE_HINT, gateway};
 use weft_proto::json::{JsonWriter, decode};
+use weft_proto::service_name::{ServiceName, WILDCARD, key_in};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::config_plan::{self, PlannedChange};
@@ -26,6 +27,7 @@ use crate::endpoints::ui::service_links::destinations;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::namespace;
 use crate::request::reply::ApiReply;
 use crate::request::rows::RowSelection;
 
@@ -84,10 +86,9 @@ pub(super) fn authorized_entry(
     call: &ApiCall,
     value: &serde_json::Value,
 ) -> Result<(Arc<ParsedConfigEntry>, Vec<String>), ApiError> {
-    let (kind, name, body) = ParsedConfigEntry::decode(value).map_err(refused)?;
+    let (kind, name, body) = ParsedConfigEntry::decode(call.namespace(), value).map_err(refused)?;
     // Before the validation, which can take seconds to compile the patterns of a large entry.
-    call.guard
-        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
+    require_write(call, kind, &name)?;
     let entry = Arc::new(ParsedConfigEntry::checked(kind, name, body).map_err(refused)?);
     let expired = entry
         .check_at(call.api.deps.clock.wall())
@@ -95,6 +96,30 @@ pub(super) fn authorized_entry(
     authorize_destinations(call, &entry)?;
     require_enforcement(call, &entry)?;
     Ok((entry, expired))
+}
+
+/// Requires the right to change the entry with this qualified name.
+pub(super) fn require_write(call: &ApiCall, kind: Kind, name: &str) -> Result<(), ApiError> {
+    call.guard
+        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
+    if needs_namespace_right(kind.resource(), name) {
+        call.guard
+            .require(AclResource::Service, name.as_bytes(), AclAccess::Write)?;
+    }
+    Ok(())
+}
+
+/// Rules for the mesh name no namespace, so outside `default` an entry also needs the right on a service of its name.
+fn needs_namespace_right(resource: AclResource, name: &str) -> bool {
+    !resource.has_namespaces() && !ServiceName::parse(name).is_in_default()
+}
+
+/// The key of the entry that a request names.
+pub(super) fn entry_key(namespace: &str, kind: Kind, name: &str) -> Result<String, ApiError> {
+    if namespace == WILDCARD && (kind, name) != (Kind::ServiceIntentions, WILDCARD) {
+        return Err(namespace::only_in_lists());
+    }
+    Ok(key_in(namespace, name))
 }
 
 /// The body of a request that writes entries.
@@ -247,7 +272,9 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
         })
     };
     match name {
-        Some(name) if kind == BOUND_API_GATEWAY => bound_api_gateway(&call, name).await,
+        Some(name) if kind == BOUND_API_GATEWAY => {
+            bound_api_gateway(&call, &entry_key(call.namespace(), Kind::ApiGateway, name)?).await
+        }
         Some(name) => one(&call, parsed(kind)?, name).await,
         None if kind.is_empty() => list(&call, Kind::ALL).await,
         None if kind == BOUND_API_GATEWAY => bound_api_gateways(&call).await,
@@ -256,17 +283,28 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiError> {
-    if let Some(resource) = kind
-        .read_resource()
-        .filter(|_| !is_read_by_services(call, kind, name))
-    {
+    // What is about the whole mesh applies in every namespace.
+    let namespace = if kind.has_namespaces() {
+        call.namespace()
+    } else {
+        ""
+    };
+    let name = &entry_key(namespace, kind, name)?;
+    let qualified = call.qualified_name(name);
+    for resource in read_resources(call, kind, &qualified) {
         call.guard
-            .require(resource, name.as_bytes(), AclAccess::Read)?;
+            .require(resource, qualified.as_bytes(), AclAccess::Read)?;
     }
     read(call, ReadFeatures::PLAIN, |pass| {
         let answer = pass.reader.config_entry(kind, name);
         let index = answer.index.get();
-        let Some(entry) = answer.rows else {
+        // The namespace may have been created while the request was waiting.
+        let is_authorized = |entry: &&Arc<ParsedConfigEntry>| {
+            entry
+                .service_name()
+                .is_in(ServiceName::parse(&qualified).namespace())
+        };
+        let Some(entry) = answer.rows.filter(is_authorized) else {
             // The index is that of the whole kind, so it also changes with other entries.
             return ReadResult::coarse(index, not_found(kind.as_str(), name));
         };
@@ -321,8 +359,11 @@ async fn bound_api_gateways(call: &ApiCall) -> Result<ApiReply, ApiError> {
         let gateways = pass.reader.config_entries(Kind::ApiGateway);
         let mut index = gateways.index.get();
         let shown = gateways.rows.into_iter().filter(|entry| {
-            let name = entry.name.as_bytes();
-            call.guard.may_read(AclResource::Service, name)
+            let name = entry.service_name();
+            call.lists(name)
+                && call
+                    .guard
+                    .may_read(AclResource::Service, name.to_string().as_bytes())
         });
         let reply = ApiReply::json_from(|json| {
             json.list(shown, |json, entry| {
@@ -353,7 +394,11 @@ async fn list(call: &ApiCall, kinds: &[Kind]) -> Result<ApiReply, ApiError> {
             return ReadResult::unchanged(index);
         }
         let shown: Vec<_> = rows
-            .filter(|entry| selection.matches_filter(&****entry) && may_see(call, entry))
+            .filter(|entry| {
+                call.lists(entry.service_name())
+                    && selection.matches_filter(&****entry)
+                    && may_see(call, entry)
+            })
             .collect();
         let warnings = shown.iter().flat_map(|entry| without_effect(entry));
         let warnings = warnings.collect();
@@ -389,12 +434,19 @@ fn is_read_by_services(call: &ApiCall, kind: Kind, name: &str) -> bool {
     }
 }
 
-fn may_see(call: &ApiCall, entry: &ParsedConfigEntry) -> bool {
-    let resource = entry
-        .kind
+/// What the caller must be allowed to read for the entry with this qualified name.
+fn read_resources(call: &ApiCall, kind: Kind, name: &str) -> impl Iterator<Item = AclResource> {
+    let own = kind
         .read_resource()
-        .filter(|_| !is_read_by_services(call, entry.kind, &entry.name));
-    resource.is_none_or(|resource| call.guard.may_read(resource, entry.name.as_bytes()))
+        .filter(|_| !is_read_by_services(call, kind, name));
+    let service = own.filter(|own| needs_namespace_right(*own, name));
+    own.into_iter().chain(service.map(|_| AclResource::Service))
+}
+
+fn may_see(call: &ApiCall, entry: &ParsedConfigEntry) -> bool {
+    let name = entry.service_name().to_string();
+    read_resources(call, entry.kind, &name)
+        .all(|resource| call.guard.may_read(resource, name.as_bytes()))
 }
 
 pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -412,8 +464,8 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
         let error = ConfigEntryError::from(error);
         ApiError::bad_request(error.reason(), error.to_string())
     })?;
-    call.guard
-        .require(kind.resource(), name.as_bytes(), AclAccess::Write)?;
+    let name = &entry_key(call.namespace(), kind, name)?;
+    require_write(&call, kind, &call.qualified_name(name))?;
     let expected = cas(&call)?;
     if is_dry_run {
         let change = PlannedChange {
@@ -439,7 +491,7 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     let deleted = run(&call, verb, row).await?;
     if deleted {
-        tracing::info!(config.kind = %kind, config.name = name, "config entry deleted");
+        tracing::info!(config.kind = %kind, config.name = %name, "config entry deleted");
     }
     let reply = match expected {
         Some(_) => ApiReply::json_bool(deleted),

@@ -332,11 +332,9 @@ fn call_outcome(
     let caller = CallingService::from_label(source);
     let decision = reader.intention_decision(caller, destination, default).rows;
     let found = reader.intentions_of(destination);
-    let [exact, any] = found.rows.map(|entry| entry.cloned());
     let mesh = reader.config_entry(Kind::Mesh, "mesh").rows;
     let intentions = DestinationIntentions {
-        exact,
-        any,
+        entries: found.rows.map(|entry| entry.cloned()),
         default,
         index: Some(found.index.get()),
         audits_all: mesh.is_some_and(|entry| is_in_audit_mode(entry)),

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weft_catalog::acl::AclAccess;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_cluster::ReadConsistency;
@@ -15,7 +14,8 @@ use weft_proto::json::JsonWriter;
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::config_entry::{
-    authorized_entry, chain_warnings_in, check_cluster_version, without_effect, written_json,
+    authorized_entry, chain_warnings_in, check_cluster_version, entry_key, require_write,
+    without_effect, written_json,
 };
 use super::config_plan;
 use super::proxy_wait::{ConcernedProxies, ProxyWait};
@@ -144,9 +144,10 @@ fn operations(
             Some("delete") if !text("Name").is_empty() => {
                 let kind = Kind::parse(text("Kind"))
                     .map_err(|why| invalid(format!("operation {at}: {why}")))?;
-                call.guard
-                    .require(kind.resource(), text("Name").as_bytes(), AclAccess::Write)?;
-                (kind, text("Name").to_owned(), None)
+                let written = Some(text("Namespace")).filter(|text| !text.is_empty());
+                let key = entry_key(written.unwrap_or(call.namespace()), kind, text("Name"))?;
+                require_write(call, kind, &call.qualified_name(&key))?;
+                (kind, key, None)
             }
             _ => {
                 return Err(invalid(format!(

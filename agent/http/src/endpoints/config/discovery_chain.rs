@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
 use weft_catalog::config_entry::quantity::SplitWeight;
@@ -17,6 +18,7 @@ use weft_mesh::{
 };
 use weft_proto::duration;
 use weft_proto::json::{DecodeError, JsonObject, JsonWriter, decode};
+use weft_proto::service_name::ServiceName;
 
 use super::config_entry::with_warnings;
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
@@ -26,8 +28,8 @@ use crate::request::reply::ApiReply;
 
 /// Modes of mesh gateways that a request can set.
 const MESH_GATEWAY_MODES: [&str; 4] = ["", "none", "local", "remote"];
-/// The only namespace, and the only partition.
-const DEFAULT_SCOPE: &str = "default";
+/// The only partition.
+const PARTITION: &str = "default";
 
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     answer(&call, &ChainOverrides::default()).await
@@ -137,9 +139,9 @@ fn compiled(
 }
 
 fn write_chain(json: &mut JsonWriter, request: &ChainRequest<'_>, graph: &ChainGraph) {
-    json.key("ServiceName").string(request.service);
-    json.key("Namespace").string(DEFAULT_SCOPE);
-    json.key("Partition").string(DEFAULT_SCOPE);
+    let service = ServiceName::parse(request.service);
+    json.key("ServiceName").string(service.name());
+    write_scope(json, service);
     json.key("Datacenter").string(request.datacenter);
     if graph.customized_by != ChainOverrides::default() {
         json.key("CustomizationHash")
@@ -162,7 +164,7 @@ fn write_chain(json: &mut JsonWriter, request: &ChainRequest<'_>, graph: &ChainG
     json.key("Nodes").object(|json| {
         for (name, node) in &graph.nodes {
             let json = json.dynamic_key(name);
-            json.object(|json| write_node(json, name, node));
+            json.object(|json| write_node(json, service, name, node));
         }
     });
     json.key("Targets").object(|json| {
@@ -173,18 +175,25 @@ fn write_chain(json: &mut JsonWriter, request: &ChainRequest<'_>, graph: &ChainG
     });
 }
 
-fn write_node(json: &mut JsonWriter, full_name: &str, node: &ChainNode) {
+fn write_scope(json: &mut JsonWriter, service: ServiceName<'_>) {
+    json.key("Namespace").string(service.namespace());
+    json.key("Partition").string(PARTITION);
+}
+
+/// `own`: the service of the chain.
+fn write_node(json: &mut JsonWriter, own: ServiceName<'_>, full_name: &str, node: &ChainNode) {
     let (kind, name) = full_name.split_once(':').unwrap_or(("", full_name));
     json.key("Type").string(kind);
     json.key("Name").string(name);
     let balancer = match node {
         ChainNode::Router(routes) => {
             json.key("Routes")
-                .list(routes, |json, route| write_route(json, name, route));
+                .list(routes, |json, route| write_route(json, own, route));
             None
         }
         ChainNode::Splitter(splits, balancer) => {
-            json.key("Splits").list(splits, write_split);
+            json.key("Splits")
+                .list(splits, |json, split| write_split(json, own, split));
             balancer.as_ref()
         }
         ChainNode::Resolver(resolver) => {
@@ -198,39 +207,61 @@ fn write_node(json: &mut JsonWriter, full_name: &str, node: &ChainNode) {
     }
 }
 
-/// `router`: name of its node, which begins with the service.
-fn write_route(json: &mut JsonWriter, router: &str, route: &GraphRoute) {
+/// Writes a route or split in Consul's form: where `write` has the key of a service, with its name and its namespace.
+fn write_definition(json: &mut JsonWriter, own: ServiceName<'_>, write: impl Fn(&mut JsonWriter)) {
+    let mut stored = JsonWriter::default();
+    write(&mut stored);
+    let mut definition: Value = serde_json::from_slice(&stored.into_bytes()).unwrap_or_default();
+    let mut differs = false;
+    for pointer in ["", "/Destination", "/Destination/Mirror"] {
+        let Some(reference) = definition.pointer_mut(pointer) else {
+            continue;
+        };
+        let key = reference["Service"].as_str().unwrap_or_default().to_owned();
+        let service = ServiceName::parse(&key);
+        let are_in_default = own.is_in_default() && service.is_in_default();
+        if !key.is_empty() && !are_in_default {
+            reference["Service"] = service.name().into();
+            reference["Namespace"] = service.namespace().into();
+            differs = true;
+        }
+    }
+    match differs {
+        true => json.raw(&JsonWriter::text_of(&definition)),
+        false => write(json),
+    }
+}
+
+fn write_route(json: &mut JsonWriter, own: ServiceName<'_>, route: &GraphRoute) {
     json.object(|json| {
         json.key("Definition");
         match &route.definition {
-            Some(definition) => definition.write_json(json),
-            None => {
-                let service = router.strip_suffix(".default.default").unwrap_or(router);
-                write_last_route(json, service);
-            }
+            Some(definition) => write_definition(json, own, |json| definition.write_json(json)),
+            None => write_last_route(json, own),
         }
         json.key("NextNode").string(&route.next);
     });
 }
 
 /// The route of all requests that match no other one.
-fn write_last_route(json: &mut JsonWriter, service: &str) {
+fn write_last_route(json: &mut JsonWriter, service: ServiceName<'_>) {
     json.object(|json| {
         json.key("Match").object(|json| {
             json.key("HTTP")
                 .object(|json| json.key("PathPrefix").string("/"));
         });
         json.key("Destination").object(|json| {
-            json.key("Service").string(service);
-            json.key("Namespace").string(DEFAULT_SCOPE);
-            json.key("Partition").string(DEFAULT_SCOPE);
+            json.key("Service").string(service.name());
+            write_scope(json, service);
         });
     });
 }
 
-fn write_split(json: &mut JsonWriter, split: &GraphSplit) {
+fn write_split(json: &mut JsonWriter, own: ServiceName<'_>, split: &GraphSplit) {
     json.object(|json| {
-        split.definition.write_json(json.key("Definition"));
+        write_definition(json.key("Definition"), own, |json| {
+            split.definition.write_json(json)
+        });
         if split.weight > 0 {
             let weight = SplitWeight {
                 hundredths: i64::from(split.weight),
@@ -273,10 +304,10 @@ fn write_target(json: &mut JsonWriter, id: &str, target: &GraphTarget) {
     };
     write_time(json, target.connect_timeout);
     json.key("ID").string(id);
-    json.key("Service").string(&target.service);
+    let service = ServiceName::parse(&target.service);
+    json.key("Service").string(service.name());
     optional(json, "ServiceSubset", &target.service_subset);
-    json.key("Namespace").string(DEFAULT_SCOPE);
-    json.key("Partition").string(DEFAULT_SCOPE);
+    write_scope(json, service);
     optional(json, "Datacenter", &target.datacenter);
     optional(json, "Peer", &target.peer);
     json.key("MeshGateway")

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use weft_base::Backoff;
 use weft_catalog::config_entry::Kind;
-use weft_catalog::intention::ANY_SERVICE;
+use weft_catalog::mesh::is_wildcard;
 use weft_catalog::{ReadTrace, StateReader};
 use weft_proto::json::JsonWriter;
 use weft_proto::{duration, v1};
@@ -45,7 +45,7 @@ impl<'a> ConcernedProxies<'a> {
     pub(crate) fn of_entry(kind: Kind, name: &'a str) -> Self {
         match kind {
             Kind::Mesh | Kind::ProxyDefaults | Kind::JwtProvider => Self::All,
-            _ if name == ANY_SERVICE => Self::All,
+            _ if is_wildcard(name) => Self::All,
             _ => Self::OfService(name),
         }
     }

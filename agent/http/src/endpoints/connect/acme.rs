@@ -26,7 +26,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     read(&call, ReadFeatures::PLAIN, |pass| {
         let answer = pass.reader.config_entries(Kind::AcmeCertificate);
         let reply = ApiReply::json_from(|json| {
-            json.list(&answer.rows, |json, entry| write(json, entry, now));
+            let rows = answer.rows.iter();
+            let rows = rows.filter(|entry| call.lists_unless_other(&entry.name));
+            json.list(rows, |json, entry| write(json, entry, now));
         });
         ReadResult::exact(answer.index.get(), reply)
     })

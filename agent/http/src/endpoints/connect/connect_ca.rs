@@ -14,6 +14,7 @@ use weft_mesh::leaf_certificates::{CLOCK_HEADER, LeafError};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::json::{JsonObject, JsonWriter};
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proto::v1::ca_reply::Result as CaResult;
 use weft_proto::v1::ca_request::Op;
@@ -444,7 +445,11 @@ pub(crate) async fn leaf(call: ApiCall) -> Result<ApiReply, ApiError> {
             json.key("SerialNumber").string(&leaf.serial);
             json.key("CertPEM").string(&leaf.chain);
             json.key("PrivateKeyPEM").string(leaf.key_sec1.reveal());
-            json.key("Service").string(&service);
+            let name = ServiceName::parse(&service);
+            json.key("Service").string(name.name());
+            if !name.is_in_default() {
+                json.key("Namespace").string(name.namespace());
+            }
             json.key("ServiceURI").string(&leaf.uri);
             json.key("ValidAfter").string(&seconds(leaf.not_before));
             json.key("ValidBefore").string(&seconds(leaf.not_after));

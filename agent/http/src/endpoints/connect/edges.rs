@@ -35,6 +35,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let seconds = covered.as_secs_f64();
     let mut rows: BTreeMap<ServicePair, (PairMetrics, u64)> = BTreeMap::new();
     for (pair, counts, open) in edges {
+        let is_selected = |key: &str| call.lists_unless_other(key);
+        if !is_selected(&pair.source) && !is_selected(&pair.destination) {
+            continue;
+        }
         // A service can have several instances on this node, whose proxies count separately.
         let pair = ServicePair {
             instance: "".into(),

@@ -30,7 +30,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let process = deps.mesh.process();
     let now = i64::try_from(deps.clock.monotonic().as_millis()).unwrap_or(i64::MAX);
     Ok(ApiReply::json_from(|json| {
-        json.list(&*status, |json, row| {
+        let rows = status.iter();
+        let rows = rows.filter(|row| call.lists_unless_other(&row.service));
+        json.list(rows, |json, row| {
             let turned_away = deps.mesh.refused_handshakes(&row.service);
             let process = process.as_deref().filter(|_| row.run_by.is_empty());
             proxy(json, row, (process, now), &turned_away);

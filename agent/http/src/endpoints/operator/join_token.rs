@@ -15,7 +15,7 @@ use weft_proto::json::{JsonObject, JsonWriter};
 use weft_proto::v1::join_token_command::Op;
 use weft_proto::v1::{self, stamped::Command};
 
-use crate::endpoints::acl::names::is_identity_name;
+use crate::endpoints::acl::names::is_service_identity_name;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -96,7 +96,7 @@ fn authorize_services(
         ));
     }
     for name in services.iter().chain(gateways) {
-        if !is_identity_name(name) {
+        if !is_service_identity_name(name) {
             return invalid(format!(
                 "{name:?} cannot be the name of a service in a token: use lower-case letters, digits, - and _"
             ));

@@ -6,7 +6,9 @@
 
 use http::StatusCode;
 use prost::Message as _;
+use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh_ca_without_keys;
+use weft_catalog::protection::restricts_all_namespaces;
 use weft_proto::v1;
 
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
@@ -14,14 +16,31 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
+/// The config entries with the namespaces. Servers of earlier versions send no parameter `namespaces`, and get only the
+/// entries of `default`: they would store the others there.
 pub(crate) async fn config_entries(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let has_namespaces = call.query.get("namespaces").is_some();
     send(&call, |pass| {
-        let found = pass.reader.shared_config_entries();
-        let rows = v1::PrimaryRows {
+        let (found, namespaces) = (pass.reader.shared_config_entries(), pass.reader.namespaces());
+        let index = found.index.max(namespaces.index).get();
+        let mut rows = v1::PrimaryRows {
             config_entries: found.rows,
             ..v1::PrimaryRows::default()
         };
-        (found.index.get(), rows)
+        if has_namespaces {
+            rows.namespaces = namespaces.rows.into_iter().map(|row| v1::Namespace::clone(row)).collect();
+            return (index, Ok(rows));
+        }
+        let intentions = pass.reader.config_entries(Kind::ServiceIntentions).rows;
+        if intentions.iter().any(|entry| restricts_all_namespaces(entry)) {
+            let text = "the servers of the calling datacenter would ignore intentions with the Namespace \"*\": upgrade them";
+            return (index, Err(ApiError::new(StatusCode::CONFLICT, "replication.outdated", text)));
+        }
+        rows.config_entries.retain(|row| {
+            let entry = Kind::parse(&row.kind).ok().and_then(|kind| pass.reader.config_entry(kind, &row.name).rows);
+            entry.is_some_and(|entry| entry.service_name().is_in_default())
+        });
+        (index, Ok(rows))
     })
     .await
 }
@@ -42,7 +61,7 @@ pub(crate) async fn acl(call: ApiCall) -> Result<ApiReply, ApiError> {
             acl: Some(found.rows),
             ..v1::PrimaryRows::default()
         };
-        (found.index.get(), rows)
+        (found.index.get(), Ok(rows))
     })
     .await
 }
@@ -54,14 +73,14 @@ pub(crate) async fn ca(call: ApiCall) -> Result<ApiReply, ApiError> {
             mesh_ca: found.rows.map(|row| mesh_ca_without_keys(row)),
             ..v1::PrimaryRows::default()
         };
-        (found.index.get(), rows)
+        (found.index.get(), Ok(rows))
     })
     .await
 }
 
 async fn send(
     call: &ApiCall,
-    find: impl Fn(&ReadPass<'_>) -> (u64, v1::PrimaryRows) + Send + Sync,
+    find: impl Fn(&ReadPass<'_>) -> (u64, Result<v1::PrimaryRows, ApiError>) + Send + Sync,
 ) -> Result<ApiReply, ApiError> {
     // Two datacenters that follow each other would delete each other's rows.
     if call.api.deps.primary.is_some() {
@@ -72,8 +91,9 @@ async fn send(
         if !pass.wants(index) {
             return ReadResult::unchanged(index);
         }
-        let rows = rows.encode_to_vec().into();
-        ReadResult::exact(index, ApiReply::bytes("application/octet-stream", rows))
+        let reply = rows
+            .map(|rows| ApiReply::bytes("application/octet-stream", rows.encode_to_vec().into()));
+        ReadResult::exact(index, reply.unwrap_or_else(ApiError::into_reply))
     })
     .await
 }

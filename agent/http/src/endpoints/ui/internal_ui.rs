@@ -12,8 +12,10 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::{self, GatewayService};
 use weft_proto::json::{JsonWriter, records};
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
+use super::observation::is_listed;
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -80,8 +82,13 @@ fn all_nodes<'a>(pass: &ReadPass<'a>) -> (u64, Vec<&'a Arc<v1::Node>>) {
 fn write_node(json: &mut JsonWriter, call: &ApiCall, pass: &ReadPass<'_>, node: &v1::Node) {
     let services = pass.reader.node_services(&node.name).rows;
     let checks = pass.reader.checks_of_node(&node.name).rows;
-    let seen =
-        |name: &str| name.is_empty() || call.guard.may_read(AclResource::Service, name.as_bytes());
+    let seen = |name: ServiceName<'_>| {
+        name.name().is_empty()
+            || is_listed(call, name)
+                && call
+                    .guard
+                    .may_read(AclResource::Service, name.to_string().as_bytes())
+    };
     json.object(|json| {
         json.key("ID").string(&node.id);
         json.key("Node").string(&node.name);
@@ -89,10 +96,12 @@ fn write_node(json: &mut JsonWriter, call: &ApiCall, pass: &ReadPass<'_>, node: 
         json.key("TaggedAddresses")
             .string_map(&node.tagged_addresses);
         json.key("Meta").string_map(&node.meta);
-        let shown = services.iter().filter(|service| seen(&service.name));
+        let shown = services
+            .iter()
+            .filter(|service| seen(service.service_name()));
         json.key("Services")
             .list(shown, |json, service| records::service(json, service));
-        let shown = checks.iter().filter(|check| seen(&check.service_name));
+        let shown = checks.iter().filter(|check| seen(check.service()));
         json.key("Checks")
             .list(shown, |json, check| records::check(json, check));
     });
@@ -130,7 +139,8 @@ impl CheckCounts {
 /// Summary of the instances with the same name and kind.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceSummary<'a> {
-    pub(crate) name: &'a str,
+    /// `None` until it has an instance.
+    pub(crate) name: Option<ServiceName<'a>>,
     tags: BTreeSet<&'a str>,
     nodes: BTreeSet<&'a str>,
     sources: BTreeSet<&'a str>,
@@ -190,9 +200,7 @@ pub(crate) async fn gateway_services(call: ApiCall) -> Result<ApiReply, ApiError
             let name = link.service.to_ascii_lowercase();
             let summary = all.remove(&(name.clone(), "")).unwrap_or_default();
             let row = rows.entry(name).or_insert(summary);
-            if row.name.is_empty() {
-                row.name = &link.service;
-            }
+            row.name.get_or_insert(ServiceName::parse(&link.service));
         }
         let datacenter = &call.api.deps.info.datacenter;
         let mut json = JsonWriter::with_capacity(rows.len() * 384 + 2);
@@ -202,7 +210,8 @@ pub(crate) async fn gateway_services(call: ApiCall) -> Result<ApiReply, ApiError
     .await
 }
 
-/// Summarises the instances that the caller may see and that match the selection, with their links to gateways.
+/// Summarises the instances that the caller may see with their links to gateways. With a selection, those that match it in
+/// the requested namespace.
 fn summarise<'a>(
     call: &ApiCall,
     pass: &ReadPass<'a>,
@@ -211,6 +220,9 @@ fn summarise<'a>(
     let mut proxied: BTreeMap<String, bool> = BTreeMap::new();
     let mut summaries: ServiceSummaries<'a> = BTreeMap::new();
     for name in pass.reader.services().rows.keys() {
+        if selection.is_some() && !is_listed(call, pass.reader.service_name(name)) {
+            continue;
+        }
         for row in shown(call, pass, name) {
             let service = row.service;
             if let Some(destination) = mesh::destination(service) {
@@ -287,7 +299,14 @@ fn add_gateway_link(zone: &str, summaries: &mut ServiceSummaries<'_>, link: &Gat
 /// Addresses where an ingress gateway accepts requests for a service.
 fn addresses(zone: &str, link: &GatewayService<'_>) -> Vec<String> {
     if link.hosts.is_empty() {
-        return vec![format!("{}.ingress.{zone}:{}", link.service, link.port)];
+        let service = ServiceName::parse(&link.service);
+        let zone = match (service.is_in_default(), zone.split_once('.')) {
+            (false, Some((datacenter, domain))) => {
+                format!("{}.ns.{datacenter}.dc.{domain}", service.namespace())
+            }
+            _ => zone.to_owned(),
+        };
+        return vec![format!("{}.ingress.{zone}:{}", service.name(), link.port)];
     }
     let at = |host: &String| format!("{host}:{}", link.port);
     link.hosts.iter().map(at).collect()
@@ -302,8 +321,10 @@ pub(crate) fn shown<'a>(
     let mut rows = pass.reader.health_service(name).rows;
     rows.retain(|row| {
         let guard = &call.guard;
-        guard.may_read(AclResource::Service, row.service.name.as_bytes())
-            && guard.may_read(AclResource::Node, row.node.name.as_bytes())
+        guard.may_read(
+            AclResource::Service,
+            row.service.qualified_name().as_bytes(),
+        ) && guard.may_read(AclResource::Node, row.node.name.as_bytes())
     });
     rows
 }
@@ -315,7 +336,7 @@ impl<'a> ServiceSummary<'a> {
         service: &'a v1::Service,
         checks: &[&Arc<v1::Check>],
     ) {
-        self.name = &service.name;
+        self.name = Some(service.service_name());
         self.tags.extend(service.tags.iter().map(String::as_str));
         self.nodes.insert(&node.name);
         self.sources
@@ -332,7 +353,7 @@ impl<'a> ServiceSummary<'a> {
         if !kind.is_empty() {
             json.key("Kind").string(kind);
         }
-        json.key("Name").string(self.name);
+        write_name(json, self.name.unwrap_or(ServiceName::parse("")));
         json.key("Datacenter").string(datacenter);
         json.key("Tags").strings(&self.tags);
         json.key("Nodes").strings(&self.nodes);
@@ -371,9 +392,22 @@ pub(crate) async fn overview(call: ApiCall) -> Result<ApiReply, ApiError> {
         if !pass.wants(index) {
             return ReadResult::unchanged(index);
         }
+        // `operator:read` shows the names in `default`.
+        let is_counted = |name: ServiceName<'_>| {
+            let token = call.guard.authorizer();
+            call.lists(name)
+                && (name.is_in_default()
+                    || token
+                        .allows(
+                            AclResource::Service,
+                            name.to_string().as_bytes(),
+                            AclAccess::Read,
+                        )
+                        .allowed)
+        };
         let mut nodes = CheckCounts::default();
         let total = all.len() as u64;
-        let mut checks: BTreeMap<String, CheckCounts> = BTreeMap::new();
+        let mut checks: BTreeMap<ServiceName<'_>, CheckCounts> = BTreeMap::new();
         for node in all {
             let of_node = pass.reader.checks_of_node(&node.name).rows;
             let statuses = of_node
@@ -381,15 +415,24 @@ pub(crate) async fn overview(call: ApiCall) -> Result<ApiReply, ApiError> {
                 .filter(|check| check.service_id.is_empty())
                 .map(|check| check.status.as_str());
             nodes.count_worst(statuses);
-            for check in of_node {
-                let tally = checks.entry(check.name.clone()).or_default();
+            for check in of_node
+                .iter()
+                .filter(|check| check.service_id.is_empty() || is_counted(check.service()))
+            {
+                let tally = checks
+                    .entry(check.service().sibling(&check.name))
+                    .or_default();
                 tally.count(&check.status);
             }
         }
-        let mut services: BTreeMap<String, CheckCounts> = BTreeMap::new();
-        for name in pass.reader.services().rows.keys() {
-            for row in pass.reader.health_service(name).rows {
-                let tally = services.entry((*name).to_owned()).or_default();
+        let mut services: BTreeMap<ServiceName<'_>, CheckCounts> = BTreeMap::new();
+        for key in pass.reader.services().rows.into_keys() {
+            let name = pass.reader.service_name(key);
+            if !is_counted(name) {
+                continue;
+            }
+            for row in pass.reader.health_service(key).rows {
+                let tally = services.entry(name).or_default();
                 tally.count_worst(row.checks.iter().map(|check| check.status.as_str()));
             }
         }
@@ -405,15 +448,25 @@ pub(crate) async fn overview(call: ApiCall) -> Result<ApiReply, ApiError> {
     .await
 }
 
-fn write_named(json: &mut JsonWriter, (name, tally): (&String, &CheckCounts)) {
-    let total = tally.passing + tally.warning + tally.critical;
-    write_tally(json, Some(name), *tally, total);
+fn write_name(json: &mut JsonWriter, name: ServiceName<'_>) {
+    json.key("Name").string(name.name());
+    records::namespace(json, name.namespace());
 }
 
-fn write_tally(json: &mut JsonWriter, name: Option<&str>, tally: CheckCounts, total: u64) {
+fn write_named(json: &mut JsonWriter, (name, tally): (&ServiceName<'_>, &CheckCounts)) {
+    let total = tally.passing + tally.warning + tally.critical;
+    write_tally(json, Some(*name), *tally, total);
+}
+
+fn write_tally(
+    json: &mut JsonWriter,
+    name: Option<ServiceName<'_>>,
+    tally: CheckCounts,
+    total: u64,
+) {
     json.object(|json| {
         if let Some(name) = name {
-            json.key("Name").string(name);
+            write_name(json, name);
         }
         json.key("Total").number(total);
         json.key("Passing").number(tally.passing);

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
-use weft_catalog::intention::{CallingService, DefaultPolicy, decide, rules};
+use weft_catalog::intention::{CallingService, DefaultPolicy, decide, is_wildcard, rules};
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::mesh::{CONNECT_PROXY, is_native};
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 
 use super::internal_ui::{EXTERNAL_SOURCE, ServiceSummary, shown};
 use super::service_links::ROUTING_KINDS;
@@ -19,6 +20,7 @@ use crate::endpoints::config::merge_central_config;
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::namespace::may_see_namespace;
 use crate::request::reply::ApiReply;
 
 const INGRESS_GATEWAY: &str = Kind::IngressGateway.as_str();
@@ -216,11 +218,11 @@ impl Topology<'_> {
 
     fn decide(&self, source: &str, destination: &str) -> ConnectionDecision {
         let entries = self.pass.reader.intentions_of(destination).rows;
-        let [exact, any] = entries.map(|entry| entry.map(|entry| &**entry));
+        let entries = entries.map(|entry| entry.map(|entry| &**entry));
         let default = self.call.api.config.default_intention_policy;
         let caller = CallingService::local(source);
-        let verdict = decide((exact, any), caller, default, 0);
-        let rule = rules(exact, any).find(|rule| rule.matches(caller));
+        let verdict = decide(entries, caller, default, 0);
+        let rule = rules(entries).find(|rule| rule.matches(caller));
         let meta = rule.as_ref().and_then(|rule| {
             let own = rule.source.legacy_meta.get(EXTERNAL_SOURCE);
             own.or(rule.entry.body.meta().get(EXTERNAL_SOURCE))
@@ -228,7 +230,9 @@ impl Topology<'_> {
         ConnectionDecision {
             is_allowed: verdict.allowed,
             has_permissions: matches!(verdict.reason, "intention.l7" | "intention.jwt"),
-            is_exact: rule.is_some_and(|rule| rule.source.name != "*" && rule.entry.name != "*"),
+            is_exact: rule.is_some_and(|rule| {
+                !is_wildcard(&rule.source.name) && !is_wildcard(&rule.entry.name)
+            }),
             is_allowed_by_default: default == DefaultPolicy::Allow,
             external_source: meta.cloned().unwrap_or_default(),
         }
@@ -243,6 +247,9 @@ impl Topology<'_> {
         decision: &ConnectionDecision,
     ) -> bool {
         let reader = self.pass.reader;
+        if !may_see_namespace(self.call, reader.service_name(name)) {
+            return true;
+        }
         let instances = shown(self.call, self.pass, name);
         let registered = reader.health_service(name).rows.len();
         let is_readable = instances.len() == registered;
@@ -282,9 +289,7 @@ impl Topology<'_> {
         checks
             .values()
             .for_each(|status| summary.checks.count(status));
-        if summary.name.is_empty() {
-            summary.name = name;
-        }
+        summary.name.get_or_insert(ServiceName::parse(name));
         summary.transparent = member.map(|member| member.is_transparent);
         json.object(|json| {
             summary.write_members(json, kind, &self.call.api.deps.info.datacenter);

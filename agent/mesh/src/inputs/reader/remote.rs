@@ -12,9 +12,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use weft_catalog::exported_routes::{is_routed_service_available, resolver_targets};
-use weft_catalog::intention::ANY_SERVICE;
-use weft_catalog::mesh::imported_address;
 use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_catalog::mesh::{imported_address, is_wildcard, stands_for};
 use weft_catalog::peering::instance_label;
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{InstanceHealth, ServiceInstance, StateReader};
@@ -126,9 +125,7 @@ impl CatalogInputReader {
         let leading = self.services_leading_to(service);
         let topic = ViewTopic::config_kind(Kind::ExportedServices);
         let is_meant = |name: &str| {
-            name == ANY_SERVICE
-                || name.eq_ignore_ascii_case(service)
-                || leading.contains(&name.to_ascii_lowercase())
+            stands_for(name, service) || leading.iter().any(|other| stands_for(name, other))
         };
         let read = |reader: StateReader<'_>| {
             let services = reader.exported_services().filter(|one| is_meant(&one.name));
@@ -180,7 +177,7 @@ impl CatalogInputReader {
             let mut names = BTreeSet::new();
             for service in reader
                 .exported_services()
-                .filter(|one| one.name != ANY_SERVICE)
+                .filter(|one| !is_wildcard(&one.name))
             {
                 let name = service.name.to_ascii_lowercase();
                 let consumers = service.consumers.iter();

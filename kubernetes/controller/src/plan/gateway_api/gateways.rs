@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use weft_pod_records::{MeshPod, POD_META, POD_NODE_SUFFIX, PodService};
+use weft_proto::service_name::ServiceName;
 
 use super::listeners::{PlannedGateway, PlannedListener};
 use super::{GATEWAY_GROUP, GATEWAY_LABEL, RouteParent};
 use crate::objects::{ClusterObjects, CustomObject, WatchedPod};
 use crate::plan::{
     ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, WantedEntry, condition,
-    content_hash,
+    content_hash, name_instance,
 };
 
 const SERVICE_TYPE_ANNOTATION: &str = "weft/service-type";
@@ -56,15 +57,20 @@ impl ClusterPlanner<'_> {
                 one.metadata.uid == *uid && one.metadata.namespace == pod.metadata.namespace
             })?;
         let name = self.gateway_name(gateway).ok()?;
-        let id = format!("{}-{name}", pod.metadata.name);
+        let id = format!("{}-{}", pod.metadata.name, ServiceName::parse(&name).name());
         self.plan
             .node_names
             .get_mut(&pod.spec.node_name)?
             .insert(name.clone());
         // Also before it has an address: the servers send the keys of its certificates only to a node that has an instance.
         let address = pod.status.pod_ips.first().map(|address| &address.ip);
-        let meta = json!({POD_META: pod.metadata.name, "k8s-namespace": pod.metadata.namespace});
-        let service = json!({"Kind": "api-gateway", "ID": id, "Service": name, "Address": address, "Port": gateway.spec["listeners"][0]["port"], "Meta": meta});
+        let mut meta =
+            json!({POD_META: pod.metadata.name, "k8s-namespace": pod.metadata.namespace});
+        for (key, value) in self.owner_meta(&pod.metadata.namespace, &name) {
+            meta[key] = value.into();
+        }
+        let mut service = json!({"Kind": "api-gateway", "Address": address, "Port": gateway.spec["listeners"][0]["port"], "Meta": meta});
+        let key = name_instance(&mut service, &name, &id);
         let illness = (!is_serving(pod)).then_some("the pod is not ready");
         let instance = PlannedInstance {
             origin: ObjectReference::new("Pod", &pod.metadata),
@@ -73,10 +79,7 @@ impl ClusterPlanner<'_> {
             illness,
         };
         self.plan.instances.insert(
-            (
-                format!("{}{POD_NODE_SUFFIX}", pod.spec.node_name),
-                id.clone(),
-            ),
+            (format!("{}{POD_NODE_SUFFIX}", pod.spec.node_name), key),
             instance,
         );
         Some(MeshPod {

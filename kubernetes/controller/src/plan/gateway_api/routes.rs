@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use weft_proto::service_name::{ServiceName, key_in};
 
 use super::rules::{RouteRule, backend_references};
 use super::{AttachedRoute, CONTROLLER_NAME, RouteParent};
@@ -105,6 +106,10 @@ impl<'a> ClusterPlanner<'a> {
             );
         }
         if !listeners.is_empty() {
+            let namespace = match self.is_mirrored(&origin.namespace) {
+                true => self.claim_weft_namespace(&origin.namespace),
+                false => String::new(),
+            };
             let name = format!(
                 "{}.{}.{}.{}",
                 route.metadata.name,
@@ -112,6 +117,7 @@ impl<'a> ClusterPlanner<'a> {
                 route.kind.to_lowercase(),
                 self.options.cluster
             );
+            let name = key_in(&namespace, &name);
             let rules: Vec<_> = rules(self)
                 .iter()
                 .map(|(rule, _)| rule.of_gateway())
@@ -186,8 +192,8 @@ impl<'a> ClusterPlanner<'a> {
                 [(only, _)] => Some(only.clone()),
                 // A router leads to one service, so the weights need one of their own.
                 several => {
-                    let split = format!("{name}-rule-{at}");
-                    self.claim(&origin.namespace, &split)?;
+                    let split = format!("{}-rule-{at}", ServiceName::parse(name).name());
+                    let split = self.claim(&origin.namespace, &split)?;
                     self.add_protocol(origin, &split, &protocol);
                     self.plan.entries.insert(key("service-splitter", &split), entry(json!({"Kind": "service-splitter", "Name": split, "Splits": splits(several)})));
                     Some(split)

@@ -227,3 +227,36 @@ fn the_route_of_a_service_becomes_a_router_with_the_most_specific_rule_first() {
         json!([{"Service": "next", "Weight": 33.33}, {"Service": "web", "Weight": 66.67}])
     );
 }
+
+#[test]
+fn a_gateway_and_its_route_are_in_their_namespaces() {
+    let mut listener = http();
+    listener["allowedRoutes"] = json!({"namespaces": {"from": "All"}});
+    let mut cluster = cluster(listener);
+    cluster.options.namespaces = true;
+    cluster.options.shared_names = vec!["inbox".to_owned()];
+    let labels = json!({"labels": {GATEWAY_LABEL: "shop-edgeGateway"}});
+    cluster.pod("shop/gateway", "default", labels);
+    let rules = json!([{"backendRefs": [{"name": "inbox", "port": 80}]}]);
+    let spec = json!({"parentRefs": [{"name": "edge", "namespace": "shop"}], "rules": rules});
+    add(&mut cluster, "HTTPRoute", "mail/r", spec);
+    let plan = cluster.plan();
+    assert_eq!(entry(&plan, "api-gateway")["Name"], "shop/edge");
+    let route = entry(&plan, "http-route");
+    assert_eq!(
+        [
+            &route["Name"],
+            &route["Parents"][0]["Name"],
+            &route["Rules"][0]["Services"][0]["Name"]
+        ],
+        [
+            "mail/r.mail.httproute.kubernetes",
+            "shop/edge",
+            "default/inbox"
+        ]
+    );
+    assert!(plan.node_names["n1"].contains("shop/edge"));
+    assert!(
+        (plan.instances).contains_key(&("n1-virtual".to_owned(), "shop/gateway-edge".to_owned()))
+    );
+}

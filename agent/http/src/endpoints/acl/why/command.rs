@@ -4,11 +4,11 @@
 
 use weft_catalog::StateReader;
 use weft_catalog::acl::identity::rules_text;
-use weft_catalog::acl::{AclAccess, AclResource, MatchedRule};
+use weft_catalog::acl::{AclAccess, AclResource, MatchedRule, identity};
 use weft_proto::v1::{self, AclRuleAccess, AclRuleResource};
 
 use super::AskedRight;
-use crate::endpoints::acl::names::is_identity_name;
+use crate::endpoints::acl::names::{is_identity_name, is_service_identity_name};
 
 /// Makes the commands of this shell use a token.
 pub(super) const USE_A_TOKEN: &str = "export CONSUL_HTTP_TOKEN=SECRET_ID";
@@ -24,12 +24,12 @@ pub(super) fn grant(
     datacenter: &str,
 ) -> String {
     let name = &right.name;
-    let is_write = right.access == AclAccess::Write && is_identity_name(name);
+    let is_write = right.access == AclAccess::Write;
     match right.resource {
-        AclResource::Service if is_write => {
+        AclResource::Service if is_write && is_service_identity_name(name) => {
             token_command(accessor, &format!("service-identity {name}"))
         }
-        AclResource::Node if is_write => {
+        AclResource::Node if is_write && is_identity_name(name) => {
             token_command(accessor, &format!("node-identity {name}:{datacenter}"))
         }
         _ => {
@@ -86,7 +86,7 @@ fn needed_rule(right: &AskedRight, service_access: AclRuleAccess) -> v1::AclRule
     } else {
         (access, AclRuleAccess::Unspecified)
     };
-    v1::AclRule {
+    identity::in_namespace_of_label(v1::AclRule {
         resource: resource.into(),
         label: if has_label {
             right.name.clone()
@@ -96,7 +96,8 @@ fn needed_rule(right: &AskedRight, service_access: AclRuleAccess) -> v1::AclRule
         prefix: has_label && (right.name.is_empty() || right.resource == AclResource::KeyPrefix),
         access: access.into(),
         intentions: intentions.into(),
-    }
+        ..v1::AclRule::default()
+    })
 }
 
 /// The resource of rules that decide about `resource`.
@@ -121,7 +122,8 @@ pub(super) const fn rule_resource(resource: AclResource) -> AclRuleResource {
 /// Whether a new rule for the right has precedence over an existing one that denies it.
 pub(super) fn is_replaceable(existing: &v1::AclRule, right: &AskedRight) -> bool {
     let new = needed_rule(right, AclRuleAccess::Read);
-    (new.prefix, &new.label) != (existing.prefix, &existing.label)
+    (new.prefix, &new.label, &new.namespace)
+        != (existing.prefix, &existing.label, &existing.namespace)
 }
 
 /// `service-write-web`: a valid name for a policy that gives the right.

@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value, json};
 use weft_catalog::intention::ANY_SERVICE;
+use weft_proto::service_name::ServiceName;
 
+use super::service_name::checked_key;
 use crate::request::error::ApiError;
 
 /// The member `name` of a body, in any case and with underscores.
@@ -12,6 +14,20 @@ pub(super) fn field<'v>(body: &'v Value, name: &str) -> Option<&'v Value> {
         .iter()
         .find(|(key, _)| same(key))
         .map(|(_, value)| value)
+}
+
+/// The `Source` or `Destination` in a body. What the body leaves out is taken from `known`.
+pub(super) fn named<'a>(body: &'a Value, side: &str, known: ServiceName<'a>) -> ServiceName<'a> {
+    let text = |part: &str| {
+        field(body, &format!("{side}{part}"))?
+            .as_str()
+            .filter(|text| !text.is_empty())
+    };
+    let namespace = text("NS").unwrap_or(known.namespace());
+    match text("Name") {
+        Some(name) => ServiceName::parse_in(namespace, name),
+        None => ServiceName::new(namespace, known.name()),
+    }
 }
 
 /// Converts the body of an intention to a source of a `service-intentions` entry. Only writing the entry checks its
@@ -35,12 +51,7 @@ pub(super) fn read_source(body: &Value) -> Result<Map<String, Value>, ApiError> 
             source.insert(ours.to_owned(), value.clone());
         }
     }
-    let scope = [
-        "SourceNS",
-        "DestinationNS",
-        "SourcePartition",
-        "DestinationPartition",
-    ];
+    let scope = ["SourcePartition", "DestinationPartition"];
     let unsupported = scope.iter().find(|name| {
         field(body, name)
             .and_then(Value::as_str)
@@ -49,16 +60,17 @@ pub(super) fn read_source(body: &Value) -> Result<Map<String, Value>, ApiError> 
     match unsupported {
         Some(name) => Err(ApiError::bad_request(
             "scope.unsupported",
-            format!("{name}: only the default namespace and partition exist"),
+            format!("{name}: only the default partition exists"),
         )),
         None => Ok(source),
     }
 }
 
-/// Converts the body of an intention in the legacy API, which contains the names. Returns the source and the name of
-/// the destination. The error texts are Consul's.
+/// Converts the body of an intention in the legacy API, which contains the names. Returns the source and the key of
+/// the destination. `known`: source and destination for what the body leaves out. The error texts are Consul's.
 pub(super) fn parse_legacy_intention(
     body: &Value,
+    known: [ServiceName<'_>; 2],
 ) -> Result<(Map<String, Value>, String), ApiError> {
     let mut source = read_source(body)?;
     let text = |name: &str| {
@@ -67,9 +79,15 @@ pub(super) fn parse_legacy_intention(
             .unwrap_or_default()
             .to_owned()
     };
-    let (name, destination) = (text("SourceName"), text("DestinationName"));
+    let (name, destination) = (
+        named(body, "Source", known[0]),
+        named(body, "Destination", known[1]),
+    );
     let mut errors = Vec::new();
-    for (field, value) in [("SourceName", &name), ("DestinationName", &destination)] {
+    for (field, value) in [
+        ("SourceName", name.name()),
+        ("DestinationName", destination.name()),
+    ] {
         if value.is_empty() {
             errors.push(format!("{field} must be set"));
         } else if value != ANY_SERVICE && value.contains('*') {
@@ -95,9 +113,9 @@ pub(super) fn parse_legacy_intention(
         let text = format!("{} {noun} occurred:\n{lines}\n", errors.len());
         return Err(ApiError::internal("intention.invalid", text));
     }
-    source.insert("Name".to_owned(), json!(name));
+    source.insert("Name".to_owned(), json!(checked_key("SourceNS", name)?));
     if let Some(meta) = field(body, "Meta").filter(|meta| !meta.is_null()) {
         source.insert("LegacyMeta".to_owned(), meta.clone());
     }
-    Ok((source, destination))
+    Ok((source, checked_key("DestinationNS", destination)?))
 }

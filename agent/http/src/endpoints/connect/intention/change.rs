@@ -5,9 +5,11 @@ use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_cluster::ReadConsistency;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1::intention_command::Change;
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
+use super::service_name::with_namespace;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
@@ -55,7 +57,7 @@ fn single_change(destination: &str, change: &IntentionChange) -> Result<Command,
         }
     };
     Ok(Command::Intention(v1::IntentionCommand {
-        destination: destination.to_owned(),
+        destination: ServiceName::parse(destination).key().into_owned(),
         change: Some(change),
     }))
 }
@@ -71,7 +73,10 @@ async fn write_whole_entry(
         let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
         let before = state
             .read(&trace)
-            .config_entry(Kind::ServiceIntentions, destination)
+            .config_entry(
+                Kind::ServiceIntentions,
+                &ServiceName::parse(destination).key(),
+            )
             .rows
             .cloned();
         drop(state);
@@ -112,7 +117,8 @@ fn apply_change(
     let mut value: Value = match before {
         Some(entry) => serde_json::from_str(entry.json()).unwrap_or_default(),
         None => {
-            json!({"Kind": Kind::ServiceIntentions.as_str(), "Name": destination, "Sources": []})
+            let name = ServiceName::parse(destination);
+            json!({"Kind": Kind::ServiceIntentions.as_str(), "Namespace": name.namespace(), "Name": name.name(), "Sources": []})
         }
     };
     let name = match change {
@@ -161,6 +167,10 @@ fn apply_change(
     }
     if sources.is_empty() && !has_jwt {
         return Ok(Some(None));
+    }
+    // In a new entry, a source without a namespace would be in that of the destination.
+    if let (None, Some(source)) = (before, sources.first_mut()) {
+        source["Name"] = with_namespace(&name).into();
     }
     let entry = ParsedConfigEntry::parse(&value)
         .map_err(|error| ApiError::bad_request(error.reason(), error.to_string()))?;

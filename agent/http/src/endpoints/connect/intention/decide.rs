@@ -2,13 +2,16 @@
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
-use weft_catalog::intention::{CallingService, DefaultPolicy, IntentionDecision};
+use weft_catalog::intention::{
+    CallingService, DefaultPolicy, IntentionDecision, decide, entry_names,
+};
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{ReadTrace, StateReader};
 use weft_cluster::ReadConsistency;
 use weft_identity::ca::SpiffeId;
+use weft_proto::service_name::ServiceName;
 
-use super::service_name::service_name;
+use super::service_name::{checked_key, service_name, with_namespace};
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::{ApiError, WEFT_INDEX, WEFT_REASON};
@@ -79,6 +82,9 @@ pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if target.is_empty() {
         return Err(bad("Bad request: Target service must be specified"));
     }
+    let namespace = Some(text("Namespace")).filter(|namespace| !namespace.is_empty());
+    let namespace = namespace.as_deref().unwrap_or(call.namespace());
+    let target = checked_key("Target", ServiceName::parse_in(namespace, &target))?;
     let id = SpiffeId::parse(&text("ClientCertURI"));
     let id = id.map_err(|_| bad("Bad request: ClientCertURI not a valid Connect identifier"))?;
     let caller = id.service_name();
@@ -95,12 +101,22 @@ pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         return Ok(authorized(false, why, "identity.trust_domain.foreign"));
     }
     let default = default_policy(&call);
-    let topic = ViewTopic::config_kind(Kind::ServiceIntentions);
-    let answer = read_local_state(&mut call, topic, |reader| {
-        let answer = reader.intention_decision(CallingService::local(caller), &target, default);
-        (answer.index.get(), answer.rows)
-    });
-    let (index, decision) = answer.await?;
+    let (mut index, mut entries) = (0, [None, None, None]);
+    for (name, entry) in entry_names(&target).iter().zip(&mut entries) {
+        // The view of all entries silently lacks the namespaces that this agent may not read. That of one is refused then.
+        let topic = match ServiceName::parse(name).is_in_default() {
+            true => ViewTopic::config_kind(Kind::ServiceIntentions),
+            false => ViewTopic::config_entry(Kind::ServiceIntentions, name),
+        };
+        let reading = read_local_state(&mut call, topic, |reader| {
+            let found = reader.config_entry(Kind::ServiceIntentions, name);
+            index = found.index.get().max(index);
+            found.rows.cloned()
+        });
+        *entry = reading.await?;
+    }
+    let entries = entries.each_ref().map(Option::as_deref);
+    let decision = decide(entries, CallingService::local(caller), default, index);
     tracing::debug!(source = %id, service.name = %target, allowed = decision.allowed, reason = decision.reason, catalog.index = index, "decided whether a service may connect");
     let why = match &decision.matched {
         Some(matched) => {
@@ -110,8 +126,10 @@ pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
                 _ => "DENY",
             };
             format!(
-                "Matched intention: {word} default/{} => default/{} (Precedence: {})",
-                matched.source, matched.destination, matched.precedence
+                "Matched intention: {word} {} => {} (Precedence: {})",
+                with_namespace(&matched.source),
+                with_namespace(&matched.destination),
+                matched.precedence
             )
         }
         None => match default {

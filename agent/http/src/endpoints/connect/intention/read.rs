@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use http::StatusCode;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
-use weft_catalog::intention::ANY_SERVICE;
+use weft_catalog::intention::{entry_names, is_wildcard};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD};
 
 use super::row::{
     IntentionRow, UUID_CHARS, may_list_intention, may_see_intention, rows, write_rows,
@@ -26,9 +27,11 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             return ReadResult::unchanged(index);
         }
         let rows = rows(answer.rows);
-        let shown = rows
-            .iter()
-            .filter(|row| selection.matches_filter(*row) && may_list_intention(&call, row));
+        let shown = rows.iter().filter(|row| {
+            call.lists(row.entry.service_name())
+                && selection.matches_filter(*row)
+                && may_list_intention(&call, row)
+        });
         ReadResult::exact(index, ApiReply::json_from(|json| write_rows(json, shown)))
     })
     .await
@@ -114,13 +117,15 @@ pub(crate) async fn matching(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let services: Vec<String> = names
         .iter()
-        .map(|name| parse_service_name("name", name))
+        .map(|name| parse_service_name(&call, "name", name))
         .collect::<Result<_, _>>()?;
     for service in &services {
         let name = service.as_bytes();
         call.guard
             .require(AclResource::Intention, name, AclAccess::Read)?;
     }
+    let has_namespace =
+        call.query.get("ns").is_some() || call.head.headers.contains_key("x-consul-namespace");
     read(&call, ReadFeatures::PLAIN, |pass| {
         let answer = pass.reader.config_entries(Kind::ServiceIntentions);
         let index = answer.index.get();
@@ -131,21 +136,49 @@ pub(crate) async fn matching(call: ApiCall) -> Result<ApiReply, ApiError> {
         let reply = ApiReply::json_from(|json| {
             json.object(|json| {
                 for (name, service) in names.iter().zip(&services) {
-                    let matches = |row: &&IntentionRow<'_>| {
-                        let side = if by == "source" {
-                            &row.source().name
-                        } else {
-                            &row.entry.name
-                        };
-                        side == ANY_SERVICE || side.eq_ignore_ascii_case(service)
+                    let service = ServiceName::parse(service);
+                    let matches = |row: &&IntentionRow<'_>| match by.as_str() {
+                        "source" => {
+                            row.source_name().covers(service)
+                                && (service.is_in(row.entry.namespace())
+                                    || may_list_intention(&call, row))
+                        }
+                        _ => row.entry.service_name().covers(service),
                     };
-                    write_rows(json.dynamic_key(name), rows.iter().filter(matches));
+                    let mut found: Vec<_> = rows.iter().filter(matches).collect();
+                    if by == "destination" && !has_namespace && !name.contains('/') {
+                        found = about_default(&found);
+                    }
+                    write_rows(json.dynamic_key(name), found);
                 }
             });
         });
         ReadResult::exact(index, reply)
     })
     .await
+}
+
+/// The intentions of a destination that can decide about a caller in `default`. A proxy that asks without a
+/// namespace may ignore `SourceNS` and `DestinationNS`: it would take `staging/web` for `web`, and `*/*` for `*`.
+fn about_default<'r>(rows: &[&'r IntentionRow<'r>]) -> Vec<&'r IntentionRow<'r>> {
+    let mut kept: Vec<&IntentionRow<'_>> = Vec::new();
+    for row in rows {
+        let source = row.source_name();
+        let hides = |earlier: &&IntentionRow<'_>| {
+            is_wildcard(&earlier.entry.name) == is_wildcard(&row.entry.name)
+                && earlier
+                    .source()
+                    .peer
+                    .eq_ignore_ascii_case(&row.source().peer)
+                && earlier
+                    .source_name()
+                    .covers(ServiceName::new("", source.name()))
+        };
+        if matches!(source.namespace(), DEFAULT_NAMESPACE | WILDCARD) && !kept.iter().any(hides) {
+            kept.push(row);
+        }
+    }
+    kept
 }
 
 /// Lists the intentions with a destination that is linked to a gateway.
@@ -157,10 +190,7 @@ pub(crate) async fn of_gateway(call: ApiCall) -> Result<ApiReply, ApiError> {
         let links = pass.reader.gateway_services(&gateway);
         let mut index = links.index.get();
         let services = links.rows.iter().map(|link| link.service.to_lowercase());
-        let mut destinations: BTreeSet<String> = services.collect();
-        if !destinations.is_empty() {
-            destinations.insert(ANY_SERVICE.to_owned());
-        }
+        let destinations: BTreeSet<String> = services.flat_map(|name| entry_names(&name)).collect();
         let entries = destinations.iter().filter_map(|destination| {
             let answer = pass
                 .reader

@@ -8,8 +8,9 @@ use serde_json::{Map, Value, json};
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::filter::{self, Selectable};
-use weft_catalog::intention::intentions;
+use weft_catalog::intention::{intentions, is_wildcard};
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 
 use crate::request::call::ApiCall;
 
@@ -26,6 +27,10 @@ impl IntentionRow<'_> {
     pub(super) fn source(&self) -> &weft_catalog::config_entry::intentions::IntentionSource {
         let sources = intentions(self.entry).map(|body| body.sources.as_slice());
         &sources.unwrap_or_default()[self.at]
+    }
+
+    pub(super) fn source_name(&self) -> ServiceName<'_> {
+        ServiceName::parse(&self.source().name)
     }
 
     fn key(&self) -> (std::cmp::Reverse<u32>, String, String) {
@@ -46,13 +51,13 @@ impl IntentionRow<'_> {
             put("ID", json!(source.legacy_id));
         }
         put("Description", json!(source.description));
-        put("SourceNS", json!("default"));
-        put("SourceName", json!(source.name));
+        put("SourceNS", json!(self.source_name().namespace()));
+        put("SourceName", json!(self.source_name().name()));
         if !source.peer.is_empty() {
             put("SourcePeer", json!(source.peer));
         }
-        put("DestinationNS", json!("default"));
-        put("DestinationName", json!(self.entry.name));
+        put("DestinationNS", json!(self.entry.namespace()));
+        put("DestinationName", json!(self.entry.service_name().name()));
         put("SourceType", json!(source.kind));
         if source.permissions.is_empty() {
             put("Action", json!(source.action));
@@ -109,10 +114,11 @@ impl Selectable for IntentionRow<'_> {
         match selector {
             ["ID"] => test(Is::Text(&source.legacy_id)),
             ["Description"] => test(Is::Text(&source.description)),
-            ["SourceNS" | "DestinationNS"] => test(Is::Text("default")),
-            ["SourceName"] => test(Is::Text(&source.name)),
+            ["SourceNS"] => test(Is::Text(self.source_name().namespace())),
+            ["DestinationNS"] => test(Is::Text(self.entry.namespace())),
+            ["SourceName"] => test(Is::Text(self.source_name().name())),
             ["SourcePeer"] => test(Is::Text(&source.peer)),
-            ["DestinationName"] => test(Is::Text(&self.entry.name)),
+            ["DestinationName"] => test(Is::Text(self.entry.service_name().name())),
             ["SourceType"] => test(Is::Text(&source.kind)),
             ["Action"] => test(Is::Text(&source.action)),
             ["Precedence"] => test(number(u64::from(source.precedence))),
@@ -150,13 +156,16 @@ pub(super) fn write_rows<'r>(
     json.list(rows, |json, row| json.value(&row.value()));
 }
 
-/// An intention is visible to callers that may read the intentions of one of its two services.
+/// An intention is visible to callers that may read the intentions of one of its two services. A wildcard as its source
+/// reveals no destination in another namespace.
 pub(super) fn may_see_intention(call: &ApiCall, row: &IntentionRow<'_>) -> bool {
-    let names = [&row.entry.name, &row.source().name];
-    names.iter().any(|name| {
+    let may_read = |name: &str| {
         call.guard
             .allows(AclResource::Intention, name.as_bytes(), AclAccess::Read)
-    })
+    };
+    let source = &row.source().name;
+    let counts = !is_wildcard(source) || row.source_name().namespace() == row.entry.namespace();
+    may_read(&row.entry.service_name().to_string()) || (counts && may_read(source))
 }
 
 /// Like [`may_see_intention`], for lists: counts the row as hidden if not.

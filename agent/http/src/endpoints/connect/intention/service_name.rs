@@ -1,7 +1,10 @@
-//! Names of services in query parameters.
+//! Names of services in parameters and bodies, as keys.
+
+use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
 
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::namespace::invalid;
 
 /// Parses the parameter `source` or `destination`. A missing one gets 500, as in Consul.
 pub(super) fn service_name(call: &ApiCall, parameter: &'static str) -> Result<String, ApiError> {
@@ -10,21 +13,46 @@ pub(super) fn service_name(call: &ApiCall, parameter: &'static str) -> Result<St
         let text = format!("required query parameter '{parameter}' not set");
         return Err(ApiError::internal("intention.parameter", text));
     }
-    parse_service_name(parameter, text)
+    parse_service_name(call, parameter, text)
 }
 
-/// Parses `name`, `ns/name` or `partition/ns/name`, with the default namespace and partition only. `parameter` is for
-/// the error text.
-pub(super) fn parse_service_name(parameter: &str, text: &str) -> Result<String, ApiError> {
+/// Parses `name`, `ns/name` or `partition/ns/name`, with the default partition only. `parameter` is for the error text.
+pub(super) fn parse_service_name(
+    call: &ApiCall,
+    parameter: &str,
+    text: &str,
+) -> Result<String, ApiError> {
     let parts: Vec<&str> = text.split('/').collect();
-    let (scope, name) = match parts[..] {
-        [name] => (&[][..], name),
-        [.., name] if parts.len() <= 3 => (&parts[..parts.len() - 1], name),
-        _ => (&["/"][..], ""),
+    let name = match parts[..] {
+        [name] => ServiceName::new(call.namespace(), name),
+        [namespace, name] | ["default", namespace, name] if !namespace.is_empty() => {
+            ServiceName::new(namespace, name)
+        }
+        _ => ServiceName::new("", ""),
     };
-    if name.is_empty() || scope.iter().any(|part| *part != "default") {
-        let text = format!("{parameter}: {text:?} is not a service of the default namespace");
+    if name.name().is_empty() {
+        let text = format!("{parameter}: {text:?} is not a service of the default partition");
         return Err(ApiError::bad_request("scope.unsupported", text));
     }
-    Ok(name.to_owned())
+    checked_key(parameter, name)
+}
+
+/// The key of a source or destination. Only a name that is a wildcard can be in all namespaces.
+pub(super) fn checked_key(place: &str, name: ServiceName<'_>) -> Result<String, ApiError> {
+    let namespace = match (name.namespace(), name.name()) {
+        (WILDCARD, WILDCARD) => WILDCARD.to_owned(),
+        (namespace, _) => {
+            parse_namespace(namespace).map_err(|why| invalid(&format!("{place}: {why}")))?
+        }
+    };
+    if !namespace.is_empty() && name.name().contains('/') {
+        return Err(invalid(&format!("{place}: {name} is not NAMESPACE/NAME")));
+    }
+    Ok(ServiceName::new(&namespace, name.name()).to_string())
+}
+
+/// A key as in Consul's messages, which spell out `default`.
+pub(super) fn with_namespace(key: &str) -> String {
+    let name = ServiceName::parse(key);
+    format!("{}/{}", name.namespace(), name.name())
 }

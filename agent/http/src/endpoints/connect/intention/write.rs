@@ -1,17 +1,18 @@
 //! Creates, replaces and deletes intentions, by the names of their services or by id.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
 use weft_cluster::ReadConsistency;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids;
+use weft_proto::service_name::ServiceName;
 
-use super::body::{field, parse_legacy_intention, read_source};
+use super::body::{named, parse_legacy_intention, read_source};
 use super::change::{IntentionChange, write};
 use super::row::{IntentionRow, UUID_CHARS, rows};
-use super::service_name::service_name;
+use super::service_name::{service_name, with_namespace};
 use crate::endpoints::config::proxy_wait::{ConcernedProxies, ProxyWait};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -25,12 +26,11 @@ pub(crate) async fn put_exact(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     );
     let body = call.json().await?;
     let mut wanted = read_source(&body)?;
-    for (given, name) in [("SourceName", &source), ("DestinationName", &destination)] {
-        let written = field(&body, given)
-            .and_then(Value::as_str)
-            .unwrap_or_default();
-        if !written.is_empty() && !written.eq_ignore_ascii_case(name) {
-            let text = format!("{given} must be the same as in the URL, or left out");
+    for (side, key) in [("Source", &source), ("Destination", &destination)] {
+        let written = named(&body, side, ServiceName::parse(key));
+        if !written.to_string().eq_ignore_ascii_case(key) {
+            let text =
+                format!("{side}Name and {side}NS must be the same as in the URL, or left out");
             return Err(ApiError::bad_request("intention.exact", text));
         }
     }
@@ -54,7 +54,8 @@ pub(crate) async fn delete_exact(call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let wait = ProxyWait::prepare(&call)?;
     let body = call.json().await.map_err(ApiError::into_internal)?;
-    let (mut wanted, destination) = parse_legacy_intention(&body)?;
+    let unnamed = ServiceName::new(call.namespace(), "");
+    let (mut wanted, destination) = parse_legacy_intention(&body, [unnamed; 2])?;
     let name = wanted["Name"].as_str().unwrap_or_default().to_owned();
     // Before the search, whose error would show an intention that the caller may not read.
     call.guard.require(
@@ -64,10 +65,10 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     )?;
     if let Some(known) = find(&call, |row| same_pair(row, &name, &destination)).await? {
         let text = format!(
-            "duplicate intention found: {} default/{} => default/{} (ID: {}, Precedence: {})",
+            "duplicate intention found: {} {} => {} (ID: {}, Precedence: {})",
             known.action.to_uppercase(),
-            known.source,
-            known.destination,
+            with_namespace(&known.source),
+            with_namespace(&known.destination),
             known.id,
             known.precedence
         );
@@ -92,18 +93,8 @@ pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             format!("Cannot modify non-existent intention: '{id}'"),
         )
     })?;
-    let mut body = body;
-    if let Some(members) = body.as_object_mut() {
-        for (name, value) in [
-            ("SourceName", &known.source),
-            ("DestinationName", &known.destination),
-        ] {
-            if !members.keys().any(|key| key.eq_ignore_ascii_case(name)) {
-                members.insert(name.to_owned(), json!(value));
-            }
-        }
-    }
-    let (mut wanted, destination) = parse_legacy_intention(&body)?;
+    let names = [&known.source, &known.destination].map(|key| ServiceName::parse(key));
+    let (mut wanted, destination) = parse_legacy_intention(&body, names)?;
     if !destination.eq_ignore_ascii_case(&known.destination) {
         let text = "Cannot modify DestinationName for an intention once it exists.";
         return Err(ApiError::bad_request("intention.moved", text));
@@ -173,7 +164,11 @@ struct ExistingIntention {
 fn same_pair(row: &IntentionRow<'_>, source: &str, destination: &str) -> bool {
     row.source().name.eq_ignore_ascii_case(source)
         && row.source().peer.is_empty()
-        && row.entry.name.eq_ignore_ascii_case(destination)
+        && row
+            .entry
+            .service_name()
+            .to_string()
+            .eq_ignore_ascii_case(destination)
 }
 
 async fn by_id(call: &ApiCall, id: &str) -> Result<Option<ExistingIntention>, ApiError> {
@@ -198,7 +193,7 @@ async fn find(
     Ok(found.map(|row| ExistingIntention {
         id: row.source().legacy_id.clone(),
         source: row.source().name.clone(),
-        destination: row.entry.name.clone(),
+        destination: row.entry.service_name().to_string(),
         action: row.source().action.clone(),
         precedence: row.source().precedence,
         created: row.source().legacy_create_time.clone(),

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::AclResource;
 use weft_catalog::intention::{CallingService, DefaultPolicy};
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use super::traffic_counts::{STEP_SECONDS, STEPS_MAX, TrafficWindow, calls};
 use super::visibility::may_tap;
-use super::{ExpectedNodes, number, observe, outside_calls, service_name};
+use super::{ExpectedNodes, is_listed, number, observe, outside_calls, service_name};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -74,8 +75,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     // As for `/v1/connect/intentions/check`, the permission to discover the destination suffices.
     sums.retain(|(_, destination), _| {
-        call.guard
-            .may_read(AclResource::Service, destination.as_bytes())
+        is_listed(&call, ServiceName::parse(destination))
+            && call
+                .guard
+                .may_read(AclResource::Service, destination.as_bytes())
     });
     let mut rows: Vec<_> = sums.into_iter().collect();
     rows.sort_by_key(|(_, sum)| Reverse(sum.requests));

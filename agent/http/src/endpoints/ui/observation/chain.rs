@@ -54,7 +54,9 @@ fn is_known(reader: StateReader<'_>, service: &str) -> bool {
 }
 
 fn unknown_service(call: &ApiCall, reader: StateReader<'_>, name: &str) -> ApiError {
-    let similar = similar_services(reader, name, &|name: &str| may_read_service(call, name));
+    let similar = similar_services(reader, name, &|key: &str| {
+        may_read_service(call, &reader.service_name(key).to_string())
+    });
     let mut text =
         format!("No service is registered as {name:?}, and no config entry or intention names it");
     if !similar.is_empty() {

@@ -7,11 +7,14 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
 use weft_catalog::{ReadTrace, StateReader};
 use weft_cluster::{CatalogChange, ChangeQuery, ChangedKind};
+use weft_identity::ca::SpiffeId;
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::{ServiceName, WILDCARD, is_default};
 
 use super::{invalid, number, observer};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::namespace::may_see_namespace;
 use crate::request::reply::ApiReply;
 
 /// Default and maximum of the parameter `limit`.
@@ -28,12 +31,18 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let query = ChangeQuery {
         since: number(&call, "since")?.unwrap_or_default(),
         kind: kind(&call)?,
-        name: call.query.get("name").unwrap_or_default().to_owned(),
+        name: selected_name(&call),
         // Those that the caller may not see do not count.
         limit: usize::MAX,
     };
     let page = observer(&call)?.changes(&query);
-    let changes = page.changes.iter().filter(|change| {
+    let listed = page.changes.iter().filter(|change| {
+        let name = service_of(change);
+        name.is_none_or(|name| {
+            (!query.name.is_empty() || call.lists(name)) && may_see_namespace(&call, name)
+        })
+    });
+    let changes = listed.filter(|change| {
         let is_visible = may_see(&call, change);
         if !is_visible {
             call.guard.count_hidden();
@@ -53,6 +62,42 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         });
     });
     Ok(call.mark_filtered(reply))
+}
+
+/// The parameter `name`, with the request's namespace before the name of a service or after the kind of an entry.
+fn selected_name(call: &ApiCall) -> String {
+    let text = call.query.get("name").unwrap_or_default();
+    if is_default(call.namespace()) || call.namespace() == WILDCARD {
+        return text.to_owned();
+    }
+    match text.split_once('/') {
+        Some((kind, name)) if Kind::parse(kind).is_ok() => {
+            format!("{kind}/{}", call.service_key(name))
+        }
+        _ => call.service_key(text),
+    }
+}
+
+/// The name of the changed service or config entry; `None` for what concerns all namespaces.
+fn service_of(change: &CatalogChange) -> Option<ServiceName<'_>> {
+    let name = match change.kind {
+        ChangedKind::ConfigEntry => {
+            let (kind, name) = change.name.split_once('/')?;
+            Kind::parse(kind).ok()?.has_namespaces().then_some(name)?
+        }
+        ChangedKind::Service => &change.name,
+        ChangedKind::Check if !change.is_node_check => &change.name,
+        _ => return None,
+    };
+    Some(ServiceName::parse(name))
+}
+
+/// The name of the record, with the key in place of the qualified name.
+fn shown_name(change: &CatalogChange) -> String {
+    match service_of(change) {
+        Some(name) => change.name.replacen(&name.to_string(), &name.key(), 1),
+        None => change.name.clone(),
+    }
 }
 
 fn kind(call: &ApiCall) -> Result<Option<ChangedKind>, ApiError> {
@@ -81,7 +126,11 @@ fn may_see(call: &ApiCall, change: &CatalogChange) -> bool {
             let (kind, name) = name.split_once('/').unwrap_or((name, ""));
             let kind = Kind::parse(kind).ok();
             let resource = kind.map(Kind::read_resource);
-            resource.is_some_and(|resource| resource.is_none_or(|one| may_read(one, name)))
+            // Rules for the mesh name no namespace.
+            let is_hidden = service_of(change).is_some_and(|own| !own.is_in_default())
+                && !may_read(AclResource::Service, name);
+            !is_hidden
+                && resource.is_some_and(|resource| resource.is_none_or(|one| may_read(one, name)))
         }
         ChangedKind::Service => {
             may_read(AclResource::Service, name) && may_read(AclResource::Node, node)
@@ -94,7 +143,12 @@ fn may_see(call: &ApiCall, change: &CatalogChange) -> bool {
         // As for `/v1/status/leader`, no permission is needed.
         ChangedKind::Leader => true,
         ChangedKind::Acl => may_read(AclResource::Acl, ""),
-        ChangedKind::Ca => may_read(AclResource::Operator, ""),
+        ChangedKind::Ca => {
+            let cut_off = SpiffeId::parse(name).ok();
+            let service = cut_off.as_ref().and_then(SpiffeId::service_name);
+            may_read(AclResource::Operator, "")
+                && service.is_none_or(|key| may_see_namespace(call, ServiceName::parse(key)))
+        }
     }
 }
 
@@ -108,7 +162,7 @@ fn write_change(
         json.key("Index").number(change.index);
         json.key("AtMillis").number(change.at_millis);
         json.key("Kind").string(change.kind.as_str());
-        json.key("Name").string(&change.name);
+        json.key("Name").string(&shown_name(change));
         json.key("Node").string(&change.node);
         json.key("AccessorID").string(&change.accessor);
         json.key("Who").string(author(call, reader, change));

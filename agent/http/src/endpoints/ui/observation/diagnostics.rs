@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use weft_catalog::acl::AclAccess;
 use weft_catalog::acl::AclResource;
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::WILDCARD;
 use weft_proto::v1;
 
 use super::{ExpectedNodes, observe};
@@ -35,7 +36,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let token = call.guard.authorizer();
     let reads_all = |resource| token.allows_all(resource, AclAccess::Read);
     let reads = |resource| token.allows(resource, b"", AclAccess::Read).allowed;
+    let has_namespaces = call.api.deps.backend.state().counts().namespaces > 0;
     let reads_cluster = reads(AclResource::Operator)
+        && (!has_namespaces
+            || token.allows_all_in(WILDCARD, AclResource::Service, AclAccess::Read))
         && reads_all(AclResource::Service)
         && reads_all(AclResource::Node);
     let reads_secrets = reads(AclResource::Acl) && reads_all(AclResource::Session);
@@ -82,10 +86,16 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     rows.dedup_by(|(node, finding), (before, earlier)| {
         !shows_details(finding) && (node, &finding.id) == (before, &earlier.id)
     });
+    let how_to_see = match has_namespaces {
+        true => {
+            "a token with the policy builtin/global-read-only that also reads the services of all namespaces shows the details"
+        }
+        false => "a token with the policy builtin/global-read-only shows the details",
+    };
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
             json.key("Findings").list(&rows, |json, (node, finding)| {
-                write_finding(json, node, finding, shows_details(finding))
+                write_finding(json, node, finding, (shows_details(finding), how_to_see))
             });
             json.key("Complete").boolean(reads_cluster && reads_secrets);
             found.write_coverage(json, &call);
@@ -98,15 +108,12 @@ fn write_finding(
     json: &mut JsonWriter,
     node: &str,
     finding: &v1::ObservedFinding,
-    shows_details: bool,
+    (shows_details, how_to_see): (bool, &str),
 ) {
     let general = format!("it is not so that {}", finding.condition);
     let (detail, hint) = match shows_details {
         true => (finding.detail.as_str(), finding.hint.as_str()),
-        false => (
-            general.as_str(),
-            "a token with the policy builtin/global-read-only shows the details",
-        ),
+        false => (general.as_str(), how_to_see),
     };
     let subject = finding
         .subject

@@ -30,11 +30,18 @@ use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 
 pub(crate) use reports::{ExpectedNodes, observe, observer};
-pub(crate) use visibility::{HIDDEN, may_read_service, may_see_call, node_name, service_name};
+pub(crate) use visibility::{
+    HIDDEN, is_listed, may_read_service, may_see_call, node_name, service_name,
+};
 
 /// Refuses a parameter.
 fn invalid(text: impl Into<Cow<'static, str>>) -> ApiError {
     ApiError::bad_request("observation.parameter", text)
+}
+
+/// The key of the service that a parameter names; empty if it is missing.
+fn service_parameter(call: &ApiCall, name: &str) -> String {
+    call.service_key(call.query.get(name).unwrap_or_default())
 }
 
 /// A parameter with a whole number; `None` if it is missing or empty.

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use super::may_read_service;
@@ -20,7 +21,9 @@ type OutsideCallKey<'a> = (&'a str, &'a str, u32);
 /// Writes the calls of the services that the caller may read.
 pub(super) fn write(json: &mut JsonWriter, call: &ApiCall, reports: &[v1::NodeReport]) {
     let calls = reports.iter().flat_map(|report| &report.outside_calls);
-    let calls = calls.filter(|one| may_read_service(call, &one.source));
+    let calls = calls.filter(|one| {
+        call.lists(ServiceName::parse(&one.source)) && may_read_service(call, &one.source)
+    });
     let rows = frequent(sums(calls));
     json.key("Outside").list(&rows, |json, row| {
         json.object(|json| {

@@ -8,9 +8,10 @@ use std::cmp::Reverse;
 use weft_catalog::acl::AclResource;
 use weft_cluster::{ChangeQuery, ClusterObserver};
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
-use super::{ExpectedNodes, HIDDEN, observe, observer, service_name};
+use super::{ExpectedNodes, HIDDEN, is_listed, observe, observer, service_name};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -48,8 +49,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 fn is_visible(call: &ApiCall, row: &ProxyRow<'_>) -> bool {
     let (service, node) = (&row.proxy.service, &row.report.node_name);
-    call.guard
-        .may_read(AclResource::Service, service.as_bytes())
+    is_listed(call, ServiceName::parse(service))
+        && call
+            .guard
+            .may_read(AclResource::Service, service.as_bytes())
         && call.guard.may_read(AclResource::Node, node.as_bytes())
 }
 

@@ -10,7 +10,10 @@ use weft_explain::failure_cause;
 use weft_proto::json::JsonWriter;
 use weft_proto::v1;
 
-use super::{ExpectedNodes, HIDDEN, may_see_call, node_name, observe, service_name};
+use super::visibility::is_call_listed;
+use super::{
+    ExpectedNodes, HIDDEN, may_see_call, node_name, observe, service_name, service_parameter,
+};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -22,8 +25,8 @@ const REQUESTS_MAX: usize = 500;
 pub(super) type RequestOfNode<'r> = (&'r str, &'r v1::ObservedRequest);
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let parameter = |name| call.query.get(name).filter(|text| !text.is_empty());
-    let (service, reason) = (parameter("service"), parameter("reason"));
+    let reason = call.query.get("reason").filter(|text| !text.is_empty());
+    let service = service_parameter(&call, "service");
     let request = v1::ObserveRequest {
         refusals: true,
         ..v1::ObserveRequest::default()
@@ -34,12 +37,12 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         report.refusals.iter().map(move |request| (node, request))
     });
     let refusals = refusals.filter(|(_, request)| {
-        let ends = [&request.source, &request.destination];
+        let ends = [request.source.as_str(), &request.destination];
         reason.is_none_or(|reason| request.reason == reason)
-            && service.is_none_or(|service| {
-                let mut ends = ends.into_iter();
-                ends.any(|name| name.eq_ignore_ascii_case(service))
-            })
+            && match service.as_str() {
+                "" => is_call_listed(&call, ends),
+                service => ends.iter().any(|name| name.eq_ignore_ascii_case(service)),
+            }
     });
     let rows = visible_requests(&call, refusals.collect(), false);
     let reply = ApiReply::json_from(|json| {

@@ -7,7 +7,7 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use weft_proto::v1;
 
 use super::refusals::{RequestOfNode, visible_requests, write_request};
-use super::{ExpectedNodes, flag, invalid, number, observe};
+use super::{ExpectedNodes, flag, invalid, number, observe, service_parameter};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -82,8 +82,8 @@ fn parse(call: &ApiCall) -> Result<v1::RequestTap, ApiError> {
     }
     Ok(v1::RequestTap {
         id,
-        source: text("source").to_ascii_lowercase(),
-        destination: text("destination").to_ascii_lowercase(),
+        source: service_parameter(call, "source").to_ascii_lowercase(),
+        destination: service_parameter(call, "destination").to_ascii_lowercase(),
         method,
         path_prefix,
         status_min: u32::try_from(status_min).unwrap_or_default(),

@@ -10,7 +10,11 @@ use weft_proto::v1;
 use super::traffic_counts::{
     CallFigures, CallTraffic, STEP_SECONDS, STEPS_MAX, TrafficWindow, calls,
 };
-use super::{ExpectedNodes, invalid, may_see_call, number, observe, service_name, write_decimal};
+use super::visibility::is_call_listed;
+use super::{
+    ExpectedNodes, invalid, may_see_call, number, observe, service_name, service_parameter,
+    write_decimal,
+};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -25,14 +29,18 @@ type CallRow = ((String, String), CallTraffic);
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let window = window(&call)?;
-    let service = call.query.get("service").unwrap_or_default();
+    let service = service_parameter(&call, "service");
     let request = v1::ObserveRequest {
-        traffic: Some(window.query(service)),
+        traffic: Some(window.query(&service)),
         ..v1::ObserveRequest::default()
     };
     let found = observe(&call, request, ExpectedNodes::WithProxies).await?;
     let seconds = window.covered_seconds(&found.reply.reports);
-    let rows = rows(&call, calls(&window, &found.reply.calls));
+    let mut calls = calls(&window, &found.reply.calls);
+    calls.retain(|(source, destination), _| {
+        !service.is_empty() || is_call_listed(&call, [source, destination])
+    });
+    let rows = rows(&call, calls);
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
             json.key("FromMillis").number(window.begin_millis(0));

@@ -5,9 +5,11 @@
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_explain::HIDDEN_PATH;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use crate::request::call::ApiCall;
+use crate::request::namespace::may_see_namespace;
 
 /// Shown in place of a name that the caller may not read.
 pub(crate) const HIDDEN: &str = "hidden";
@@ -16,6 +18,18 @@ pub(crate) const HIDDEN: &str = "hidden";
 pub(crate) fn may_read_service(call: &ApiCall, name: &str) -> bool {
     let guard = &call.guard;
     guard.allows(AclResource::Service, name.as_bytes(), AclAccess::Read)
+}
+
+/// Whether a list has the rows with this name. Those of a namespace without a right do not even count as hidden.
+pub(crate) fn is_listed(call: &ApiCall, name: ServiceName<'_>) -> bool {
+    call.lists(name) && may_see_namespace(call, name)
+}
+
+/// Whether a list has the calls between these services: those from and to the requested namespace.
+pub(super) fn is_call_listed(call: &ApiCall, ends: [&str; 2]) -> bool {
+    let is_sum = ends == ["", ""];
+    ends.iter()
+        .any(|key| (is_sum || !key.is_empty()) && is_listed(call, ServiceName::parse(key)))
 }
 
 /// The name of a service, if the caller may read it. An empty name is no secret.

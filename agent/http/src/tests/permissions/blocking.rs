@@ -1,8 +1,8 @@
 //! Permissions that change while a blocking query waits.
 
-use super::blocking::until;
-use super::permissions::{DENY, ROOT};
-use super::world::{Answer, World};
+use super::{DENY, ROOT};
+use crate::tests::blocking::until;
+use crate::tests::world::{Answer, World};
 
 /// Sends a blocking query as `t`, changes its token while it waits, and wakes it by a write.
 async fn woken_after(

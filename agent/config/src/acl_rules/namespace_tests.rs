@@ -1,0 +1,183 @@
+//! Blocks of namespaces: from the text of a policy to the decision.
+
+use std::sync::Arc;
+
+use weft_catalog::acl::{
+    AclAccess, AclDefaults, AclResource, Authorizer as _, TokenAuthorizer, identity,
+};
+use weft_proto::v1;
+
+use super::parse;
+
+const NAMES: [&str; 6] = [
+    "db",
+    "default/shop/db",
+    "shop/db",
+    "shop/web",
+    "shop-2/db",
+    "mail/db",
+];
+
+fn authorizer(rules: Vec<v1::AclRule>, allow: bool) -> TokenAuthorizer {
+    let source = v1::AclRuleSource {
+        rules,
+        ..v1::AclRuleSource::default()
+    };
+    let token = v1::AclResolvedToken {
+        sources: vec![source],
+        ..v1::AclResolvedToken::default()
+    };
+    let key_list_policy = false;
+    TokenAuthorizer::new(
+        Arc::new(token),
+        AclDefaults {
+            allow,
+            key_list_policy,
+        },
+    )
+}
+
+/// A letter for each of [`NAMES`]: write, read or nothing.
+fn rights(rules: Vec<v1::AclRule>, allow: bool) -> String {
+    let authorizer = authorizer(rules, allow);
+    let letter = |name: &str| {
+        let may = |access| {
+            let decision = authorizer.allows(AclResource::Service, name.as_bytes(), access);
+            let path = authorizer.explain(AclResource::Service, name.as_bytes(), access);
+            assert_eq!(path.deciding.is_none(), decision.by_default, "{name}");
+            decision.allowed
+        };
+        match (may(AclAccess::Write), may(AclAccess::Read)) {
+            (true, _) => 'w',
+            (_, true) => 'r',
+            _ => '-',
+        }
+    };
+    NAMES.map(letter).iter().collect()
+}
+
+#[test]
+fn the_most_specific_block_with_a_rule_decides() {
+    for (text, expected) in [
+        (r#"service_prefix "" { policy = "write" }"#, "ww----"),
+        (r#"service "shop/db" { policy = "write" }"#, "-w----"),
+        (
+            r#"namespace "default" { service "db" { policy = "read" } }"#,
+            "r-----",
+        ),
+        (
+            r#"namespace "Shop" { service "db" { policy = "write" } }"#,
+            "--w---",
+        ),
+        (r#"namespace "shop" { policy = "write" }"#, "--ww--"),
+        (
+            r#"namespace_prefix "shop" { service_prefix "" { policy = "read" } }"#,
+            "--rrr-",
+        ),
+        (
+            r#"{"namespace": {"shop": {"service": {"db": {"policy": "read"}}}}}"#,
+            "--r---",
+        ),
+        (
+            r#"namespace_prefix "" { service_prefix "" { policy = "write" } }
+               namespace_prefix "shop-" { service_prefix "" { policy = "read" } }
+               namespace "shop" { service "db" { policy = "deny" } }
+               service "db" { policy = "read" }"#,
+            "rw-wrw",
+        ),
+    ] {
+        let rules = parse(text).unwrap();
+        assert_eq!(
+            parse(&identity::rules_text(&rules))
+                .map(|rules| rights(rules, false))
+                .unwrap(),
+            expected
+        );
+        assert_eq!(rights(rules, false), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_limit_on_all_services_also_holds_in_a_new_namespace() {
+    for (text, expected) in [
+        ("", "wwwwww"),
+        (r#"service_prefix "" { policy = "deny" }"#, "------"),
+        (r#"service_prefix "" { policy = "read" }"#, "rrrrrr"),
+        (r#"service "db" { policy = "deny" }"#, "-wwwww"),
+    ] {
+        assert_eq!(rights(parse(text).unwrap(), true), expected, "{text}");
+    }
+}
+
+#[test]
+fn only_an_identity_in_a_namespace_has_rights_there() {
+    assert_eq!(rights(identity::service_rules("shop/db"), false), "rrwr--");
+    for template in identity::TEMPLATES {
+        let rules = identity::template_rules(template.name, "db").unwrap();
+        assert!(rights(rules, false).ends_with("----"), "{}", template.name);
+    }
+}
+
+#[test]
+fn intentions_for_all_services_need_the_right_on_all() {
+    let all = r#"service_prefix "" { policy = "read" intentions = "write" }"#;
+    for (text, expected) in [
+        (all.to_owned(), [true, false, false]),
+        (
+            format!(r#"namespace "shop" {{ {all} }}"#),
+            [false, true, false],
+        ),
+        (
+            format!(r#"namespace_prefix "" {{ {all} }}"#),
+            [true, true, true],
+        ),
+        (
+            format!(
+                r#"namespace_prefix "" {{ {all} }} namespace "mail" {{ service "db" {{ policy = "read" }} }}"#
+            ),
+            [true, true, false],
+        ),
+    ] {
+        let authorizer = authorizer(parse(&text).unwrap(), false);
+        let may = |name: &str, access| {
+            authorizer
+                .allows(AclResource::Intention, name.as_bytes(), access)
+                .allowed
+        };
+        assert_eq!(
+            ["*", "shop/*", "*/*"].map(|name| may(name, AclAccess::Write)),
+            expected,
+            "{text}"
+        );
+        assert!(may("*/*", AclAccess::Read), "{text}");
+    }
+}
+
+#[test]
+fn what_exists_only_in_default_is_refused_in_other_blocks() {
+    let keys = r#"key_prefix "" { policy = "read" }"#;
+    for head in [r#"namespace "default""#, r#"namespace_prefix """#] {
+        assert_eq!(parse(&format!("{head} {{ {keys} }}")), parse(keys));
+    }
+    for (text, why) in [
+        (
+            format!(r#"namespace "shop" {{ {keys} }}"#),
+            "only services are in namespaces",
+        ),
+        (
+            r#"namespace "shop" { acl = "write" }"#.to_owned(),
+            "only services are in namespaces",
+        ),
+        (
+            r#"namespace "*" { policy = "read" }"#.to_owned(),
+            "invalid namespace",
+        ),
+        (
+            r#"namespace "a" { namespace "b" { policy = "read" } }"#.to_owned(),
+            "outside other blocks",
+        ),
+    ] {
+        let error = parse(&text).unwrap_err().message;
+        assert!(error.contains(why), "{text}: {error}");
+    }
+}

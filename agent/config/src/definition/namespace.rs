@@ -1,0 +1,120 @@
+//! Puts definitions of services and checks into their namespace.
+//!
+//! Owns: the field `Namespace`, and which names and ids of a definition become keys.
+//! Never: checks whether the namespace exists; the catalog does.
+
+use serde_json::Value;
+use weft_proto::service_name::{key_in, parse_namespace};
+
+use super::fields::normalized_key;
+use super::{CheckDefinition, CheckKind, DefinitionError, ServiceDefinition};
+
+/// The namespace of a definition as records have it; `requested` if it names none.
+pub(super) fn of_definition(value: &Value, requested: &str) -> Result<String, DefinitionError> {
+    let members = match value {
+        Value::Array(blocks) => blocks.first().and_then(Value::as_object),
+        other => other.as_object(),
+    };
+    let mut members = members.into_iter().flatten();
+    let written = members.find(|(key, _)| normalized_key(key) == "namespace");
+    let text = match written.map(|(_, value)| value) {
+        None | Some(Value::Null) => requested,
+        Some(Value::String(text)) if text.is_empty() => requested,
+        Some(Value::String(text)) => text,
+        Some(_) => return Err(invalid("Namespace must be a string")),
+    };
+    parse_namespace(text).map_err(invalid)
+}
+
+pub(super) fn move_service(
+    definition: &mut ServiceDefinition,
+    namespace: &str,
+) -> Result<(), DefinitionError> {
+    let service = &mut definition.service;
+    service.move_to_namespace(namespace).map_err(invalid)?;
+    if !namespace.is_empty() && service.service_name().name().contains('/') {
+        let name = service.service_name().name();
+        return Err(invalid(format!(
+            "the name {name:?} has a slash, which no name in a namespace can have"
+        )));
+    }
+    for check in &mut definition.checks {
+        move_check(check, namespace);
+    }
+    let mut sidecar = definition.sidecar.iter_mut();
+    sidecar.try_for_each(|sidecar| move_service(sidecar, namespace))
+}
+
+pub(super) fn move_check(check: &mut CheckDefinition, namespace: &str) {
+    check.id = key_in(namespace, &check.id);
+    check.service_id = key_in(namespace, &check.service_id);
+    if let CheckKind::Alias(alias) = &mut check.kind {
+        alias.service_id = key_in(namespace, &alias.service_id);
+    }
+}
+
+pub(super) fn invalid(why: impl ToString) -> DefinitionError {
+    DefinitionError::invalid("namespace.invalid", why.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::{UnknownKeys, service_parse};
+    use super::*;
+
+    fn parse(value: &Value) -> Result<ServiceDefinition, DefinitionError> {
+        ServiceDefinition::parse(value, UnknownKeys::Refuse)
+    }
+
+    #[test]
+    fn a_service_takes_its_checks_and_its_sidecar_along() {
+        let web = parse(&json!({"name": "web", "id": "web-1", "namespace": "Shop", "port": 80, "check": {"ttl": "5s"},
+            "connect": {"sidecar_service": {"port": 21000}}}))
+        .unwrap();
+        let sidecar = web.sidecar.as_deref().unwrap();
+        assert_eq!(
+            (&*web.service.id, &*web.service.name),
+            ("shop/web-1", "shop/web")
+        );
+        assert_eq!(
+            (&*web.checks[0].id, &*web.checks[0].service_id),
+            ("shop/service:web-1", "shop/web-1")
+        );
+        assert_eq!(sidecar.service.id, "shop/web-1-sidecar-proxy");
+        assert_eq!(
+            weft_catalog::mesh::destination(&sidecar.service).unwrap(),
+            "shop/web"
+        );
+        assert!(
+            matches!(&sidecar.checks[1].kind, CheckKind::Alias(alias) if alias.service_id == "shop/web-1")
+        );
+        for service in [&web.service, &sidecar.service] {
+            let saved = service_parse::to_value(service, "");
+            // An older agent ignores `Namespace`, and must not find `web` there.
+            assert!(saved["Name"].as_str().unwrap().starts_with("shop/"));
+            assert_eq!(parse(&saved).unwrap().service, *service);
+        }
+    }
+
+    #[test]
+    fn a_slash_is_part_of_a_name_only_in_default() {
+        let old = parse(&json!({"Name": "team/api"})).unwrap().service;
+        assert_eq!((&*old.name, &*old.namespace), ("team/api", ""));
+        for wrong in [
+            json!({"Name": "team/api", "Namespace": "shop"}),
+            json!({"Name": "api", "Namespace": "my_shop"}),
+            json!({"Name": "api", "Namespace": "*"}),
+            json!({"Name": "api", "Namespace": "shop", "Connect": {"SidecarService": {"Namespace": "mail"}}}),
+        ] {
+            assert_eq!(
+                parse(&wrong).unwrap_err().reason(),
+                "namespace.invalid",
+                "{wrong}"
+            );
+        }
+        let of_node = json!({"Name": "disk", "TTL": "5s", "Namespace": "shop"});
+        assert!(CheckDefinition::parse(&of_node, UnknownKeys::Refuse).is_err());
+    }
+}

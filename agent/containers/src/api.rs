@@ -1,0 +1,94 @@
+//! Requests to the agent's own HTTP API.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use weft_config::definition::PROJECT_META;
+use weft_proto::service_name::ServiceName;
+
+/// The agent's HTTP API, with a token.
+#[async_trait]
+pub trait AgentHttpApi: Send + Sync {
+    /// The status and the body of the response. `path` is not encoded, and may end in `?NAME=VALUE`.
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<(StatusCode, String), String>;
+}
+
+/// A key at the end of a path.
+pub(crate) fn in_path(key: &str) -> String {
+    match ServiceName::parse(key) {
+        name if name.is_in_default() => key.to_owned(),
+        name => format!("{}?ns={}", name.name(), name.namespace()),
+    }
+}
+
+/// Whether a server of a version without namespaces has refused a read in one.
+pub(crate) fn lacks_namespaces(path: &str, status: StatusCode) -> bool {
+    status == StatusCode::BAD_REQUEST && path.contains("?ns=")
+}
+
+impl dyn AgentHttpApi + '_ {
+    /// `Null`: there is none, or the token may not read it.
+    pub(crate) async fn read(&self, path: &str) -> Result<Value, String> {
+        match self.send(Method::GET, path, String::new()).await? {
+            (StatusCode::OK, body) => serde_json::from_str(&body).map_err(|why| why.to_string()),
+            (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, _) => Ok(Value::Null),
+            (status, _) if lacks_namespaces(path, status) => Ok(Value::Null),
+            (_, body) => Err(body.trim().to_owned()),
+        }
+    }
+
+    /// The projects of the instances of a service in the whole datacenter; an empty one stands for those without.
+    pub(crate) async fn projects_of(&self, key: &str) -> Result<BTreeSet<String>, String> {
+        let instances = self
+            .read(&format!("/v1/catalog/service/{}", in_path(key)))
+            .await?;
+        let instances = instances.as_array().into_iter().flatten();
+        let projects = instances.map(|one| one["ServiceMeta"][PROJECT_META].as_str());
+        Ok(projects
+            .map(|project| project.unwrap_or_default().to_owned())
+            .collect())
+    }
+
+    pub(crate) async fn has_namespace(&self, name: &str) -> Result<bool, String> {
+        Ok(!self.read(&format!("/v1/namespace/{name}")).await?.is_null())
+    }
+
+    /// Creates a namespace unless it exists.
+    pub(crate) async fn create_namespace(&self, name: &str) -> Result<(), String> {
+        if self.has_namespace(name).await? {
+            return Ok(());
+        }
+        let body = json!({"Name": name, "Description": "Compose project"}).to_string();
+        let why = match self.send(Method::PUT, "/v1/namespace", body).await? {
+            (status, _) if status.is_success() => return Ok(()),
+            // Another host may have been faster.
+            _ if self.has_namespace(name).await? => return Ok(()),
+            (StatusCode::FORBIDDEN, _) => format!(
+                "the token for containers may not; run weft namespace create -name {name} and name its services in the join token, or set docker.token to a token that may write all services in it"
+            ),
+            (StatusCode::NOT_FOUND, _) => {
+                "that needs cluster version 6: upgrade the servers".to_owned()
+            }
+            (_, body) => body.trim().to_owned(),
+        };
+        Err(format!("cannot create the namespace {name}: {why}"))
+    }
+
+    /// Whether ACLs are known to deny the token this access to a service.
+    pub(crate) async fn is_denied(&self, access: &str, service: ServiceName<'_>) -> bool {
+        let right = json!([{"Resource": "service", "Namespace": service.namespace(), "Segment": service.name(), "Access": access}]);
+        let path = "/v1/internal/acl/authorize";
+        let response = self.send(Method::POST, path, right.to_string()).await;
+        let decided = response
+            .ok()
+            .and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
+        decided.is_some_and(|rights| rights[0]["Allow"] == false)
+    }
+}

@@ -1,0 +1,329 @@
+//! The task that does in the cluster what the containers of this host declare: it places their services, creates namespaces, and has
+//! their config entries written.
+//!
+//! Owns: the placements and their file, and the order: a new placement counts only after the intentions have been brought in line with it.
+//! Never: removes anything because a container has stopped: the service may run on another host. It writes only when what the labels here
+//! mean has changed, so two hosts do not take turns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use weft_proto::service_name::ServiceName;
+
+use crate::api::AgentHttpApi;
+use crate::callers::{CallerResolver, NameHolder, name_holder};
+use crate::entries::{self, WantedEntries};
+use crate::labels::DeclaredEntries;
+use crate::placement::{Placement, Placements};
+
+const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// Interval at which callers that are not on this host are looked up in the catalog.
+const CALLERS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the containers of this host declare. Projects are in the form of their namespace, and services are `PROJECT/NAME`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HostDeclarations {
+    /// Those with a labelled container in any state.
+    pub(crate) projects: BTreeSet<String>,
+    /// Oldest container first.
+    pub(crate) claims: Vec<NameClaim>,
+    /// The services with `weft.shared`.
+    pub(crate) shared: BTreeSet<String>,
+    /// One for each running container of the mesh, oldest first.
+    pub(crate) entries: Vec<ContainerEntries>,
+}
+
+/// A container of a project that does not share its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NameClaim {
+    pub(crate) service: String,
+    pub(crate) is_running: bool,
+    /// Where an earlier agent has registered it.
+    pub(crate) inherited: Option<Placement>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ContainerEntries {
+    pub(crate) service: String,
+    /// Whether it needs a placement; otherwise it is in `default`.
+    pub(crate) is_claimed: bool,
+    pub(crate) declared: DeclaredEntries,
+}
+
+/// What has come of the declarations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DeclarationResults {
+    pub(crate) placements: Placements,
+    /// By `PROJECT/NAME`.
+    pub(crate) problems: BTreeMap<String, Vec<String>>,
+}
+
+pub(crate) struct DeclarationWriter {
+    api: Arc<dyn AgentHttpApi>,
+    dns_api: Arc<dyn AgentHttpApi>,
+    mirrors_projects: bool,
+    file: Option<PathBuf>,
+    /// What the file has.
+    saved: Placements,
+    placements: Placements,
+    /// The running services whose namespace is known to exist and to be usable.
+    prepared: BTreeSet<String>,
+    holders: BTreeMap<String, NameHolder>,
+    /// By key.
+    written: BTreeMap<String, WantedEntries>,
+    results: watch::Sender<DeclarationResults>,
+}
+
+impl DeclarationWriter {
+    /// `apis`: with the token for containers, and with that for DNS. `file`: keeps the placements.
+    pub(crate) fn new(
+        (api, dns_api): (Arc<dyn AgentHttpApi>, Arc<dyn AgentHttpApi>),
+        mirrors_projects: bool,
+        file: Option<PathBuf>,
+    ) -> (Self, watch::Receiver<DeclarationResults>) {
+        let read = file.as_ref().map(|file| -> std::io::Result<Placements> {
+            Ok(serde_json::from_slice(&std::fs::read(file)?)?)
+        });
+        let placements = read.transpose().unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(reason = "container.placement", %error, "cannot read which project each name belongs to; the registered services keep theirs");
+            }
+            None
+        });
+        let placements = placements.unwrap_or_default();
+        let (results, receiver) = watch::channel(DeclarationResults {
+            placements: placements.clone(),
+            problems: BTreeMap::new(),
+        });
+        let writer = Self {
+            api,
+            dns_api,
+            mirrors_projects,
+            file,
+            saved: placements.clone(),
+            placements,
+            prepared: BTreeSet::new(),
+            holders: BTreeMap::new(),
+            written: BTreeMap::new(),
+            results,
+        };
+        (writer, receiver)
+    }
+
+    /// `declared` is `None` until the containers are known.
+    pub(crate) async fn follow(mut self, mut declared: watch::Receiver<Option<HostDeclarations>>) {
+        let mut retry = RETRY_INTERVALS.0;
+        loop {
+            let host = declared.borrow_and_update().clone();
+            if let Some(host) = host {
+                self.apply(&host).await;
+            }
+            let has_problems = !self.results.borrow().problems.is_empty();
+            retry = match has_problems {
+                true => (retry * 2).min(RETRY_INTERVALS.1),
+                false => RETRY_INTERVALS.0,
+            };
+            let pause = if has_problems {
+                retry
+            } else {
+                CALLERS_INTERVAL
+            };
+            tokio::select! {
+                changed = declared.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(pause), if has_problems || !self.holders.is_empty() => {}
+            }
+        }
+    }
+
+    async fn apply(&mut self, host: &HostDeclarations) {
+        self.placements.keep_projects(&host.projects);
+        for claim in &host.claims {
+            let service = ServiceName::parse(&claim.service);
+            let is_free = |placement: &Placement| {
+                *placement != Placement::Default || self.placements.owner(service.name()).is_none()
+            };
+            if let Some(placement) = claim.inherited.filter(is_free)
+                && self.placements.key(service).is_none()
+            {
+                self.placements.set(service, placement);
+            }
+        }
+        // This much needs no server.
+        self.results.send_if_modified(|results| {
+            std::mem::replace(&mut results.placements, self.placements.clone()) != self.placements
+        });
+        let (mut problems, mut running) = (BTreeMap::new(), BTreeSet::new());
+        for claim in host.claims.iter().filter(|claim| claim.is_running) {
+            if running.insert(&claim.service)
+                && let Err(why) = self.place(ServiceName::parse(&claim.service)).await
+            {
+                problems.insert(claim.service.clone(), vec![why]);
+            }
+        }
+        // A namespace without instances may be deleted.
+        self.prepared.retain(|service| running.contains(service));
+        self.save().await;
+        self.write_entries(host, &mut problems).await;
+        let results = DeclarationResults {
+            placements: self.placements.clone(),
+            problems,
+        };
+        self.results
+            .send_if_modified(|was| std::mem::replace(was, results.clone()) != results);
+    }
+
+    async fn place(&mut self, service: ServiceName<'_>) -> Result<(), String> {
+        let (key, namespace, name) = (service.key(), service.namespace(), service.name());
+        if self.prepared.contains(&*key) {
+            return Ok(());
+        }
+        let unknown = |why| format!("cannot find out whether the name {name} is free: {why}");
+        let holder = match (self.placements.get(service), self.placements.owner(name)) {
+            _ if self.mirrors_projects => NameHolder::Own(Placement::Namespace),
+            (Some(placement @ (Placement::Default | Placement::Namespace)), _) => {
+                NameHolder::Own(placement)
+            }
+            (_, Some(other)) => NameHolder::OtherProject(other.to_owned()),
+            (Some(_), _) if self.api.has_namespace(namespace).await.map_err(unknown)? => {
+                NameHolder::Own(Placement::Namespace)
+            }
+            _ => name_holder(&*self.api, service).await.map_err(unknown)?,
+        };
+        if let NameHolder::Own(Placement::Default) | NameHolder::Machine | NameHolder::Nobody =
+            holder
+        {
+            self.placements.set(service, Placement::Default);
+            return Ok(());
+        }
+        self.api
+            .create_namespace(namespace)
+            .await
+            .map_err(|why| match holder {
+                NameHolder::OtherProject(other) => {
+                    format!("the name {name} belongs to the project {other}, and weft {why}")
+                }
+                _ => why,
+            })?;
+        self.placements.set(service, Placement::Namespace);
+        if self.api.is_denied("write", service).await {
+            return Err(format!(
+                "the token for containers may not register {key}: name it in the join token, or set docker.token to a token that may"
+            ));
+        }
+        if self.dns_api.is_denied("read", service).await {
+            return Err(format!(
+                "the agent's token for DNS may not read the namespace {namespace}, so containers do not find its services on other hosts: name {key} in the join token, or give that token a namespace rule"
+            ));
+        }
+        self.prepared.insert(key.into_owned());
+        Ok(())
+    }
+
+    /// If it fails, the next round tries again.
+    async fn save(&mut self) {
+        let Some(file) = self.file.clone().filter(|_| self.saved != self.placements) else {
+            return;
+        };
+        let placements = self.placements.clone();
+        let writing = tokio::task::spawn_blocking(move || {
+            weft_base::durable_file::write(&file, &serde_json::to_vec(&placements)?)
+        });
+        match writing.await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => self.saved.clone_from(&self.placements),
+            Err(error) => {
+                tracing::warn!(reason = "container.placement", %error, "cannot save which project each name belongs to");
+            }
+        }
+    }
+
+    async fn write_entries(
+        &mut self,
+        host: &HostDeclarations,
+        problems: &mut BTreeMap<String, Vec<String>>,
+    ) {
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        for container in &host.entries {
+            let service = ServiceName::parse(&container.service);
+            let key = match container.is_claimed {
+                true => self.placements.key(service),
+                false => Some(service.name().to_owned()),
+            };
+            if let Some(key) = key {
+                by_key.entry(key).or_default().push(container);
+            }
+        }
+        self.written.retain(|key, _| by_key.contains_key(key));
+        let mut resolver = CallerResolver {
+            api: &*self.api,
+            host,
+            placements: &self.placements,
+            mirrors_projects: self.mirrors_projects,
+            before: std::mem::take(&mut self.holders),
+            found: BTreeMap::new(),
+        };
+        for (key, containers) in by_key {
+            let mut findings = Vec::new();
+            let writing = async {
+                let wanted =
+                    wanted_entries(&mut resolver, &key, &containers, &mut findings).await?;
+                if self.written.get(&key) != Some(&wanted) {
+                    self.written.remove(&key);
+                    entries::write(&*self.api, &key, &wanted).await?;
+                    self.written.insert(key.clone(), wanted);
+                }
+                Ok::<_, String>(())
+            };
+            if let Err(why) = writing.await {
+                findings.push(format!("what its labels declare is not written: {why}"));
+            }
+            let services: BTreeSet<_> = containers.iter().map(|one| &one.service).collect();
+            for service in services.into_iter().filter(|_| !findings.is_empty()) {
+                problems
+                    .entry(service.clone())
+                    .or_default()
+                    .extend(findings.clone());
+            }
+        }
+        self.holders = resolver.found;
+    }
+}
+
+/// The newest container of a service decides. If several projects share the service, its names count for each of them.
+async fn wanted_entries(
+    resolver: &mut CallerResolver<'_>,
+    key: &str,
+    containers: &[&ContainerEntries],
+    warnings: &mut Vec<String>,
+) -> Result<WantedEntries, String> {
+    let newest = containers.last().expect("a key is that of a container");
+    let project_of = |container: &ContainerEntries| {
+        let service = ServiceName::parse(&container.service);
+        (!service.is_in_default()).then(|| service.namespace().to_owned())
+    };
+    let projects: BTreeSet<_> = containers.iter().map(|one| project_of(one)).collect();
+    let mut declared = newest.declared.clone();
+    if let Some(allowed) = &mut declared.allowed {
+        let mut all = BTreeSet::new();
+        for text in &*allowed {
+            for project in &projects {
+                let project = project.as_deref().unwrap_or_default();
+                let (keys, warning) = resolver.keys((project, key), text).await?;
+                all.extend(keys);
+                warnings.extend(warning.filter(|_| projects.len() == 1));
+            }
+        }
+        *allowed = all.into_iter().collect();
+    }
+    Ok(WantedEntries {
+        declared,
+        project: project_of(newest),
+        is_shared: !newest.is_claimed,
+    })
+}
+
+#[cfg(test)]
+mod tests;

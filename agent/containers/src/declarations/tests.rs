@@ -1,0 +1,336 @@
+//! The planner and the writer together, against a stand-in for the API.
+
+use async_trait::async_trait;
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use weft_config::definition::PROJECT_META;
+
+use super::*;
+use crate::api::in_path;
+use crate::container::Container;
+use crate::instances::InstancePlanner;
+use crate::instances::tests::container;
+
+/// Responses by path.
+#[derive(Default)]
+struct FakeApi {
+    stored: Mutex<BTreeMap<String, Value>>,
+    refusal: Mutex<Option<(StatusCode, String)>>,
+}
+
+#[async_trait]
+impl AgentHttpApi for FakeApi {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<(StatusCode, String), String> {
+        let (mut stored, body) = (
+            self.stored.lock(),
+            serde_json::from_str(&body).unwrap_or(Value::Null),
+        );
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        match (method, path) {
+            (Method::PUT, "/v1/namespace") => match self.refusal.lock().clone() {
+                Some(refusal) => return Ok(refusal),
+                None => _ = stored.insert(format!("{path}/{}", text(&body["Name"])), body),
+            },
+            (Method::PUT, _) => {
+                for operation in body.as_array().unwrap() {
+                    let entry = &operation["Entry"];
+                    let path = format!(
+                        "/v1/config/{}/{}",
+                        text(&entry["Kind"]),
+                        in_path(&entries::key_of(entry, ""))
+                    );
+                    match operation["Verb"] == "set" {
+                        true => stored.insert(path, entry.clone()),
+                        false => stored.remove(&path),
+                    };
+                }
+            }
+            (_, "/v1/config/http-route?ns=*") => {
+                let routes = stored
+                    .values()
+                    .filter(|entry| entry["Kind"] == "http-route");
+                return Ok((
+                    StatusCode::OK,
+                    routes.cloned().collect::<Value>().to_string(),
+                ));
+            }
+            _ => {
+                let found = stored
+                    .get(path)
+                    .map(|found| (StatusCode::OK, found.to_string()));
+                return Ok(found.unwrap_or((StatusCode::NOT_FOUND, String::new())));
+            }
+        }
+        Ok((StatusCode::OK, String::new()))
+    }
+}
+
+struct TestHost {
+    api: Arc<FakeApi>,
+    planner: InstancePlanner,
+    writer: DeclarationWriter,
+    results: watch::Receiver<DeclarationResults>,
+}
+
+impl TestHost {
+    fn new(mirrors_projects: bool) -> Self {
+        Self::start(Arc::default(), mirrors_projects, None)
+    }
+
+    fn start(api: Arc<FakeApi>, mirrors_projects: bool, file: Option<PathBuf>) -> Self {
+        let (writer, results) =
+            DeclarationWriter::new((api.clone(), api.clone()), mirrors_projects, file);
+        let planner = InstancePlanner::new(PathBuf::new(), mirrors_projects, []);
+        Self {
+            api,
+            planner,
+            writer,
+            results,
+        }
+    }
+
+    /// The keys under which the containers are registered. Each is `PROJECT/NAME` and labels; `-` before it: it is stopped.
+    async fn run(&mut self, containers: &[&str]) -> String {
+        let containers: Vec<_> = (1..).zip(containers).map(|(number, text)| {
+            let (service, labels) = text.split_once(' ').unwrap_or((text, ""));
+            let (project, name) = service.trim_start_matches('-').split_once('/').unwrap();
+            let labels = format!("com.docker.compose.project={project} weft.service={name} weft.mesh=true {labels}");
+            let made = container(number, &labels, &[(80, "")]);
+            let running = made.running.clone().filter(|_| !service.starts_with('-'));
+            Container { running, ..made }
+        }).collect();
+        let before = self.results.borrow().clone();
+        let (_, host) = self.planner.plan(&containers, &before, "");
+        self.writer.apply(&host).await;
+        let (planned, _) = self.planner.plan(&containers, &self.results.borrow(), "");
+        let names = planned
+            .into_iter()
+            .map(|(.., one)| match one.instances.first() {
+                Some(instance) => instance.service.name.clone(),
+                None => one.refusal.unwrap(),
+            });
+        names.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Registers an instance on another host.
+    fn elsewhere(&self, key: &str, project: Option<&str>) {
+        let instances = json!([{"ServiceMeta": {PROJECT_META: project}}]);
+        self.api
+            .stored
+            .lock()
+            .insert(format!("/v1/catalog/service/{}", in_path(key)), instances);
+    }
+
+    fn entry(&self, path: &str) -> Value {
+        let (kind, key) = path.split_once('/').unwrap();
+        self.api
+            .stored
+            .lock()
+            .get(&format!("/v1/config/{kind}/{}", in_path(key)))
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    fn allowed(&self, key: &str) -> String {
+        let entry = self.entry(&format!("service-intentions/{key}"));
+        let sources = entry["Sources"].as_array().unwrap().iter();
+        let allowed = sources.filter(|source| source["Action"] == "allow");
+        let keys =
+            allowed.map(|source| entries::key_of(source, ServiceName::parse(key).namespace()));
+        keys.collect::<Vec<_>>().join(" ")
+    }
+
+    fn problems(&self, service: &str) -> String {
+        self.results
+            .borrow()
+            .problems
+            .get(service)
+            .map(|all| all.concat())
+            .unwrap_or_default()
+    }
+}
+
+#[tokio::test]
+async fn the_setting_puts_all_into_namespaces_but_shared_services_and_those_without_a_project() {
+    let containers = ["my_shop/db", "test/db", "test/mail weft.shared=true", "/db"];
+    assert_eq!(
+        TestHost::new(true).run(&containers).await,
+        "my--shop/db test/db mail db"
+    );
+}
+
+#[tokio::test]
+async fn a_service_whose_name_is_taken_stays_in_its_namespace() {
+    let folder = tempfile::tempdir().unwrap();
+    let api = Arc::<FakeApi>::default();
+    let start = || TestHost::start(api.clone(), false, Some(folder.path().join("names")));
+    assert_eq!(
+        start().run(&["live/db", "test/db", "test/job"]).await,
+        "db test/db job"
+    );
+    assert_eq!(
+        start().run(&["test/db", "dev/db", "-live/db"]).await,
+        "test/db dev/db"
+    );
+    assert_eq!(start().run(&["test/db"]).await, "test/db");
+    assert_eq!(start().run(&[]).await, "");
+    assert_eq!(start().run(&["test/db"]).await, "test/db");
+    assert_eq!(start().run(&[]).await, "");
+    api.stored.lock().remove("/v1/namespace/test");
+    assert_eq!(start().run(&["test/db"]).await, "db");
+}
+
+#[tokio::test]
+async fn a_name_is_released_with_the_last_container_of_its_project() {
+    let mut host = TestHost::new(false);
+    assert_eq!(host.run(&["live/db", "live/web"]).await, "db web");
+    assert_eq!(host.run(&["live/db", "test/web"]).await, "db test/web");
+    assert_eq!(host.run(&["dev/db", "dev/web"]).await, "db web");
+}
+
+#[tokio::test]
+async fn a_project_has_one_placement_on_all_hosts() {
+    let mut host = TestHost::new(false);
+    for (key, project) in [
+        ("db", Some("live")),
+        ("test/web", Some("test")),
+        ("job", Some("test")),
+        ("mail", None),
+    ] {
+        host.elsewhere(key, project);
+    }
+    assert_eq!(
+        host.run(&["test/db", "test/web", "test/job", "test/mail"])
+            .await,
+        "test/db test/web job mail"
+    );
+}
+
+#[tokio::test]
+async fn what_an_earlier_agent_has_registered_keeps_its_name() {
+    let mut host = TestHost::new(false);
+    let labels = "weft.service=db weft.mesh=true";
+    let mut old = crate::instances::tests::plan(&mut host.planner, &[container(2, labels, &[])]);
+    let old = old.remove(0).instances.remove(0);
+    host.planner = InstancePlanner::new(
+        PathBuf::new(),
+        false,
+        [(&old.service, &*old.container.unwrap())],
+    );
+    host.elsewhere("db", Some("other"));
+    assert_eq!(host.run(&["test/db", "live/db"]).await, "test/db db");
+}
+
+#[tokio::test]
+async fn a_namespace_that_cannot_be_created_closes_only_what_needs_it() {
+    let mut host = TestHost::new(false);
+    for (status, expected) in [
+        (StatusCode::FORBIDDEN, "docker.token"),
+        (StatusCode::CONFLICT, "version 6"),
+    ] {
+        *host.api.refusal.lock() = Some((status, "needs cluster version 6".to_owned()));
+        let found = host.run(&["live/db", "test/db"]).await;
+        assert!(
+            found.starts_with("db the name db belongs to the project live")
+                && found.contains(expected),
+            "{found}"
+        );
+    }
+    *host.api.refusal.lock() = None;
+    assert_eq!(host.run(&["live/db", "test/db"]).await, "db test/db");
+}
+
+#[tokio::test]
+async fn a_label_allows_the_own_caller_in_any_order_of_starts() {
+    let (live, test) = ("live/db weft.allow=web", "test/db weft.allow=web");
+    let mut host = TestHost::new(false);
+    host.run(&[live, test]).await;
+    assert_eq!(
+        (host.allowed("db"), host.allowed("test/db")),
+        ("web".into(), "web".into())
+    );
+    assert_eq!(host.run(&[live, test, "test/web"]).await, "db test/db web");
+    assert_eq!(
+        (host.allowed("db"), host.allowed("test/db")),
+        (String::new(), "web".into())
+    );
+    assert!(host.problems("live/db").contains("default/web"));
+    host.run(&[live, test, "test/web", "live/web"]).await;
+    assert_eq!(
+        (host.allowed("db"), host.problems("live/db")),
+        ("live/web".into(), String::new())
+    );
+}
+
+#[tokio::test]
+async fn a_label_leads_on_to_a_machine_and_names_other_projects() {
+    for (mirrors_projects, label, expected) in [
+        (true, "web", "test/web"),
+        (true, "nobody", "test/nobody"),
+        (true, "backup", "backup test/backup"),
+        (true, "mail", "mail"),
+        (true, "*", "test/*"),
+        (true, "live/*,default/web,*/*", "*/* live/* web"),
+        (false, "web", ""),
+        (false, "nobody,backup,far", "backup nobody test/far"),
+        (false, "*", "job test/*"),
+        (false, "live/web,live/db", "db live/web web"),
+        (false, "live/*", "db live/*"),
+    ] {
+        let mut host = TestHost::new(mirrors_projects);
+        for (key, project) in [
+            ("web", Some("live")),
+            ("backup", None),
+            ("test/far", Some("test")),
+        ] {
+            host.elsewhere(key, project);
+        }
+        let db = format!("test/db weft.allow={label}");
+        host.run(&["live/db", &db, "test/job", "test/mail weft.shared=true"])
+            .await;
+        assert_eq!(
+            host.allowed("test/db"),
+            expected,
+            "{mirrors_projects} {label}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_shared_service_allows_the_caller_of_each_of_its_projects() {
+    let mut host = TestHost::new(true);
+    let db =
+        ["live", "test"].map(|project| format!("{project}/db weft.shared=true weft.allow=web"));
+    host.run(&[&db[0], &db[1], "live/web", "test/web", "dev/web"])
+        .await;
+    assert_eq!(host.allowed("db"), "live/web test/web");
+}
+
+#[tokio::test]
+async fn a_project_takes_neither_the_route_nor_the_protocol_of_another() {
+    let mut host = TestHost::new(false);
+    let api = ["live", "test"]
+        .map(|project| format!("{project}/api weft.route=/ weft.gateway=edge weft.allow="));
+    host.run(&[&api[0], &api[1]]).await;
+    assert_eq!(
+        (host.allowed("api"), host.allowed("test/api")),
+        ("edge".into(), String::new())
+    );
+    assert!(host.entry("http-route/test/api-labels").is_null());
+    assert!(host.problems("test/api").contains("the project live"));
+    host.run(&[]).await;
+    assert_eq!(host.entry("service-defaults/api")["Protocol"], "http");
+    host.run(&["dev/api", &api[1]]).await;
+    assert_eq!(host.entry("service-defaults/api")["Protocol"], "tcp");
+    let route = host.entry("http-route/test/api-labels");
+    assert_eq!(
+        route["Parents"],
+        json!([{"Name": "edge", "Namespace": "default"}])
+    );
+}

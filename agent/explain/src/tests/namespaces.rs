@@ -1,0 +1,113 @@
+//! Services in namespaces: remedies name them so that the commands work.
+
+use serde_json::{Value, json};
+use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
+
+use super::world::TestWorld;
+use crate::remedy::change_entry;
+use crate::{ClusterFacts, DnsFacts, Explanation, explain_dns, explain_health};
+
+/// `shop/web` calls `shop/cart`, beside the services in `default`.
+fn shop() -> TestWorld {
+    let mut world = TestWorld::healthy();
+    let upstreams = json!([{"DestinationName": "shop/cart", "LocalBindPort": 5000}]);
+    world.register("n4", "shop/web", upstreams);
+    world.register("n5", "shop/cart", json!([]));
+    (world.caller, world.destination) = ("shop/web", "shop/cart");
+    world
+}
+
+#[track_caller]
+fn check(explanation: &Explanation, text: &str, remedy: &str) {
+    let cause = explanation.cause().unwrap();
+    assert!(
+        cause.text.contains(text) && cause.remedy.contains(remedy),
+        "{cause:#?}"
+    );
+}
+
+#[test]
+fn a_call_into_another_namespace_needs_an_upstream_and_an_intention_for_it() {
+    let mut world = shop();
+    world.destination = "db";
+    check(
+        &world.explain_call(),
+        "has no upstream db",
+        r#"destination_name = "db", destination_namespace = "default""#,
+    );
+    world.proxy(
+        "shop/web-proxy",
+        "Upstreams",
+        json!([{"DestinationName": "db", "LocalBindPort": 5000}]),
+    );
+    let remedy = "weft intention create -allow shop/web default/db";
+    world.entry(json!({"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "*", "Action": "deny"}]}));
+    check(
+        &world.explain_call(),
+        "* => db also denies callers of other namespaces",
+        remedy,
+    );
+    world.denies = true;
+    world.entry(json!({"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Action": "allow"}]}));
+    check(
+        &world.explain_call(),
+        "the one for web is about the namespace default",
+        remedy,
+    );
+}
+
+#[test]
+fn a_name_in_another_namespace_is_suggested_only_to_its_readers() {
+    shop().with_facts(|cluster| {
+        check(
+            &explain_health(cluster, "cart"),
+            "Similar names: shop/cart",
+            "weft explain health shop/cart",
+        );
+        let dns = |name| {
+            explain_dns(&DnsFacts {
+                cluster: *cluster,
+                name,
+                record_type: "",
+                domains: &["consul".to_owned()],
+                datacenters: &[],
+                only_passing: false,
+            })
+        };
+        check(
+            &dns("cart.service.consul"),
+            "shop/cart",
+            " cart.service.shop.ns.consul",
+        );
+        check(
+            &dns("v2.cart.service.shop.ns.consul"),
+            "tag v2",
+            " v1.cart.service.shop.ns.consul",
+        );
+        let outsider = ClusterFacts {
+            shows_service: &|name| !name.starts_with("shop/"),
+            ..*cluster
+        };
+        assert!(!format!("{:?}", explain_health(&outsider, "cart")).contains("shop"));
+    });
+}
+
+#[test]
+fn an_entry_in_a_command_has_consuls_form() {
+    let command = shop().with_facts(|cluster| {
+        change_entry(
+            cluster.reader,
+            Kind::ServiceIntentions,
+            "shop/cart",
+            |entry| {
+                entry["Sources"] = json!([{"Name": "web", "Action": "allow"}]);
+            },
+        )
+    });
+    let entry: Value = serde_json::from_str(command.split('\'').nth(1).unwrap()).unwrap();
+    assert_eq!(
+        [&entry["Namespace"], &entry["Sources"][0]["Namespace"]],
+        ["shop", "default"]
+    );
+    assert_eq!(ParsedConfigEntry::parse(&entry).unwrap().name, "shop/cart");
+}

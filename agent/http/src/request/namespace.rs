@@ -1,0 +1,226 @@
+//! The namespace of a request: `ns` or `X-Consul-Namespace`.
+//!
+//! Owns: which routes accept one, and how it applies to the name in their path.
+//! Never: refuses a request for lack of a permission.
+//! Source: Consul HTTP API, "Methods to specify namespace".
+
+use std::borrow::Cow;
+
+use http::{HeaderMap, Method};
+use weft_catalog::acl::{AclAccess, AclResource};
+use weft_proto::service_name::{
+    DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default, key_in, parse_namespace, qualified,
+};
+
+use super::call::ApiCall;
+use super::error::ApiError;
+use super::options::refuse_enterprise_scope;
+use super::query::QueryString;
+use crate::route::ApiRoute;
+
+const PARAMETER: &str = "ns";
+const HEADER: &str = "X-Consul-Namespace";
+
+/// How a route uses the namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NamespaceUse {
+    /// The path ends in the name or id of something in the catalog. In `default`, it may contain a slash.
+    CatalogName,
+    /// The path ends in the name of a service of the mesh, which may be written as `shop/db`.
+    MeshName,
+    /// It applies to names in the body or in parameters.
+    Content,
+    /// It selects rows, and may be `*`.
+    List,
+}
+
+impl NamespaceUse {
+    /// `None`: the route is about what exists only in `default`, such as nodes, keys, sessions and tokens.
+    fn of(route: &ApiRoute) -> Option<Self> {
+        Some(match route.path {
+            "/v1/agent/check/deregister/"
+            | "/v1/agent/check/fail/"
+            | "/v1/agent/check/pass/"
+            | "/v1/agent/check/update/"
+            | "/v1/agent/check/warn/"
+            | "/v1/agent/connect/proxies/config/"
+            | "/v1/agent/connect/proxies/hold/"
+            | "/v1/agent/connect/proxies/plan/"
+            | "/v1/agent/explain/health/"
+            | "/v1/agent/health/service/id/"
+            | "/v1/agent/health/service/name/"
+            | "/v1/agent/service/"
+            | "/v1/agent/service/deregister/"
+            | "/v1/agent/service/maintenance/"
+            | "/v1/catalog/connect/"
+            | "/v1/catalog/service/"
+            | "/v1/health/checks/"
+            | "/v1/health/connect/"
+            | "/v1/health/ingress/"
+            | "/v1/health/service/" => Self::CatalogName,
+            "/v1/acme/renew/"
+            | "/v1/agent/connect/ca/leaf/"
+            | "/v1/catalog/gateway-services/"
+            | "/v1/discovery-chain/"
+            | "/v1/internal/connect/ca/key/"
+            | "/v1/internal/connect/ca/sign/"
+            | "/v1/internal/ui/chain/"
+            | "/v1/internal/ui/gateway-intentions/"
+            | "/v1/internal/ui/gateway-services-nodes/"
+            | "/v1/internal/ui/service-topology/"
+            | "/v1/operator/ca/cut-off/" => Self::MeshName,
+            path if path.starts_with("/v1/canary/") => Self::MeshName,
+            "/v1/connect/intentions" if route.method != Method::GET => Self::Content,
+            "/v1/agent/check/register"
+            | "/v1/agent/connect/authorize"
+            | "/v1/agent/explain/call"
+            | "/v1/agent/service/register"
+            | "/v1/catalog/deregister"
+            | "/v1/catalog/register"
+            | "/v1/config"
+            | "/v1/txn/config" => Self::Content,
+            path if path.starts_with("/v1/connect/intentions/") => Self::Content,
+            "/v1/acme/certificates"
+            | "/v1/agent/checks"
+            | "/v1/agent/connect/edges"
+            | "/v1/agent/connect/proxies"
+            | "/v1/agent/services"
+            | "/v1/canaries"
+            | "/v1/catalog/node/"
+            | "/v1/catalog/node-services/"
+            | "/v1/catalog/services"
+            | "/v1/config/"
+            | "/v1/connect/intentions"
+            | "/v1/exported-services"
+            | "/v1/health/node/"
+            | "/v1/health/state/"
+            | "/v1/imported-services" => Self::List,
+            path if path.starts_with("/v1/internal/ui/") => Self::List,
+            // The same in all namespaces. A client that is set up for one sends it with every request.
+            "/v1/agent/connect/ca/roots"
+            | "/v1/agent/explain/dns/"
+            | "/v1/agent/explain/request/"
+            | "/v1/agent/self"
+            | "/v1/catalog/datacenters"
+            | "/v1/connect/ca/roots"
+            | "/v1/namespace"
+            | "/v1/namespace/"
+            | "/v1/namespaces"
+            | "/v1/status/leader"
+            | "/v1/status/peers" => Self::List,
+            _ => return None,
+        })
+    }
+}
+
+/// The namespace that a request names, in lower case; `None`: it names none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RequestedNamespace(Option<Box<str>>);
+
+impl RequestedNamespace {
+    /// `headers`: `None` if the request has none of Consul's. The parameter takes precedence.
+    pub(crate) fn parse(
+        route: &ApiRoute,
+        query: &QueryString,
+        headers: Option<&HeaderMap>,
+    ) -> Result<Self, ApiError> {
+        let header = headers.and_then(|headers| headers.get(HEADER));
+        let header = header.map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let parameter = query.get(PARAMETER).filter(|text| !text.is_empty());
+        let Some(text) = parameter
+            .or(header.as_deref())
+            .filter(|text| !text.is_empty())
+        else {
+            return Ok(Self(None));
+        };
+        match NamespaceUse::of(route) {
+            None => {
+                let what = "Namespaces are";
+                refuse_enterprise_scope(header.as_deref(), ("header", HEADER), what)?;
+                refuse_enterprise_scope(parameter, ("query parameter", PARAMETER), what)?;
+            }
+            Some(NamespaceUse::List) if text == WILDCARD => {}
+            Some(_) if text == WILDCARD => return Err(only_in_lists()),
+            Some(_) => _ = parse_namespace(text).map_err(|error| invalid(&error))?,
+        }
+        Ok(Self(Some(text.to_ascii_lowercase().into())))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        self.0.as_deref().unwrap_or(DEFAULT_NAMESPACE)
+    }
+
+    /// The key of the name or id at the end of a route's path.
+    pub(crate) fn path_key<'a>(&self, route: &ApiRoute, name: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
+        let is_plain = is_default(self.as_str()) && !name.contains(&b'/');
+        let text = (!is_plain && !name.is_empty()).then(|| str::from_utf8(&name).ok());
+        let key = text
+            .flatten()
+            .and_then(|text| match NamespaceUse::of(route)? {
+                NamespaceUse::CatalogName => Some(key_in(self.as_str(), text)),
+                NamespaceUse::MeshName => {
+                    Some(ServiceName::parse_in(self.as_str(), text).to_string())
+                }
+                NamespaceUse::Content | NamespaceUse::List => None,
+            });
+        key.map_or(name, |key| Cow::Owned(key.into_bytes()))
+    }
+}
+
+/// Whether the caller may know of what is in the namespace of `name`.
+pub(crate) fn may_see_namespace(call: &ApiCall, name: ServiceName<'_>) -> bool {
+    let token = call.guard.authorizer();
+    name.is_in_default()
+        || token.allows_any_in(name.namespace(), AclResource::Service, AclAccess::Read)
+}
+
+pub(crate) fn invalid(why: &impl ToString) -> ApiError {
+    ApiError::bad_request("namespace.invalid", why.to_string())
+}
+
+pub(crate) fn only_in_lists() -> ApiError {
+    invalid(&"the namespace * is only for lists: name one namespace")
+}
+
+impl ApiCall {
+    /// The namespace of the request: `default` unless it names another, or `*`.
+    pub(crate) fn namespace(&self) -> &str {
+        self.requested_namespace.as_str()
+    }
+
+    /// The key of a service of the mesh that a parameter or the body names. Without a namespace, it is in the request's.
+    pub(crate) fn service_key(&self, text: &str) -> String {
+        let own = Some(self.namespace()).filter(|own| *own != WILDCARD && !text.is_empty());
+        ServiceName::parse_in(own.unwrap_or_default(), text).to_string()
+    }
+
+    /// Whether a list has the rows with this name.
+    pub(crate) fn lists(&self, name: ServiceName<'_>) -> bool {
+        name.is_in(self.namespace())
+    }
+
+    /// Whether a list of weft's own has the row with this key. It has all namespaces, unless the request selects one of
+    /// them other than `default`.
+    pub(crate) fn lists_unless_other(&self, key: &str) -> bool {
+        is_default(self.namespace()) || self.lists(ServiceName::parse(key))
+    }
+
+    /// The text by which a map has a name or id with this key. Only keys are unique among all namespaces.
+    pub(crate) fn listed_name<'a>(&'a self, key: &'a str) -> &'a str {
+        ServiceName::from_key(self.namespace(), key).name()
+    }
+
+    /// The name by which ACL rules decide about a key from the request. `shop/db` in `default` is the `db` of that
+    /// namespace if it exists, and otherwise a name with a slash. Only servers know which exist.
+    pub(crate) fn qualified_name<'a>(&self, key: &'a str) -> Cow<'a, str> {
+        if !key.contains('/') || !is_default(self.namespace()) {
+            return Cow::Borrowed(key);
+        }
+        let read = ServiceName::parse(key);
+        let exists = |namespace| self.api.deps.backend.state().has_namespace(namespace);
+        match !read.is_in_default() && (read.namespace() == WILDCARD || exists(read.namespace())) {
+            true => Cow::Borrowed(key),
+            false => qualified(DEFAULT_NAMESPACE, key),
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Intentions between namespaces.
+
+use proptest::prelude::*;
+
+use super::requests::RequestRules;
+use super::*;
+use crate::config_entry::ConfigEntryError;
+use crate::config_entry::intentions::{HttpPermission, JwtProviderReference};
+use crate::request_conditions::RequestAttributes;
+
+/// Source, destination, and `allow`, `deny`, `get` (a permission) or `token` (allows, and the entry requires a token).
+type Intention<'a> = (&'a str, &'a str, &'a str);
+
+fn entry(name: &str, all: &[Intention<'_>]) -> Result<ParsedConfigEntry, ConfigEntryError> {
+    let mut body = ServiceIntentionsEntry::default();
+    for (source, _, action) in all.iter().filter(|intention| intention.1 == name) {
+        let caller = CallingService::from_label(source);
+        let mut source = IntentionSource {
+            name: caller.service.to_owned(),
+            peer: caller.peer.to_owned(),
+            ..IntentionSource::default()
+        };
+        match *action {
+            "get" => source.permissions.push(IntentionPermission {
+                action: "allow".to_owned(),
+                http: Some(HttpPermission {
+                    methods: vec!["GET".to_owned()],
+                    ..HttpPermission::default()
+                }),
+                jwt: None,
+            }),
+            "token" => {
+                let providers = vec![JwtProviderReference {
+                    name: "corp".to_owned(),
+                    verify_claims: Vec::new(),
+                }];
+                (source.action, body.jwt) =
+                    ("allow".to_owned(), Some(JwtRequirement { providers }));
+            }
+            action => source.action = action.to_owned(),
+        }
+        body.sources.push(source);
+    }
+    ParsedConfigEntry::checked(
+        Kind::ServiceIntentions,
+        name.to_owned(),
+        ConfigEntryBody::Intentions(body),
+    )
+}
+
+/// The decisions about a connection and about a request.
+fn decisions(
+    entries: IntentionEntries<'_>,
+    caller: &str,
+    default: DefaultPolicy,
+) -> [IntentionDecision; 2] {
+    let caller = CallingService::from_label(caller);
+    let request = RequestAttributes {
+        method: "GET",
+        path: "/",
+        query: "",
+        field: &|_| Vec::new(),
+    };
+    [
+        decide(entries, caller, default, 0),
+        RequestRules::new(entries).decide(caller, &request, default, 0),
+    ]
+}
+
+fn call(
+    all: &[Intention<'_>],
+    caller: &str,
+    destination: &str,
+    default: DefaultPolicy,
+) -> [IntentionDecision; 2] {
+    let entries = entry_names(destination).map(|name| entry(&name, all).ok());
+    decisions(entries.each_ref().map(Option::as_ref), caller, default)
+}
+
+#[test]
+fn the_precedence_is_that_of_consul() {
+    let pairs = entry_names("shop/db").into_iter().flat_map(|destination| {
+        entry_names("mail/web").map(|source| (source, destination.clone()))
+    });
+    let pairs: Vec<_> = pairs.collect();
+    let all: Vec<_> = pairs
+        .iter()
+        .map(|(from, to)| (&**from, &**to, "allow"))
+        .collect();
+    for (at, expected) in (1..=9).rev().enumerate() {
+        for decision in call(&all[at..], "mail/web", "shop/db", DefaultPolicy::Deny) {
+            assert_eq!(decision.matched.unwrap().precedence, expected);
+        }
+    }
+}
+
+#[test]
+fn a_wildcard_allows_its_own_namespace_and_denies_all() {
+    let closed = ("*", "db", "deny");
+    let cases: &[(&[Intention<'_>], &str, &str, &str)] = &[
+        (&[("web", "db", "allow")], "shop/web", "db", "default_allow"),
+        (&[("web", "db", "deny")], "web", "shop/db", "default_allow"),
+        (&[("*", "db", "allow")], "shop/web", "db", "default_allow"),
+        (&[("*", "*", "deny")], "web", "shop/db", "default_allow"),
+        (&[("shop/*", "db", "allow")], "shop/WEB", "db", "allow"),
+        (
+            &[("shop/*", "db", "deny")],
+            "mail/web",
+            "db",
+            "default_allow",
+        ),
+        (&[("*/*", "*/*", "deny")], "web", "db", "deny"),
+        (&[closed], "shop/web", "db", "deny"),
+        (&[("*", "*", "deny")], "shop/web", "db", "deny"),
+        (&[("*", "db", "get")], "shop/web", "db", "deny"),
+        (&[("*", "db", "token")], "shop/web", "db", "deny"),
+        (&[("shop/*", "shop/*", "deny")], "web", "shop/db", "deny"),
+        (
+            &[closed, ("shop/*", "db", "allow")],
+            "shop/web",
+            "db",
+            "allow",
+        ),
+        (&[closed, ("*/*", "db", "allow")], "shop/web", "db", "allow"),
+        (
+            &[closed, ("shop/web", "*", "allow")],
+            "shop/web",
+            "db",
+            "deny",
+        ),
+        (&[closed], "shop/web.east.peer", "db", "default_allow"),
+        (
+            &[("*.east.peer", "db", "deny")],
+            "shop/web.east.peer",
+            "db",
+            "deny",
+        ),
+        (&[("web", "*/*", "token")], "mail/web", "shop/db", "jwt"),
+    ];
+    for (all, caller, destination, expected) in cases {
+        for decision in call(all, caller, destination, DefaultPolicy::Allow) {
+            assert_eq!(
+                decision.reason,
+                format!("intention.{expected}"),
+                "{caller} => {destination}: {all:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_wildcard_is_a_whole_name_and_no_name_follows_one() {
+    for name in ["*/web", "sh*/web", "shop/w*", "shop/*/*"] {
+        assert!(entry("db", &[(name, "db", "allow")]).is_err(), "{name}");
+        assert!(entry(name, &[("web", name, "allow")]).is_err(), "{name}");
+    }
+}
+
+const NAMES: [&str; 10] = [
+    "web", "db", "*", "shop/web", "shop/db", "shop/*", "mail/web", "mail/db", "mail/*", "*/*",
+];
+
+fn some_intentions() -> impl Strategy<Value = Vec<Intention<'static>>> {
+    let name = || prop::sample::select(&NAMES[..]);
+    let action = prop::sample::select(&["allow", "deny", "get", "token"][..]);
+    let all = prop::collection::btree_map((name(), name()), action, 0..30);
+    all.prop_map(|all| {
+        all.into_iter()
+            .map(|((from, to), action)| (from, to, action))
+            .collect()
+    })
+}
+
+fn some_policy() -> impl Strategy<Value = DefaultPolicy> {
+    prop::sample::select(&[DefaultPolicy::Allow, DefaultPolicy::Deny][..])
+}
+
+proptest! {
+    #[test]
+    fn intentions_of_a_namespace_change_no_decision_outside_it(
+        all in some_intentions(),
+        namespace in prop::sample::select(&["default", "shop"][..]),
+        default in some_policy(),
+    ) {
+        let is_inside = |name: &str| ServiceName::parse(name).namespace() == namespace;
+        // A token is required by the whole entry of the destination, whatever the source is.
+        let is_about = |(from, to, action): &Intention<'_>| is_inside(to) || (is_inside(from) && *action != "token");
+        let others: Vec<_> = all.iter().copied().filter(|one| !is_about(one)).collect();
+        let outside = NAMES.into_iter().filter(|name| !is_inside(name) && !is_wildcard(name));
+        for (caller, destination) in outside.clone().zip(outside.cycle().skip(all.len())) {
+            prop_assert_eq!(call(&all, caller, destination, default), call(&others, caller, destination, default));
+        }
+    }
+
+    #[test]
+    fn an_entry_without_namespaces_decides_the_same_about_default(all in some_intentions(), default in some_policy()) {
+        let whole = ["db", "*", ""].map(|name| entry(name, &all).ok().map(Arc::new));
+        let rest = whole.each_ref().map(|entry| without_namespaces(entry.as_ref()?));
+        for entry in rest.iter().flatten() {
+            prop_assert!(!entry.json().contains('/'), "{}", entry.json());
+        }
+        for caller in ["web", "other"] {
+            let [whole, rest] = [&whole, &rest].map(|entries| {
+                decisions(entries.each_ref().map(Option::as_deref), caller, default).map(|decision| decision.reason)
+            });
+            prop_assert_eq!(whole, rest);
+        }
+    }
+}

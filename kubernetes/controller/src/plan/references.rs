@@ -1,0 +1,363 @@
+//! What a name in a resource or an annotation means. This runs when all names are placed.
+//!
+//! Owns: the rule that a name without a namespace is that of the own Kubernetes namespace, or else a machine's in `default`.
+//! Never: lets it mean a workload of another namespace, cluster or Compose project. A reference takes no name.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default, key_in};
+
+use super::{ClusterPlanner, ObjectReference, ObjectWarning, WantedEntry};
+use crate::weft_api::text;
+
+/// The references in config entries: the kind, the path to the object, and its field with the name. A path passes through lists, and `*`
+/// is any key.
+const REFERENCES: [(&str, &str, &str); 17] = [
+    ("service-intentions", "sources", "name"),
+    ("service-router", "routes destination", "service"),
+    ("service-router", "routes destination mirror", "service"),
+    ("service-splitter", "splits", "service"),
+    ("service-resolver", "redirect", "service"),
+    ("service-resolver", "failover *", "service"),
+    ("service-resolver", "failover * targets", "service"),
+    ("service-defaults", "upstreamconfig overrides", "name"),
+    ("service-defaults", AUTHORIZER, "name"),
+    ("proxy-defaults", AUTHORIZER, "name"),
+    ("exported-services", "services", "name"),
+    ("terminating-gateway", "services", "name"),
+    ("ingress-gateway", "listeners services", "name"),
+    ("api-gateway", "listeners tls certificates", "name"),
+    ("http-route", "parents", "name"),
+    ("http-route", "rules services", "name"),
+    ("http-route", "rules filters requestmirrors", "service"),
+];
+const AUTHORIZER: &str = "envoyextensions arguments config * target service";
+/// A pod without a service account of its own calls as this, followed by its namespace.
+pub(super) const DEFAULT_ACCOUNT_PREFIX: &str = "default-";
+
+/// A name as a user has written it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct WrittenName<'a> {
+    /// `db`, `shop/db` or `*`.
+    pub(super) name: &'a str,
+    /// Empty: it is not given.
+    pub(super) namespace: &'a str,
+    pub(super) peer: &'a str,
+    pub(super) datacenter: &'a str,
+}
+
+impl<'a> WrittenName<'a> {
+    /// The namespace, which is empty if it is not given, and the name.
+    pub(super) fn parts(self) -> (&'a str, &'a str) {
+        let parsed = ServiceName::parse(self.name);
+        match parsed.name() == self.name {
+            true => (self.namespace, self.name),
+            false => (parsed.namespace(), parsed.name()),
+        }
+    }
+}
+
+impl ClusterPlanner<'_> {
+    /// The key that a name in the object `origin` means.
+    pub(super) fn resolve(&mut self, origin: &ObjectReference, written: WrittenName<'_>) -> String {
+        let (own, (given, name)) = (origin.namespace.as_str(), written.parts());
+        let is_remote = !written.peer.is_empty()
+            || !["", self.options.datacenter.as_str()].contains(&written.datacenter);
+        if !given.is_empty() {
+            return match self.kubernetes_namespace(given).filter(|_| !is_remote) {
+                Some(namespace) => self.key_of(&namespace, name),
+                None => key_in(given, name),
+            };
+        }
+        if own == self.options.namespace {
+            return name.to_owned();
+        }
+        if is_remote {
+            // The owners of names elsewhere are not known. A datacenter is expected to have the same placement.
+            let is_placed =
+                || written.peer.is_empty() && self.placed(own, name).is_some_and(|key| key != name);
+            return match self.is_mirrored(own) || is_placed() {
+                true => key_in(&self.claim_weft_namespace(own), name),
+                false => name.to_owned(),
+            };
+        }
+        self.resolve_in_own(origin, &name.to_lowercase())
+    }
+
+    fn resolve_in_own(&mut self, origin: &ObjectReference, name: &str) -> String {
+        let own = origin.namespace.as_str();
+        let account = format!("{DEFAULT_ACCOUNT_PREFIX}{own}");
+        if let Some(key) = self.own_key(own, name) {
+            return key;
+        }
+        if self.owners.has_namespaces && name == "default" && !self.is_of_machine(name) {
+            return self.resolve_in_own(origin, &account);
+        }
+        // `default-shop` names its namespace.
+        if let Some(other) = name.strip_prefix(DEFAULT_ACCOUNT_PREFIX)
+            && other != own
+            && self.namespaces.contains_key(other)
+        {
+            return self.key_of(other, name);
+        }
+        self.depends_on_outside();
+        if !self.is_of_workload(name) && (!self.is_mirrored(own) || self.is_of_machine(name)) {
+            return name.to_owned();
+        }
+        if let Some(holder) = self.holder(name).filter(|_| !self.is_mirrored(own)) {
+            let means = match self.owners.has_namespaces {
+                true => "means",
+                false => "will, from cluster version 6 on, mean",
+            };
+            self.plan.warnings.insert(ObjectWarning {
+                object: origin.clone(),
+                reason: "OtherNamespace",
+                message: format!(
+                    "{name} {means} the {name} of this namespace, not that of {holder}; for that one, add the namespace {DEFAULT_NAMESPACE}"
+                ),
+            });
+        }
+        self.key_of(own, name)
+    }
+
+    const fn depends_on_outside(&mut self) {
+        self.plan.depends_on_outside |= self.owners.has_namespaces;
+    }
+
+    /// The Kubernetes namespace that a reference names. `default` is weft's.
+    pub(super) fn kubernetes_namespace(&self, given: &str) -> Option<String> {
+        let name = match self.weft_namespace(DEFAULT_NAMESPACE) == given {
+            true => DEFAULT_NAMESPACE,
+            false => given,
+        };
+        (self.owners.has_namespaces && !is_default(given) && self.namespaces.contains_key(name))
+            .then(|| name.to_owned())
+    }
+
+    /// The key of a name that the Kubernetes namespace has. It may be written with or without its suffix.
+    pub(super) fn own_key(&self, namespace: &str, name: &str) -> Option<String> {
+        let as_written = self.placed(namespace, name);
+        let used = self.used_names.get(namespace);
+        let is_used = |key: &String| used.is_some_and(|used| used.contains(key));
+        match !self.owners.has_namespaces || as_written.as_ref().is_some_and(is_used) {
+            true => as_written,
+            false => (self.placed(namespace, &self.with_suffix(namespace, name))).or(as_written),
+        }
+    }
+
+    /// A key that only the Kubernetes namespace can have, also if it does not use the name yet.
+    fn key_of(&mut self, namespace: &str, name: &str) -> String {
+        if !self.owners.has_namespaces {
+            return name.to_owned();
+        }
+        let account = format!("{DEFAULT_ACCOUNT_PREFIX}{namespace}");
+        let meant = if name == "default" { &account } else { name };
+        (self.own_key(namespace, name))
+            .or_else(|| self.own_key(namespace, meant))
+            .unwrap_or_else(|| key_in(&self.claim_weft_namespace(namespace), meant))
+    }
+
+    /// Whether pods or containers of a project have this name in `default`.
+    fn is_of_workload(&self, name: &str) -> bool {
+        self.owners.namespaces.contains_key(name) || self.owners.outside.of_projects.contains(name)
+    }
+
+    pub(super) fn is_of_machine(&self, name: &str) -> bool {
+        (self.owners.outside.all.contains(name) || self.declared_outside.contains(name))
+            && !self.is_of_workload(name)
+    }
+
+    /// The keys for `*` in a Kubernetes namespace. Its names in `default` have to be listed.
+    fn all_of(&mut self, namespace: &str) -> Vec<String> {
+        let own = self.owner(namespace);
+        let owned = (self.owners.namespaces.iter())
+            .filter(|(_, owner)| **owner == own && !self.is_mirrored(namespace))
+            .map(|(key, _)| key);
+        let keys: BTreeSet<_> = owned
+            .chain(self.used_names.get(namespace).into_iter().flatten())
+            .filter(|key| ServiceName::parse(key).is_in_default())
+            .collect();
+        let mut keys: Vec<_> = keys.into_iter().cloned().collect();
+        if keys.is_empty() || self.existing_weft_namespace(namespace).is_some() {
+            keys.push(key_in(&self.claim_weft_namespace(namespace), WILDCARD));
+        }
+        keys
+    }
+
+    /// The keys for a `*` without a namespace. Unless the namespace is mirrored, it includes the machines in `default`.
+    fn all_of_own(&mut self, own: &str, is_denial: bool) -> Vec<String> {
+        if self.is_mirrored(own) {
+            return self.all_of(own);
+        }
+        self.depends_on_outside();
+        let (owner, owners) = (self.owner(own), &self.owners);
+        let is_alone = owners.outside.of_projects.is_empty()
+            && (owners.namespaces.iter())
+                .all(|(key, other)| *other == owner || !ServiceName::parse(key).is_in_default());
+        if is_alone || is_denial {
+            let mut keys = vec![WILDCARD.to_owned()];
+            keys.extend((self.existing_weft_namespace(own)).map(|name| key_in(&name, WILDCARD)));
+            return keys;
+        }
+        let machines = owners.outside.all.iter().filter(|name| {
+            self.is_of_machine(name)
+                && !name.ends_with("-sidecar-proxy")
+                && !name.contains(['/', '*'])
+        });
+        let machines: Vec<_> = machines.cloned().collect();
+        [self.all_of(own), machines].concat()
+    }
+
+    /// Rewrites the references of all entries, so that the servers read them as they are meant.
+    pub(super) fn resolve_entries(&mut self) {
+        let mut entries = std::mem::take(&mut self.plan.entries);
+        for ((kind, key), wanted) in &mut entries {
+            let entry = ServiceName::parse(key);
+            for (_, path, field) in REFERENCES.iter().filter(|(own, ..)| own == kind) {
+                let path: Vec<_> = path.split(' ').collect();
+                let is_written = wanted.origin.is_resource();
+                if is_written && matches!(kind.as_str(), "service-intentions" | "exported-services")
+                {
+                    self.expand_wildcards(wanted, entry, path[0]);
+                }
+                let origin = &wanted.origin;
+                visit(&mut wanted.entry, &path, &mut |object| {
+                    let key = match is_written {
+                        true => self.resolve_object(origin, entry, object, field),
+                        false => Some(field_text(object, field).to_owned()),
+                    };
+                    if let Some(key) =
+                        key.filter(|key| !key.is_empty() && self.owners.has_namespaces)
+                    {
+                        object.retain(|name, _| !is_field(name, "namespace"));
+                        let name = object.keys().find(|name| is_field(name, field)).cloned();
+                        let name = name.unwrap_or_else(|| (*field).to_owned());
+                        object.insert(name, reference(entry, &key).into());
+                    }
+                });
+            }
+        }
+        self.plan.entries = entries;
+    }
+
+    /// `None`: the object stays as it is, because it means the entry's own service.
+    fn resolve_object(
+        &mut self,
+        origin: &ObjectReference,
+        entry: ServiceName<'_>,
+        object: &Map<String, Value>,
+        field: &str,
+    ) -> Option<String> {
+        let written = written_name(object, field);
+        match (written.name, written.namespace) {
+            ("", "") => None,
+            ("", _) if field != "service" => None,
+            ("", _) => {
+                let name = entry.name();
+                Some(self.resolve(origin, WrittenName { name, ..written }))
+            }
+            (WILDCARD, "") if !self.owners.has_namespaces => None,
+            _ => Some(self.resolve(origin, written)),
+        }
+    }
+
+    /// Replaces each `*` of a Kubernetes namespace in the entry's `list` by the names that it stands for.
+    fn expand_wildcards(&mut self, wanted: &mut WantedEntry, entry: ServiceName<'_>, list: &str) {
+        let origin = &wanted.origin;
+        let mut fields = wanted.entry.as_object_mut().into_iter().flatten();
+        let Some((_, Value::Array(items))) =
+            fields.find(|(name, _)| is_field(name, list) && self.owners.has_namespaces)
+        else {
+            return;
+        };
+        let (mut listed, mut expanded, mut denial) = (BTreeSet::new(), Vec::new(), None);
+        items.retain(|item| {
+            let Some(object) = item.as_object() else {
+                return true;
+            };
+            let (written, action) = (written_name(object, "name"), field_text(object, "action"));
+            let keys = match written.parts() {
+                _ if !written.peer.is_empty() => return true,
+                ("", WILDCARD) if origin.namespace != self.options.namespace => {
+                    // It must still refuse all other callers. The servers do that only for the `*` of the entry's namespace.
+                    if action != "allow" {
+                        let all = entry.sibling(WILDCARD).key().into_owned();
+                        denial = Some((all, json!({"action": "deny"})));
+                    }
+                    Some(self.all_of_own(&origin.namespace, action == "deny"))
+                }
+                ("", WILDCARD) => None,
+                (given, WILDCARD) => {
+                    (self.kubernetes_namespace(given)).map(|own| self.all_of(&own))
+                }
+                _ => None,
+            };
+            let Some(keys) = keys else {
+                listed.insert(self.resolve(origin, written));
+                return true;
+            };
+            let mut rest = object.clone();
+            rest.retain(|name, _| !is_field(name, "name") && !is_field(name, "namespace"));
+            expanded.extend(
+                keys.into_iter()
+                    .map(|key| (key, Value::Object(rest.clone()))),
+            );
+            false
+        });
+        // A name that is listed by itself comes before a wildcard.
+        for (key, mut item) in expanded.into_iter().chain(denial) {
+            let name = ServiceName::parse(&key);
+            item["name"] = format!("{}/{}", name.namespace(), name.name()).into();
+            items.extend(listed.insert(key).then_some(item));
+        }
+    }
+}
+
+/// How an entry names the service with this key.
+fn reference(entry: ServiceName<'_>, key: &str) -> String {
+    match ServiceName::parse(key).is_in_default() && !entry.is_in_default() {
+        true => format!("{DEFAULT_NAMESPACE}/{key}"),
+        false => key.to_owned(),
+    }
+}
+
+fn written_name<'a>(object: &'a Map<String, Value>, field: &str) -> WrittenName<'a> {
+    let datacenters = object
+        .iter()
+        .find(|(name, _)| is_field(name, "datacenters"));
+    WrittenName {
+        name: field_text(object, field),
+        namespace: field_text(object, "namespace"),
+        peer: field_text(object, "peer"),
+        datacenter: datacenters
+            .and_then(|(_, list)| list[0].as_str())
+            .unwrap_or_else(|| field_text(object, "datacenter")),
+    }
+}
+
+/// The servers read the names of fields in any case, with or without underscores.
+pub(super) fn is_field(written: &str, field: &str) -> bool {
+    let letters = written.bytes().filter(|byte| *byte != b'_');
+    letters
+        .map(|byte| byte.to_ascii_lowercase())
+        .eq(field.bytes())
+}
+
+pub(super) fn field_text<'a>(object: &'a Map<String, Value>, field: &str) -> &'a str {
+    let found = object.iter().find(|(name, _)| is_field(name, field));
+    found.map_or("", |(_, value)| text(value))
+}
+
+/// Calls `each` for the objects at `path`.
+fn visit(value: &mut Value, path: &[&str], each: &mut dyn FnMut(&mut Map<String, Value>)) {
+    match (value, path) {
+        (Value::Array(items), _) => items.iter_mut().for_each(|item| visit(item, path, each)),
+        (Value::Object(object), []) => each(object),
+        (Value::Object(object), [first, rest @ ..]) => object
+            .iter_mut()
+            .filter(|(name, _)| *first == WILDCARD || is_field(name, first))
+            .for_each(|(_, inner)| visit(inner, rest, each)),
+        _ => {}
+    }
+}

@@ -1,0 +1,492 @@
+//! Where names are placed, and what references mean.
+
+use super::*;
+use crate::weft_api::{items, text};
+
+/// `shop` and `mail` have the same Service `db` and account `web`. `shop` was first.
+fn twins(is_mirrored: bool) -> TestCluster {
+    let mut cluster = TestCluster::new();
+    cluster.options.namespaces = is_mirrored;
+    for namespace in ["shop", "mail"] {
+        cluster.pod(&format!("{namespace}/a"), "web", json!({}));
+        cluster.pod(&format!("{namespace}/b"), "default", json!({}));
+        cluster.service(&format!("{namespace}/db"), "default", json!({}));
+    }
+    cluster
+}
+
+impl TestCluster {
+    /// Plans, and stores the owners as the controller does.
+    fn settle(&mut self) -> ClusterPlan {
+        let plan = self.plan();
+        self.owners.namespaces.clone_from(&plan.names);
+        plan
+    }
+
+    /// The sources as the servers get them, for intentions to `db` in `namespace`.
+    fn sources(&mut self, namespace: &str, sources: &[Value]) -> Vec<String> {
+        let spec = json!({"destination": {"name": "db"}, "sources": sources});
+        self.resource("ServiceIntentions", &format!("{namespace}/db"), spec);
+        let plan = self.plan();
+        self.objects.resources.pop();
+        let mut entries = plan.entries.values();
+        let wanted = entries.find(|one| one.origin.kind == "ServiceIntentions");
+        items(&wanted.unwrap().entry["sources"])
+            .map(|source| {
+                assert!(source["namespace"].is_null());
+                let sign = if source["action"] == "deny" { "-" } else { "" };
+                format!("{sign}{}", text(&source["name"]))
+            })
+            .collect()
+    }
+}
+
+fn allow(name: &str) -> Value {
+    json!({"name": name, "action": "allow"})
+}
+
+fn refusal(plan: &ClusterPlan, uid: &str) -> String {
+    text(&plan.statuses[uid].1["conditions"][0]["reason"]).to_owned()
+}
+
+fn entry_keys(plan: &ClusterPlan, kind: &str) -> Vec<String> {
+    let keys = plan.entries.keys().filter(|(own, _)| own == kind);
+    keys.map(|(_, key)| key.clone()).collect()
+}
+
+#[test]
+fn a_taken_name_goes_into_the_namespace_and_stays_there() {
+    let mut cluster = twins(false);
+    let plan = cluster.settle();
+    assert_eq!(names(&plan, "shop-b"), ["default-shop", "db"]);
+    assert_eq!(names(&plan, "mail-b"), ["default-mail", "mail/db"]);
+    assert_eq!(names(&plan, "mail-a"), ["mail/web"]);
+    assert!(plan.warnings.is_empty());
+    assert_eq!(plan.namespaces, ["mail".to_owned()].into());
+    assert_eq!(
+        addresses(&plan, "services/mail")["10.96.0.2"][0]["Service"],
+        "mail/db"
+    );
+    let proxy = &plan.instances[&(
+        "n1-virtual".to_owned(),
+        "mail/b-db-sidecar-proxy".to_owned(),
+    )];
+    let fields = [
+        "/Namespace",
+        "/ID",
+        "/Service",
+        "/Proxy/DestinationServiceName",
+        "/Meta/weft-project",
+    ];
+    assert_eq!(
+        fields.map(|field| proxy.service.pointer(field).unwrap()),
+        [
+            "mail",
+            "b-db-sidecar-proxy",
+            "db-sidecar-proxy",
+            "db",
+            "kubernetes/mail"
+        ]
+    );
+    cluster.objects.pods.reverse();
+    assert_eq!(names(&cluster.settle(), "shop-a"), ["web"]);
+    cluster.objects.namespaces.remove(0);
+    cluster.objects.services.remove(0);
+    assert_eq!(names(&cluster.settle(), "mail-a"), ["mail/web"]);
+    cluster.objects.namespaces.remove(0);
+    cluster.objects.services.remove(0);
+    assert!(cluster.settle().namespaces.is_empty());
+}
+
+#[test]
+fn a_cluster_without_a_taken_name_has_no_namespace() {
+    let mut cluster = TestCluster::new();
+    cluster.pod(
+        "shop/a",
+        "web",
+        annotated("connect-service-upstreams", "ledger:1"),
+    );
+    cluster.service("shop/db", "web", json!({}));
+    assert_eq!(
+        cluster.sources("shop", &["web", "later", "*"].map(allow)),
+        ["web", "later", "*"]
+    );
+    let plan = cluster.plan();
+    assert!(plan.namespaces.is_empty());
+    assert!(
+        plan.instances
+            .values()
+            .all(|one| one.service["Namespace"].is_null())
+    );
+    assert!(
+        plan.keys
+            .values()
+            .all(|value| !value.contains("NamespacedMesh"))
+    );
+}
+
+#[test]
+fn mirroring_keeps_the_pods_of_default_apart_from_machines() {
+    let mut cluster = twins(true);
+    let labelled = json!({"metadata": {"labels": {"weft/mesh": "enabled"}}});
+    for namespace in ["default", "empty"] {
+        cluster
+            .objects
+            .namespaces
+            .push(object(namespace, labelled.clone()));
+    }
+    cluster.pod("default/a", "web", json!({}));
+    cluster.pod("plain/a", "web", json!({}));
+    cluster.service("plain/web", "web", annotated("service-sync", "true"));
+    let plan = cluster.plan();
+    assert_eq!(names(&plan, "shop-b"), ["shop/default-shop", "shop/db"]);
+    assert_eq!(names(&plan, "default-a"), ["kube-default/web"]);
+    assert!(
+        plan.namespaces
+            .iter()
+            .eq(["empty", "kube-default", "mail", "plain", "shop"])
+    );
+    assert!(
+        plan.instances
+            .values()
+            .all(|one| one.service["Namespace"].is_string())
+    );
+    assert!(plan.names.contains_key("plain/web"));
+    assert_eq!(
+        entry_keys(&plan, "service-defaults"),
+        ["mail/db", "shop/db"]
+    );
+    let sources = ["kube-default/web", "default/web"].map(allow);
+    assert_eq!(
+        cluster.sources("shop", &sources),
+        ["kube-default/web", "default/web"]
+    );
+}
+
+#[test]
+fn names_return_when_mirroring_is_turned_off() {
+    let mut cluster = twins(false);
+    let placed = [false, true, false].map(|is_mirrored| {
+        cluster.options.namespaces = is_mirrored;
+        let plan = cluster.settle();
+        cluster.objects.pods.reverse();
+        [names(&plan, "shop-a"), names(&plan, "mail-a")]
+            .concat()
+            .join(" ")
+    });
+    assert_eq!(
+        placed,
+        ["web mail/web", "shop/web mail/web", "web mail/web"]
+    );
+}
+
+#[test]
+fn two_clusters_share_a_namespace_only_if_they_say_so() {
+    let mut cluster = twins(true);
+    let owners = &mut cluster.owners.namespaces;
+    owners.insert("shop/*".to_owned(), "east/shop".to_owned());
+    assert_eq!(names(&cluster.settle(), "shop-a"), ["shop-kubernetes/web"]);
+    cluster.owners.namespaces.remove("shop/*");
+    assert_eq!(names(&cluster.settle(), "shop-a"), ["shop-kubernetes/web"]);
+    cluster.options.shared_names = vec!["shop/*".to_owned()];
+    assert_eq!(names(&cluster.settle(), "shop-a"), ["shop/web"]);
+}
+
+#[test]
+fn an_intention_never_admits_another_namespace_in_any_order_of_starts() {
+    for is_mirrored in [false, true] {
+        for order in [&["mail"][..], &["mail", "shop"], &["shop", "mail"]] {
+            let mut cluster = twins(is_mirrored);
+            let spec =
+                json!({"destination": {"name": "db"}, "sources": [allow("backup"), allow("*")]});
+            cluster.resource("ServiceIntentions", "shop/db", spec);
+            cluster.settle();
+            for namespace in order {
+                cluster.pod(&format!("{namespace}/backup"), "backup", json!({}));
+                cluster.settle();
+            }
+            let (plan, db) = (cluster.plan(), if is_mirrored { "shop/db" } else { "db" });
+            let sources =
+                &plan.entries[&("service-intentions".to_owned(), db.to_owned())].entry["sources"];
+            let admits = |uid| {
+                let caller = &names(&plan, uid)[0];
+                items(sources).any(|one| {
+                    ServiceName::parse(text(&one["name"])).covers(ServiceName::parse(caller))
+                })
+            };
+            assert!(
+                !admits("mail-backup") && !admits("mail-b") && admits("shop-a"),
+                "{sources}"
+            );
+            if order.contains(&"shop") {
+                assert_eq!(sources[0]["name"], names(&plan, "shop-backup")[0]);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_name_leads_on_to_a_machine_and_not_to_a_project() {
+    for (is_mirrored, expected) in [
+        (
+            false,
+            [
+                "ledger",
+                "shop/cache",
+                "later",
+                "default-mail",
+                "default-shop",
+                "shop/inbox",
+                "inbox",
+            ],
+        ),
+        (
+            true,
+            [
+                "default/ledger",
+                "shop/cache",
+                "shop/later",
+                "mail/default-mail",
+                "shop/default-shop",
+                "shop/inbox",
+                "mail/inbox",
+            ],
+        ),
+    ] {
+        let mut cluster = twins(is_mirrored);
+        cluster.pod("mail/c", "inbox", json!({}));
+        cluster.owners.outside = OutsideServices {
+            all: ["ledger", "cache"].map(str::to_owned).into(),
+            of_projects: ["cache".to_owned()].into(),
+        };
+        let mut sources = [
+            "ledger",
+            "cache",
+            "later",
+            "default-mail",
+            "default",
+            "inbox",
+            "inbox",
+        ]
+        .map(allow);
+        sources[6]["namespace"] = "mail".into();
+        assert_eq!(cluster.sources("shop", &sources), expected);
+    }
+}
+
+#[test]
+fn a_wildcard_stands_for_a_namespace_wherever_its_names_are() {
+    let mut cluster = twins(false);
+    cluster.owners.outside.all.insert("ledger".to_owned());
+    let deny = |name: &str| json!({"name": name, "action": "deny"});
+    let rules = json!({"name": "*", "permissions": [{"action": "allow"}]});
+    for (namespace, sources, expected) in [
+        ("shop", vec![allow("mail/*")], "default-mail mail/*"),
+        (
+            "mail",
+            vec![allow("shop/*"), deny("shop/web")],
+            "-default/web default/db default/default-shop",
+        ),
+        ("shop", vec![allow("*")], "db default-shop web ledger"),
+        ("shop", vec![deny("*")], "-*"),
+        ("mail", vec![deny("*")], "-default/* -mail/*"),
+        ("shop", vec![rules], "db default-shop web ledger -*"),
+        ("shop", vec![allow("*/*")], "*/*"),
+        ("weft", vec![allow("*"), allow("web")], "* web"),
+    ] {
+        assert_eq!(cluster.sources(namespace, &sources).join(" "), expected);
+    }
+    assert_eq!(
+        twins(true).sources("shop", &[allow("*"), allow("mail/*")]),
+        ["shop/*", "mail/*"]
+    );
+}
+
+#[test]
+fn a_name_is_found_with_and_without_its_suffix() {
+    let mut cluster = twins(false);
+    cluster.settle();
+    let annotations = &mut Arc::make_mut(&mut cluster.objects.namespaces[1])
+        .metadata
+        .annotations;
+    annotations.insert("weft/name-suffix".to_owned(), "mail".to_owned());
+    let sources = ["web", "db-mail", "default-mail"].map(allow);
+    assert_eq!(
+        cluster.sources("mail", &sources),
+        ["web-mail", "db-mail", "default-mail-mail"]
+    );
+}
+
+#[test]
+fn upstreams_and_routes_lead_to_the_own_service() {
+    let mut cluster = twins(false);
+    cluster.pod("shop/c", "cart", json!({}));
+    let upstreams = "db:1, cart:2, db.shop:3, db.svc.default.ns:4, shop/cart:5, db:6:dc2, db.svc.west.peer:7, db.svc.shop.ns.west.peer:8";
+    cluster.pod(
+        "mail/c",
+        "caller",
+        annotated("connect-service-upstreams", upstreams),
+    );
+    let targets = json!([{"service": "web"}, {"namespace": "shop"}, {"datacenter": "dc2"}]);
+    cluster.resource(
+        "ServiceResolver",
+        "mail/db",
+        json!({"failover": {"*": {"targets": targets}}}),
+    );
+    let plan = cluster.plan();
+    let called = mesh(&plan, "mail-c").unwrap();
+    assert!(
+        (called.upstreams.iter().map(|one| &one.destination_name)).eq([
+            "mail/db",
+            "mail/cart",
+            "db",
+            "db",
+            "cart",
+            "mail/db",
+            "db",
+            "shop/db"
+        ])
+    );
+    assert_eq!(
+        [called.project, called.namespace],
+        ["kubernetes/mail", "mail"]
+    );
+    assert_eq!(warnings(&plan), ["Pod mail-c OtherNamespace"]);
+    assert_eq!(
+        plan.entries[&("service-resolver".to_owned(), "mail/db".to_owned())].entry["failover"]["*"]
+            ["targets"],
+        json!([{"service": "mail/web"}, {"service": "default/db"}, {"datacenter": "dc2"}])
+    );
+}
+
+#[test]
+fn only_a_resource_in_wefts_namespace_configures_another_namespace() {
+    let mut cluster = twins(true);
+    cluster.owners.outside.all.insert("ledger".to_owned());
+    let to = |name: &str, namespace: &str| json!({"destination": {"name": name, "namespace": namespace}, "sources": []});
+    for (kind, path, spec, reason) in [
+        (
+            "ServiceIntentions",
+            "mail/field",
+            to("db", "shop"),
+            "Forbidden",
+        ),
+        (
+            "ServiceIntentions",
+            "mail/slash",
+            to("shop/db", ""),
+            "Forbidden",
+        ),
+        (
+            "ServiceIntentions",
+            "mail/everything",
+            to("*", "*"),
+            "Forbidden",
+        ),
+        (
+            "ServiceDefaults",
+            "mail/web",
+            json!({"Name_Space": "shop"}),
+            "Forbidden",
+        ),
+        (
+            "ServiceIntentions",
+            "mail/machine",
+            to("ledger", ""),
+            "NameTaken",
+        ),
+        ("ServiceIntentions", "mail/all", to("*", ""), "Synced"),
+        (
+            "ServiceIntentions",
+            "mail/own",
+            to("db", "default"),
+            "Synced",
+        ),
+        ("ServiceIntentions", "weft/shop", to("db", "shop"), "Synced"),
+        (
+            "ServiceIntentions",
+            "weft/machine",
+            to("ledger", ""),
+            "Synced",
+        ),
+        (
+            "ServiceIntentions",
+            "weft/everything",
+            to("*", "*"),
+            "Synced",
+        ),
+        ("ServiceIntentions", "weft/bad", to("db", "a_b"), "Invalid"),
+        (
+            "ServiceDefaults",
+            "shop/web",
+            json!({"StoredNamespace": "mail", "name": "db"}),
+            "Synced",
+        ),
+    ] {
+        cluster.resource(kind, path, spec);
+        let uid = format!("{}{kind}", path.replace('/', "-"));
+        assert_eq!(refusal(&cluster.plan(), &uid), reason, "{path}");
+    }
+    let plan = cluster.plan();
+    assert_eq!(
+        entry_keys(&plan, "service-intentions"),
+        ["*/*", "ledger", "mail/*", "mail/db", "shop/db"]
+    );
+    assert_eq!(
+        plan.entries[&("service-defaults".to_owned(), "shop/web".to_owned())].entry,
+        json!({"Kind": "service-defaults", "Name": "shop/web"})
+    );
+}
+
+#[test]
+fn an_agent_without_namespaces_sees_only_names_in_default() {
+    let mut cluster = twins(false);
+    cluster.pod(
+        "mail/c",
+        "caller",
+        annotated("connect-service-upstreams", "db:1, ledger:2"),
+    );
+    let plan = cluster.plan();
+    let older = |uid: &str| {
+        let stored = &plan.keys[&(ClusterKeys("kubernetes").pods("n1") + uid)];
+        let mesh = serde_json::from_str::<Value>(stored).unwrap()["Mesh"].take();
+        serde_json::from_value::<MeshPod>(mesh).unwrap()
+    };
+    assert!(older("mail-a").refusal.is_some() && older("mail-a").services.is_empty());
+    assert!((older("mail-b").services.iter().map(|one| &one.name)).eq(["default-mail"]));
+    assert!(
+        (older("mail-c")
+            .upstreams
+            .iter()
+            .map(|one| &one.destination_name))
+        .eq(["ledger"])
+    );
+}
+
+#[test]
+fn without_namespaces_on_the_servers_names_are_flat() {
+    let mut cluster = twins(true);
+    cluster.owners.has_namespaces = false;
+    let sources = ["default-mail", "*", "backup"].map(allow);
+    assert_eq!(
+        cluster.sources("shop", &sources),
+        ["default-mail", "*", "backup"]
+    );
+    let plan = cluster.plan();
+    assert_eq!(names(&plan, "shop-a"), ["web"]);
+    assert!(plan.namespaces.is_empty() && mesh(&plan, "shop-a").unwrap().project.is_empty());
+    assert_eq!(
+        warnings(&plan),
+        [
+            "Pod mail-a NameTaken",
+            "Pod mail-a NoNamespaces",
+            "Pod shop-a NoNamespaces",
+            "Service mail-db NameTaken"
+        ]
+    );
+    assert!(
+        plan.warnings
+            .iter()
+            .all(|one| one.message.contains("upgrade finalize"))
+    );
+}

@@ -1,0 +1,6 @@
+//! Namespaces: the same names twice in one cluster.
+
+mod discovery;
+mod routing;
+mod tools;
+mod trust;
