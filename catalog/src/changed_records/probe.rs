@@ -54,6 +54,12 @@ impl<'a> RecordProbe<'a> {
                 Kind::ServiceIntentions,
                 &command.destination,
             )]),
+            Command::Namespace(command)
+                if command.verb() == v1::NamespaceVerb::DeleteWithEntries =>
+            {
+                let namespace = &command.namespace.as_ref()?.name;
+                ProbedRecords::ConfigEntries(ProbedEntry::all_in(state, namespace))
+            }
             Command::MeshCa(_) => ProbedRecords::MeshCa(state.mesh_ca.get(MESH_CA_KEY).cloned()),
             Command::Acl(command) => ProbedRecords::Acl(acl_changes(state, command)),
             _ => return None,
@@ -109,6 +115,18 @@ impl<'a> ProbedEntry<'a> {
             Kind::parse(&entry.kind).ok()?,
             &entry.name,
         ))
+    }
+
+    fn all_in(state: &CatalogState, namespace: &str) -> Vec<Self> {
+        let entries = state.config.iter();
+        let entries =
+            entries.filter(|(_, entry)| entry.namespace().eq_ignore_ascii_case(namespace));
+        let probed = entries.map(|(key, entry)| Self {
+            kind: entry.kind,
+            name: Cow::Owned(key.1.to_string()),
+            before: Some(entry.clone()),
+        });
+        probed.collect()
     }
 
     fn change(self, state: &CatalogState) -> Option<RecordChange> {

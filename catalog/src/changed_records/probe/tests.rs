@@ -192,6 +192,40 @@ fn config_entries_have_both_versions() {
 }
 
 #[test]
+fn the_entries_of_a_deleted_namespace_are_changes() {
+    use v1::NamespaceVerb::{Create, Delete, DeleteWithEntries};
+    let mut world = World::new();
+    let shop = |verb: v1::NamespaceVerb| {
+        Command::Namespace(v1::NamespaceCommand {
+            verb: verb.into(),
+            namespace: Some(v1::Namespace {
+                name: "shop".into(),
+                ..v1::Namespace::default()
+            }),
+        })
+    };
+    world.changes(shop(Create));
+    for namespace in ["", "shop"] {
+        let entry = serde_json::json!({"Kind": "service-defaults", "Name": "db"});
+        let entry = ParsedConfigEntry::parse_in(namespace, &entry).unwrap();
+        world.changes(Command::ConfigEntry(v1::ConfigEntryCommand {
+            verb: v1::ConfigEntryVerb::Set.into(),
+            entry: Some(v1::ConfigEntry {
+                kind: "service-defaults".into(),
+                name: entry.name.clone(),
+                json: entry.json().to_owned(),
+                ..v1::ConfigEntry::default()
+            }),
+        }));
+    }
+    assert_eq!(world.changes(shop(Delete)), [""; 0], "refused");
+    assert_eq!(
+        world.changes(shop(DeleteWithEntries)),
+        ["config shop/db -> -"]
+    );
+}
+
+#[test]
 fn acl_records_have_a_name_and_nothing_else() {
     let mut world = World::new();
     let mut change = |op| {
