@@ -1,4 +1,4 @@
-//! Catalog writes that were denied for lack of a permission.
+//! Catalog writes that were denied for lack of a permission, or because their namespace does not exist.
 //!
 //! Owns: which denials have been logged, and the delay until the next attempt.
 //! Never: sends a write.
@@ -41,6 +41,17 @@ impl DeniedWrites {
         self.logged.is_empty()
     }
 
+    /// Returns whether the explanation is new.
+    pub(super) fn remember(&mut self, error: &str) -> bool {
+        if self.logged.contains(error) {
+            return false;
+        }
+        if self.logged.len() >= LOGGED_MAX {
+            self.logged.clear();
+        }
+        self.logged.insert(error.to_owned())
+    }
+
     /// Logs a denial, unless the same one was logged before.
     pub(super) fn log(
         &mut self,
@@ -49,13 +60,9 @@ impl DeniedWrites {
         token: &WriteToken,
         error: &str,
     ) {
-        if self.logged.contains(error) {
+        if !self.remember(error) {
             return;
         }
-        if self.logged.len() >= LOGGED_MAX {
-            self.logged.clear();
-        }
-        self.logged.insert(error.to_owned());
         tracing::warn!(
             reason = "acl.denied",
             error,

@@ -173,7 +173,7 @@ enum WriteConsequence {
     /// The entries are in sync, or are written again at once in another way.
     Continue,
     Retry,
-    /// The token lacks a permission. Retried less and less often.
+    /// The token lacks a permission, or the namespace does not exist. Retried less and less often.
     RetryWhenPermitted,
 }
 
@@ -369,10 +369,17 @@ impl AntiEntropyDriver {
             }
             Ok(Some(Verdict::Refusal(refusal))) => {
                 self.local.metrics.refused();
-                tracing::warn!(reason = %refusal.reason, error = %refusal.message, entries = ?sent.entries, "the catalog refused a registration of this agent");
+                // Like a permission, a namespace may be missing for days.
+                let lacks_namespace = refusal.reason == "namespace.unknown";
+                if !lacks_namespace || self.denied.remember(&refusal.message) {
+                    tracing::warn!(reason = %refusal.reason, error = %refusal.message, entries = ?sent.entries, "the catalog refused a registration of this agent");
+                }
                 table.node_in_sync = false;
                 plan::block(&mut table, sent);
-                WriteConsequence::Retry
+                match lacks_namespace {
+                    true => WriteConsequence::RetryWhenPermitted,
+                    false => WriteConsequence::Retry,
+                }
             }
             Ok(_) => {
                 plan::confirm(&mut table, sent);

@@ -103,6 +103,34 @@ async fn a_denied_service_keeps_no_other_out_and_is_retried_until_it_may_be_writ
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_service_without_its_namespace_is_retried_rarely_until_that_exists() {
+    let (cluster, local) = (Cluster::new(), open(None));
+    let version = weft_catalog::CLUSTER_VERSION_MAX;
+    cluster.apply(Command::ClusterVersion(v1::ClusterVersion { version }));
+    for namespace in ["shop", ""] {
+        let db = json!({"Name": "db", "Namespace": namespace, "Check": {"TTL": "100h"}});
+        local.register_service(service(db), API).await.unwrap();
+    }
+    let _running = local.start(cluster.clone(), source(tokens("", "", "")));
+    until("the other is there", || cluster.service_ids() == ["db"]).await;
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    let writes = cluster.writes.load(Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_secs(1_200)).await;
+    let retries = cluster.writes.load(Ordering::Relaxed) - writes;
+    assert!((5..=75).contains(&retries), "{retries} in 20 minutes");
+
+    cluster.apply(Command::Namespace(v1::NamespaceCommand {
+        verb: v1::NamespaceVerb::Create.into(),
+        namespace: Some(v1::Namespace {
+            name: "shop".to_owned(),
+            ..v1::Namespace::default()
+        }),
+    }));
+    tokio::time::sleep(Duration::from_secs(125)).await;
+    assert_eq!(cluster.service_ids(), ["db", "shop/db"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_token_of_the_agent_is_used_at_once() {
     let (cluster, local) = (Cluster::new(), open(None));
     permit(&cluster, &[("agent", &[NODE]), ("default", &["web"])]);
