@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 use weft_base::shell_word;
+use weft_proto::service_name::ServiceName;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{
@@ -315,6 +316,8 @@ fn lost_registrations(facts: &CheckFacts) -> CheckResult {
 /// Whether a health check represents maintenance mode, which has a check of its own.
 fn is_maintenance(check: &Value) -> bool {
     let id = check["CheckID"].as_str().unwrap_or_default();
+    let namespace = field_text(check, "Namespace");
+    let id = ServiceName::from_key(&namespace, id).name();
     id == "_node_maintenance" || id.starts_with("_service_maintenance:")
 }
 

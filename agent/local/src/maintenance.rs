@@ -5,6 +5,7 @@
 
 use weft_config::definition::CheckStatus;
 use weft_config::definition::{CheckDefinition, CheckKind, CheckThresholds};
+use weft_proto::service_name::ServiceName;
 
 /// Id of the check that represents the node's maintenance mode.
 pub const NODE_MAINTENANCE: &str = "_node_maintenance";
@@ -12,7 +13,7 @@ pub const NODE_MAINTENANCE: &str = "_node_maintenance";
 pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
 /// Returns the maintenance check of a service, or of the node if `service_id` is empty.
-pub(super) fn check(service_id: &str, reason: &str) -> CheckDefinition {
+pub(super) fn check(namespace: &str, service_id: &str, reason: &str) -> CheckDefinition {
     let (name, what) = if service_id.is_empty() {
         ("Node Maintenance Mode", "node")
     } else {
@@ -26,7 +27,7 @@ pub(super) fn check(service_id: &str, reason: &str) -> CheckDefinition {
         reason.to_owned()
     };
     CheckDefinition {
-        id: id(service_id),
+        id: id(namespace, service_id),
         name: name.to_owned(),
         notes,
         service_id: service_id.to_owned(),
@@ -39,11 +40,18 @@ pub(super) fn check(service_id: &str, reason: &str) -> CheckDefinition {
     }
 }
 
-/// Id of the check that [`check`] returns.
-pub(super) fn id(service_id: &str) -> String {
+/// Id of the check that [`check`] returns. Like `service_id`, it is a key: `shop/_service_maintenance:db`.
+pub(super) fn id(namespace: &str, service_id: &str) -> String {
     if service_id.is_empty() {
-        NODE_MAINTENANCE.to_owned()
-    } else {
-        format!("{SERVICE_MAINTENANCE}{service_id}")
+        return NODE_MAINTENANCE.to_owned();
     }
+    let service = ServiceName::from_key(namespace, service_id);
+    let short = format!("{SERVICE_MAINTENANCE}{}", service.name());
+    service.sibling(&short).key().into_owned()
+}
+
+/// The namespace in the id of a maintenance check; empty for `default`.
+pub(super) fn namespace_of(check_id: &str) -> &str {
+    let before = check_id.split_once(SERVICE_MAINTENANCE);
+    before.map_or("", |(before, _)| before.trim_end_matches('/'))
 }

@@ -199,7 +199,12 @@ fn read_check(object: &Value) -> Result<CheckDefinition, String> {
     let value = &object["Check"];
     if object["Maintenance"] == Value::Bool(true) {
         let text = |key: &str| value[key].as_str().unwrap_or_default();
-        return Ok(maintenance::check(text("ServiceID"), text("Notes")));
+        let namespace = maintenance::namespace_of(text("CheckID"));
+        return Ok(maintenance::check(
+            namespace,
+            text("ServiceID"),
+            text("Notes"),
+        ));
     }
     let check = parse_check("", value, UnknownKeys::Ignore).map_err(|error| error.to_string())?;
     if check.id.is_empty() {

@@ -430,7 +430,7 @@ impl LocalState {
     ///
     /// Errors: [`LocalError::Full`], [`LocalError::NotSaved`].
     pub async fn enable_node_maintenance(&self, reason: &str) -> Result<(), LocalError> {
-        self.register_check(maintenance::check("", reason), RegistrationSource::Api)
+        self.register_check(maintenance::check("", "", reason), RegistrationSource::Api)
             .await
     }
 
@@ -439,7 +439,7 @@ impl LocalState {
     /// Errors: [`LocalError::NotSaved`].
     pub async fn disable_node_maintenance(&self) -> Result<(), LocalError> {
         wait_until_saved(ignore_unknown(
-            self.inner.remove_check(&maintenance::id("")),
+            self.inner.remove_check(&maintenance::id("", "")),
         )?)
         .await
     }
@@ -452,10 +452,8 @@ impl LocalState {
         id: &str,
         reason: &str,
     ) -> Result<(), LocalError> {
-        match self
-            .register_check(maintenance::check(id, reason), RegistrationSource::Api)
-            .await
-        {
+        let check = maintenance::check(&self.namespace_of(id)?, id, reason);
+        match self.register_check(check, RegistrationSource::Api).await {
             Err(LocalError::ServiceMissing(id)) => Err(LocalError::UnknownService(id)),
             other => other,
         }
@@ -465,13 +463,15 @@ impl LocalState {
     ///
     /// Errors: [`LocalError::UnknownService`], [`LocalError::NotSaved`].
     pub async fn disable_service_maintenance(&self, id: &str) -> Result<(), LocalError> {
-        if !self.inner.table.lock().services.contains_key(id) {
-            return Err(LocalError::UnknownService(id.to_owned()));
-        }
-        wait_until_saved(ignore_unknown(
-            self.inner.remove_check(&maintenance::id(id)),
-        )?)
-        .await
+        let check_id = maintenance::id(&self.namespace_of(id)?, id);
+        wait_until_saved(ignore_unknown(self.inner.remove_check(&check_id))?).await
+    }
+
+    fn namespace_of(&self, service_id: &str) -> Result<String, LocalError> {
+        let table = self.inner.table.lock();
+        let entry = table.services.get(service_id);
+        let namespace = entry.map(|entry| entry.local.service.namespace.clone());
+        namespace.ok_or_else(|| LocalError::UnknownService(service_id.to_owned()))
     }
 
     /// The loopback address at which a TCP check of this service expects its port, if there is such a check.

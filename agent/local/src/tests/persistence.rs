@@ -90,6 +90,32 @@ async fn registrations_ttl_state_and_maintenance_survive() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_maintenance_check_is_in_the_namespace_of_its_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = open(Some(dir.path()));
+    for (body, id) in [
+        (json!({"Name": "db", "Namespace": "shop"}), "shop/db"),
+        (json!({"Name": "team/api"}), "team/api"),
+    ] {
+        local.register_service(service(body), API).await.unwrap();
+        local.enable_service_maintenance(id, "").await.unwrap();
+    }
+    drop(local);
+
+    let local = open(Some(dir.path()));
+    let checks = local.checks();
+    let ids: Vec<_> = checks.values().map(|one| one.record.short_id()).collect();
+    assert_eq!(
+        ids,
+        ["_service_maintenance:team/api", "_service_maintenance:db"]
+    );
+    for id in ["shop/db", "team/api"] {
+        local.disable_service_maintenance(id).await.unwrap();
+    }
+    assert_eq!(local.counts().checks, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn files_define_services_that_are_not_saved_and_win() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
