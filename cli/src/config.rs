@@ -362,6 +362,7 @@ async fn list(client: AgentHttpClient, args: &ConfigEntryListArgs) -> CliResult 
             args.kind
         ))
     })?;
+    super::namespace::require_if_empty(&client, &entries).await?;
     if client.format() == OutputFormat::Json {
         return output::json(&entries);
     }

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, WILDCARD};
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -192,6 +193,15 @@ fn path(name: &str) -> Result<String, CliFailure> {
 
 async fn read(client: &AgentHttpClient, name: &str) -> Result<Value, CliFailure> {
     client.get(&path(name)?, &[]).await
+}
+
+/// Fails if `list` is empty because the namespace of `-namespace` does not exist.
+pub(crate) async fn require_if_empty(client: &AgentHttpClient, list: &Value) -> CliResult {
+    let is_named = ![DEFAULT_NAMESPACE, WILDCARD].contains(&client.namespace());
+    if is_named && list.as_array().is_none_or(Vec::is_empty) {
+        read(client, client.namespace()).await?;
+    }
+    Ok(())
 }
 
 async fn write(client: &AgentHttpClient, namespace: &Value) -> Result<Value, CliFailure> {

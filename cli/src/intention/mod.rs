@@ -514,6 +514,7 @@ async fn get(client: AgentHttpClient, args: &IntentionPairArgs) -> CliResult {
 
 async fn list(client: AgentHttpClient) -> CliResult {
     let answer = client.get("/v1/connect/intentions", &[]).await?;
+    super::namespace::require_if_empty(&client, &answer).await?;
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }

@@ -84,6 +84,21 @@ fn commands_take_a_namespace_from_the_name_or_the_environment() {
         ),
         ("namespace read mail", false, "mail"),
         (
+            "intention list -namespace=mail",
+            false,
+            "Namespace not found",
+        ),
+        (
+            "config list -kind=service-router -namespace=mail",
+            false,
+            "Namespace not found",
+        ),
+        ("config list -kind=service-router -namespace=shop", true, ""),
+        ("members -namespace=shop", true, "alive"),
+        ("operator raft list-peers -namespace=shop", true, "leader"),
+        ("connect ca get-config -namespace=shop", true, "Provider"),
+        ("peering list -namespace=shop", true, ""),
+        (
             "services register -name=db",
             true,
             "Registered service: db\n",
@@ -122,7 +137,7 @@ fn commands_take_a_namespace_from_the_name_or_the_environment() {
         ("maint -enable -service=db-1", true, "shop/db-1"),
         ("maint", true, "shop/db-1"),
         ("changes -name=cart", true, "shop/cart on"),
-        ("kv get key", false, "Namespaces"),
+        ("kv get key", false, "unset CONSUL_NAMESPACE"),
     ]);
     Shell::with_rules(&w, ALL_OF_SHOP, "").check(&[
         ("catalog nodes -service=shop/cart", true, &w.node(CLIENT)),

@@ -32,7 +32,36 @@ enum NamespaceUse {
     Content,
     /// It selects rows, and may be `*`.
     List,
+    /// The route is about the whole cluster or agent. A client that is set up for a namespace sends it with every request.
+    Ignored,
 }
+
+/// Beginnings of the paths that ignore the namespace.
+const ABOUT_ALL_NAMESPACES: [&str; 23] = [
+    "/v1/agent/connect/ca/roots",
+    "/v1/agent/explain/dns/",
+    "/v1/agent/explain/request/",
+    "/v1/agent/findings",
+    "/v1/agent/host",
+    "/v1/agent/members",
+    "/v1/agent/metrics",
+    "/v1/agent/monitor",
+    "/v1/agent/reload",
+    "/v1/agent/self",
+    "/v1/agent/version",
+    "/v1/catalog/datacenters",
+    "/v1/connect/ca/",
+    "/v1/namespace",
+    "/v1/operator/autopilot/",
+    "/v1/operator/ca/",
+    "/v1/operator/keyring",
+    "/v1/operator/raft/",
+    "/v1/operator/tls/",
+    "/v1/operator/upgrade",
+    "/v1/operator/usage",
+    "/v1/peering",
+    "/v1/status/",
+];
 
 impl NamespaceUse {
     /// `None`: the route is about what exists only in `default`, such as nodes, keys, sessions and tokens.
@@ -96,18 +125,11 @@ impl NamespaceUse {
             | "/v1/health/state/"
             | "/v1/imported-services" => Self::List,
             path if path.starts_with("/v1/internal/ui/") => Self::List,
-            // The same in all namespaces. A client that is set up for one sends it with every request.
-            "/v1/agent/connect/ca/roots"
-            | "/v1/agent/explain/dns/"
-            | "/v1/agent/explain/request/"
-            | "/v1/agent/self"
-            | "/v1/catalog/datacenters"
-            | "/v1/connect/ca/roots"
-            | "/v1/namespace"
-            | "/v1/namespace/"
-            | "/v1/namespaces"
-            | "/v1/status/leader"
-            | "/v1/status/peers" => Self::List,
+            // Not a restore: it would replace all namespaces, although the request names one.
+            "/v1/snapshot" if route.method == Method::GET => Self::Ignored,
+            path if (ABOUT_ALL_NAMESPACES.iter()).any(|start| path.starts_with(start)) => {
+                Self::Ignored
+            }
             _ => return None,
         })
     }
@@ -139,7 +161,7 @@ impl RequestedNamespace {
                 refuse_enterprise_scope(header.as_deref(), ("header", HEADER), what)?;
                 refuse_enterprise_scope(parameter, ("query parameter", PARAMETER), what)?;
             }
-            Some(NamespaceUse::List) if text == WILDCARD => {}
+            Some(NamespaceUse::List | NamespaceUse::Ignored) if text == WILDCARD => {}
             Some(_) if text == WILDCARD => return Err(only_in_lists()),
             Some(_) => _ = parse_namespace(text).map_err(|error| invalid(&error))?,
         }
@@ -161,7 +183,7 @@ impl RequestedNamespace {
                 NamespaceUse::MeshName => {
                     Some(ServiceName::parse_in(self.as_str(), text).to_string())
                 }
-                NamespaceUse::Content | NamespaceUse::List => None,
+                NamespaceUse::Content | NamespaceUse::List | NamespaceUse::Ignored => None,
             });
         key.map_or(name, |key| Cow::Owned(key.into_bytes()))
     }
