@@ -84,21 +84,6 @@ fn commands_take_a_namespace_from_the_name_or_the_environment() {
         ),
         ("namespace read mail", false, "mail"),
         (
-            "intention list -namespace=mail",
-            false,
-            "Namespace not found",
-        ),
-        (
-            "config list -kind=service-router -namespace=mail",
-            false,
-            "Namespace not found",
-        ),
-        ("config list -kind=service-router -namespace=shop", true, ""),
-        ("members -namespace=shop", true, "alive"),
-        ("operator raft list-peers -namespace=shop", true, "leader"),
-        ("connect ca get-config -namespace=shop", true, "Provider"),
-        ("peering list -namespace=shop", true, ""),
-        (
             "services register -name=db",
             true,
             "Registered service: db\n",
@@ -189,6 +174,29 @@ fn commands_take_a_namespace_from_the_name_or_the_environment() {
         findings.contains("perhaps shop/cart) => shop/db"),
         "{findings}"
     );
+}
+
+#[test]
+fn lists_need_their_namespace_and_commands_for_the_cluster_ignore_it() {
+    let w = World::servers(1).clients(1).start();
+    Shell::operator(&w).check(&[
+        ("namespace create -name=shop", true, "Name: shop\n"),
+        (
+            "intention list -namespace=mail",
+            false,
+            "Namespace not found",
+        ),
+        (
+            "config list -kind=service-router -namespace=mail",
+            false,
+            "Namespace not found",
+        ),
+        ("config list -kind=service-router -namespace=shop", true, ""),
+        ("members -namespace=shop", true, "alive"),
+        ("operator raft list-peers -namespace=shop", true, "leader"),
+        ("connect ca get-config -namespace=shop", true, "Provider"),
+        ("peering list -namespace=shop", true, ""),
+    ]);
 }
 
 #[test]
