@@ -2,7 +2,8 @@
 # A Docker daemon of a test's own. Sourced in network, mount and process namespaces that end with the test; needs root.
 
 # The client that came with the daemon: a newer one wants plugins to build with.
-PATH=/usr/bin:$PATH:/usr/sbin:/sbin
+# DOCKER_BIN names a folder with another version of both, such as that of setup-docker.sh.
+PATH=${DOCKER_BIN:+$DOCKER_BIN:}/usr/bin:$PATH:/usr/sbin:/sbin
 DOCKER_TOOLS=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 
 # docker_prepare gives this mount namespace a /run and a /var/lib of its own, so that Docker has its usual paths.

@@ -67,7 +67,7 @@ class ClusterWithHost(Cluster):
 class DockerHost:
     def __init__(self, folder, stack):
         self.folder = folder
-        os.environ["PATH"] = f"/usr/bin:/usr/sbin:{os.environ['PATH']}"
+        os.environ["PATH"] = f"{os.environ.get('DOCKER_BIN') or '/usr/bin'}:/usr/bin:/usr/sbin:{os.environ['PATH']}"
         self.shell("docker_prepare")
         for address in ADDRESSES.values():
             self.shell(f"ip address add {address}/32 dev lo")
