@@ -8,13 +8,13 @@ LINT=(format scripts deny lints)
 IDLE=(rustdoc)
 # Without the other stages. `privileged` has time limits, and the kernel gives all pods or containers together no more of the
 # processors than a single process beside them.
-ALONE=(privileged kubernetes demo containers)
+ALONE=(privileged kubernetes demo containers compose)
 # Side by side, the longest first.
 OTHERS=(packages ui migrate handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
-LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers)
+LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose)
 LONG_OTHERS=(years pods diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
@@ -114,8 +114,9 @@ install_for() {
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
       need_namespaces ;;
     demo | dockerfile | release) need_docker ;;
-    containers)
+    containers | compose)
       need_docker
+      tools/setup-docker.sh >/dev/null
       need_deb /usr/bin/python3:python3 /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server ;;
     kubernetes | pods | gateway_api)
       need_root
@@ -348,13 +349,28 @@ stage_demo() {
   as_root tests/demo.sh "$TARGET/debug"
 }
 
+# python_test as root, with a current Docker and Compose. The other stages cover those of Debian 12.
+current_docker_test() {
+  local programs
+  programs=$(tools/setup-docker.sh)
+  as_root env DOCKER_BIN="$programs" python3 -B -m "tests.python.$1" "${@:2}"
+}
+
 journey_containers() {
-  as_root python3 -B -m tests.python.containers "$WEFT" journey
+  current_docker_test containers "$WEFT" journey
 }
 
 stage_containers() {
-  as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/compose.md
-  as_root python3 -B -m tests.python.containers "$WEFT"
+  current_docker_test docs.pages "$WEFT" tutorials/compose.md
+  current_docker_test containers "$WEFT"
+}
+
+journey_compose() {
+  current_docker_test compose "$WEFT" shop
+}
+
+stage_compose() {
+  current_docker_test compose "$WEFT"
 }
 
 stage_kubernetes() {

@@ -1,0 +1,109 @@
+"""Checks that labels change nothing in a Compose application but the calls that they deny. Needs root.
+
+    DOCKER_BIN=$(tools/setup-docker.sh) python3 -B -m tests.python.compose WEFT [NAME | FILE.yml]...
+
+NAME is a file in files/ without its ending, or a function of scenarios.py; the default is all of them. Each file runs without weft, with
+the labels of FILE.labels.yml, and once more after weft is removed. With `-` for WEFT, a file runs twice without labels, which shows
+whether its results can be compared at all. WEFT_COMPOSE_LOGS names a folder that keeps the logs, all results and all differences.
+
+Services use the image `stub`, which has sh, bash, sleep and stub.py. The test reads a server's ports from `stub serve ...` in its command.
+A service without a command only calls; one with any other command is a job, and has to end. The host's ports 53, 7001 and 7002 are taken.
+"""
+
+import collections
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+
+from ..harness import Report, in_own_network, print_logs
+from .host import HERE, ComposeHost
+from .matrix import CallMatrix, ProbeCall
+from .policy import accepted_results
+from .project import ComposeProject
+from .scenarios import SCENARIOS
+
+FILES = {file.stem: file for file in sorted((HERE / "files").glob("*.yml")) if not file.stem.endswith(".labels")}
+DIFFERENCES_SHOWN_MAX = 25
+MISSING = "not tried"
+
+
+def compare_file(host, report, file):
+    labels = file.with_suffix(f".labels{file.suffix}")
+    with ComposeProject(file) as project:
+        project.start()
+        project.wait_ready(host)
+        matrix = CallMatrix(host, project)
+        plain = matrix.probe()
+    (host.folder / "plain.txt").write_text("".join(sorted(f"{key}: {result}\n" for key, result in plain.items())))
+    # Two runs of a file in which nothing works would be equal too.
+    listeners = {(one.name, *listener) for one in matrix.containers.values() for listener in one.listeners}
+    answers = {(result["container"], call.kind, result["port"]) for call, result in plain.items() if isinstance(result, dict)}
+    report.check("every listener answers without weft", listeners - answers, set())
+    unchanged = {key: [result] for key, result in plain.items()}
+
+    with ComposeProject(file, *([labels] if host.weft else [])) as project:
+        with host.weft_running():
+            project.start()
+            project.wait_ready(host)
+            matrix = CallMatrix(host, project)
+            wanted = {key: accepted_results(matrix.containers, key, result) for key, result in plain.items()}
+            compare(host, report, "with labels" if host.weft else "a second time", matrix.probe(), wanted)
+        if host.weft:
+            compare(host, report, "after weft is removed", CallMatrix(host, project).probe(), unchanged)
+
+
+def compare(host, report, phase, results, wanted):
+    groups = collections.defaultdict(list)
+    for key in sorted(results.keys() | wanted.keys(), key=str):
+        got, accepted = results.get(key, MISSING), wanted.get(key, [MISSING])
+        if got not in accepted:
+            # One fault shows in hundreds of calls, so only one of each kind is printed.
+            kind = (key.kind, key.address.version) if isinstance(key, ProbeCall) else None
+            outcomes = [one if isinstance(one, str) else None for one in (got, accepted[0])]
+            groups[kind, *outcomes].append(f"{key}: got {got}, wanted {' or '.join(map(str, accepted))}")
+    for lines in list(groups.values())[:DIFFERENCES_SHOWN_MAX]:
+        print(f"differs, {len(lines)} of this kind: {lines[0]}")
+    differences = [f"{line}\n" for lines in groups.values() for line in lines]
+    (host.folder / f"differences-{phase.replace(' ', '-')}.txt").write_text("".join(differences))
+    report.check(f"differences in {len(wanted)} results {phase}", len(differences), 0)
+
+
+def passes(host, name):
+    report, start = Report(f"compose: {name}"), time.monotonic()
+    try:
+        if name in SCENARIOS:
+            SCENARIOS[name](host, report)
+        else:
+            compare_file(host, report, FILES.get(name) or pathlib.Path(name).resolve())
+    except (RuntimeError, subprocess.TimeoutExpired) as error:
+        report.check("runs to its end", str(error), None)
+    if logs := os.environ.get("WEFT_COMPOSE_LOGS"):
+        kept = pathlib.Path(logs, name.replace("/", "_"))
+        shutil.copytree(host.folder, kept, ignore=shutil.ignore_patterns("built"), dirs_exist_ok=True)
+    elif report.failed:
+        print_logs(host.folder)
+    for file in host.folder.glob("*.txt"):
+        file.unlink()
+    print(f"      {name} took {time.monotonic() - start:.0f} s", flush=True)
+    return not report.failed
+
+
+def main():
+    known = [*FILES, *SCENARIOS]
+    names = sys.argv[2:] or known
+    if len(sys.argv) < 2 or not os.environ.get("DOCKER_BIN") or not all(name in known or os.path.isfile(name) for name in names):
+        sys.exit(f"{__doc__}\nThe names: {' '.join(known)}")
+    if not in_own_network():
+        sys.exit("cannot run here: Docker needs root")
+    with tempfile.TemporaryDirectory(prefix="weft-compose-") as folder:
+        host = ComposeHost(pathlib.Path(folder), None if sys.argv[1] == "-" else pathlib.Path(sys.argv[1]).resolve(strict=True))
+        passed = sum(passes(host, name) for name in names)
+    print(f"{passed} of {len(names)} passed")
+    sys.exit(0 if passed == len(names) else 1)
+
+
+main()

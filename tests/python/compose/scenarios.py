@@ -1,0 +1,168 @@
+"""Starts, restarts and removal, which a matrix of running containers does not show. The services are in scenarios.yml."""
+
+import contextlib
+import json
+import time
+
+from ..harness import Program, last_result, until
+from .host import HERE, OUTSIDE, STUB, WEFT_COMPOSE, run
+from .project import ComposeProject, mount_namespace
+from .stub import OUTSIDE_ADDRESS
+
+FILE = HERE / "scenarios.yml"
+# Longer than the minute for which the agent may go on with what it last knew from Docker.
+AFTER_RESTART_SECONDS = 70
+
+
+@contextlib.contextmanager
+def running(host, *services):
+    with host.weft_running(), ComposeProject(FILE, name="app") as project:
+        project.start(*services)
+        project.wait_ready(host)
+        yield project
+
+
+@contextlib.contextmanager
+def docker_with(host, settings):
+    host.restart_docker(settings)
+    try:
+        yield
+    finally:
+        host.restart_docker({})
+
+
+def responder(project, output):
+    """The container that has answered, or else the failure."""
+    names = (name for name, one in project.containers().items() if one.pid and one.listeners and mount_namespace(one.pid) in output)
+    return next(names, output.strip('"'))
+
+
+def call(project, caller, name, port=5432):
+    stub = [STUB] if caller == "host" else ["docker", "exec", f"{project.name}-{caller}-1", "stub"]
+    return responder(project, run(*stub, "call", "tcp", name, str(port), check=False))
+
+
+def address_of(project, name):
+    return project.containers()[name].networks["app_default"]["IPAddress"]
+
+
+def instances(host, service):
+    return len(host.api.get(f"/catalog/service/{service}"))
+
+
+def check_calls(host, report, project, when):
+    report.check(f"an allowed call {when}", call(project, "web", "db"), "app-db-1")
+    if host.weft:
+        report.check(f"a call from outside the mesh {when}", call(project, "plain", "db"), "refused")
+
+
+def waiting_for_a_port(host, report):
+    def check(name, prefix):
+        job = project.compose("run", "--detach", "job", "stub", "wait", name, "6000")
+
+        def attempts():
+            return run("docker", "logs", job).splitlines()
+
+        report.check(f"a job waits for {name}", set(until(attempts, lambda lines: len(lines) >= 3 or "connected" in lines)), {"refused"})
+        with Program([*prefix, "serve", "tcp:6000"], host.folder / "late.log"):
+            report.check(f"it goes on when {name} listens", last_result(lambda: attempts()[-1], "connected"), "connected")
+
+    with running(host, "late", "plain") as project:
+        check("late", ["docker", "exec", "app-late-1", "stub"])
+        check("plain", ["docker", "exec", "app-plain-1", "stub"])
+        check(OUTSIDE_ADDRESS, [*OUTSIDE, STUB])
+
+
+def first_calls(host, report):
+    with running(host, "db", "plain") as project:
+        for caller, target in (("job", "db"), ("job", "plain"), ("plain", "plain")):
+            container = f"app-{target}-1"
+            for name in (target, address_of(project, container)):
+                for kind in ("tcp", "udp"):
+                    # bash calls within milliseconds; Python would give weft time to capture the container.
+                    script = f"exec 3<>/dev/{kind}/{name}/5432 && echo probe >&3 && timeout 30 head -c 40 <&3"
+                    output = project.compose("run", "--rm", caller, "bash", "-c", f"exec 2>&1; {script}", check=False)
+                    report.check(f"{caller} starts with {kind} to {name}", responder(project, output), container)
+
+
+def compose_run(host, report):
+    with running(host, "db", "web") as project:
+        output = project.compose("run", "--rm", "web", "stub", "call", "tcp", "db", "5432", check=False)
+        report.check("it calls as its service", responder(project, output), "app-db-1")
+        project.compose("run", "--detach", "--name=one-off", "db")
+        project.wait_ready(host)
+        report.check("it is reached at its address", call(project, "web", address_of(project, "one-off")), "one-off")
+        for name in ["db", "db.virtual.consul"] if host.weft else ["db"]:
+            report.check(f"it gets no calls to {name}", {call(project, "web", name) for _ in range(8)}, {"app-db-1"})
+        if host.weft:
+            report.check("it is not in the catalog", instances(host, "db"), 1)
+
+
+def first_healthcheck(host, report):
+    with running(host, "unchecked", "web", "db") as project:
+        for name in ["unchecked", "ledger", "ledger.virtual.consul"] if host.weft else ["unchecked"]:
+            report.check(f"{name} answers before its first check", call(project, "web", name), "app-unchecked-1")
+        report.check("that check has not run", project.containers()["app-unchecked-1"].health, "starting")
+        for service in ["checks-itself", "checks-mesh-name"] if host.weft else ["checks-itself"]:
+            project.start(service)
+            project.wait_ready(host)
+            first = project.containers()[f"app-{service}-1"].state["Health"]["Log"][0]
+            report.check(f"the first check of {service} passes", first["ExitCode"] and first["Output"], 0)
+
+
+def cached_address(host, report):
+    with running(host, "--scale=db=2", "db", "web") as project:
+        address = address_of(project, "app-db-2")
+        report.check("an address is its replica", {call(project, "web", address) for _ in range(8)}, {"app-db-2"})
+        run("docker", "stop", "app-db-2")
+        run("docker", "rm", "app-db-2")
+        if host.weft:
+            until(lambda: instances(host, "db"), 1)
+            report.check("it finds the service when the replica is gone", call(project, "web", address), "app-db-1")
+        project.start("plain")
+        project.wait_ready(host)
+        report.check("Docker gives it to the next container", address_of(project, "app-plain-1"), address)
+        report.check("then it is that container", call(project, "web", address), "app-plain-1")
+
+
+def live_restore(host, report):
+    settings = {"live-restore": True}
+    with docker_with(host, settings), running(host, "db", "web", "plain") as project:
+        check_calls(host, report, project, "before Docker's restart")
+        host.restart_docker(settings)
+        check_calls(host, report, project, "right after it")
+        time.sleep(AFTER_RESTART_SECONDS if host.weft else 0)
+        check_calls(host, report, project, "a minute later")
+        project.start("--scale=db=2", "--no-recreate", "db")
+        project.wait_ready(host)
+        report.check("a new container is reached", call(project, "web", "app-db-2"), "app-db-2")
+
+
+def userns_remap(host, report):
+    (host.folder / "ids").write_text("daemon:200000:65536\n")
+    host.shell("mount --bind ids /etc/subuid; mount --bind ids /etc/subgid")
+    with docker_with(host, {"userns-remap": "daemon"}), running(host, "db", "web", "plain") as project:
+        report.check("root is remapped", run("docker", "exec", "app-db-1", "head", "/proc/self/uid_map").split()[1], "200000")
+        check_calls(host, report, project, "with userns-remap")
+
+
+def removal_by_down(host, report):
+    with running(host, "db", "web", "plain") as project:
+        check_calls(host, report, project, "before the removal")
+        run(*WEFT_COMPOSE, "down", "--volumes")
+        project.compose("down")
+        with ComposeProject(FILE, name="later") as later:
+            # More containers than before, so that old and new addresses are in use.
+            later.start("--scale=plain=4", "plain", "published")
+            later.wait_ready(host)
+            names = [f"later-plain-{number}" for number in range(1, 5)]
+            report.check("a later project calls its containers", [call(later, "published", name) for name in names], names)
+            report.check("its published port is open", call(later, "host", "127.0.0.1", 8080), "later-published-1")
+            answer = json.loads(run("docker", "exec", names[0], "stub", "call", "tcp", OUTSIDE_ADDRESS, "7001"))
+            report.check("it calls the outside", answer["local"], OUTSIDE_ADDRESS)
+
+
+SCENARIOS = {
+    scenario.__name__: scenario
+    for scenario in (waiting_for_a_port, first_calls, compose_run, first_healthcheck, cached_address, live_restore, userns_remap, removal_by_down)
+}

@@ -1,0 +1,36 @@
+# Each function of scenarios.py starts some of these.
+x-server: &server
+  image: stub
+  command: stub serve tcp:5432 udp:5432
+  expose: [5432]
+
+services:
+  db:
+    <<: *server
+    labels: [weft.mesh=true, "weft.allow=web,job,checks-mesh-name"]
+  web: {image: stub, labels: [weft.mesh=true]}
+  job: {image: stub, labels: [weft.mesh=true]}
+  plain: *server
+  published:
+    <<: *server
+    ports: ["8080:5432"]
+  late:
+    image: stub
+    expose: [6000]
+    labels: [weft.mesh=true, weft.allow=job]
+  unchecked:
+    <<: *server
+    healthcheck: {test: exit 0, interval: 1h}
+    labels: [weft.mesh=true, weft.service=ledger, weft.allow=web]
+  checks-itself:
+    <<: *server
+    healthcheck: {test: stub call tcp checks-itself 5432, interval: 3s, retries: 1}
+    labels: [weft.mesh=true]
+  checks-mesh-name:
+    <<: *server
+    healthcheck: {test: stub call tcp db.virtual.consul 5432, interval: 3s, retries: 1}
+    labels: [weft.mesh=true]
+
+networks:
+  default:
+    ipam: {config: [{subnet: 172.29.0.0/24}]}
