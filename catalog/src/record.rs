@@ -195,6 +195,8 @@ pub enum IndexTable {
     VirtualNumber = 12,
     /// Index of the last change of a peering's record. The key is empty.
     Peerings = 13,
+    /// The virtual address that a service without instances gets back. Since cluster version 6.
+    FormerVirtualNumber = 14,
 }
 
 /// An index or time, by key.

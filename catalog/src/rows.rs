@@ -8,6 +8,7 @@ mod acl;
 pub(crate) mod destination;
 mod instance;
 mod peering;
+mod virtual_address;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,7 +23,6 @@ use crate::config_entry::{Kind, ParsedConfigEntry, chain};
 use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
 use crate::mesh;
-use crate::mesh::address::NUMBER_MAX;
 use crate::prepared_query_name;
 use crate::state::{CatalogState, MESH_CA_KEY};
 use crate::topics::{TableTopic, TouchedTopics, WatchTopic};
@@ -226,35 +226,6 @@ impl StateChange<'_> {
         }
         self.bump_table(TableTopic::Services);
         self.bump_node(node);
-    }
-
-    /// Assigns or releases a service's virtual address: it has one while it can be reached through the mesh, by its
-    /// proxies or by a terminating gateway. Released addresses are reused last, because clients may still have cached
-    /// them.
-    fn update_virtual_address(&mut self, service: &FoldedName) {
-        let state = &mut *self.state;
-        if state.is_import {
-            return;
-        }
-        let stands = state.instances_by_mesh_service.contains_key(service)
-            || state.is_behind_gateway(service);
-        match state.virtual_numbers.get(service).copied() {
-            None if stands => {
-                let last = state.virtual_numbers.get("").copied().unwrap_or_default();
-                let next = |number: u64| number % NUMBER_MAX + 1;
-                let mut number = next(last);
-                while state.virtual_services.contains_key(&number) {
-                    number = next(number);
-                }
-                state.put_virtual_number(FoldedName::from(""), number);
-                state.put_virtual_number(service.clone(), number);
-            }
-            Some(number) if !stands => {
-                state.virtual_numbers.remove(service);
-                state.virtual_services.remove(&number);
-            }
-            _ => {}
-        }
     }
 
     fn index_service_address(

@@ -138,6 +138,8 @@ pub struct CatalogState {
     pub(crate) config_kinds: HashedTable<FoldedName, u64>,
     /// Number of each service's virtual address. The empty name has the number that was assigned last.
     pub(crate) virtual_numbers: HashedTable<FoldedName, u64>,
+    /// The numbers that services without instances get back, with the order of their release.
+    pub(crate) former_virtual_numbers: HashedTable<FoldedName, u64>,
     pub(crate) staging: Option<StagedRestore>,
     // Derived from the rows: never in a snapshot or in the hash.
     pub(crate) node_ids: OrdMap<FoldedName, FoldedName>,
@@ -342,6 +344,9 @@ impl CatalogState {
         }
         if !self.virtual_numbers.is_empty() {
             fold.word(self.virtual_numbers.sum());
+        }
+        if !self.former_virtual_numbers.is_empty() {
+            fold.word(self.former_virtual_numbers.sum());
         }
         if !self.revoked_nodes.is_empty() {
             fold.word(self.revoked_nodes.sum());

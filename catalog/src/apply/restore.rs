@@ -171,6 +171,7 @@ pub(crate) fn commit(
         || restored.migration.is_some()
         || has_peer_query
         || uses_namespaces
+        || !restored.former_virtual_numbers.is_empty()
     {
         CLUSTER_CA_MIN_VERSION
     } else if has_recovery_key || !restored.revoked_nodes.is_empty() {

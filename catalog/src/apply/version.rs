@@ -18,7 +18,7 @@ use crate::refusal::conflict;
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
 /// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
 /// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer,
-/// allowed client networks, migrations from Consul, and namespaces.
+/// allowed client networks, migrations from Consul, namespaces, and virtual addresses that services get back.
 /// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it

@@ -237,6 +237,7 @@ impl StateRebuilder {
             | IndexTable::ServiceScope
             | IndexTable::ConfigKind
             | IndexTable::VirtualNumber
+            | IndexTable::FormerVirtualNumber
             | IndexTable::Peerings
             | IndexTable::MeshScope) => {
                 self.scopes
@@ -261,6 +262,7 @@ impl StateRebuilder {
             &mut state.removed_nodes,
             &mut state.removed_services,
             &mut state.config_kinds,
+            &mut state.former_virtual_numbers,
         ] {
             table.clear();
         }
@@ -274,6 +276,9 @@ impl StateRebuilder {
         for (table, name, index) in self.scopes {
             match table {
                 IndexTable::VirtualNumber => state.put_virtual_number(name, index),
+                IndexTable::FormerVirtualNumber => {
+                    state.former_virtual_numbers.insert(name, index);
+                }
                 IndexTable::Peerings => Arc::make_mut(&mut state.peerings).index = index,
                 IndexTable::NodeScope => drop(state.node_scopes.insert(name, index)),
                 IndexTable::ServiceScope => drop(state.service_scopes.insert(name, index)),

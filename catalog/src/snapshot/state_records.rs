@@ -180,6 +180,10 @@ impl CatalogState {
             .chain(by_name(IndexTable::ServiceScope, &self.service_scopes))
             .chain(by_name(IndexTable::ConfigKind, &self.config_kinds))
             .chain(by_name(IndexTable::VirtualNumber, &self.virtual_numbers))
+            .chain(by_name(
+                IndexTable::FormerVirtualNumber,
+                &self.former_virtual_numbers,
+            ))
             .chain(self.mesh_scopes.iter().map(|(key, index)| {
                 let key = format!("{}\0{}", key.0, key.1);
                 index_row(IndexTable::MeshScope, key.into(), *index)

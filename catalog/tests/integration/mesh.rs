@@ -370,3 +370,38 @@ fn a_host_outside_has_an_address_while_a_gateway_leads_to_it() {
     assert!(wakes(state, "bank", &touched));
     assert_eq!(connect(state, "bank").0, "");
 }
+
+#[test]
+fn a_service_gets_its_virtual_address_back_unless_very_many_have_left_since() {
+    /// The address that a service has between its registration and its deregistration.
+    fn visit(world: &mut World, name: &str) -> std::net::Ipv4Addr {
+        world.register("n1", (name, "native", ""));
+        let address = world
+            .catalog
+            .state()
+            .read(&ReadTrace::off())
+            .virtual_address(name)
+            .rows;
+        world.deregister("n1", name);
+        address.unwrap()
+    }
+    let mut world = World::default();
+    world.apply(Command::ClusterVersion(v1::ClusterVersion { version: 5 }));
+    assert_ne!(
+        visit(&mut world, "db"),
+        visit(&mut world, "db"),
+        "as on older servers"
+    );
+    world.apply(Command::ClusterVersion(v1::ClusterVersion { version: 6 }));
+    let [db, once] = ["db", "once"].map(|name| visit(&mut world, name));
+    let mut bytes = Vec::new();
+    snapshot::write(world.catalog.state(), &mut bytes).unwrap();
+    world.catalog = Catalog::read_snapshot(&mut &bytes[..]).unwrap();
+    for round in 0..2 {
+        for job in 0..600 {
+            assert!(visit(&mut world, &format!("job-{round}-{job}")) > once);
+        }
+        assert_eq!(visit(&mut world, "db"), db);
+    }
+    assert_ne!(visit(&mut world, "once"), once);
+}

@@ -1,0 +1,71 @@
+//! Assigns the virtual addresses of services.
+//!
+//! A service has one while it can be reached through the mesh, by its proxies or by a terminating gateway. Clients may have cached it, so
+//! the service gets it back when it returns, and other services get it last.
+
+use super::StateChange;
+use crate::CatalogState;
+use crate::keys::FoldedName;
+use crate::mesh::address::NUMBER_MAX;
+
+/// Lowest cluster version in which a service gets its address back.
+const FORMER_MIN_VERSION: u32 = 6;
+/// Maximum number of services without instances whose addresses are remembered.
+const FORMER_MAX: usize = 1_024;
+/// A row of [`CatalogState::former_virtual_numbers`] is the number, plus this times its place in the order of the releases.
+const RELEASE_STEP: u64 = NUMBER_MAX + 1;
+
+impl StateChange<'_> {
+    pub(super) fn update_virtual_address(&mut self, service: &FoldedName) {
+        let state = &mut *self.state;
+        if state.is_import {
+            return;
+        }
+        let is_reachable = state.instances_by_mesh_service.contains_key(service)
+            || state.is_behind_gateway(service);
+        match state.virtual_numbers.get(service).copied() {
+            None if is_reachable => assign(state, service),
+            Some(number) if !is_reachable => release(state, service, number),
+            _ => {}
+        }
+    }
+}
+
+fn assign(state: &mut CatalogState, service: &FoldedName) {
+    let former = state
+        .former_virtual_numbers
+        .remove(service)
+        .map(|row| row % RELEASE_STEP);
+    if let Some(number) = former.filter(|number| !state.virtual_services.contains_key(number)) {
+        return state.put_virtual_number(service.clone(), number);
+    }
+    let last = state.virtual_numbers.get("").copied().unwrap_or_default();
+    let next = |number: u64| number % NUMBER_MAX + 1;
+    let mut number = next(last);
+    while state.virtual_services.contains_key(&number) {
+        number = next(number);
+    }
+    state.put_virtual_number(FoldedName::from(""), number);
+    state.put_virtual_number(service.clone(), number);
+}
+
+fn release(state: &mut CatalogState, service: &FoldedName, number: u64) {
+    state.virtual_numbers.remove(service);
+    state.virtual_services.remove(&number);
+    if state.is_view || state.cluster_version() < FORMER_MIN_VERSION {
+        return;
+    }
+    let former = &mut state.former_virtual_numbers;
+    let place = former
+        .values()
+        .max()
+        .map_or(0, |row| row / RELEASE_STEP + 1)
+        % (u64::MAX / RELEASE_STEP);
+    former.insert(service.clone(), place * RELEASE_STEP + number);
+    if former.len() > FORMER_MAX
+        && let Some((oldest, _)) = former.iter().min_by_key(|(_, row)| **row)
+    {
+        let oldest = oldest.clone();
+        former.remove(&oldest);
+    }
+}
