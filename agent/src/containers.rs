@@ -16,6 +16,7 @@ use weft_containers::{
 };
 use weft_http::InProcessApi;
 use weft_local::LocalState;
+use weft_mesh::NodeMesh;
 use weft_proto::clock::Clock;
 
 use crate::in_process_request::{get_request, send_request};
@@ -32,6 +33,7 @@ const HELPER_PAUSE: Duration = Duration::from_secs(5);
 pub(crate) fn follow(
     config: &RuntimeConfig,
     (local, access): (&LocalState, &AccessControl),
+    mesh: &NodeMesh,
     api: InProcessApi,
     registry: &mut Registry,
     clock: Arc<dyn Clock>,
@@ -80,6 +82,7 @@ pub(crate) fn follow(
                 .data_dir
                 .as_ref()
                 .map(|folder| folder.join(NAMES_FILE)),
+            senders: mesh.datagram_senders(),
             local: local.clone(),
             statuses,
             clock,

@@ -1,32 +1,45 @@
-//! The side of agents and proxies: requests to the helper, and connections from inside a container's network.
+//! The side of agents and proxies: requests to the helper.
 
 use std::io::{self, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
-use std::net::{Shutdown, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Shutdown, SocketAddrV4};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use tokio::net::{TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::Mutex;
 
 use crate::protocol::{
     CaptureRules, HelperRequest, HelperResponse, HostGate, NamespaceAddresses, SOCKETS_MAX,
-    SocketKind,
 };
 
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(2);
 const RULES_TIMEOUT: Duration = Duration::from_secs(20);
-/// A connection waits for a helper that restarts: this often, with this pause.
-const RESTART_PAUSES: (u32, Duration) = (80, Duration::from_millis(50));
 
 /// The helper at a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaptureClient(pub PathBuf);
 
+/// Identifies one run of the helper. The next one may write other rules, or find none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HelperGeneration {
+    inode: u64,
+    created: (i64, i64),
+}
+
 impl CaptureClient {
+    /// `None`: there is no socket.
+    #[must_use]
+    pub fn generation(&self) -> Option<HelperGeneration> {
+        let socket = std::fs::metadata(&self.0).ok()?;
+        Some(HelperGeneration {
+            inode: socket.ino(),
+            created: (socket.mtime(), socket.mtime_nsec()),
+        })
+    }
+
     /// Captures a container. `false`: no proxy listens in it yet, and nothing was changed.
     ///
     /// # Errors
@@ -86,6 +99,16 @@ impl CaptureClient {
         self.send(HelperRequest::Probes(targets)).await.map(drop)
     }
 
+    /// Replaces the addresses from which a container accepts datagrams.
+    pub async fn set_senders(&self, namespace: &Path, addresses: &[IpAddr]) -> io::Result<()> {
+        self.send(HelperRequest::Senders {
+            namespace: namespace.to_owned(),
+            addresses: addresses.to_vec(),
+        })
+        .await
+        .map(drop)
+    }
+
     /// Replaces the host's gate.
     pub async fn admit(&self, gate: &HostGate) -> io::Result<()> {
         self.send(HelperRequest::Admit(gate.clone()))
@@ -93,14 +116,20 @@ impl CaptureClient {
             .map(drop)
     }
 
-    async fn send(&self, request: HelperRequest) -> io::Result<(HelperResponse, Vec<OwnedFd>)> {
+    pub(crate) async fn send(
+        &self,
+        request: HelperRequest,
+    ) -> io::Result<(HelperResponse, Vec<OwnedFd>)> {
         let client = self.clone();
         tokio::task::spawn_blocking(move || client.send_now(&request))
             .await
             .map_err(io::Error::other)?
     }
 
-    fn send_now(&self, request: &HelperRequest) -> io::Result<(HelperResponse, Vec<OwnedFd>)> {
+    pub(crate) fn send_now(
+        &self,
+        request: &HelperRequest,
+    ) -> io::Result<(HelperResponse, Vec<OwnedFd>)> {
         let (response, sockets) = self.exchange(request).map_err(|error| {
             io::Error::new(
                 io::ErrorKind::NotConnected,
@@ -152,87 +181,4 @@ impl CaptureClient {
         }
         Ok((serde_json::from_slice(&response)?, sockets))
     }
-}
-
-/// The network of a container. Its sockets are not redirected to the proxy.
-#[derive(Debug)]
-pub struct NetworkNamespace {
-    helper: CaptureClient,
-    path: PathBuf,
-    /// Unused sockets by [`SocketKind`]: one request to the helper serves several connections.
-    spare: [Mutex<Vec<OwnedFd>>; 3],
-}
-
-impl NetworkNamespace {
-    #[must_use]
-    pub fn new(helper: PathBuf, path: PathBuf) -> Self {
-        Self {
-            helper: CaptureClient(helper),
-            path,
-            spare: Default::default(),
-        }
-    }
-
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// A new non-blocking socket. It blocks until the helper has answered.
-    ///
-    /// # Errors
-    /// The helper does not answer, or the container has ended.
-    pub fn socket_now(&self, kind: SocketKind) -> io::Result<socket2::Socket> {
-        let (_, mut sockets) = self.helper.send_now(&self.request(kind, 1))?;
-        sockets.pop().map(Into::into).ok_or_else(no_descriptor)
-    }
-
-    /// Connects from inside the container.
-    ///
-    /// # Errors
-    /// As [`Self::socket_now`], or those of the connection.
-    pub async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        TcpSocket::from_std_stream(self.socket(SocketKind::tcp(to)).await?.into())
-            .connect(to)
-            .await
-    }
-
-    /// An IPv4 datagram socket inside the container.
-    ///
-    /// # Errors
-    /// As [`Self::socket_now`].
-    pub async fn datagram_socket(&self) -> io::Result<UdpSocket> {
-        UdpSocket::from_std(self.socket(SocketKind::Udp4).await?.into())
-    }
-
-    async fn socket(&self, kind: SocketKind) -> io::Result<OwnedFd> {
-        let mut spare = self.spare[kind as usize].lock().await;
-        let (mut pauses, pause) = RESTART_PAUSES;
-        while spare.is_empty() {
-            match self.helper.send(self.request(kind, SOCKETS_MAX)).await {
-                Ok((_, sockets)) => {
-                    *spare = sockets;
-                    break;
-                }
-                Err(error) if error.kind() == io::ErrorKind::NotConnected && pauses > 0 => {
-                    pauses -= 1
-                }
-                Err(error) => return Err(error),
-            }
-            tokio::time::sleep(pause).await;
-        }
-        spare.pop().ok_or_else(no_descriptor)
-    }
-
-    fn request(&self, kind: SocketKind, count: usize) -> HelperRequest {
-        HelperRequest::Sockets {
-            namespace: self.path.clone(),
-            kind,
-            count,
-        }
-    }
-}
-
-fn no_descriptor() -> io::Error {
-    io::Error::other("no socket was received from weft capture: raise the limit of open files")
 }

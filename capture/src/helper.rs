@@ -1,31 +1,36 @@
 //! The helper: opens sockets in the network namespaces of containers, and writes packet filter rules.
 //!
-//! Owns: which namespaces may be entered. Never: reads from a network, or takes rules as text. It can be restarted at any time:
-//! rules and sockets outlive it.
+//! Owns: what each request does, and the host's gate. Never: accepts a connection from a network, or takes rules as text. It can be
+//! restarted at any time: rules and sockets outlive it.
 
-use std::collections::BTreeSet;
-use std::fs::{File, Permissions};
-use std::io::{self, IoSlice, Read as _, Write as _};
+mod kernel;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::Permissions;
+use std::io::{self, IoSlice, Read as _};
 use std::mem::MaybeUninit;
-use std::net::Ipv4Addr;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use rustix::thread::{CapabilitySet, LinkNameSpaceType, capabilities, move_into_link_name_space};
+use rustix::thread::{CapabilitySet, capabilities};
 use socket2::{Domain, Socket, Type};
 use weft_base::durable_file;
 
+use self::kernel::{HelperKernel, LinuxKernel};
+use crate::packet::HeldPacket;
+use crate::packet_log::LoggedPacket;
 use crate::protocol::{
-    DNS_PORT, HeldNetwork, HelperRequest, HelperResponse, HostGate, NamespaceAddresses, PROXY_MARK,
-    SOCKETS_MAX, SocketKind,
+    CaptureRules, HeldNetwork, HelperRequest, HelperResponse, HostGate, NetworkHold, SOCKETS_MAX,
 };
-use crate::{links, rules};
+use crate::rules::{self, CallHold};
 
 /// Requests that are served at once, so that one for sockets does not wait for `nft`.
 const THREADS: usize = 4;
@@ -34,8 +39,10 @@ const ERROR_CHARACTERS_MAX: usize = 500;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Name of the file with the held networks, in the data directory.
 const HELD_NETWORKS: &str = "held-networks.json";
-/// Daemons often lack these directories in their `PATH`.
-const PROGRAM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Two of these fit into the gate's lease.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of packets that wait at the gate; the oldest are dropped.
+const HELD_PACKETS_MAX: usize = 1_024;
 
 /// Settings of the helper.
 #[derive(Debug)]
@@ -50,11 +57,23 @@ pub struct HelperConfig {
     pub is_for_pods: bool,
 }
 
-struct CaptureHelper {
-    config: HelperConfig,
-    /// Device and inode of the host's network namespace.
-    own_namespace: (u64, u64),
-    saved: Mutex<Vec<HeldNetwork>>,
+struct CaptureHelper<K> {
+    kernel: K,
+    /// Keeps the held networks.
+    file: Option<PathBuf>,
+    gate: Mutex<GateState>,
+    held_packets: Mutex<VecDeque<LoggedPacket>>,
+}
+
+#[derive(Default)]
+struct GateState {
+    networks: Vec<HeldNetwork>,
+    /// Interface indexes; `None`: an earlier helper has set the gate.
+    admitted: Option<Vec<u32>>,
+    /// The host's interfaces when the gate was last set.
+    interfaces: BTreeSet<String>,
+    /// Whether the agent has set it since the last renewal.
+    is_fresh: bool,
 }
 
 /// Whether this process has the capabilities of a helper.
@@ -77,26 +96,23 @@ pub fn serve(config: HelperConfig) -> io::Result<()> {
             "it needs the capabilities SYS_ADMIN and NET_ADMIN",
         ));
     }
-    let own = std::fs::metadata("/proc/self/ns/net")?;
-    let saved = config
-        .data_dir
-        .as_ref()
-        .and_then(|dir| std::fs::read(dir.join(HELD_NETWORKS)).ok());
-    let saved: Vec<HeldNetwork> = saved
-        .and_then(|json| serde_json::from_slice(&json).ok())
-        .unwrap_or_default();
-    if !config.is_for_pods && nft(&format!("list table {}\n", rules::GATE_TABLE)).is_err() {
-        nft(&rules::gate(&saved, &[]))?;
+    let kernel = LinuxKernel::new(config.namespace_dirs, !config.is_for_pods)?;
+    let helper = Arc::new(CaptureHelper::new(kernel, config.data_dir));
+    if !config.is_for_pods {
+        helper.restore_gate()?;
+        let helper = helper.clone();
+        std::thread::Builder::new().spawn(move || {
+            loop {
+                // The gate may have been removed. An agent sets it again, and reports errors.
+                let _ = helper.renew_gate();
+                std::thread::sleep(RENEWAL_INTERVAL);
+            }
+        })?;
     }
     let listener = match config.is_for_pods {
         true => replace_socket(&config.socket)?,
         false => listen_privately(&config.socket)?,
     };
-    let helper = std::sync::Arc::new(CaptureHelper {
-        config,
-        own_namespace: (own.dev(), own.ino()),
-        saved: Mutex::new(saved),
-    });
     for _ in 0..THREADS {
         let (helper, listener) = (helper.clone(), listener.try_clone()?);
         std::thread::Builder::new().spawn(move || {
@@ -111,24 +127,25 @@ pub fn serve(config: HelperConfig) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the rules of all pods, and those for their probes.
+/// Removes the rules of all containers and pods, and those of the host. A helper that still runs ends.
 ///
 /// # Errors
 /// Some rules are still there.
 pub fn release_all(config: HelperConfig) -> io::Result<()> {
-    let own = std::fs::metadata("/proc/self/ns/net")?;
-    let helper = CaptureHelper {
-        config,
-        own_namespace: (own.dev(), own.ino()),
-        saved: Mutex::default(),
-    };
-    for (namespace, _) in helper.namespaces()? {
-        match helper.inside(&namespace, || nft(&rules::released())) {
-            Err(error) if namespace.exists() => return Err(error),
-            _ => {}
-        }
+    // An agent that still runs notices this, and stops showing its containers as captured.
+    remove_socket(&config.socket)?;
+    CaptureHelper::new(
+        LinuxKernel::new(config.namespace_dirs, false)?,
+        config.data_dir,
+    )
+    .release_all()
+}
+
+fn remove_socket(path: &Path) -> io::Result<()> {
+    if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
+        std::fs::remove_file(path)?;
     }
-    nft(&rules::probes(&[]))
+    Ok(())
 }
 
 /// Listens at `path` without a moment in which nothing does.
@@ -150,9 +167,7 @@ pub fn listen_privately(path: &Path) -> io::Result<UnixListener> {
             format!("another process listens at {}", path.display()),
         ));
     }
-    if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
-        std::fs::remove_file(path)?;
-    }
+    remove_socket(path)?;
     path.parent().map(std::fs::create_dir_all).transpose()?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&socket2::SockAddr::unix(path)?)?;
@@ -162,7 +177,24 @@ pub fn listen_privately(path: &Path) -> io::Result<UnixListener> {
     Ok(socket.into())
 }
 
-impl CaptureHelper {
+impl<K: HelperKernel> CaptureHelper<K> {
+    fn new(kernel: K, data_dir: Option<PathBuf>) -> Self {
+        let file = data_dir.map(|dir| dir.join(HELD_NETWORKS));
+        let saved = file.as_ref().and_then(|file| std::fs::read(file).ok());
+        let networks = saved
+            .and_then(|json| serde_json::from_slice(&json).ok())
+            .unwrap_or_default();
+        Self {
+            kernel,
+            file,
+            gate: Mutex::new(GateState {
+                networks,
+                ..GateState::default()
+            }),
+            held_packets: Mutex::default(),
+        }
+    }
+
     fn answer(&self, client: &UnixStream) -> io::Result<()> {
         client.set_read_timeout(Some(CLIENT_TIMEOUT))?;
         let (mut request, mut sockets) = (Vec::new(), Vec::new());
@@ -197,235 +229,174 @@ impl CaptureHelper {
         request: HelperRequest,
         sockets: &mut Vec<OwnedFd>,
     ) -> io::Result<HelperResponse> {
+        let kernel = &self.kernel;
         match request {
             HelperRequest::Sockets {
                 namespace,
                 kind,
                 count,
-            } => {
-                *sockets = self.inside(&namespace, || {
-                    (0..count.min(SOCKETS_MAX))
-                        .map(|_| marked_socket(kind))
-                        .collect()
-                })?;
-            }
-            HelperRequest::Capture { namespace, rules } => {
-                return self.inside(&namespace, || match has_proxy()? {
-                    true => nft(&rules::captured(&rules))
-                        .and_then(|()| crate::waiting_calls::forget())
-                        .map(|()| HelperResponse::Done),
-                    // Redirected calls and queries would fail at once, where they can wait.
-                    false => Ok(HelperResponse::NoProxy),
-                });
-            }
-            HelperRequest::Close { namespace } => {
-                self.inside(&namespace, || nft(&rules::closed()))?
-            }
+            } => *sockets = kernel.sockets(&namespace, kind, count.min(SOCKETS_MAX))?,
+            HelperRequest::Capture { namespace, rules } => return self.capture(&namespace, &rules),
+            HelperRequest::Close { namespace } => kernel.nft(Some(&namespace), &rules::closed())?,
             HelperRequest::Admit(gate) => self.admit(gate)?,
             HelperRequest::CaptureWithoutProxy { namespace, rules } => {
-                self.inside(&namespace, || nft(&rules::captured(&rules)))?
+                self.write_capture_rules(&namespace, &rules, CallHold::AfterHeartbeat)?
             }
-            HelperRequest::Release { namespace } => {
-                self.inside(&namespace, || nft(&rules::released()))?
+            HelperRequest::Release { namespace } => kernel.release(&namespace)?,
+            HelperRequest::Namespaces => {
+                return kernel.namespaces().map(HelperResponse::Namespaces);
             }
-            HelperRequest::Namespaces => return self.namespaces().map(HelperResponse::Namespaces),
-            HelperRequest::Probes(targets) => nft(&rules::probes(&targets))?,
+            HelperRequest::Probes(targets) => kernel.nft(None, &rules::probes(&targets))?,
+            HelperRequest::Senders {
+                namespace,
+                addresses,
+            } => kernel.nft(Some(&namespace), &rules::senders(&addresses))?,
         }
         Ok(HelperResponse::Done)
     }
 
-    /// Leaves out what cannot be entered: namespaces come and go meanwhile.
-    fn namespaces(&self) -> io::Result<NamespaceAddresses> {
-        let mut found = Vec::new();
-        for dir in self.config.namespace_dirs.iter().filter(|dir| dir.exists()) {
-            for entry in std::fs::read_dir(dir)? {
-                let path = entry?.path();
-                let routes = self.inside(&path, || {
-                    std::fs::read_to_string("/proc/thread-self/net/fib_trie")
-                });
-                found.extend(routes.ok().map(|routes| (path, own_addresses(&routes))));
-            }
-        }
-        Ok(found)
+    fn capture(&self, namespace: &Path, rules: &CaptureRules) -> io::Result<HelperResponse> {
+        // Redirected calls and queries would fail at once, where they can wait.
+        let Some(hold) = self.kernel.proxy_in(namespace)? else {
+            return Ok(HelperResponse::NoProxy);
+        };
+        self.write_capture_rules(namespace, rules, hold)?;
+        let calls = self.take_held(
+            &self.kernel.veth_peer_indexes(namespace)?,
+            HeldPacket::is_tcp,
+        );
+        self.kernel.redirect_waiting_calls(namespace, &calls)?;
+        Ok(HelperResponse::Done)
+    }
+
+    fn write_capture_rules(
+        &self,
+        namespace: &Path,
+        rules: &CaptureRules,
+        hold: CallHold,
+    ) -> io::Result<()> {
+        let write = |hold| {
+            self.kernel
+                .nft(Some(namespace), &rules::captured(rules, hold))
+        };
+        write(hold).or_else(|_| write(CallHold::Never))
     }
 
     fn admit(&self, gate: HostGate) -> io::Result<()> {
-        let ends: Vec<_> = gate
+        let ports: Vec<_> = gate
             .admitted
             .iter()
-            .map(|namespace| self.inside(namespace, links::outer_ends))
+            .map(|namespace| self.kernel.veth_peer_indexes(namespace))
             .collect();
         // Some may have ended meanwhile. If none can be entered, the cause is here, and would cut off all containers.
-        if ends.len() > 1 && ends.iter().all(Result::is_err) {
-            return ends.into_iter().try_for_each(|end| end.map(drop));
+        if ports.len() > 1 && ports.iter().all(Result::is_err) {
+            return ports.into_iter().try_for_each(|port| port.map(drop));
         }
-        let mut admitted: Vec<u32> = ends.into_iter().flatten().flatten().collect();
-        admitted.sort_unstable();
-        admitted.dedup();
-        let mut saved = self.saved.lock();
-        nft(&rules::gate(&gate.networks, &admitted))?;
-        if let Some(dir) = self
-            .config
-            .data_dir
-            .as_ref()
-            .filter(|_| *saved != gate.networks)
-        {
-            durable_file::write(
-                &dir.join(HELD_NETWORKS),
-                &serde_json::to_vec(&gate.networks)?,
-            )?;
-            *saved = gate.networks;
+        let admitted: BTreeSet<u32> = ports.iter().flatten().flatten().copied().collect();
+        self.set_gate(
+            &mut self.gate.lock(),
+            gate.networks,
+            Vec::from_iter(admitted),
+        )?;
+        for (namespace, ports) in gate.admitted.iter().zip(ports) {
+            let packets = self.take_held(&ports.unwrap_or_default(), |_| true);
+            if !packets.is_empty() {
+                self.kernel.send_again(namespace, &packets);
+            }
         }
         Ok(())
     }
 
-    /// Runs `work` on a thread in a container's network namespace.
-    fn inside<T: Send>(
+    /// Takes the packets that the gate has held at these ports.
+    fn take_held(&self, ports: &[u32], is_wanted: impl Fn(&HeldPacket) -> bool) -> Vec<HeldPacket> {
+        let mut held = self.held_packets.lock();
+        held.extend(std::iter::from_fn(|| self.kernel.next_held_packet()).take(HELD_PACKETS_MAX));
+        let excess = held.len().saturating_sub(HELD_PACKETS_MAX);
+        let (taken, kept): (VecDeque<_>, _) = held.drain(..).skip(excess).partition(|logged| {
+            logged.bridge_port.is_some_and(|port| ports.contains(&port))
+                && is_wanted(&logged.packet)
+        });
+        *held = kept;
+        taken.into_iter().map(|logged| logged.packet).collect()
+    }
+
+    /// Holds the saved networks after a reboot.
+    fn restore_gate(&self) -> io::Result<()> {
+        if self.has_gate() {
+            return Ok(());
+        }
+        let mut gate = self.gate.lock();
+        let networks = gate.networks.clone();
+        self.set_gate(&mut gate, networks, Vec::new())
+    }
+
+    /// Keeps the networks of the mesh held while the agent is down, until they are removed: the next network may get the same subnet.
+    fn renew_gate(&self) -> io::Result<()> {
+        let mut gate = self.gate.lock();
+        let mut networks = gate.networks.clone();
+        networks.retain(|network| network.hold != NetworkHold::CallersWhileRenewed);
+        if std::mem::take(&mut gate.is_fresh) || networks.is_empty() {
+            return Ok(());
+        }
+        self.kernel.nft(None, &rules::renewed_gate())?;
+        let removed = &gate.interfaces - &self.kernel.interfaces()?;
+        let count = networks.len();
+        networks.retain(|network| !removed.contains(&network.bridge));
+        match gate.admitted.clone() {
+            Some(admitted) if networks.len() < count => {
+                self.set_gate(&mut gate, networks, admitted)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn set_gate(
         &self,
-        namespace: &Path,
-        work: impl FnOnce() -> io::Result<T> + Send,
-    ) -> io::Result<T> {
-        let entered = |file: File| {
-            move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).map_err(
-                |error| {
-                    io::Error::other(format!(
-                        "cannot enter {}: {error}; in a container, mount its directory with rslave",
-                        namespace.display()
-                    ))
-                },
-            )?;
-            work()
+        gate: &mut GateState,
+        networks: Vec<HeldNetwork>,
+        admitted: Vec<u32>,
+    ) -> io::Result<()> {
+        let write = |logs| {
+            self.kernel
+                .nft(None, &rules::gate(&networks, &admitted, logs))
         };
-        let file = self
-            .open(namespace)
-            .map_err(|error| io::Error::other(format!("{}: {error}", namespace.display())))?;
-        std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, || entered(file))?;
-            thread
-                .join()
-                .unwrap_or_else(|_| Err(io::Error::other("the helper's thread has panicked")))
-        })
-    }
-
-    fn open(&self, namespace: &Path) -> io::Result<File> {
-        let path = namespace.canonicalize()?;
-        let mut dirs = self
-            .config
-            .namespace_dirs
-            .iter()
-            .filter_map(|dir| dir.canonicalize().ok());
-        if !dirs.any(|dir| path.parent() == Some(&dir)) {
-            return Err(io::Error::other(
-                "it is in none of the directories of weft capture -namespaces",
-            ));
+        write(true).or_else(|_| write(false))?;
+        if let Some(file) = self.file.as_ref().filter(|_| gate.networks != networks) {
+            durable_file::write(file, &serde_json::to_vec(&networks)?)?;
         }
-        let file = File::open(path)?;
-        let found = file.metadata()?;
-        match (found.dev(), found.ino()) == self.own_namespace {
-            true => Err(io::Error::other("it is the network of the host")),
-            false => Ok(file),
+        *gate = GateState {
+            networks,
+            admitted: Some(admitted),
+            interfaces: self.kernel.interfaces()?,
+            is_fresh: true,
+        };
+        Ok(())
+    }
+
+    fn has_gate(&self) -> bool {
+        self.kernel
+            .nft(None, &format!("list table {}\n", rules::GATE_TABLE))
+            .is_ok()
+    }
+
+    /// Removes as much as it can, and returns the first error.
+    fn release_all(&self) -> io::Result<()> {
+        let mut results = vec![self.kernel.nft(None, &rules::probes(&[]))];
+        if self.has_gate() {
+            results.push(
+                self.kernel
+                    .nft(None, &rules::without_table(rules::GATE_TABLE)),
+            );
         }
-    }
-}
-
-/// In `fib_trie`, the line after an address of this host is `/32 host LOCAL`.
-fn own_addresses(routes: &str) -> Vec<Ipv4Addr> {
-    let pairs = routes.lines().zip(routes.lines().skip(1));
-    let own = pairs
-        .filter(|(_, kind)| kind.trim() == "/32 host LOCAL")
-        .filter_map(|(line, _)| line.rsplit(' ').next()?.parse().ok());
-    own.filter(|address: &Ipv4Addr| !address.is_loopback())
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect()
-}
-
-fn marked_socket(kind: SocketKind) -> io::Result<OwnedFd> {
-    let socket = match kind {
-        SocketKind::Tcp4 => Socket::new(Domain::IPV4, Type::STREAM, None),
-        SocketKind::Tcp6 => Socket::new(Domain::IPV6, Type::STREAM, None),
-        SocketKind::Udp4 => Socket::new(Domain::IPV4, Type::DGRAM, None),
-    }?;
-    socket.set_mark(PROXY_MARK)?;
-    socket.set_nonblocking(true)?;
-    Ok(socket.into())
-}
-
-/// Whether the proxy has its ports in this thread's namespace. A connection to find that out would be a refused call.
-fn has_proxy() -> io::Result<bool> {
-    let has_port = |table: &str, port: u16| {
-        let sockets = std::fs::read_to_string(format!("/proc/thread-self/net/{table}"))?;
-        Ok::<_, io::Error>(sockets.contains(&format!(":{port:04X} 00000000:0000 ")))
-    };
-    Ok(has_port("udp", DNS_PORT)? && has_port("tcp", crate::CALLS_PORT)?)
-}
-
-/// Runs `nft` in this thread's namespace.
-fn nft(commands: &str) -> io::Result<()> {
-    let mut command = Command::new("nft");
-    command
-        .env_clear()
-        .env("PATH", PROGRAM_PATH)
-        .args(["-f", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| {
-        io::Error::other(format!("cannot run nft, of the package nftables: {error}"))
-    })?;
-    let written = child
-        .stdin
-        .take()
-        .map(|mut input| input.write_all(commands.as_bytes()));
-    let ended = child.wait_with_output()?;
-    match ended.status.success() {
-        true => written.unwrap_or(Ok(())),
-        false => Err(io::Error::other(format!(
-            "nft: {}",
-            String::from_utf8_lossy(&ended.stderr)
-                .lines()
-                .next()
-                .unwrap_or_default()
-        ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_addresses_of_a_namespace_are_read_from_its_routes() {
-        let table = "  +-- 10.244.1.0/24 2 0 2\n     |-- 10.244.1.0\n        /24 link UNICAST\n     |-- 10.244.1.7\n        /32 host LOCAL\n     |-- 127.0.0.1\n        /32 host LOCAL\n";
-        assert_eq!(
-            own_addresses(&format!("Main:\n{table}Local:\n{table}")),
-            [Ipv4Addr::new(10, 244, 1, 7)]
+        results.extend(
+            self.file
+                .iter()
+                .filter(|file| file.exists())
+                .map(std::fs::remove_file),
         );
-    }
-
-    #[test]
-    fn only_files_of_the_named_directories_are_opened_and_never_the_hosts_network() {
-        let dir = tempfile::tempdir().unwrap();
-        let (allowed, outside) = (dir.path().join("netns"), dir.path().join("other"));
-        std::fs::create_dir(&allowed).unwrap();
-        for file in [&allowed.join("web"), &allowed.join("default"), &outside] {
-            std::fs::write(file, "").unwrap();
+        for (namespace, _) in self.kernel.namespaces()? {
+            results.extend(Some(self.kernel.release(&namespace)).filter(|_| namespace.exists()));
         }
-        std::os::unix::fs::symlink(&outside, allowed.join("link")).unwrap();
-        let host = std::fs::metadata(allowed.join("default")).unwrap();
-        let helper = CaptureHelper {
-            config: HelperConfig {
-                socket: PathBuf::new(),
-                namespace_dirs: vec![allowed.clone()],
-                data_dir: None,
-                is_for_pods: false,
-            },
-            own_namespace: (host.dev(), host.ino()),
-            saved: Mutex::default(),
-        };
-        assert!(helper.open(&allowed.join("web")).is_ok());
-        for refused in ["default", "link", "../other", "missing"] {
-            assert!(helper.open(&allowed.join(refused)).is_err(), "{refused}");
-        }
+        results.into_iter().collect()
     }
 }

@@ -8,15 +8,23 @@
 mod client;
 pub mod helper;
 mod links;
+mod listeners;
+mod namespace;
+mod netlink;
+mod packet;
+mod packet_log;
 mod protocol;
 mod rules;
 mod waiting_calls;
 
-pub use client::{CaptureClient, NetworkNamespace};
+pub use client::{CaptureClient, HelperGeneration};
 pub use helper::listen_privately;
+pub use listeners::has_listener;
+pub use namespace::{HEARTBEAT_INTERVAL, HeldCalls, NetworkNamespace};
+pub use packet::HeldPacket;
 pub use protocol::{
-    CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, NamespaceAddresses,
-    NetworkHold, PodRules, SocketKind,
+    CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, HostPorts,
+    NamespaceAddresses, NetworkHold, PodRules, SocketKind,
 };
 
 /// Default path of the helper's socket.

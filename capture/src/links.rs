@@ -1,91 +1,88 @@
-//! Finds the host's ends of the interfaces of this thread's network namespace.
+//! Interfaces and routes of this thread's network namespace.
 //!
-//! Source: rtnetlink(7), `RTM_GETLINK`.
+//! Source: rtnetlink(7).
 
 use std::io::{self, Read as _};
 
-use socket2::{Domain, Socket, Type};
+use crate::netlink::{
+    self, AF_INET, NETLINK_ROUTE, NLMSG_DONE, NLMSG_ERROR, attribute, find_attribute,
+};
 
-pub(crate) const AF_NETLINK: i32 = 16;
-const HEADER_BYTES: usize = 16;
 /// Size of `struct ifinfomsg`.
 const LINK_HEADER_BYTES: usize = 16;
-const NLMSG_ERROR: u16 = 2;
-const NLMSG_DONE: u16 = 3;
 const RTM_GETLINK: u16 = 18;
-/// `NLM_F_REQUEST | NLM_F_DUMP`.
-const DUMP: u16 = 0x301;
+const RTM_NEWROUTE: u16 = 24;
+const RTM_DELROUTE: u16 = 25;
+const NLM_F_DUMP: u16 = 0x300;
+const NLM_F_CREATE: u16 = 0x400;
 const IFLA_LINK: u16 = 5;
-/// Present if the other end is in another namespace.
+/// Present if the peer is in another namespace.
 const IFLA_LINK_NETNSID: u16 = 37;
+const RTA_DST: u16 = 1;
+const RTA_OIF: u16 = 4;
+const LOOPBACK_INDEX: u32 = 1;
 
-/// The interface indexes of the other ends.
-pub(crate) fn outer_ends() -> io::Result<Vec<u32>> {
-    let mut socket = Socket::new(Domain::from(AF_NETLINK), Type::RAW, None)?;
-    let mut request = [0; HEADER_BYTES + LINK_HEADER_BYTES];
-    request[..4].copy_from_slice(&32_u32.to_ne_bytes());
-    request[4..6].copy_from_slice(&RTM_GETLINK.to_ne_bytes());
-    request[6..8].copy_from_slice(&DUMP.to_ne_bytes());
-    socket.send(&request)?;
+/// The indexes that the peers of this namespace's interfaces have on the host.
+pub(crate) fn veth_peer_indexes() -> io::Result<Vec<u32>> {
+    let mut socket = netlink::open(NETLINK_ROUTE)?;
+    socket.send(&netlink::request(
+        RTM_GETLINK,
+        NLM_F_DUMP,
+        &[0; LINK_HEADER_BYTES],
+    ))?;
     let (mut found, mut received) = (Vec::new(), vec![0; 32 << 10]);
     loop {
         let length = socket.read(&mut received)?;
-        let mut rest = &received[..length];
-        while let Some([a, b, c, d, e, f]) = rest.first_chunk().copied() {
-            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-            match u16::from_ne_bytes([e, f]) {
+        for (kind, body) in netlink::messages(&received[..length]) {
+            match kind {
                 NLMSG_DONE => return Ok(found),
                 NLMSG_ERROR => {
                     return Err(io::Error::other("the kernel does not list the interfaces"));
                 }
-                _ => found.extend(
-                    rest.get(HEADER_BYTES + LINK_HEADER_BYTES..length)
-                        .and_then(outer_end),
-                ),
+                _ => found.extend(body.get(LINK_HEADER_BYTES..).and_then(peer_index)),
             }
-            rest = rest
-                .get(length.max(HEADER_BYTES).next_multiple_of(4)..)
-                .unwrap_or_default();
         }
     }
 }
 
-fn outer_end(mut attributes: &[u8]) -> Option<u32> {
-    let (mut index, mut is_outside) = (None, false);
-    while let Some([a, b, c, d]) = attributes.first_chunk().copied() {
-        let length = usize::from(u16::from_ne_bytes([a, b])).max(4);
-        match u16::from_ne_bytes([c, d]) {
-            IFLA_LINK => {
-                index = attributes[4..]
-                    .first_chunk()
-                    .copied()
-                    .map(u32::from_ne_bytes)
-            }
-            IFLA_LINK_NETNSID => is_outside = true,
-            _ => {}
-        }
-        attributes = attributes
-            .get(length.next_multiple_of(4)..)
-            .unwrap_or_default();
-    }
-    index.filter(|_| is_outside)
+fn peer_index(attributes: &[u8]) -> Option<u32> {
+    find_attribute(attributes, IFLA_LINK_NETNSID)?;
+    let index = find_attribute(attributes, IFLA_LINK)?;
+    index.try_into().ok().map(u32::from_ne_bytes)
+}
+
+/// Adds or removes a route for virtual addresses. Without any, as in an internal network, `connect` fails before a rule can redirect it.
+pub(crate) fn set_virtual_route(is_wanted: bool) -> io::Result<()> {
+    // `struct rtmsg`: a static unicast route with a prefix of 4 bits and the scope of a link. Its table, `default`, is the last that the
+    // kernel tries, so any other route comes first.
+    let route = [AF_INET, 4, 0, 0, 253, 4, 253, 1, 0, 0, 0, 0];
+    let body = [
+        &route[..],
+        &attribute(RTA_DST, &[240, 0, 0, 0]),
+        &attribute(RTA_OIF, &LOOPBACK_INDEX.to_ne_bytes()),
+    ];
+    let (kind, flags) = if is_wanted {
+        (RTM_NEWROUTE, NLM_F_CREATE)
+    } else {
+        (RTM_DELROUTE, 0)
+    };
+    netlink::execute(&netlink::open(NETLINK_ROUTE)?, kind, flags, &body.concat())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::waiting_calls::attribute;
 
     #[test]
-    fn an_end_in_the_same_namespace_is_not_the_hosts() {
+    fn a_peer_in_the_same_namespace_is_not_the_hosts() {
         let inside = [
             attribute(3, b"eth0\0"),
             attribute(IFLA_LINK, &7_u32.to_ne_bytes()),
         ]
         .concat();
-        assert_eq!(outer_end(&inside), None);
+        assert_eq!(peer_index(&inside), None);
         assert_eq!(
-            outer_end(&[inside, attribute(IFLA_LINK_NETNSID, &[0; 4])].concat()),
+            peer_index(&[inside, attribute(IFLA_LINK_NETNSID, &[0; 4])].concat()),
             Some(7)
         );
     }

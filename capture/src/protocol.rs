@@ -1,6 +1,6 @@
 //! Requests to the helper, and its responses: one JSON text each way on a Unix socket. Sockets come as ancillary data.
 
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
 use ipnet::IpNet;
@@ -14,6 +14,10 @@ pub const CALLERS_PORT: u16 = weft_pod_records::CALLERS_PORT;
 pub const DNS_PORT: u16 = 15_053;
 /// Mark of the sockets that the helper opens. The rules do not redirect them.
 pub(crate) const PROXY_MARK: u32 = 0x7765_6674;
+/// Mark of the packets with which the proxy lets a held call go on, or refuses it.
+pub(crate) const RELEASED_MARK: u32 = PROXY_MARK + 1;
+/// Mark of the sockets for which the rules swap source and destination address.
+pub(crate) const SWAPPED_MARK: u32 = PROXY_MARK + 2;
 /// Maximum number of sockets in a response.
 pub(crate) const SOCKETS_MAX: usize = 8;
 
@@ -43,6 +47,11 @@ pub(crate) enum HelperRequest {
     Namespaces,
     /// The addresses and ports of all probes on this node.
     Probes(Vec<SocketAddrV4>),
+    /// Replaces the addresses from which a captured container accepts datagrams.
+    Senders {
+        namespace: PathBuf,
+        addresses: Vec<IpAddr>,
+    },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +72,16 @@ pub enum SocketKind {
     Tcp4,
     Tcp6,
     Udp4,
+    /// Connects to the container itself, from the address that it is connected to.
+    SwappedTcp4,
+    SwappedTcp6,
+    /// Sends the packets that release or refuse held calls.
+    Raw4,
+    Raw6,
+    /// Looks up listeners.
+    Diagnostics,
+    /// Receives the first packets of held calls.
+    PacketLog,
 }
 
 impl SocketKind {
@@ -88,6 +107,20 @@ pub struct CaptureRules {
     pub excluded_networks: Vec<IpNet>,
     #[serde(default)]
     pub pod: Option<PodRules>,
+    /// Calls to these addresses go through the proxy in spite of the exclusions: they would be refused otherwise.
+    #[serde(default)]
+    pub mesh_addresses: Vec<IpAddr>,
+    #[serde(default)]
+    pub host_ports: HostPorts,
+}
+
+/// Ports of a container that are open to its host alone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostPorts {
+    /// The host's addresses in the container's networks.
+    pub host: Vec<IpAddr>,
+    pub tcp: Vec<u16>,
+    pub udp: Vec<u16>,
 }
 
 /// A pod accepts its callers at its own ports (ADR 56).
@@ -112,6 +145,9 @@ pub struct HostGate {
 pub struct HeldNetwork {
     pub subnet: IpNet,
     pub hold: NetworkHold,
+    /// Name of the bridge's interface; empty: not known.
+    #[serde(default)]
+    pub bridge: String,
 }
 
 /// Which connections of a container wait until it is admitted.

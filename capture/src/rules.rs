@@ -3,64 +3,62 @@
 //! Source: nft(8).
 
 use std::fmt::Write as _;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 
 use ipnet::IpNet;
 
+use crate::packet_log::LOG_GROUP;
 use crate::protocol::{
     CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, NetworkHold, PROXY_MARK,
-    PodRules,
+    PodRules, RELEASED_MARK, SWAPPED_MARK,
 };
 
 const CONTAINER_TABLE: &str = "inet weft_container";
+const SENDERS_TABLE: &str = "inet weft_senders";
 pub(crate) const GATE_TABLE: &str = "bridge weft_gate";
 const PROBES_TABLE: &str = "ip weft_probes";
 /// Source address of probes: the IPv4 dummy address (RFC 7600). The node's own would not do, because callers at a node port have it too.
 const PROBE_SOURCE: &str = "192.0.0.8";
-/// How long networks without a container of the mesh are held after the last renewal.
+/// How long the gate holds networks after the last renewal.
 const LEASE: &str = "30s";
+/// How long calls are held after the proxy's last heartbeat. A proxy of an earlier version sends none, and would release no call.
+const HEARTBEAT_TIMEOUT: &str = "10s";
 /// The first packet of a connection. Open connections are left alone.
 const OPENS: &str = "tcp flags & (syn | ack) == syn";
 
+/// Whether the first packet of a call waits for the proxy's decision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallHold {
+    Now,
+    AfterHeartbeat,
+    /// For a kernel that cannot log packets.
+    Never,
+}
+
 /// Leads the calls of a container to the proxy, and closes its ports.
-pub(crate) fn captured(rules: &CaptureRules) -> String {
-    let mut exceptions = vec![
-        format!("meta mark {PROXY_MARK} return"),
-        "meta l4proto tcp fib daddr type local return".to_owned(),
+pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
+    let redirect = format!("redirect to :{CALLS_PORT}");
+    let mut calls = vec![
+        format!("meta mark {SWAPPED_MARK} meta nfproto ipv4 dnat ip to ip saddr"),
+        format!("meta mark {SWAPPED_MARK} meta nfproto ipv6 dnat ip6 to ip6 saddr"),
+        format!("meta mark {RELEASED_MARK} {OPENS} {redirect}"),
     ];
-    exceptions.extend(
-        rules
-            .excluded_ports
-            .iter()
-            .map(|port| format!("tcp dport {port} return")),
-    );
-    exceptions.extend(rules.excluded_networks.iter().map(|network| {
-        format!(
-            "meta l4proto tcp {} return",
-            address_match("daddr", network)
-        )
-    }));
-    let users = rules.pod.iter().flat_map(|pod| &pod.excluded_users);
-    exceptions.extend(users.map(|user| format!("meta skuid {user} return")));
-    let (mut calls, mut missed) = (exceptions.clone(), exceptions);
-    // A virtual address leads nowhere else, so no exclusion applies to it.
-    calls.insert(
-        1,
-        format!("ip daddr 240.0.0.0/4 {OPENS} redirect to :{CALLS_PORT}"),
-    );
+    calls.extend(captured_calls(rules, &redirect));
     calls.extend(
         rules
             .resolver
             .map(|resolver| format!("ip daddr {resolver} udp dport 53 redirect to :{DNS_PORT}")),
     );
-    calls.push(format!("{OPENS} redirect to :{CALLS_PORT}"));
-    // A call that was tracked before the capture is not redirected.
-    missed.push(format!("{OPENS} drop"));
+    let swapped = [
+        format!("meta mark {SWAPPED_MARK} meta nfproto ipv4 snat ip to ct original ip daddr"),
+        format!("meta mark {SWAPPED_MARK} meta nfproto ipv6 snat ip6 to ct original ip6 daddr"),
+    ];
     // Otherwise a query of the container from a port that the proxy has used lately would follow that one to the resolver.
     let own_queries = [format!(
         "meta mark {PROXY_MARK} udp dport 53 ct original zone set 1"
     )];
     let chains = [
+        held_calls(rules, hold),
         chain(
             "own_queries",
             "filter hook output priority -300",
@@ -68,13 +66,76 @@ pub(crate) fn captured(rules: &CaptureRules) -> String {
         ),
         // Before the rules of Docker's resolver.
         chain("calls", "nat hook output priority -110", &calls),
-        chain("missed", "filter hook output priority 0", &missed),
+        chain("swapped", "nat hook postrouting priority 90", &swapped),
+        // A call that was tracked before the capture is not redirected.
+        chain(
+            "missed",
+            "filter hook output priority 0",
+            &captured_calls(rules, "drop"),
+        ),
         match &rules.pod {
             Some(pod) => pod_callers(&rules.public_ports, pod),
-            None => callers(&rules.public_ports),
+            None => callers(open_ports(rules)),
         },
     ];
     table(CONTAINER_TABLE, &chains.concat())
+}
+
+/// Passes the first packet of each call to the proxy, before the kernel tracks the connection.
+fn held_calls(rules: &CaptureRules, hold: CallHold) -> String {
+    let elements = match hold {
+        CallHold::Now => format!("    elements = {{ tcp timeout {HEARTBEAT_TIMEOUT} }}\n"),
+        CallHold::AfterHeartbeat => String::new(),
+        CallHold::Never => return String::new(),
+    };
+    let mut held = vec![
+        "meta l4proto != tcp return".to_owned(),
+        format!(
+            "meta mark {RELEASED_MARK} tcp dport 0 update @held {{ meta l4proto timeout {HEARTBEAT_TIMEOUT} }} drop"
+        ),
+        "tcp flags & (syn | ack) != syn return".to_owned(),
+        format!("meta mark {{ {RELEASED_MARK}, {SWAPPED_MARK} }} return"),
+        // The packet does not name the interface that such an address needs.
+        "ip6 daddr fe80::/10 return".to_owned(),
+    ];
+    held.extend(captured_calls(
+        rules,
+        &format!("meta l4proto @held log group {LOG_GROUP} drop"),
+    ));
+    format!(
+        "  set held {{\n    type inet_proto\n    size 8\n    flags dynamic,timeout\n{elements}  }}\n"
+    ) + &chain("held_calls", "filter hook output priority -300", &held)
+}
+
+/// Rules that apply `action` to the first packet of each call that belongs to the proxy.
+fn captured_calls(rules: &CaptureRules, action: &str) -> Vec<String> {
+    let mut lines = vec![
+        format!("meta mark {PROXY_MARK} return"),
+        "meta l4proto tcp fib daddr type local return".to_owned(),
+        // A virtual address leads nowhere else, so no exclusion applies to it.
+        format!("ip daddr 240.0.0.0/4 {OPENS} {action}"),
+    ];
+    let in_mesh = rules
+        .mesh_addresses
+        .iter()
+        .map(|address| address_match("daddr", &(*address).into()));
+    lines.extend(in_mesh.map(|destination| format!("{destination} {OPENS} {action}")));
+    lines.extend(
+        rules
+            .excluded_ports
+            .iter()
+            .map(|port| format!("tcp dport {port} return")),
+    );
+    lines.extend(rules.excluded_networks.iter().map(|network| {
+        format!(
+            "meta l4proto tcp {} return",
+            address_match("daddr", network)
+        )
+    }));
+    let users = rules.pod.iter().flat_map(|pod| &pod.excluded_users);
+    lines.extend(users.map(|user| format!("meta skuid {user} return")));
+    lines.push(format!("{OPENS} {action}"));
+    lines
 }
 
 /// Lets a container open no connection and accept none. Its calls wait, and go on if it is captured in time.
@@ -84,22 +145,55 @@ pub(crate) fn closed() -> String {
         CONTAINER_TABLE,
         &[
             chain("calls", "filter hook output priority 0", &calls),
-            callers(&[]),
+            callers(Vec::new()),
         ]
         .concat(),
     )
 }
 
-fn callers(public_ports: &[u16]) -> String {
+/// Refuses all callers but those that the `open` rules let pass.
+fn callers(open: Vec<String>) -> String {
     let mut rules = vec!["iif lo return".to_owned()];
-    rules.extend(
-        public_ports
-            .iter()
-            .map(|port| format!("meta l4proto {{ tcp, udp }} th dport {port} return")),
-    );
+    rules.extend(open);
     rules.push(format!("{OPENS} reject with tcp reset"));
-    rules.push("meta l4proto != { tcp, icmp, ipv6-icmp } ct state new drop".to_owned());
+    // Not only new flows: a sender that is denied later must not go on.
+    rules.push(
+        "meta l4proto != { tcp, icmp, igmp, ipv6-icmp } ct direction original drop".to_owned(),
+    );
     chain("callers", "filter hook input priority 0", &rules)
+}
+
+fn open_ports(rules: &CaptureRules) -> Vec<String> {
+    let mut open = vec![format!("meta l4proto != tcp meta mark {PROXY_MARK} return")];
+    let public = rules.public_ports.iter();
+    open.extend(public.map(|port| format!("meta l4proto {{ tcp, udp }} th dport {port} return")));
+    for host in &rules.host_ports.host {
+        let source = address_match("saddr", &(*host).into());
+        for (protocol, ports) in [
+            ("tcp", &rules.host_ports.tcp),
+            ("udp", &rules.host_ports.udp),
+        ] {
+            open.extend(
+                ports
+                    .iter()
+                    .map(|port| format!("{source} {protocol} dport {port} return")),
+            );
+        }
+    }
+    open
+}
+
+/// Marks the datagrams that a captured container accepts. The table is separate because it changes with the container's neighbours.
+pub(crate) fn senders(addresses: &[IpAddr]) -> String {
+    let mut rules = vec!["meta l4proto tcp return".to_owned()];
+    let sources = addresses
+        .iter()
+        .map(|address| address_match("saddr", &(*address).into()));
+    rules.extend(sources.map(|source| format!("{source} meta mark set {PROXY_MARK} return")));
+    table(
+        SENDERS_TABLE,
+        &chain("senders", "filter hook input priority -10", &rules),
+    )
 }
 
 /// Leads the connections of a pod's callers to the proxy.
@@ -135,7 +229,7 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
 
 /// Takes a container out of the mesh.
 pub(crate) fn released() -> String {
-    without_table(CONTAINER_TABLE)
+    without_table(CONTAINER_TABLE) + &without_table(SENDERS_TABLE)
 }
 
 /// Marks the connections of the node's own root to these ports by their source address. The proxy runs with another group.
@@ -159,17 +253,26 @@ pub(crate) fn probes(targets: &[SocketAddrV4]) -> String {
 }
 
 /// Holds the connections of all ports of bridges but the `admitted` ones, by interface index. An address would not do: a new container
-/// can get that of one that has just ended.
-pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32]) -> String {
+/// can get that of one that has just ended. `logs`: the helper gets the packets of held containers, to send them again.
+pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32], logs: bool) -> String {
+    let held = if logs {
+        format!("log group {LOG_GROUP} drop")
+    } else {
+        "drop".to_owned()
+    };
+    // The table outlives weft, and must do no harm then.
+    let without_helper = "meta l4proto != @helper_lease return";
     let mut to = vec![
         "oifname != \"veth*\" return".to_owned(),
         "oif @admitted return".to_owned(),
+        without_helper.to_owned(),
     ];
     let mut from = vec![
         "iifname != \"veth*\" return".to_owned(),
         "iif @admitted return".to_owned(),
+        without_helper.to_owned(),
     ];
-    for HeldNetwork { subnet, hold } in networks {
+    for HeldNetwork { subnet, hold, .. } in networks {
         let (source, destination) = (
             address_match("saddr", subnet),
             address_match("daddr", subnet),
@@ -185,13 +288,19 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32]) -> String {
         match hold {
             NetworkHold::CallersWhileRenewed => {}
             NetworkHold::MeshCalls => {
-                from.push(format!("{destination} {OPENS} drop"));
+                from.push(format!("{destination} {OPENS} {held}"));
                 from.extend(
                     matches!(subnet, IpNet::V4(_))
-                        .then(|| format!("{source} ip daddr 240.0.0.0/4 {OPENS} drop")),
+                        .then(|| format!("{source} ip daddr 240.0.0.0/4 {OPENS} {held}")),
                 );
             }
-            NetworkHold::All => from.push(format!("{source} {OPENS} drop")),
+            NetworkHold::All => {
+                from.push(format!("{source} {OPENS} {held}"));
+                // Its neighbours do not know yet whether to accept its datagrams.
+                from.push(format!(
+                    "{source} meta pkttype other meta l4proto udp {held}"
+                ));
+            }
         }
     }
     let mut body = String::from("  set admitted {\n    type iface_index\n");
@@ -200,10 +309,14 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32]) -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(body, "    elements = {{ {} }}", indexes.join(", "));
     }
-    let _ = writeln!(
-        body,
-        "  }}\n  set lease {{\n    type inet_proto\n    flags timeout\n    elements = {{ tcp timeout {LEASE}, udp timeout {LEASE} }}\n  }}"
-    );
+    body += "  }\n";
+    for name in ["lease", "helper_lease"] {
+        let _ = writeln!(
+            body,
+            "  set {name} {{\n    type inet_proto\n    flags timeout\n    elements = {}\n  }}",
+            lease_elements()
+        );
+    }
     body += &chain("to_containers", "filter hook postrouting priority 0", &to);
     body += &chain(
         "from_containers",
@@ -211,6 +324,18 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32]) -> String {
         &from,
     );
     table(GATE_TABLE, &body)
+}
+
+/// Keeps the networks of the mesh held while the agent is down.
+pub(crate) fn renewed_gate() -> String {
+    format!(
+        "flush set {GATE_TABLE} helper_lease\nadd element {GATE_TABLE} helper_lease {}\n",
+        lease_elements()
+    )
+}
+
+fn lease_elements() -> String {
+    format!("{{ tcp timeout {LEASE}, udp timeout {LEASE} }}")
 }
 
 fn address_match(side: &str, network: &IpNet) -> String {
@@ -234,7 +359,7 @@ fn table(name: &str, body: &str) -> String {
 }
 
 /// Only a table that exists can be deleted.
-fn without_table(name: &str) -> String {
+pub(crate) fn without_table(name: &str) -> String {
     format!("table {name}\ndelete table {name}\n")
 }
 
@@ -244,30 +369,59 @@ mod tests {
 
     #[test]
     fn exceptions_come_before_the_rules_that_they_are_exceptions_from() {
-        let rules = captured(&CaptureRules {
-            resolver: None,
-            public_ports: vec![80],
-            excluded_ports: vec![25],
-            excluded_networks: vec!["10.1.2.3/8".parse().unwrap()],
-            pod: None,
-        });
+        let rules = captured(
+            &CaptureRules {
+                public_ports: vec![80],
+                excluded_ports: vec![25],
+                excluded_networks: vec!["10.1.2.3/8".parse().unwrap()],
+                mesh_addresses: vec![[10, 0, 0, 7].into()],
+                ..CaptureRules::default()
+            },
+            CallHold::Now,
+        );
         let at = |text: &str| rules.find(text).unwrap();
         assert!(
             at("tcp dport 25 return").max(at("ip daddr 10.0.0.0/8 return"))
                 < rules.rfind("redirect to :15001").unwrap()
         );
         assert!(at("th dport 80 return") < at("reject"));
+        assert!(at("ip daddr 10.0.0.7/32") < at("tcp dport 25 return"));
+    }
+
+    #[test]
+    fn a_port_for_the_host_is_open_to_its_address_and_protocol_alone() {
+        let host_ports = crate::HostPorts {
+            host: vec![[172, 18, 0, 1].into()],
+            tcp: vec![5432],
+            udp: Vec::new(),
+        };
+        let rules = captured(
+            &CaptureRules {
+                host_ports,
+                ..CaptureRules::default()
+            },
+            CallHold::Now,
+        );
+        let of_port: Vec<_> = rules
+            .lines()
+            .map(str::trim)
+            .filter(|line| line.contains("5432"))
+            .collect();
+        assert_eq!(of_port, ["ip saddr 172.18.0.1/32 tcp dport 5432 return"]);
     }
 
     #[test]
     fn a_probe_passes_only_at_its_ports() {
-        let rules = captured(&CaptureRules {
-            pod: Some(PodRules {
-                probe_ports: vec![8081],
-                ..PodRules::default()
-            }),
-            ..CaptureRules::default()
-        });
+        let rules = captured(
+            &CaptureRules {
+                pod: Some(PodRules {
+                    probe_ports: vec![8081],
+                    ..PodRules::default()
+                }),
+                ..CaptureRules::default()
+            },
+            CallHold::Now,
+        );
         let of_probes: Vec<_> = rules
             .lines()
             .map(str::trim)
@@ -282,6 +436,7 @@ mod tests {
         let network = |subnet: &str, hold| HeldNetwork {
             subnet: subnet.parse().unwrap(),
             hold,
+            bridge: String::new(),
         };
         let rules = gate(
             &[
@@ -289,6 +444,7 @@ mod tests {
                 network("10.2.0.0/16", NetworkHold::CallersWhileRenewed),
             ],
             &[],
+            true,
         );
         for line in rules.lines().filter(|line| line.ends_with("drop")) {
             assert_eq!(

@@ -7,14 +7,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use socket2::{Domain, Protocol, Socket, Type};
+use crate::netlink::{self, AF_INET, AF_INET6, NETLINK_NETFILTER, attribute};
 
-use crate::links::AF_NETLINK;
-
-const NETLINK_NETFILTER: i32 = 12;
 /// `NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_DELETE`.
 const DELETE: u16 = 0x102;
-const NLM_F_REQUEST: u16 = 1;
 const NLA_F_NESTED: u16 = 0x8000;
 const SYN_SENT: &str = "02";
 
@@ -27,17 +23,13 @@ pub(crate) fn forget() -> io::Result<()> {
         calls = &calls & &unanswered();
     }
     for (from, to) in calls {
-        Socket::new(
-            Domain::from(AF_NETLINK),
-            Type::RAW,
-            Some(Protocol::from(NETLINK_NETFILTER)),
-        )?
-        .send(&deletion(from, to))?;
+        netlink::open(NETLINK_NETFILTER)?.send(&deletion(from, to))?;
     }
     Ok(())
 }
 
-fn unanswered() -> BTreeSet<(SocketAddr, SocketAddr)> {
+/// Source and destination of the connections in this thread's namespace that wait for an answer to their SYN.
+pub(crate) fn unanswered() -> BTreeSet<(SocketAddr, SocketAddr)> {
     // A kernel without IPv6 lacks the second file.
     let tables = ["tcp", "tcp6"].map(|name| {
         std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
@@ -82,7 +74,11 @@ fn deletion(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
     // The address family, and `CTA_IP_V4_SRC` or `CTA_IP_V6_SRC`; the destination has the next number.
-    let (family, source) = if to.is_ipv4() { (2, 1) } else { (10, 3) };
+    let (family, source) = if to.is_ipv4() {
+        (AF_INET, 1)
+    } else {
+        (AF_INET6, 3)
+    };
     let addresses = [
         attribute(source, &octets(from)),
         attribute(source + 1, &octets(to)),
@@ -104,28 +100,7 @@ fn deletion(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         ]
         .concat(),
     );
-    let length = 20 + tuple.len() as u32;
-    [
-        &length.to_ne_bytes()[..],
-        &DELETE.to_ne_bytes(),
-        &NLM_F_REQUEST.to_ne_bytes(),
-        &[0; 8],
-        &[family, 0, 0, 0],
-        &tuple,
-    ]
-    .concat()
-}
-
-/// A netlink attribute with a short value.
-pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let mut bytes = [
-        &(4 + value.len() as u16).to_ne_bytes(),
-        &kind.to_ne_bytes(),
-        value,
-    ]
-    .concat();
-    bytes.resize(bytes.len().next_multiple_of(4), 0);
-    bytes
+    netlink::request(DELETE, 0, &[&[family, 0, 0, 0][..], &tuple].concat())
 }
 
 #[cfg(test)]

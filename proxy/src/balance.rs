@@ -318,6 +318,10 @@ impl EndpointBalancer {
         &self.endpoints
     }
 
+    pub(crate) const fn policy(&self) -> BalancingPolicy {
+        self.policy
+    }
+
     /// Whether any endpoint is not ejected.
     #[must_use]
     pub fn has_any(&self, now: Duration) -> bool {

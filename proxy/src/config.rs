@@ -8,11 +8,12 @@ mod external;
 mod gateway;
 mod passthrough;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,20 +33,22 @@ use weft_catalog::request_conditions::RequestAttributes;
 use crate::balance::{Endpoint, EndpointBalancer};
 pub use crate::concurrency::{ConcurrencyLimit, ConcurrencyPermit};
 use crate::control::{self, nanos, socket};
-use crate::egress::{EgressPolicy, OpenOutsideCalls};
+use crate::early_connections::EarlyConnections;
+use crate::egress::{EgressPolicy, OpenOutsideCalls, is_virtual};
 use crate::filter::authorize::RequestAuthorizer;
 use crate::filter::rate::RequestRateLimit;
 use crate::http::path::EscapedSlashes;
 use crate::http::path::PathNormalization;
 use crate::http::route::{RequestHashPolicy, RequestRoute};
 use crate::jwt::RequestTokenVerifier;
+use crate::numbered_port::{CALLED_PORT, NumberedPort};
 use crate::observe::access_log::AccessLog;
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::access_log::logged_value::LoggedAddress;
 use crate::observe::request_tap::ActiveTap;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::RequestTracer;
-use crate::plan::{ContainerPlan, ExposedPathPlan, PodPlan};
+use crate::plan::{ContainerPlan, ExposedPathPlan, FormerAddress, PodPlan};
 use crate::tls::ServiceIdentity;
 
 pub use self::external::{ExternalService, ExternalTls};
@@ -75,14 +78,24 @@ impl RunningConfig {
     }
 
     /// The container of the mesh that an address belongs to.
-    pub(crate) fn container_at(&self, address: std::net::IpAddr) -> Option<&ContainerPlan> {
-        let containers = self
-            .services
+    pub(crate) fn container_at(&self, address: IpAddr) -> Option<&Arc<MeshService>> {
+        self.services.iter().find(|service| {
+            service
+                .container()
+                .is_some_and(|container| container.plan.addresses.contains(&address))
+        })
+    }
+
+    pub(crate) fn containers(&self) -> impl Iterator<Item = &ContainerPlan> {
+        self.services
             .iter()
-            .filter_map(|service| service.container());
-        containers
-            .map(|container| &container.plan)
-            .find(|plan| plan.addresses.contains(&address))
+            .filter_map(|service| Some(&service.container()?.plan))
+    }
+
+    pub(crate) fn former_address(&self, address: IpAddr) -> Option<&FormerAddress> {
+        self.containers()
+            .flat_map(|plan| &plan.former_addresses)
+            .find(|former| former.address == address)
     }
 
     /// The mesh gateway with the registration `id`.
@@ -127,6 +140,38 @@ impl MeshService {
 
     pub(crate) fn pod(&self) -> Option<PodPlan> {
         self.container()?.plan.pod
+    }
+
+    /// Address of a named or numbered port of the application, or of its default port. `None`: there is no such port.
+    pub(crate) fn application_at(&self, port: Option<&str>) -> Option<Cow<'_, TcpOrUnixAddress>> {
+        let inbound = self.inbound.as_ref()?;
+        let Some(name) = port else {
+            return Some(Cow::Borrowed(&inbound.application));
+        };
+        let Some(numbered) = NumberedPort::parse(name) else {
+            return inbound.ports.get(name).map(Cow::Borrowed);
+        };
+        // The other ports of a machine, and those of a pod, may belong to other services.
+        let mut own = self.container()?.plan.addresses.iter();
+        let address = own.find(|own| numbered.address.is_none_or(|called| called == **own))?;
+        Some(Cow::Owned(TcpOrUnixAddress::Tcp(SocketAddr::new(
+            *address,
+            numbered.number,
+        ))))
+    }
+
+    /// The virtual address at which it has called the service with this key.
+    pub(crate) fn called_address(&self, service: &str) -> Option<Ipv4Addr> {
+        let mut called = self
+            .outbounds
+            .iter()
+            .filter(|one| one.destination.eq_ignore_ascii_case(service));
+        called.find_map(|outbound| match outbound.bind {
+            TcpOrUnixAddress::Tcp(SocketAddr::V4(at)) if is_virtual((*at.ip()).into()) => {
+                Some(*at.ip())
+            }
+            _ => None,
+        })
     }
 
     /// Connects to another proxy. A pod does that from its own address, so that network policies apply as without the mesh.
@@ -179,6 +224,7 @@ pub struct CaptureListener {
 pub struct CapturedContainer {
     pub plan: ContainerPlan,
     pub namespace: Arc<NetworkNamespace>,
+    pub early_connections: Arc<EarlyConnections>,
 }
 
 /// Treatment of connections without a client certificate, which the system redirects here from the application's own
@@ -230,13 +276,17 @@ pub struct InboundListener {
 }
 
 impl InboundListener {
-    /// Address of the application's port named `port`, or of its default port. `None`: there is no such port.
-    #[must_use]
-    pub fn application_at(&self, port: Option<&str>) -> Option<&TcpOrUnixAddress> {
-        match port {
-            None => Some(&self.application),
-            Some(name) => self.ports.get(name),
-        }
+    /// Whether this is the number of the service's own port.
+    pub(crate) fn is_default_port(&self, number: u16) -> bool {
+        matches!(self.application, TcpOrUnixAddress::Tcp(own) if own.port() == number)
+    }
+
+    /// Whether calls to `port` are HTTP. The protocol of a container belongs to one of its numbered ports.
+    pub(crate) fn is_http_at(&self, port: Option<&str>) -> bool {
+        self.http.is_some()
+            && port
+                .and_then(NumberedPort::parse)
+                .is_none_or(|port| self.is_default_port(port.number))
     }
 
     /// Whether services of `peer` may call at all. Which ones may, the intentions say.
@@ -476,6 +526,12 @@ impl OutboundListener {
         }
     }
 
+    /// Whether it leads to the port of a container that the application has called, and not to the service's.
+    pub(crate) fn keeps_called_port(&self) -> bool {
+        self.targets()
+            .any(|target| target.port.as_deref() == Some(CALLED_PORT))
+    }
+
     /// Targets of all branches.
     pub fn targets(&self) -> impl Iterator<Item = &UpstreamTarget> {
         self.branches.iter().flat_map(|branch| &branch.targets)
@@ -532,7 +588,7 @@ impl UpstreamBranch {
 }
 
 /// A set of endpoints of one service.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct UpstreamTarget {
     pub service: Arc<str>,
     /// Named port to connect to; `None`: the default port.

@@ -645,6 +645,9 @@ fn captured_container(
     Arc::new(CapturedContainer {
         plan: plan.clone(),
         namespace: same.map_or_else(new, |was| was.namespace.clone()),
+        early_connections: same
+            .map(|was| was.early_connections.clone())
+            .unwrap_or_default(),
     })
 }
 

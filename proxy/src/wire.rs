@@ -29,6 +29,8 @@ pub const PORT_BYTES_MAX: usize = CONTROL_BYTES_MAX - 4;
 const SKIPPABLE: u8 = 0x80;
 /// Begins the port's name in the OPEN frame of a probe. No port of a service has such a name.
 pub(crate) const PROBE_PORT: &str = "?probe:";
+/// Begins the probed port if the probe only looks for a listener.
+pub(crate) const LISTENER_QUERY: &str = "?listener:";
 
 /// The port that a probe is about, which is `None` for the default one; `None`: the stream is no probe.
 pub(crate) fn probed_port(name: &str) -> Option<Option<&str>> {

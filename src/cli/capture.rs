@@ -11,7 +11,7 @@ use weft_config::stderr::note;
 /// Run the helper that opens the networks of containers to the mesh
 ///
 /// It opens sockets for the proxy in the containers, and writes their packet filter rules. It needs the host's network, the capabilities
-/// SYS_ADMIN and NET_ADMIN, and nft. An agent that has these starts it itself. It ends when its socket is removed; the rules stay.
+/// SYS_ADMIN, NET_ADMIN and NET_RAW, and nft. An agent that has these starts it itself. It ends when its socket is removed; the rules stay.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft capture\n  weft capture -data-dir /var/lib/weft-capture")]
 pub(crate) struct CaptureArgs {
@@ -27,7 +27,7 @@ pub(crate) struct CaptureArgs {
     /// Serve the pods of a Kubernetes node, in place of a helper that runs already
     #[arg(long)]
     pods: bool,
-    /// Remove the rules of all pods, and end
+    /// Remove all of weft's rules from the host, its containers and its pods, and end. Stop the agent first
     #[arg(long)]
     release: bool,
 }

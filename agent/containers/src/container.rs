@@ -19,16 +19,40 @@ pub(crate) struct Container {
     pub(crate) labels: BTreeMap<String, String>,
     /// Names of its networks.
     pub(crate) networks: BTreeSet<String>,
+    pub(crate) network_mode: NetworkMode,
     pub(crate) running: Option<RunningContainer>,
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum NetworkMode {
+    #[default]
+    Own,
+    Host,
+    /// The network of the container with this id or name.
+    Container(String),
+}
+
 impl Container {
+    /// The value of a label that Compose sets, such as `service`; empty: none.
+    pub(crate) fn compose_label(&self, name: &str) -> &str {
+        self.labels
+            .get(&format!("com.docker.compose.{name}"))
+            .map_or("", String::as_str)
+    }
+
+    /// Whether `docker compose run` has made it.
+    pub(crate) fn is_one_off(&self) -> bool {
+        self.compose_label("oneoff").eq_ignore_ascii_case("true")
+    }
+
     /// Its Compose project, in the form of a namespace; empty: none.
     pub(crate) fn project(&self) -> String {
-        let project = self.labels.get("com.docker.compose.project");
-        project.map(|name| namespace_of(name)).unwrap_or_default()
+        namespace_of(self.compose_label("project"))
     }
 }
+
+/// Ports with the host's address for those that are published. That is a loopback address only if the port has no other.
+pub(crate) type ExposedPorts = BTreeMap<u16, Option<SocketAddr>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunningContainer {
@@ -36,25 +60,46 @@ pub(crate) struct RunningContainer {
     pub(crate) namespace: Option<PathBuf>,
     /// IPv4 first.
     pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) subnets: Vec<IpNet>,
+    /// The host's addresses in its networks.
+    pub(crate) gateways: Vec<IpAddr>,
     pub(crate) resolver: Option<Ipv4Addr>,
-    /// Its exposed TCP ports, with the host's address for those that are published.
-    pub(crate) ports: BTreeMap<u16, Option<SocketAddr>>,
+    /// TCP.
+    pub(crate) ports: ExposedPorts,
+    pub(crate) udp_ports: ExposedPorts,
     /// The variables of its environment that begin with `SERVICE_`.
     pub(crate) variables: BTreeMap<String, String>,
     /// Why it is not healthy; `None`: it is, or it has no `HEALTHCHECK`.
     pub(crate) illness: Option<String>,
+    /// Whether its `HEALTHCHECK` has neither passed nor failed yet.
+    pub(crate) is_starting: bool,
+    /// Whether it was sent its stop signal.
+    pub(crate) is_stopping: bool,
     /// As written in the image, such as `SIGQUIT`; empty: SIGTERM.
     pub(crate) stop_signal: String,
 }
 
 impl RunningContainer {
-    pub(crate) fn health(&self, is_stopping: bool) -> (CheckStatus, String) {
+    pub(crate) fn is_neighbour(&self, address: IpAddr) -> bool {
+        self.subnets.iter().any(|subnet| subnet.contains(&address))
+    }
+
+    /// In the mesh, an instance with a warning is called only if there is no better one.
+    pub(crate) fn health(&self, is_in_mesh: bool) -> (CheckStatus, String) {
         match &self.illness {
-            _ if is_stopping => (
+            _ if self.is_stopping => (
                 CheckStatus::Critical,
                 "the container is stopping".to_owned(),
             ),
             Some(why) => (CheckStatus::Critical, why.clone()),
+            None if self.is_starting => (
+                if is_in_mesh {
+                    CheckStatus::Warning
+                } else {
+                    CheckStatus::Critical
+                },
+                "its HEALTHCHECK has not passed yet".to_owned(),
+            ),
             None => (CheckStatus::Passing, "the container runs".to_owned()),
         }
     }
@@ -74,10 +119,20 @@ impl RunningContainer {
     }
 }
 
+/// The ports that are published on loopback alone, or those that are published elsewhere.
+pub(crate) fn published(ports: &ExposedPorts, on_loopback: bool) -> impl Iterator<Item = u16> {
+    let published = ports.iter().filter(move |(_, outer)| {
+        outer.is_some_and(|outer| outer.ip().is_loopback() == on_loopback)
+    });
+    published.map(|(port, _)| *port)
+}
+
 /// A network on a bridge of the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BridgeNetwork {
     pub(crate) name: String,
+    /// Name of the bridge on the host.
+    pub(crate) interface: String,
     pub(crate) subnets: Vec<IpNet>,
 }
 

@@ -7,17 +7,22 @@ use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use async_trait::async_trait;
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerInspectResponse, ContainerState, ContainerSummaryStateEnum, HealthStatusEnum,
+    ContainerInspectResponse, ContainerState, ContainerSummaryStateEnum, HealthStatusEnum, PortMap,
 };
 use bollard::query_parameters::{
     DownloadFromContainerOptions, EventsOptions, ListContainersOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::{Stream, StreamExt as _};
+use ipnet::IpNet;
 
-use crate::container::{BridgeNetwork, Container, DEFAULT_NETWORK, RunningContainer};
+use crate::container::{
+    BridgeNetwork, Container, DEFAULT_NETWORK, ExposedPorts, NetworkMode, RunningContainer,
+};
+use crate::secrets;
 
 const TIMEOUT_SECONDS: u64 = 10;
 /// Docker's resolver in all networks but the default one.
@@ -26,11 +31,13 @@ const RESOLVER_FILE_BYTES_MAX: usize = 64 << 10;
 /// Swarm attaches namespaces to it that are no containers, and would never be admitted.
 const SWARM_NETWORK: &str = "docker_gwbridge";
 /// Without those of `docker exec`, which each `HEALTHCHECK` causes.
-const ACTIONS: [&str; 11] = [
+const ACTIONS: [&str; 12] = [
     "create",
     "start",
     "kill",
     "die",
+    // Podman's filter has this name for it.
+    "died",
     "destroy",
     "rename",
     "pause",
@@ -47,6 +54,18 @@ pub(crate) struct EngineEvent {
     pub(crate) has_died: bool,
     /// Number of the signal that it was sent.
     pub(crate) signal: Option<String>,
+}
+
+/// What the watcher reads from an engine.
+#[async_trait]
+pub(crate) trait ContainerSource: Sync {
+    /// All containers, without what [`Self::inspect`] finds, and whether each runs. This does not wait for one that is starting.
+    async fn containers(&self) -> Result<Vec<(Container, bool)>, Error>;
+    /// `None`: it does not run any more.
+    async fn inspect(&self, id: &str) -> Result<Option<RunningContainer>, Error>;
+    /// The DNS server that a container asks first.
+    async fn resolver(&self, container: &Container, namespace: &Path) -> Option<Ipv4Addr>;
+    async fn bridges(&self) -> Result<Vec<BridgeNetwork>, Error>;
 }
 
 pub(crate) struct ContainerEngine(Docker);
@@ -96,14 +115,16 @@ impl ContainerEngine {
                 .filter(|_| action.ends_with("connect"));
             Ok(EngineEvent {
                 container: attached.or(actor.id).unwrap_or_default(),
-                has_died: action == "die",
+                has_died: action.starts_with("die"),
                 signal: attributes.remove("signal").filter(|_| action == "kill"),
             })
         })
     }
+}
 
-    /// All containers, without what [`Self::inspect`] finds, and whether each runs. This does not wait for one that is starting.
-    pub(crate) async fn containers(&self) -> Result<Vec<(Container, bool)>, Error> {
+#[async_trait]
+impl ContainerSource for ContainerEngine {
+    async fn containers(&self) -> Result<Vec<(Container, bool)>, Error> {
         let listed = self
             .0
             .list_containers(Some(ListContainersOptions {
@@ -121,6 +142,10 @@ impl ContainerEngine {
             if networks.remove("default") {
                 networks.insert(DEFAULT_NETWORK.to_owned());
             }
+            let mode = summary
+                .host_config
+                .and_then(|host| host.network_mode)
+                .unwrap_or_default();
             let container = Container {
                 id: summary.id.unwrap_or_default(),
                 // The names of links have a second slash.
@@ -135,6 +160,11 @@ impl ContainerEngine {
                 created: summary.created.unwrap_or_default(),
                 labels: summary.labels.unwrap_or_default().into_iter().collect(),
                 networks,
+                network_mode: match mode.strip_prefix("container:") {
+                    Some(owner) => NetworkMode::Container(owner.to_owned()),
+                    None if mode == "host" => NetworkMode::Host,
+                    None => NetworkMode::Own,
+                },
                 running: None,
             };
             (
@@ -152,8 +182,7 @@ impl ContainerEngine {
         Ok(containers.collect())
     }
 
-    /// `None`: it does not run any more.
-    pub(crate) async fn inspect(&self, id: &str) -> Result<Option<RunningContainer>, Error> {
+    async fn inspect(&self, id: &str) -> Result<Option<RunningContainer>, Error> {
         match self.0.inspect_container(id, None).await {
             Ok(inspected) => Ok(running(inspected)),
             Err(Error::DockerResponseServerError {
@@ -163,12 +192,7 @@ impl ContainerEngine {
         }
     }
 
-    /// The DNS server that a container asks first.
-    pub(crate) async fn resolver(
-        &self,
-        container: &Container,
-        namespace: &Path,
-    ) -> Option<Ipv4Addr> {
+    async fn resolver(&self, container: &Container, namespace: &Path) -> Option<Ipv4Addr> {
         if !container.networks.contains(DEFAULT_NETWORK)
             && namespace.to_string_lossy().contains("/docker/")
         {
@@ -200,7 +224,7 @@ impl ContainerEngine {
             .find_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok())
     }
 
-    pub(crate) async fn bridges(&self) -> Result<Vec<BridgeNetwork>, Error> {
+    async fn bridges(&self) -> Result<Vec<BridgeNetwork>, Error> {
         let networks = self
             .0
             .list_networks(None)
@@ -212,7 +236,12 @@ impl ContainerEngine {
                 .ipam
                 .and_then(|ipam| ipam.config)
                 .unwrap_or_default();
+            let named = network
+                .options
+                .and_then(|mut options| options.remove("com.docker.network.bridge.name"));
             BridgeNetwork {
+                interface: named
+                    .unwrap_or_else(|| format!("br-{:.12}", network.id.unwrap_or_default())),
                 name: network.name.unwrap_or_default(),
                 subnets: ranges
                     .into_iter()
@@ -237,26 +266,34 @@ fn running(inspected: ContainerInspectResponse) -> Option<RunningContainer> {
         inspected.network_settings.unwrap_or_default(),
     );
     let networks: BTreeMap<_, _> = settings.networks.unwrap_or_default().into_iter().collect();
-    let addresses = networks.values().map(|network| &network.ip_address).chain(
-        networks
-            .values()
-            .map(|network| &network.global_ipv6_address),
-    );
-    let published = settings.ports.unwrap_or_default();
-    let ports = config.exposed_ports.iter().flatten().filter_map(|name| {
-        let bindings = published.get(name).into_iter().flatten().flatten();
-        let mut outer = bindings.filter_map(|binding| {
-            let address = binding
-                .host_ip
-                .as_deref()
-                .and_then(|address| address.parse().ok());
-            Some(SocketAddr::new(
-                address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
-                binding.host_port.as_deref()?.parse().ok()?,
-            ))
-        });
-        Some((name.trim_end_matches("/tcp").parse().ok()?, outer.next()))
-    });
+    let ipv4 = networks
+        .values()
+        .map(|network| (&network.ip_address, network.ip_prefix_len));
+    let ipv6 = networks
+        .values()
+        .map(|network| (&network.global_ipv6_address, network.global_ipv6_prefix_len));
+    let addresses: Vec<_> = ipv4
+        .chain(ipv6)
+        .filter_map(|(address, bits)| {
+            IpNet::new(address.as_deref()?.parse().ok()?, bits?.try_into().ok()?).ok()
+        })
+        .collect();
+    let gateways = networks
+        .values()
+        .flat_map(|network| [&network.gateway, &network.ipv6_gateway]);
+    let mut ports = settings.ports.unwrap_or_default();
+    for name in config.exposed_ports.iter().flatten() {
+        let name = if name.contains('/') {
+            name.clone()
+        } else {
+            format!("{name}/tcp")
+        };
+        ports.entry(name).or_default();
+    }
+    let is_guest = inspected
+        .host_config
+        .and_then(|host| host.network_mode)
+        .is_some_and(|mode| mode.starts_with("container:"));
     let variables = config
         .env
         .iter()
@@ -266,19 +303,47 @@ fn running(inspected: ContainerInspectResponse) -> Option<RunningContainer> {
     Some(RunningContainer {
         namespace: settings
             .sandbox_key
-            .filter(|path| !path.is_empty() && !networks.contains_key("host"))
+            .filter(|path| !path.is_empty() && !is_guest && !networks.contains_key("host"))
             .map(Into::into),
-        addresses: addresses
+        addresses: addresses.iter().map(IpNet::addr).collect(),
+        subnets: addresses.iter().map(IpNet::trunc).collect(),
+        gateways: gateways
             .filter_map(|address| address.as_deref()?.parse().ok())
             .collect(),
         resolver: None,
-        ports: ports.collect(),
+        ports: exposed_ports(&ports, "/tcp"),
+        udp_ports: exposed_ports(&ports, "/udp"),
         variables: variables
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
-        illness: illness(&state),
+        illness: illness(&state)
+            .map(|why| secrets::masked(&why, config.env.as_deref().unwrap_or_default())),
+        is_starting: state
+            .health
+            .is_some_and(|health| health.status == Some(HealthStatusEnum::STARTING)),
+        is_stopping: false,
         stop_signal: config.stop_signal.clone().unwrap_or_default(),
     })
+}
+
+fn exposed_ports(all: &PortMap, protocol: &str) -> ExposedPorts {
+    let ports = all.iter().filter_map(|(name, bindings)| {
+        let outer = bindings.iter().flatten().filter_map(|binding| {
+            let address = binding
+                .host_ip
+                .as_deref()
+                .and_then(|address| address.parse().ok());
+            Some(SocketAddr::new(
+                address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+                binding.host_port.as_deref()?.parse().ok()?,
+            ))
+        });
+        Some((
+            name.strip_suffix(protocol)?.parse().ok()?,
+            outer.min_by_key(|outer| outer.ip().is_loopback()),
+        ))
+    });
+    ports.collect()
 }
 
 fn illness(state: &ContainerState) -> Option<String> {
@@ -287,7 +352,6 @@ fn illness(state: &ContainerState) -> Option<String> {
     }
     let health = state.health.as_ref()?;
     match health.status? {
-        HealthStatusEnum::STARTING => Some("its HEALTHCHECK has not passed yet".to_owned()),
         HealthStatusEnum::UNHEALTHY => {
             let output = health
                 .log

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_base::nearest_name;
 use weft_capture::CaptureRules;
-use weft_config::definition::PROJECT_META;
+use weft_config::definition::{CONTAINER_META, PROJECT_META};
 use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
 
 use crate::placement::namespace_of;
@@ -48,13 +48,25 @@ pub(crate) struct LabelledService {
     pub(crate) port: Option<u16>,
     pub(crate) tags: Vec<String>,
     pub(crate) meta: BTreeMap<String, String>,
-    pub(crate) check_path: Option<String>,
-    pub(crate) checks_port: bool,
-    pub(crate) check_interval: Option<String>,
+    pub(crate) is_udp: bool,
+    pub(crate) checks: LabelledChecks,
+    /// Settings that have no effect.
+    pub(crate) warnings: Vec<String>,
     /// Whether it belongs to no project, and so is in `default`.
     pub(crate) is_shared: bool,
     /// `None`: it is not in the mesh.
     pub(crate) mesh: Option<(CaptureRules, DeclaredEntries)>,
+}
+
+/// The checks that the agent runs beside the container's `HEALTHCHECK`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LabelledChecks {
+    pub(crate) http_path: Option<String>,
+    pub(crate) https_path: Option<String>,
+    pub(crate) skips_verification: bool,
+    pub(crate) has_tcp: bool,
+    pub(crate) interval: Option<String>,
+    pub(crate) timeout: Option<String>,
 }
 
 /// What labels declare for a service in the whole cluster.
@@ -107,8 +119,11 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
             None => format!("there is no label {name}"),
         });
     }
-    if labels.contains_key(&format!("{META}{PROJECT_META}")) {
-        return Err(format!("weft sets the metadata {PROJECT_META} itself"));
+    if let Some(key) = [PROJECT_META, CONTAINER_META]
+        .iter()
+        .find(|key| labels.contains_key(&format!("{META}{key}")))
+    {
+        return Err(format!("weft sets the metadata {key} itself"));
     }
     let get = |name: &str| labels.get(name).map(|value| value.trim().to_owned());
     let is_in_mesh = flag(labels, MESH)?;
@@ -122,7 +137,7 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
         return Err(format!("{name} needs weft.mesh=true"));
     }
     let name = get("weft.service")
-        .or_else(|| get("com.docker.compose.service"))
+        .or_else(|| get("com.docker.compose.service").map(|name| without_dots(&name)))
         .ok_or("the label weft.service is missing")?;
     Ok(Some(LabelledService {
         name: service_name("weft.service", &name)?,
@@ -135,9 +150,14 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
             .iter()
             .filter_map(|(name, value)| Some((name.strip_prefix(META)?.to_owned(), value.clone())))
             .collect(),
-        check_path: get("weft.check.http"),
-        checks_port: flag(labels, "weft.check.tcp")?,
-        check_interval: get("weft.check.interval"),
+        is_udp: false,
+        checks: LabelledChecks {
+            http_path: get("weft.check.http"),
+            has_tcp: flag(labels, "weft.check.tcp")?,
+            interval: get("weft.check.interval"),
+            ..LabelledChecks::default()
+        },
+        warnings: Vec::new(),
         is_shared: flag(labels, "weft.shared")?,
         mesh: match is_in_mesh {
             true => Some((capture_rules(labels)?, declared_entries(labels)?)),
@@ -224,7 +244,7 @@ fn reference(label: &str, text: &str, may_be_all: bool) -> Result<String, String
     let parsed = ServiceName::parse(text);
     let name = match parsed.name() {
         WILDCARD if may_be_all => WILDCARD.to_owned(),
-        name => service_name(label, name)?,
+        name => service_name(label, &without_dots(name))?,
     };
     if parsed.name() == text {
         return Ok(name);
@@ -234,6 +254,11 @@ fn reference(label: &str, text: &str, may_be_all: bool) -> Result<String, String
         Ok(_) => Ok(format!("{written}/{name}")),
         Err(_) => Ok(format!("{}/{name}", namespace_of(&written))),
     }
+}
+
+/// A Compose service may have dots, which a DNS label and a certificate of the mesh cannot.
+pub(crate) fn without_dots(name: &str) -> String {
+    name.replace('.', "-")
 }
 
 pub(crate) fn service_name(label: &str, name: &str) -> Result<String, String> {
@@ -367,6 +392,16 @@ mod tests {
         for text in ["*/web", "/web", "shop/", "a/b/c", "a.b/web", "web*"] {
             assert_eq!(allowed(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn a_dot_in_the_name_of_a_compose_service_becomes_a_hyphen() {
+        let labels = written(
+            "com.docker.compose.service=laravel.test weft.mesh=true weft.allow=queue.worker",
+        );
+        let service = parse(&labels).unwrap().unwrap();
+        assert_eq!(service.name, "laravel-test");
+        assert_eq!(service.mesh.unwrap().1.allowed.unwrap(), ["queue-worker"]);
     }
 
     #[test]

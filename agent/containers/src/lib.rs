@@ -13,11 +13,15 @@ mod container;
 mod declarations;
 mod engine;
 mod entries;
+mod former_addresses;
 mod instances;
 mod labels;
 mod placement;
 mod protection;
+mod registration;
 mod registrator;
+mod secrets;
+mod shared_network;
 mod status;
 mod watcher;
 

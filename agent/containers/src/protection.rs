@@ -1,13 +1,19 @@
-//! Has the containers that ask for the mesh captured or closed, and lets all others through the host's gate.
+//! Installs the rules of the containers that ask for the mesh, and lets all others through the host's gate.
 //!
 //! Owns: what the helper has done for each namespace. Never: admits a container that asks for the mesh before it is captured.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
-use weft_capture::{CaptureClient, CaptureRules, HeldNetwork, HostGate, NetworkHold};
+use weft_capture::{
+    CaptureClient, CaptureRules, HeldNetwork, HelperGeneration, HostGate, NetworkHold,
+};
 
 use crate::container::{BridgeNetwork, Container, DEFAULT_NETWORK};
 use crate::labels::asks_for_mesh;
@@ -15,30 +21,79 @@ use crate::labels::asks_for_mesh;
 /// The gate is renewed well within its lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(8);
 const REQUESTS_AT_ONCE: usize = 2;
+/// Time for the proxy of a new container to listen. After it, the container is closed until it does.
+pub(crate) const STARTING_MAX: Duration = Duration::from_secs(5);
+
+/// By the network namespace of a container, those of its allowed callers.
+pub(crate) type AllowedSenders = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
+
+/// The requests of [`CaptureClient`] that protect containers.
+#[async_trait]
+pub(crate) trait RuleWriter: Send + Sync {
+    fn generation(&self) -> Option<HelperGeneration>;
+    async fn capture(&self, namespace: &Path, rules: &CaptureRules) -> io::Result<bool>;
+    async fn close(&self, namespace: &Path) -> io::Result<()>;
+    async fn set_senders(&self, namespace: &Path, addresses: &[IpAddr]) -> io::Result<()>;
+    async fn admit(&self, gate: &HostGate) -> io::Result<()>;
+}
+
+#[async_trait]
+impl RuleWriter for CaptureClient {
+    fn generation(&self) -> Option<HelperGeneration> {
+        self.generation()
+    }
+
+    async fn capture(&self, namespace: &Path, rules: &CaptureRules) -> io::Result<bool> {
+        self.capture(namespace, rules).await
+    }
+
+    async fn close(&self, namespace: &Path) -> io::Result<()> {
+        self.close(namespace).await
+    }
+
+    async fn set_senders(&self, namespace: &Path, addresses: &[IpAddr]) -> io::Result<()> {
+        self.set_senders(namespace, addresses).await
+    }
+
+    async fn admit(&self, gate: &HostGate) -> io::Result<()> {
+        self.admit(gate).await
+    }
+}
 
 /// State of a container that asks for the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProtectionState {
-    Captured(CaptureRules),
+    Captured(Box<CaptureRules>),
+    /// It waits at the gate for its proxy. Unlike rules of its own, the gate keeps its first packets.
+    Held,
     Closed,
     /// The helper has not done either, for this reason.
     Unknown(String),
 }
 
 pub(crate) struct ContainerProtection {
-    helper: CaptureClient,
+    helper: Arc<dyn RuleWriter>,
+    /// The helper that has written the rules.
+    generation: Option<HelperGeneration>,
+    /// The addresses from which each container accepts datagrams.
+    senders: BTreeMap<PathBuf, Vec<IpAddr>>,
+    /// The networks in which the gate holds all calls.
+    held_networks: BTreeSet<String>,
     /// By namespace, with the time at which the container was first seen.
     states: BTreeMap<PathBuf, (ProtectionState, Duration)>,
     /// The last gate that the helper has confirmed, and when.
     gate: Option<(HostGate, Duration)>,
     /// Why the gate could not be set.
-    pub(crate) gate_error: Option<std::io::Error>,
+    pub(crate) gate_error: Option<io::Error>,
 }
 
 impl ContainerProtection {
-    pub(crate) fn new(helper: PathBuf) -> Self {
+    pub(crate) fn new(helper: Arc<dyn RuleWriter>) -> Self {
         Self {
-            helper: CaptureClient(helper),
+            helper,
+            generation: None,
+            senders: BTreeMap::new(),
+            held_networks: BTreeSet::new(),
             states: BTreeMap::new(),
             gate: None,
             gate_error: None,
@@ -49,38 +104,92 @@ impl ContainerProtection {
         self.states.get(namespace)
     }
 
-    /// Captures each of these namespaces whose proxy listens, and closes the others and those without rules.
+    /// Captures each of these containers whose proxy listens, and closes the others and those without rules.
     pub(crate) async fn protect(
         &mut self,
-        wanted: Vec<(PathBuf, Option<CaptureRules>)>,
+        wanted: Vec<(&Container, Option<CaptureRules>)>,
         now: Duration,
     ) {
         let mut before = std::mem::take(&mut self.states);
-        let changes: Vec<_> = wanted
-            .into_iter()
-            .map(|(namespace, rules)| {
-                let (was, since) = before
-                    .remove(&namespace)
-                    .map_or((None, now), |(state, since)| (Some(state), since));
-                let helper = self.helper.clone();
-                async move {
-                    let state = next_state(&helper, &namespace, rules, was).await;
+        if let Some(generation) = self.helper.generation()
+            && self.generation.replace(generation) != Some(generation)
+        {
+            before.clear();
+            self.senders.clear();
+            self.held_networks.clear();
+            self.forget_gate();
+        }
+        let mut changes = Vec::new();
+        for (container, rules) in wanted {
+            let Some(namespace) = container
+                .running
+                .as_ref()
+                .and_then(|state| state.namespace.clone())
+            else {
+                continue;
+            };
+            let (was, since) = before
+                .remove(&namespace)
+                .map_or((None, now), |(state, since)| (Some(state), since));
+            let may_wait = matches!(was, None | Some(ProtectionState::Held))
+                && now < since + STARTING_MAX
+                && container.networks.is_subset(&self.held_networks);
+            let helper = self.helper.clone();
+            changes.push(async move {
+                let state = next_state(&*helper, &namespace, rules, was, may_wait).await;
+                (
+                    namespace,
                     (
-                        namespace,
-                        (
-                            state.unwrap_or_else(|error| {
-                                ProtectionState::Unknown(error.to_string())
-                            }),
-                            since,
-                        ),
-                    )
-                }
-            })
-            .collect();
+                        state.unwrap_or_else(|error| ProtectionState::Unknown(error.to_string())),
+                        since,
+                    ),
+                )
+            });
+        }
         self.states = stream::iter(changes)
             .buffer_unordered(REQUESTS_AT_ONCE)
             .collect()
             .await;
+    }
+
+    /// Lets each container receive datagrams from its allowed neighbours. One that `allowed` lacks keeps its rules. Returns the last error.
+    pub(crate) async fn allow_datagrams(
+        &mut self,
+        containers: &[Container],
+        allowed: &AllowedSenders,
+    ) -> io::Result<()> {
+        let running = containers
+            .iter()
+            .filter_map(|container| container.running.as_ref());
+        let running: BTreeMap<_, _> = running
+            .filter_map(|state| Some((state.namespace.as_ref()?, state)))
+            .collect();
+        self.senders
+            .retain(|namespace, _| running.contains_key(namespace));
+        let mut result = Ok(());
+        for (namespace, receiver) in &running {
+            let Some(senders) = allowed.get(*namespace) else {
+                continue;
+            };
+            // Its own multicast and broadcast datagrams come back to it.
+            let senders = senders
+                .iter()
+                .chain([*namespace])
+                .filter_map(|sender| running.get(sender));
+            let addresses: Vec<_> = senders
+                .flat_map(|sender| sender.addresses.clone())
+                .filter(|address| receiver.is_neighbour(*address))
+                .collect();
+            if self.senders.get(*namespace) != Some(&addresses) {
+                match self.helper.set_senders(namespace, &addresses).await {
+                    Ok(()) => _ = self.senders.insert((*namespace).clone(), addresses),
+                    // The namespace of a container that ends is gone before its event arrives.
+                    Err(_) if receiver.is_stopping => {}
+                    Err(error) => result = Err(error),
+                }
+            }
+        }
+        result
     }
 
     /// Sets the gate if it has changed, or has to be renewed.
@@ -99,6 +208,17 @@ impl ContainerProtection {
             return;
         }
         self.gate_error = self.helper.admit(&gate).await.err();
+        let is_held = |bridge: &&BridgeNetwork| {
+            gate.networks
+                .iter()
+                .any(|held| held.bridge == bridge.interface && held.hold == NetworkHold::All)
+        };
+        self.held_networks = bridges
+            .iter()
+            .filter(|_| self.gate_error.is_none())
+            .filter(is_held)
+            .map(|bridge| bridge.name.clone())
+            .collect();
         self.gate = self.gate_error.is_none().then_some((gate, now));
     }
 
@@ -129,6 +249,7 @@ impl ContainerProtection {
             bridge.subnets.iter().map(move |subnet| HeldNetwork {
                 subnet: *subnet,
                 hold,
+                bridge: bridge.interface.clone(),
             })
         });
         HostGate {
@@ -144,15 +265,19 @@ impl ContainerProtection {
 }
 
 async fn next_state(
-    helper: &CaptureClient,
+    helper: &dyn RuleWriter,
     namespace: &Path,
     rules: Option<CaptureRules>,
     was: Option<ProtectionState>,
-) -> std::io::Result<ProtectionState> {
+    may_wait: bool,
+) -> io::Result<ProtectionState> {
     if let Some(rules) = rules {
-        let captured = ProtectionState::Captured(rules.clone());
+        let captured = ProtectionState::Captured(Box::new(rules.clone()));
         if was.as_ref() == Some(&captured) || helper.capture(namespace, &rules).await? {
             return Ok(captured);
+        }
+        if may_wait {
+            return Ok(ProtectionState::Held);
         }
     }
     if was != Some(ProtectionState::Closed) {
@@ -187,15 +312,13 @@ mod tests {
         ];
         let bridges = ["shop", DEFAULT_NETWORK, "mail"].map(|name| BridgeNetwork {
             name: name.to_owned(),
+            interface: name.to_owned(),
             subnets: vec!["10.0.0.0/24".parse().unwrap()],
         });
-        let mut protection = ContainerProtection::new(PathBuf::new());
+        let mut protection = ContainerProtection::new(Arc::new(CaptureClient(PathBuf::new())));
         protection.states.insert(
             "captured".into(),
-            (
-                ProtectionState::Captured(CaptureRules::default()),
-                Duration::ZERO,
-            ),
+            (ProtectionState::Captured(Box::default()), Duration::ZERO),
         );
         protection
             .states

@@ -2,95 +2,160 @@
 //!
 //! Source: Registrator docs, "Service Object". Only ports with a name become services, as with its flag `-explicit`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::container::RunningContainer;
-use crate::labels::{LabelledService, list, service_name};
+use crate::container::{ExposedPorts, RunningContainer};
+use crate::labels::{LabelledChecks, LabelledService, list, service_name};
+use crate::secrets;
 
-/// Variables with these words are no metadata, which every reader of the catalog sees.
-const SECRET_WORDS: [&str; 5] = ["pass", "secret", "token", "key", "credential"];
+/// By name in lowercase, without `SERVICE_` and the port.
+type RegistratorSettings = BTreeMap<String, String>;
 
 /// One service for each port with a name.
 pub(crate) fn parse(
     labels: &BTreeMap<String, String>,
     running: &RunningContainer,
 ) -> Result<Vec<LabelledService>, String> {
-    let settings = running
-        .variables
-        .iter()
-        .chain(labels)
-        .filter_map(|(name, value)| {
-            Some((name.strip_prefix("SERVICE_")?.to_ascii_lowercase(), value))
-        });
-    let (mut of_all, mut of_ports) = (BTreeMap::new(), BTreeMap::<u16, BTreeMap<_, _>>::new());
-    for (name, value) in settings {
-        match name
+    let mut of_all = RegistratorSettings::new();
+    let mut of_ports = BTreeMap::<u16, RegistratorSettings>::new();
+    for (whole, value) in running.variables.iter().chain(labels) {
+        let Some(name) = whole.strip_prefix("SERVICE_").map(str::to_ascii_lowercase) else {
+            continue;
+        };
+        let (settings, name) = match name
             .split_once('_')
             .and_then(|(port, name)| Some((port.parse().ok()?, name)))
         {
-            Some((port, name)) => of_ports
-                .entry(port)
-                .or_default()
-                .insert(name.to_owned(), value.clone()),
-            None => of_all.insert(name, value.clone()),
+            Some((port, name)) => (of_ports.entry(port).or_default(), name),
+            None => (&mut of_all, name.as_str()),
         };
+        let is_known =
+            ["name", "id", "tags", "ignore"].contains(&name) || name.starts_with("check_");
+        if is_known || secrets::is_metadata(name, value, labels.get(whole) != Some(value)) {
+            settings.insert(name.to_owned(), value.clone());
+        }
     }
-    let has_published = running.ports.values().any(Option::is_some);
-    let offered: Vec<u16> = running
-        .ports
+    let (tcp, udp) = (offered(&running.ports), offered(&running.udp_ports));
+    let mut ports: BTreeSet<_> = tcp
+        .iter()
+        .map(|port| (false, *port))
+        .chain(udp.iter().map(|port| (true, *port)))
+        .collect();
+    ports.extend(of_ports.keys().map(|port| {
+        (
+            running.udp_ports.contains_key(port) && !running.ports.contains_key(port),
+            *port,
+        )
+    }));
+    let mut services = Vec::new();
+    for (is_udp, port) in ports {
+        let mut settings = of_all.clone();
+        // UDP ports do not change the names of the TCP ports.
+        let named = if is_udp { &tcp | &udp } else { tcp.clone() };
+        if let Some(name) = settings.remove("name").filter(|_| named.contains(&port)) {
+            settings.insert(
+                "name".to_owned(),
+                if named.len() > 1 {
+                    format!("{name}-{port}")
+                } else {
+                    name
+                },
+            );
+        }
+        settings.extend(of_ports.get(&port).cloned().unwrap_or_default());
+        if let Some(name) = settings
+            .remove("name")
+            .filter(|_| !settings.contains_key("ignore"))
+        {
+            services.push(service(
+                service_name("SERVICE_NAME", &name)?,
+                port,
+                is_udp,
+                settings,
+            ));
+        }
+    }
+    Ok(services)
+}
+
+/// The published ports, or all if none is.
+fn offered(ports: &ExposedPorts) -> BTreeSet<u16> {
+    let has_published = ports.values().any(Option::is_some);
+    ports
         .iter()
         .filter(|(_, outer)| outer.is_some() == has_published)
         .map(|(port, _)| *port)
+        .collect()
+}
+
+fn service(
+    name: String,
+    port: u16,
+    is_udp: bool,
+    mut settings: RegistratorSettings,
+) -> LabelledService {
+    let checks = LabelledChecks {
+        http_path: settings.remove("check_http"),
+        https_path: settings.remove("check_https"),
+        skips_verification: settings
+            .remove("check_tls_skip_verify")
+            .is_some_and(|value| value != "false"),
+        has_tcp: settings.remove("check_tcp").is_some(),
+        interval: settings.remove("check_interval"),
+        timeout: settings.remove("check_timeout"),
+    };
+    let unknown = settings.extract_if(.., |name, _| name.starts_with("check_"));
+    let warnings = unknown
+        .map(|(name, _)| {
+            format!(
+                "Registrator's {} has no effect: use a HEALTHCHECK",
+                name.to_ascii_uppercase()
+            )
+        })
         .collect();
-    for port in &offered {
-        of_ports.entry(*port).or_default();
+    let mut tags = list(settings.remove("tags").as_ref());
+    tags.extend(is_udp.then(|| "udp".to_owned()));
+    LabelledService {
+        name,
+        id: settings.remove("id"),
+        port: Some(port),
+        tags,
+        is_udp,
+        checks: if is_udp {
+            LabelledChecks::default()
+        } else {
+            checks
+        },
+        warnings,
+        meta: settings,
+        // Registrator knows no projects.
+        is_shared: true,
+        mesh: None,
     }
-    let mut services = Vec::new();
-    for (port, own) in of_ports {
-        let shared_name = of_all.get("name").filter(|_| offered.contains(&port));
-        let name = own.get("name").cloned().or_else(|| {
-            shared_name.map(|name| {
-                if offered.len() > 1 {
-                    format!("{name}-{port}")
-                } else {
-                    name.clone()
-                }
-            })
-        });
-        let mut settings = of_all.clone();
-        settings.extend(own);
-        let Some(name) = name.filter(|_| !settings.contains_key("ignore")) else {
-            continue;
-        };
-        let is_meta = |name: &str| {
-            !["name", "id", "tags"].contains(&name)
-                && !name.starts_with("check_")
-                && !SECRET_WORDS.iter().any(|word| name.contains(word))
-        };
-        services.push(LabelledService {
-            name: service_name("SERVICE_NAME", &name)?,
-            id: settings.get("id").cloned(),
-            port: Some(port),
-            tags: list(settings.get("tags")),
-            check_path: settings.get("check_http").cloned(),
-            checks_port: settings.contains_key("check_tcp"),
-            check_interval: settings.get("check_interval").cloned(),
-            meta: settings
-                .into_iter()
-                .filter(|(name, _)| is_meta(name))
-                .collect(),
-            // Registrator knows no projects.
-            is_shared: true,
-            mesh: None,
-        });
-    }
-    Ok(services)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::labels::written;
+
+    #[test]
+    fn the_settings_of_a_program_are_no_metadata() {
+        let running = RunningContainer {
+            variables: written(
+                "SERVICE_NAME=orders SERVICE_DATABASE_URL=postgres://a:b@db SERVICE_DB_PW=x SERVICE_80_DSN=y SERVICE_CLUSTER=a:b@c SERVICE_ZONE=a",
+            ),
+            ports: [(80, None)].into(),
+            ..RunningContainer::default()
+        };
+        let service = parse(
+            &written("SERVICE_COLOUR=red SERVICE_QUEUE=amqp://a:b@mq"),
+            &running,
+        )
+        .unwrap()
+        .remove(0);
+        assert_eq!(Vec::from_iter(service.meta.keys()), ["colour", "zone"]);
+    }
 
     #[test]
     fn each_port_with_a_name_is_a_service() {

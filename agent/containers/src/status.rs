@@ -1,12 +1,17 @@
 //! What the agent shows about its containers: the response of `/v1/agent/containers`, a metric, and the log.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use serde::Serialize;
 use serde_json::{Value, json};
+
+use crate::container::{Container, NetworkMode, RunningContainer, published};
+use crate::instances::PlannedContainer;
 
 const STATES: [&str; 6] = [
     "registered",
@@ -28,11 +33,64 @@ pub struct ContainerStatus {
     pub problems: Vec<String>,
 }
 
+/// A running container of a Compose project, with or without weft's labels.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ComposeContainerStatus {
+    name: String,
+    project: String,
+    compose_service: String,
+    /// Its key in the catalog; empty: none.
+    service: String,
+    in_mesh: bool,
+    labels: BTreeMap<String, String>,
+    /// Without those on loopback.
+    published_ports: BTreeSet<u16>,
+    #[serde(rename = "UDPPorts")]
+    udp_ports: Vec<u16>,
+    network_mode: &'static str,
+}
+
+impl ComposeContainerStatus {
+    /// `None`: it belongs to no project.
+    pub(crate) fn of(
+        container: &Container,
+        state: &RunningContainer,
+        planned: &PlannedContainer,
+    ) -> Option<Self> {
+        let project = Some(container.compose_label("project")).filter(|name| !name.is_empty())?;
+        let mut labels = container.labels.clone();
+        labels.retain(|name, _| name.starts_with("weft."));
+        Some(Self {
+            name: container.name.clone(),
+            project: project.to_owned(),
+            compose_service: container.compose_label("service").to_owned(),
+            service: planned
+                .instances
+                .first()
+                .map(|one| one.service.name.clone())
+                .unwrap_or_default(),
+            in_mesh: planned.asks_for_mesh,
+            labels,
+            published_ports: published(&state.ports, false)
+                .chain(published(&state.udp_ports, false))
+                .collect(),
+            udp_ports: state.udp_ports.keys().copied().collect(),
+            network_mode: match container.network_mode {
+                NetworkMode::Own => "",
+                NetworkMode::Host => "host",
+                NetworkMode::Container(_) => "container",
+            },
+        })
+    }
+}
+
 /// The containers as the watcher has last seen them. Clones share them.
 #[derive(Clone, Default)]
 pub struct ContainerStatuses {
     /// With what concerns all of them.
     last: Arc<Mutex<(Vec<ContainerStatus>, Vec<String>)>>,
+    projects: Arc<Mutex<Vec<ComposeContainerStatus>>>,
     counts: Family<[(&'static str, &'static str); 1], Gauge>,
 }
 
@@ -49,7 +107,11 @@ impl ContainerStatuses {
     pub fn to_json(&self) -> Value {
         let (containers, problems) = &*self.last.lock();
         let containers: Vec<_> = containers.iter().map(|one| json!({"ID": one.id, "Name": one.name, "Services": one.services, "State": one.state, "Problems": one.problems})).collect();
-        json!({"Enabled": true, "Containers": containers, "Problems": problems})
+        json!({"Enabled": true, "Containers": containers, "Problems": problems, "Projects": *self.projects.lock()})
+    }
+
+    pub(crate) fn set_projects(&self, containers: Vec<ComposeContainerStatus>) {
+        *self.projects.lock() = containers;
     }
 
     /// Replaces all, and logs what is new.

@@ -1,7 +1,10 @@
 //! The loop that follows the engine.
 //!
-//! Owns: the last known containers, when to look again, and the order: a container is closed, registered, captured, and only then admitted.
+//! Owns: the last known containers, when to look again, and the order: a container is held, registered, captured, and only then admitted.
 //! Never: forgets a container because the engine does not answer.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -11,29 +14,34 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::watch;
+use weft_capture::CaptureClient;
 use weft_config::definition::{CheckStatus, RegistrationSource, ServiceDefinition};
 use weft_local::{LocalState, RegisterOptions};
 use weft_proto::clock::Clock;
+use weft_proto::service_name::ServiceName;
 
 use crate::api::AgentHttpApi;
 use crate::container::{BridgeNetwork, Container, RunningContainer};
 use crate::declarations::{DeclarationResults, DeclarationWriter, HostDeclarations};
-use crate::engine::{ContainerEngine, EngineEvent};
-use crate::instances::{InstancePlanner, PlannedContainer, health_check_id, port_check_id};
+use crate::engine::{ContainerEngine, ContainerSource, EngineEvent};
+use crate::instances::{InstancePlanner, PlannedContainer};
 use crate::labels::asks_for_mesh;
-use crate::protection::{ContainerProtection, ProtectionState};
-use crate::status::{ContainerStatus, ContainerStatuses};
+use crate::protection::{
+    AllowedSenders, ContainerProtection, ProtectionState, RuleWriter, STARTING_MAX,
+};
+use crate::registration::{health_check_id, port_check_id};
+use crate::shared_network;
+use crate::status::{ComposeContainerStatus, ContainerStatus, ContainerStatuses};
 
 /// Interval at which everything is read again, whatever the events have said.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause while a new container waits for its proxy.
 const STARTING_PAUSE: Duration = Duration::from_millis(25);
-/// Time after which that wait is a problem.
-const STARTING_MAX: Duration = Duration::from_secs(5);
 /// Pause after a failure, and while there is a problem.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A container that outlives its stop signal by this time is in service again.
 const STOPPING_MAX: Duration = Duration::from_mins(2);
+const PERMISSION_TIMEOUT: Duration = Duration::from_millis(100);
 const INSPECTIONS_AT_ONCE: usize = 8;
 
 /// Settings and dependencies of the watcher.
@@ -52,6 +60,8 @@ pub struct WatcherConfig {
     pub mirrors_projects: bool,
     /// Keeps which project each name belongs to.
     pub names_file: Option<PathBuf>,
+    /// By the network namespace of a container, those of the callers that its intentions allow.
+    pub senders: watch::Receiver<AllowedSenders>,
     pub local: LocalState,
     pub statuses: ContainerStatuses,
     pub clock: Arc<dyn Clock>,
@@ -79,8 +89,8 @@ pub struct ContainerWatcher {
 struct RegisteredInstance {
     definition: ServiceDefinition,
     since: Duration,
-    /// The last reported health, and the [`ContainerWatcher::read_at`] behind it.
-    health: Option<((CheckStatus, String), Option<Duration>)>,
+    /// The last reported health, and when it was found.
+    health: Option<((CheckStatus, String), Duration)>,
 }
 
 impl ContainerWatcher {
@@ -93,29 +103,8 @@ impl ContainerWatcher {
                 config.mirrors_projects,
                 config.names_file.clone(),
             );
-            let services = config.local.services();
-            let registered = services
-                .values()
-                .filter(|local| !local.is_sidecar)
-                .filter_map(|local| Some((&local.service, local.container.as_deref()?)));
-            let mut watcher = Self {
-                planner: InstancePlanner::new(
-                    config.helper_socket.clone(),
-                    config.mirrors_projects,
-                    registered,
-                ),
-                protection: ContainerProtection::new(config.helper_socket.clone()),
-                config,
-                containers: Vec::new(),
-                bridges: Vec::new(),
-                read_at: None,
-                engine_error: None,
-                changed: BTreeSet::new(),
-                stopping: BTreeMap::new(),
-                registered: BTreeMap::new(),
-                declared,
-                results,
-            };
+            let helper = Arc::new(CaptureClient(config.helper_socket.clone()));
+            let mut watcher = Self::new(config, helper, declared, results);
             tokio::join!(writer.follow(to_write), async {
                 loop {
                     let error = watcher.follow_engine().await;
@@ -128,6 +117,37 @@ impl ContainerWatcher {
                 }
             });
         })
+    }
+
+    fn new(
+        config: WatcherConfig,
+        helper: Arc<dyn RuleWriter>,
+        declared: watch::Sender<Option<HostDeclarations>>,
+        results: watch::Receiver<DeclarationResults>,
+    ) -> Self {
+        let services = config.local.services();
+        let registered = services
+            .values()
+            .filter(|local| !local.is_sidecar)
+            .filter_map(|local| Some((&local.service, local.container.as_deref()?)));
+        Self {
+            planner: InstancePlanner::new(
+                config.helper_socket.clone(),
+                config.mirrors_projects,
+                registered,
+            ),
+            protection: ContainerProtection::new(helper),
+            config,
+            containers: Vec::new(),
+            bridges: Vec::new(),
+            read_at: None,
+            engine_error: None,
+            changed: BTreeSet::new(),
+            stopping: BTreeMap::new(),
+            registered: BTreeMap::new(),
+            declared,
+            results,
+        }
     }
 
     /// Returns why the engine was lost.
@@ -157,6 +177,7 @@ impl ContainerWatcher {
             let mut next = tokio::select! {
                 event = events.next() => Some(event),
                 _ = self.results.changed() => None,
+                Ok(()) = self.config.senders.changed() => None,
                 () = tokio::time::sleep(pause) => None,
             };
             while let Some(event) = next {
@@ -193,7 +214,7 @@ impl ContainerWatcher {
 
     async fn read(
         &mut self,
-        engine: &ContainerEngine,
+        engine: &dyn ContainerSource,
         is_full: bool,
     ) -> Result<(), bollard::errors::Error> {
         let (listed, bridges) = tokio::try_join!(engine.containers(), engine.bridges())?;
@@ -241,7 +262,12 @@ impl ContainerWatcher {
                 .set(Vec::new(), self.engine_error.iter().cloned().collect());
             return RETRY_PAUSE;
         }
-        let containers = self.containers.clone();
+        let mut containers = shared_network::merged(&self.containers);
+        for container in &mut containers {
+            if let Some(state) = &mut container.running {
+                state.is_stopping = self.stopping.contains_key(&container.id);
+            }
+        }
         let results = self.results.borrow_and_update().clone();
         let (mut planned, declared) =
             self.planner
@@ -252,15 +278,25 @@ impl ContainerWatcher {
         let now = self.config.clock.monotonic();
         let in_mesh = planned.iter().filter(|(.., one)| one.asks_for_mesh);
         let wanted = in_mesh
-            .filter_map(|(_, state, one)| Some((state.namespace.clone()?, one.capture.clone())))
+            .map(|(container, _, one)| (*container, one.capture.clone()))
             .collect();
         self.protection.protect(wanted, now).await;
-        for (container, state, one) in planned.iter().filter(|(.., one)| one.refusal.is_none()) {
-            self.report_health(container, state, one, now).await;
-        }
+        // Before the gate lets the first datagrams of a new container pass.
+        let senders = self.config.senders.borrow_and_update().clone();
+        let senders_error = self
+            .protection
+            .allow_datagrams(&containers, &senders)
+            .await
+            .err();
         // Without the engine no new container is admitted, so the lease must end: it holds networks outside the mesh.
         if self.engine_error.is_none() {
             self.protection.admit(&containers, &self.bridges, now).await;
+        }
+        for (_, state, one) in planned
+            .iter()
+            .filter(|(container, _, one)| one.refusal.is_none() && !container.is_one_off())
+        {
+            self.report_health(state, one, now).await;
         }
         let needs_helper = containers
             .iter()
@@ -276,12 +312,18 @@ impl ContainerWatcher {
             .engine_error
             .iter()
             .cloned()
-            .chain(gate_error)
+            .chain(gate_error.or(
+                senders_error.map(|error| format!("the rules for UDP are not up to date: {error}")),
+            ))
             .collect();
-        let statuses: Vec<_> = planned
-            .iter()
-            .filter_map(|(container, state, one)| self.status(container, state, one, now))
-            .collect();
+        let mut statuses = Vec::new();
+        for (container, state, one) in &planned {
+            statuses.extend(self.status(container, state, one, now).await);
+        }
+        let projects = planned.iter().filter_map(|(container, state, one)| {
+            ComposeContainerStatus::of(container, state, one)
+        });
+        self.config.statuses.set_projects(projects.collect());
         let pause = match statuses.iter().any(|one| one.state == "starting") {
             true => STARTING_PAUSE,
             false if problems.is_empty() && statuses.iter().all(|one| one.problems.is_empty()) => {
@@ -375,17 +417,27 @@ impl ContainerWatcher {
     /// Reports the health of a container's instances. In the mesh, one is not healthy before it is captured.
     async fn report_health(
         &mut self,
-        container: &Container,
         state: &RunningContainer,
         planned: &PlannedContainer,
         now: Duration,
     ) {
-        let mut health = state.health(self.stopping.contains_key(&container.id));
+        let mut health = state.health(planned.asks_for_mesh);
+        let mut confirmed_at = self.read_at.unwrap_or_default();
+        // With `live-restore` it still runs, and its callers should not lose it.
+        if self.engine_error.is_some() && health.0 != CheckStatus::Critical && planned.asks_for_mesh
+        {
+            health = (
+                CheckStatus::Warning,
+                "the container engine does not answer".to_owned(),
+            );
+            confirmed_at =
+                Duration::from_secs(now.as_secs().next_multiple_of(FULL_READ_INTERVAL.as_secs()));
+        }
         match state
             .namespace
             .as_ref()
             .and_then(|namespace| self.protection.state(namespace))
-            .filter(|_| health.0 == CheckStatus::Passing)
+            .filter(|_| health.0 != CheckStatus::Critical)
         {
             None | Some((ProtectionState::Captured(_), _)) => {}
             // A new instance is critical already, and one of an earlier agent is probably captured.
@@ -397,7 +449,7 @@ impl ContainerWatcher {
                 )
             }
         }
-        let report = Some((health.clone(), self.read_at));
+        let report = Some((health.clone(), confirmed_at));
         for service in planned
             .instances
             .iter()
@@ -423,8 +475,26 @@ impl ContainerWatcher {
         }
     }
 
+    async fn cause_of_wait(&self, planned: &PlannedContainer) -> String {
+        let Some(key) = planned
+            .instances
+            .first()
+            .map(|instance| &instance.service.name)
+        else {
+            return "it waits for the servers to say whether its name is free".to_owned();
+        };
+        // Without servers there is no answer, and other containers must not wait for it.
+        let checking = self.config.api.is_denied("write", ServiceName::parse(key));
+        if tokio::time::timeout(PERMISSION_TIMEOUT, checking).await == Ok(true) {
+            return format!(
+                "the token for containers may not register {key}: name it in the join token, or set docker.token to a token that may"
+            );
+        }
+        "its proxy does not listen; weft proxy status shows why".to_owned()
+    }
+
     /// `None`: the container asks for nothing.
-    fn status(
+    async fn status(
         &self,
         container: &Container,
         running: &RunningContainer,
@@ -437,19 +507,17 @@ impl ContainerWatcher {
             .chain(&planned.warnings)
             .cloned()
             .collect();
-        let protection = running
+        let protection = planned
             .namespace
             .as_ref()
             .and_then(|namespace| self.protection.state(namespace));
         let state = match protection {
             Some((ProtectionState::Captured(_), _)) => "captured",
+            Some((ProtectionState::Held, _)) => "starting",
             Some((ProtectionState::Closed, _)) if planned.capture.is_none() => "closed",
             Some((ProtectionState::Closed, since)) if now < *since + STARTING_MAX => "starting",
             Some((ProtectionState::Closed, _)) => {
-                problems.push(match planned.instances.is_empty() {
-                    true => "it waits for the servers to say whether its name is free".to_owned(),
-                    false => "its proxy does not listen; weft proxy status shows why".to_owned(),
-                });
+                problems.push(self.cause_of_wait(planned).await);
                 "closed"
             }
             Some((ProtectionState::Unknown(why), _)) => {
@@ -484,6 +552,7 @@ impl ContainerWatcher {
                 )
             }));
         }
+        problems.dedup();
         Some(ContainerStatus {
             id: container.id.clone(),
             name: container.name.clone(),
@@ -500,7 +569,7 @@ impl ContainerWatcher {
 
 /// A container that cannot be inspected stays as it `was`, and does not hold up the others.
 async fn read_container(
-    engine: &ContainerEngine,
+    engine: &dyn ContainerSource,
     mut container: Container,
     was: Option<RunningContainer>,
     is_stale: bool,

@@ -28,6 +28,15 @@ pub struct LocalService {
     pub container: Option<Arc<weft_config::definition::ContainerOrigin>>,
 }
 
+impl LocalService {
+    /// Whether it stays out of the catalog: it only gives a container its identity.
+    pub(crate) fn is_local_only(&self) -> bool {
+        self.container
+            .as_ref()
+            .is_some_and(|container| container.is_one_off)
+    }
+}
+
 /// A registered check and its current status.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LocalCheck {

@@ -276,8 +276,8 @@ impl LocalTable {
         self.services.insert(
             &id,
             ServiceEntry {
+                in_sync: local.is_local_only(),
                 local,
-                in_sync: false,
                 blocked: false,
                 revision,
                 waiters: CatalogWaiters::default(),

@@ -51,6 +51,7 @@ pub use self::chain::summary::{
     CHAIN_NOT_DESCRIBED, ChainInstance, ChainRoute, ChainShare, ChainSummary, ChainTarget,
     agent_node, summarize_chain,
 };
+pub use self::compile::datagrams::DatagramSenders;
 pub use self::compile::settings::{chain_problems, unreachable_parts};
 pub use self::config::{MeshConfig, MeshDeps};
 pub use self::gateway::is_served_gateway;
@@ -168,6 +169,12 @@ impl NodeMesh {
             (counts.is_some() || open > 0).then(|| (pair.clone(), counts.unwrap_or_default(), open))
         });
         (covered, edges.collect())
+    }
+
+    /// Which containers may send datagrams to which. A new container is in it before its proxy listens.
+    #[must_use]
+    pub fn datagram_senders(&self) -> watch::Receiver<DatagramSenders> {
+        self.state.observed.datagram_senders.subscribe()
     }
 
     /// The separate process that runs the proxies, if there is one.

@@ -21,6 +21,7 @@ use weft_proxy::plan::ProxySnapshot;
 use weft_proxy::plan::ServicePlan;
 
 use crate::compile::compiled_mesh::CompiledMesh;
+use crate::compile::datagrams::{self, DatagramSenders};
 use crate::inputs::catalog_reader::CatalogProgress;
 use crate::inputs::hostnames::HostnameMetrics;
 use crate::inputs::server_names::RequestedServerNames;
@@ -62,6 +63,7 @@ pub(super) struct ObservedProxies {
     pub(super) telemetry: Mutex<ProxyMetrics>,
     /// By proxy id.
     pub(super) plans: Mutex<BTreeMap<String, PlanHistory>>,
+    pub(super) datagram_senders: watch::Sender<DatagramSenders>,
     /// Has the roots that belong to `plans`, and nothing else.
     pub(super) roots: ArcSwap<ProxySnapshot>,
     /// The proxies have not answered the last request for their telemetry in time.
@@ -166,6 +168,7 @@ impl NodeMeshState {
                 status: ArcSwap::default(),
                 telemetry: Mutex::default(),
                 plans: Mutex::default(),
+                datagram_senders: watch::Sender::default(),
                 roots: ArcSwap::default(),
                 is_silent: AtomicBool::new(false),
                 history: Mutex::default(),
@@ -213,6 +216,10 @@ impl ObservedProxies {
             peers: made.snapshot.peers.clone(),
             ..ProxySnapshot::default()
         }));
+        let senders = datagrams::senders(&made.snapshot);
+        if *self.datagram_senders.borrow() != senders {
+            self.datagram_senders.send_replace(senders);
+        }
         let mut plans = self.plans.lock();
         plans.retain(|id, _| made.plans().any(|plan| plan.id == *id));
         for plan in made.plans() {

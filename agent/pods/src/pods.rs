@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use weft_capture::{CALLERS_PORT, CaptureRules, NamespaceAddresses, PodRules};
+use weft_capture::{CALLERS_PORT, CaptureRules, HostPorts, NamespaceAddresses, PodRules};
 use weft_config::definition::{
     ContainerNetwork, ContainerOrigin, ContainerProject, PodOrigin, RegistrationSource,
     ServiceDefinition, UnknownKeys,
@@ -115,17 +115,18 @@ impl KnownPods {
                     helper: helper.to_owned(),
                     namespace: namespace.clone(),
                     resolver: settings.resolver,
-                    addresses: Vec::new(),
                     project: (!mesh.project.is_empty()).then(|| ContainerProject {
                         name: mesh.project.clone(),
                         namespace: mesh.namespace.clone(),
                         ..ContainerProject::default()
                     }),
                     pod: Some(pod),
+                    ..ContainerNetwork::default()
                 };
                 let container = Some(Arc::new(ContainerOrigin {
                     id: uid.clone(),
                     network: Some(network),
+                    is_one_off: false,
                 }));
                 for body in registrations((&record.name, mesh), service, pod) {
                     match ServiceDefinition::parse(&body, UnknownKeys::Ignore) {
@@ -167,6 +168,8 @@ pub(crate) fn capture_rules(mesh: &MeshPod, settings: &ClusterSettings) -> Captu
                     .map(|address| (*address).into()),
             )
             .collect(),
+        mesh_addresses: Vec::new(),
+        host_ports: HostPorts::default(),
         pod: Some(PodRules {
             probe_ports: exceptions.probe_ports,
             excluded_users: exceptions.users,

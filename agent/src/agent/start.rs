@@ -168,6 +168,7 @@ impl RunningAgent {
         let containers = crate::containers::follow(
             &base.config,
             (&parts.local, &parts.access),
+            &mesh,
             http.in_process(),
             &mut base.registry.lock(),
             base.clock.clone(),

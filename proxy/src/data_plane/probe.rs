@@ -51,6 +51,7 @@ pub fn probe_upstream(
             .targets
             .iter()
             .find(|target| !target.endpoints.is_empty())
+            .filter(|target| target.port.as_deref() != Some(crate::numbered_port::CALLED_PORT))
     });
     let endpoints = endpoints(snapshot, service, targets).unwrap_or_default();
     // Without HTTP, a connection to the local port would be a call. The ports of a pod are on its own loopback address.

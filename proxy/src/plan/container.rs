@@ -6,16 +6,28 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use ipnet::IpNet;
+
 use crate::control::{self, invalid_value};
 
 /// The network in which a proxy receives the calls of its application, and connects to it (ADR 55).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerPlan {
     /// Socket of `weft capture`.
     pub helper: PathBuf,
     pub namespace: PathBuf,
-    /// Calls of other containers to these addresses go to `virtual_address`.
+    /// Its own addresses; empty for a pod.
     pub addresses: Vec<IpAddr>,
+    /// The subnets of its networks; empty: not known.
+    pub subnets: Vec<IpNet>,
+    /// Addresses in these subnets of containers that have ended. They count for all containers of the host.
+    pub former_addresses: Vec<FormerAddress>,
+    /// Whether it was sent its stop signal.
+    pub is_stopping: bool,
+    /// Whether it has the identity of its service without being an instance.
+    pub is_one_off: bool,
+    /// The name that the engine's DNS has for it in its project; empty: none.
+    pub compose_service: String,
     /// Virtual address of the service; `None`: not known yet.
     pub virtual_address: Option<Ipv4Addr>,
     /// The container's own DNS server.
@@ -26,6 +38,15 @@ pub struct ContainerPlan {
     /// `None`: the names that it looks up are those of `default`.
     pub project: Option<ProjectPlan>,
     pub pod: Option<PodPlan>,
+}
+
+/// An address that callers may have cached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FormerAddress {
+    pub address: IpAddr,
+    /// Key of the service that it leads to.
+    pub service: String,
+    pub virtual_address: Option<Ipv4Addr>,
 }
 
 /// The Compose project or Kubernetes namespace whose services a name without a namespace means (ADR 64).
@@ -61,6 +82,17 @@ impl ContainerPlan {
     /// Where its DNS queries are redirected to.
     pub(crate) const NAMES: SocketAddr =
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), weft_capture::DNS_PORT);
+
+    /// Whether the engine connects it to a container with this address.
+    pub(crate) fn is_neighbour(&self, address: IpAddr) -> bool {
+        self.subnets.is_empty() || self.subnets.iter().any(|subnet| subnet.contains(&address))
+    }
+
+    pub(crate) fn has_subnet_with(&self, one: IpAddr, other: IpAddr) -> bool {
+        self.subnets
+            .iter()
+            .any(|subnet| subnet.contains(&one) && subnet.contains(&other))
+    }
 }
 
 impl From<&ContainerPlan> for control::ContainerMessage {
@@ -69,6 +101,19 @@ impl From<&ContainerPlan> for control::ContainerMessage {
             helper: plan.helper.to_string_lossy().into_owned(),
             namespace: plan.namespace.to_string_lossy().into_owned(),
             addresses: plan.addresses.iter().map(ToString::to_string).collect(),
+            subnets: plan.subnets.iter().map(ToString::to_string).collect(),
+            former_addresses: plan
+                .former_addresses
+                .iter()
+                .map(|former| control::FormerAddressMessage {
+                    address: former.address.to_string(),
+                    service: former.service.clone(),
+                    virtual_address: text_or_empty(former.virtual_address),
+                })
+                .collect(),
+            is_stopping: plan.is_stopping,
+            is_one_off: plan.is_one_off,
+            compose_service: plan.compose_service.clone(),
             resolver: text_or_empty(plan.resolver),
             virtual_address: text_or_empty(plan.virtual_address),
             agent_dns: text_or_empty(plan.agent_dns),
@@ -93,8 +138,27 @@ impl TryFrom<control::ContainerMessage> for ContainerPlan {
             addresses: message
                 .addresses
                 .iter()
-                .filter_map(|text| address(text).transpose())
+                .map(|text| parsed(text))
                 .collect::<io::Result<_>>()?,
+            subnets: message
+                .subnets
+                .iter()
+                .map(|text| parsed(text))
+                .collect::<io::Result<_>>()?,
+            former_addresses: message
+                .former_addresses
+                .into_iter()
+                .map(|former| {
+                    Ok(FormerAddress {
+                        address: parsed(&former.address)?,
+                        virtual_address: address(&former.virtual_address)?,
+                        service: former.service,
+                    })
+                })
+                .collect::<io::Result<_>>()?,
+            is_stopping: message.is_stopping,
+            is_one_off: message.is_one_off,
+            compose_service: message.compose_service,
             resolver: address(&message.resolver)?,
             virtual_address: address(&message.virtual_address)?,
             agent_dns: address(&message.agent_dns)?,
@@ -122,12 +186,12 @@ fn text_or_empty(address: Option<impl ToString>) -> String {
 }
 
 fn address<T: FromStr<Err = std::net::AddrParseError>>(text: &str) -> io::Result<Option<T>> {
-    (!text.is_empty())
-        .then(|| {
-            text.parse()
-                .map_err(|why| invalid_value("address of a container", &why))
-        })
-        .transpose()
+    (!text.is_empty()).then(|| parsed(text)).transpose()
+}
+
+fn parsed<T: FromStr<Err: std::fmt::Display>>(text: &str) -> io::Result<T> {
+    text.parse()
+        .map_err(|why| invalid_value("address of a container", &why))
 }
 
 #[cfg(test)]
@@ -142,6 +206,15 @@ mod tests {
             namespace: "/run/netns/web".into(),
             addresses: vec![[172, 18, 0, 2].into()],
             virtual_address: Some([240, 0, 0, 1].into()),
+            subnets: vec!["172.18.0.0/16".parse().unwrap()],
+            former_addresses: vec![FormerAddress {
+                address: [172, 18, 0, 3].into(),
+                service: "shop/db".to_owned(),
+                virtual_address: None,
+            }],
+            is_stopping: true,
+            is_one_off: true,
+            compose_service: "web".to_owned(),
             resolver: None,
             agent_dns: Some(([127, 0, 0, 1], 8600).into()),
             domain: "consul".to_owned(),

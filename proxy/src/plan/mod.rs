@@ -40,7 +40,7 @@ use crate::plan::external::ExternalServicePlan;
 use crate::plan::gateway::GatewayPortPlan;
 use crate::plan::passthrough::PassthroughPlan;
 
-pub use self::container::{ContainerPlan, PodPlan, ProjectPlan};
+pub use self::container::{ContainerPlan, FormerAddress, PodPlan, ProjectPlan};
 pub use self::exposed::ExposedPathPlan;
 pub use self::upstream::{
     BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,

@@ -16,9 +16,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::io::InspectReader;
 
+use super::container_call::{CalledAddress, ContainerCall};
 use super::context::ShardContext;
 use super::inbound::dial;
 use super::open_connections::OutgoingHandle;
+use super::outbound::outbound_pair;
 use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
@@ -43,6 +45,16 @@ const WAITING_MAX: u32 = 1_024;
 const UNPROVEN: &str = "(unproven)";
 /// Name of the destination in metrics and logs if there is no service for a connection or request.
 pub(super) const UNKNOWN_DESTINATION: &str = "(nobody)";
+/// The port of a URL without one.
+const HTTP_PORT: u16 = 80;
+
+/// Where a captured call into the mesh goes.
+pub(super) enum CallDestination {
+    /// A port of a container on this host, without config entries.
+    Container(Arc<MeshService>),
+    /// An upstream, with the caller's configuration that has it.
+    Upstream(Arc<MeshService>, Arc<OutboundListener>, ContainerCall),
+}
 
 /// Original destination of a redirected connection; `None`: it was not redirected.
 pub(super) fn destination(stream: &TcpStream) -> Option<SocketAddr> {
@@ -81,26 +93,19 @@ impl ProxyShard {
             AppSocket::Tcp(stream) => destination(stream),
             AppSocket::Unix(_) | AppSocket::Tls(_) | AppSocket::Replayed(_) => None,
         };
-        let destination = match destination {
-            Some(to) if captured.container.is_some() && service.pod().is_none() => {
-                Some(self.service_address(to).await)
-            }
-            other => other,
+        let Some(to) = destination else {
+            let cause = RefusalCause::new("proxy.not_captured");
+            return refuse_captured(&self.recorder, &service, &local, None, &cause);
         };
-        match (destination, local) {
-            (Some(to), AppSocket::Tcp(stream)) if !self.is_in_mesh(&service, to.ip()) => {
-                self.call_outside(service, captured, stream, to).await;
-            }
-            (Some(to), local) => self.call_virtual(service, &captured, local, to).await,
-            (None, local) => {
-                let cause = RefusalCause::new("proxy.not_captured");
-                refuse_captured(&self.recorder, &service, &local, None, &cause);
-            }
+        if let Some(found) = self.find_destination(&service, &captured, to).await {
+            self.call_in_mesh(&service, found, to, local).await;
+        } else if let AppSocket::Tcp(stream) = local {
+            self.call_outside(service, captured, stream, to).await;
         }
     }
 
     /// Whether an address that `caller` calls stands for a service.
-    fn is_in_mesh(&self, caller: &MeshService, address: IpAddr) -> bool {
+    pub(super) fn is_in_mesh(&self, caller: &MeshService, address: IpAddr) -> bool {
         let is_listed =
             || {
                 self.context.config().egress.as_ref().is_some_and(|policy| {
@@ -110,46 +115,121 @@ impl ProxyShard {
         is_virtual(address) || (caller.pod().is_some() && is_listed())
     }
 
-    /// The virtual address that stands for the address of a container in the mesh; any other address is unchanged.
-    async fn service_address(&self, to: SocketAddr) -> SocketAddr {
-        let find = || match self.context.config().container_at(to.ip()) {
-            Some(container) => container.virtual_address.map(IpAddr::V4),
-            None => Some(to.ip()),
+    /// `None`: `to` is outside the mesh.
+    pub(super) async fn find_destination(
+        &self,
+        service: &MeshService,
+        captured: &CaptureListener,
+        to: SocketAddr,
+    ) -> Option<Result<CallDestination, RefusalCause>> {
+        let called = CalledAddress::of(&self.context.config(), service, to.ip());
+        let address = match called {
+            Some(CalledAddress::Instance(called)) => {
+                return Some(self.find_instance(service, captured, called, to).await);
+            }
+            Some(CalledAddress::Service(address)) => address.into(),
+            None if self.is_in_mesh(service, to.ip()) => to.ip(),
+            None => return None,
         };
-        // The service of a new container gets its address in a moment.
-        let found = self
-            .captured
-            .find_or_request(&self.context, find, || ())
-            .await;
-        SocketAddr::new(found.ok().flatten().unwrap_or(to.ip()), to.port())
+        Some(
+            self.find_upstream(
+                service,
+                captured,
+                address,
+                ContainerCall { to, instance: None },
+            )
+            .await,
+        )
     }
 
-    /// Forwards a connection to the service with the virtual address `to`.
-    pub(super) async fn call_virtual(
-        self: &Rc<Self>,
-        service: Arc<MeshService>,
+    /// Config entries apply only to the port of a container's service.
+    async fn find_instance(
+        &self,
+        service: &MeshService,
         captured: &CaptureListener,
-        local: AppSocket,
+        called: Arc<MeshService>,
         to: SocketAddr,
-    ) {
-        let policy = self.context.config().egress.clone();
-        let serving = policy.map_or(Ok(to.ip()), |policy| policy.virtual_address(to));
-        let found = match serving {
-            Ok(address) => {
-                self.captured
-                    .outbound_of(
-                        &self.context,
-                        &service.id,
-                        captured,
-                        SocketAddr::new(address, to.port()),
-                    )
-                    .await
-            }
-            Err(why) => Err(RefusalCause::with("egress.port", &why)),
+    ) -> Result<CallDestination, RefusalCause> {
+        let is_instance = called
+            .container()
+            .is_some_and(|container| !container.plan.is_one_off);
+        if !is_instance
+            || !called
+                .inbound
+                .as_ref()
+                .is_some_and(|inbound| inbound.is_default_port(to.port()))
+        {
+            return Ok(CallDestination::Container(called));
+        }
+        // The service of a new container gets its address in a moment.
+        let find = || {
+            let config = self.context.config();
+            let own = config
+                .service(&called.id)
+                .unwrap_or(&called)
+                .container()?
+                .plan
+                .virtual_address;
+            own.or_else(|| service.called_address(&called.name))
         };
+        let Some(address) = self
+            .captured
+            .find_or_request(&self.context, find, || ())
+            .await?
+        else {
+            return Err(RefusalCause::with(
+                "proxy.no_upstream",
+                &format_args!("{} is not in the catalog yet", called.name),
+            ));
+        };
+        self.find_upstream(
+            service,
+            captured,
+            address.into(),
+            ContainerCall {
+                to,
+                instance: Some(called.id.clone()),
+            },
+        )
+        .await
+    }
+
+    /// The upstream for a call to the service that `address` stands for.
+    pub(super) async fn find_upstream(
+        &self,
+        service: &MeshService,
+        captured: &CaptureListener,
+        address: IpAddr,
+        call: ContainerCall,
+    ) -> Result<CallDestination, RefusalCause> {
+        let policy = self.context.config().egress.clone();
+        let serving = policy.map_or(Ok(address), |policy| {
+            policy.virtual_address(SocketAddr::new(address, call.to.port()))
+        });
+        let address = serving.map_err(|why| RefusalCause::with("egress.port", &why))?;
+        let (service, outbound) = self
+            .captured
+            .outbound_of(&self.context, &service.id, captured, address, call.to)
+            .await?;
+        Ok(CallDestination::Upstream(service, outbound, call))
+    }
+
+    pub(super) async fn call_in_mesh(
+        self: &Rc<Self>,
+        service: &Arc<MeshService>,
+        found: Result<CallDestination, RefusalCause>,
+        to: SocketAddr,
+        local: AppSocket,
+    ) {
         match found {
-            Ok((service, outbound)) => self.call(service, outbound, local).await,
-            Err(cause) => refuse_captured(&self.recorder, &service, &local, Some(to), &cause),
+            Ok(CallDestination::Container(called)) => {
+                self.call_container(service, &called, to, local).await
+            }
+            Ok(CallDestination::Upstream(service, outbound, call)) => {
+                let call = service.container().map(|_| Rc::new(call));
+                self.call(service, outbound, local, call).await;
+            }
+            Err(cause) => refuse_captured(&self.recorder, service, &local, Some(to), &cause),
         }
     }
 
@@ -216,12 +296,7 @@ fn refuse_captured(
     to: Option<SocketAddr>,
     cause: &RefusalCause,
 ) {
-    let pair = ServicePair {
-        direction: TrafficDirection::Outbound,
-        source: service.name.clone(),
-        destination: UNKNOWN_DESTINATION.into(),
-        instance: service.id.clone(),
-    };
+    let pair = outbound_pair(service, UNKNOWN_DESTINATION.into());
     let caller = local.peer();
     let ends = ConnectionAddresses {
         remote: caller.as_ref().map(|address| address as _),
@@ -230,6 +305,33 @@ fn refuse_captured(
     };
     local.abort_on_close();
     recorder.refused(service, &pair, cause, ends);
+}
+
+/// The upstream at `address` for the port of `called`. One at port 0 stands for all ports that have none.
+pub(super) fn upstream_at(
+    service: &MeshService,
+    address: IpAddr,
+    called: SocketAddr,
+) -> Option<&Arc<OutboundListener>> {
+    let mut upstreams = service
+        .outbounds
+        .iter()
+        .filter_map(|outbound| match outbound.bind {
+            TcpOrUnixAddress::Tcp(bind) if bind.ip() == address => Some((bind.port(), outbound)),
+            _ => None,
+        });
+    let [own, others] =
+        [called.port(), 0].map(|wanted| upstreams.clone().find(|(port, _)| *port == wanted));
+    let others = others.and_then(|others| {
+        // As in Consul, `http://api.virtual.consul/` reaches the port of the service, whose upstream comes first.
+        let means_service = called.port() == HTTP_PORT && is_virtual(called.ip());
+        if means_service && others.1.keeps_called_port() {
+            upstreams.next()
+        } else {
+            Some(others)
+        }
+    });
+    own.or(others).map(|(_, outbound)| outbound)
 }
 
 /// Number of connections that wait for the agent to look up their destination.
@@ -243,17 +345,12 @@ impl PendingLookups {
         context: &ShardContext,
         id: &str,
         captured: &CaptureListener,
-        to: SocketAddr,
+        address: IpAddr,
+        called: SocketAddr,
     ) -> Result<(Arc<MeshService>, Arc<OutboundListener>), RefusalCause> {
-        let address = to.ip();
-        // A container has an upstream for each further port of the service.
-        let binds = [to, SocketAddr::new(address, 0)].map(TcpOrUnixAddress::Tcp);
         let find = || {
             let service = context.config().service(id).cloned()?;
-            let outbound = binds
-                .iter()
-                .find_map(|bind| service.outbounds.iter().find(|o| o.bind == *bind))
-                .cloned()?;
+            let outbound = upstream_at(&service, address, called)?.clone();
             Some((service, outbound))
         };
         let request = || {

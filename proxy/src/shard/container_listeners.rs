@@ -1,6 +1,6 @@
 //! Keeps the sockets in the networks of containers in line with the configuration.
 //!
-//! Owns: for each container, the listeners for its redirected connections, and on one shard the socket for its DNS queries.
+//! Owns: for each container, the listeners for its redirected connections, and on one shard the sockets for its DNS queries and held calls.
 //! Never: keeps a socket of a container that is gone, because that would keep its namespace.
 
 use std::collections::BTreeMap;
@@ -13,10 +13,11 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::{AbortHandle, spawn_local};
+use tokio_util::task::AbortOnDropHandle;
 use weft_capture::{NetworkNamespace, SocketKind};
 
 use super::listen::{ListenerFailure, ListenerRole, lacks_address, pause};
-use super::{PassedListener, ProxyShard, container_names, ports};
+use super::{PassedListener, ProxyShard, container_names, held_calls, ports};
 use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress};
 use crate::plan::ContainerPlan;
 
@@ -26,6 +27,8 @@ pub(super) struct ContainerListeners {
     answers_names: bool,
     /// By namespace, with the TCP ports that they were opened for.
     open: BTreeMap<PathBuf, (ContainerPorts, Vec<ContainerSocket>)>,
+    /// The tasks that decide about held calls, by namespace and proxy. A takeover does not pass their sockets on.
+    holders: BTreeMap<(PathBuf, Arc<str>), AbortOnDropHandle<()>>,
 }
 
 type ContainerPorts = Vec<(SocketAddr, ListenerRole)>;
@@ -48,6 +51,7 @@ impl ContainerListeners {
             shard,
             answers_names,
             open: BTreeMap::new(),
+            holders: BTreeMap::new(),
         }
     }
 
@@ -58,6 +62,7 @@ impl ContainerListeners {
         given: &mut Vec<PassedListener>,
     ) -> Vec<ListenerFailure> {
         let (mut before, mut failures) = (std::mem::take(&mut self.open), Vec::new());
+        let mut holders = std::mem::take(&mut self.holders);
         for service in &config.services {
             let Some(container) = service
                 .container()
@@ -66,6 +71,18 @@ impl ContainerListeners {
                 continue;
             };
             let (namespace, ports) = (&container.plan.namespace, wanted_ports(service));
+            if self.answers_names && service.gateway_ports.is_empty() {
+                let key = (namespace.clone(), service.id.clone());
+                let start = || {
+                    AbortOnDropHandle::new(spawn_local(held_calls::serve(
+                        self.shard.clone(),
+                        service.id.clone(),
+                        container.namespace.clone(),
+                    )))
+                };
+                let holder = holders.remove(&key).unwrap_or_else(start);
+                self.holders.insert(key, holder);
+            }
             let sockets = match before.remove(namespace) {
                 Some((same, sockets)) if same == ports => Ok(sockets),
                 // Without the policy its calls to the outside would be denied. Until it is captured, they wait.
@@ -85,6 +102,7 @@ impl ContainerListeners {
 
     pub(super) fn close(&mut self) {
         self.open.clear();
+        self.holders.clear();
     }
 
     /// Handles of all sockets.

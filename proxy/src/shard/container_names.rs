@@ -1,8 +1,7 @@
 //! DNS for containers in the mesh.
 //!
-//! A name of the agent's domain goes to the agent, and any other to the container's own resolver. If that names a container of the
-//! mesh, or does not know a short name that a service has, the answer is the service's virtual address: it stays valid while instances
-//! come and go. `project` decides which service a name means.
+//! A name of the agent's domain goes to the agent, and any other to the container's own resolver, and its answer stays. If that does not
+//! know a short name that a service has, the answer is the service's virtual address. `project` decides which service a name means.
 //!
 //! Never: needs the agent for a service of the container's project on this host, or one that it has looked up before.
 
@@ -24,8 +23,7 @@ use weft_proto::service_name::{ServiceName, key_in};
 use self::project::{FoundService, ServiceQuery, is_of_another};
 use super::ProxyShard;
 use super::listen::pause;
-use crate::config::{CapturedContainer, ConcurrencyLimit, TcpOrUnixAddress};
-use crate::egress::is_virtual;
+use crate::config::{CapturedContainer, ConcurrencyLimit};
 use crate::task::spawn_boxed;
 
 const QUERY_BYTES_MAX: usize = 1_500;
@@ -42,6 +40,8 @@ const AGENT_PAUSE: Duration = Duration::from_millis(50);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of such answers for a container.
 const LAST_ANSWERS_MAX: usize = 1_024;
+/// Time for the agent to see a new container that has the address of one that has ended.
+const NEW_CONTAINER_TIMEOUT: Duration = Duration::from_secs(2);
 const TTL_SECONDS: u32 = 10;
 
 struct ContainerNames {
@@ -104,6 +104,7 @@ impl ContainerNames {
             return self
                 .answer_in_domain(container, (&query, packet), rest)
                 .await
+                .and_then(|answer| self.with_reachable_addresses(container, answer))
                 .or_else(|| response(&query, ResponseCode::ServFail, None));
         }
         if container.plan.pod.is_some() {
@@ -126,10 +127,19 @@ impl ContainerNames {
         .await;
         // Projects may share a network, and then the resolver also names the other project's `db`.
         let is_hidden = |address| self.is_hidden(container, name, address);
-        let has_records =
-            matches!(&early, Ok(Some(resolved)) if !addresses(resolved).into_iter().all(is_hidden));
+        let is_known = |resolved: &[u8]| match &addresses(resolved)[..] {
+            // A container without IPv6. The mesh has no such address either.
+            [] => {
+                question.query_type() == RecordType::AAAA
+                    && Message::from_vec(resolved).is_ok_and(|message| {
+                        message.metadata.response_code == ResponseCode::NoError
+                    })
+            }
+            found => !found.iter().copied().all(is_hidden),
+        };
         if is_short
-            && !has_records
+            && !matches!(&early, Ok(Some(resolved)) if is_known(resolved))
+            && !self.is_compose_name(container, name)
             && let Ok(found) = self
                 .find(container, &ServiceQuery::of_short_name(name))
                 .await
@@ -147,25 +157,67 @@ impl ContainerNames {
         let (hidden, shown): (Vec<_>, Vec<_>) = addresses(&resolved)
             .into_iter()
             .partition(|address| is_hidden(*address));
-        let (config, own) = (self.shard.context.config(), container.plan.project.as_ref());
-        let in_mesh = shown
-            .iter()
-            .filter_map(|address| config.container_at(*address))
-            .filter(|other| other.virtual_address.is_some())
-            .min_by_key(|other| {
-                other.project.as_ref().map(|of| &of.name) != own.map(|own| &own.name)
-            });
-        match in_mesh {
-            Some(other) => response(&query, ResponseCode::NoError, other.virtual_address),
-            None if hidden.is_empty() => Some(resolved),
-            None if shown.is_empty() => response(&query, ResponseCode::NXDomain, None),
-            None => {
-                let mut resolved = Message::from_vec(&resolved).ok()?;
-                resolved
-                    .answers
-                    .retain(|record| !record.data.ip_addr().is_some_and(is_hidden));
-                resolved.to_vec().ok()
+        // Until then, a call would go to the service that had the address before.
+        let context = &self.shard.context;
+        let is_current = || {
+            shown
+                .iter()
+                .all(|address| context.config().former_address(*address).is_none())
+                .then_some(())
+        };
+        let _ = timeout(NEW_CONTAINER_TIMEOUT, context.wait_for(is_current)).await;
+        if hidden.is_empty() {
+            return Some(resolved);
+        }
+        if shown.is_empty() {
+            return response(&query, ResponseCode::NXDomain, None);
+        }
+        let mut resolved = Message::from_vec(&resolved).ok()?;
+        resolved
+            .answers
+            .retain(|record| !record.data.ip_addr().is_some_and(is_hidden));
+        resolved.to_vec().ok()
+    }
+
+    /// Whether a container of the caller's project has this name. The engine then decides which networks see it.
+    fn is_compose_name(&self, container: &CapturedContainer, name: &str) -> bool {
+        let own = container.plan.project.as_ref().map(|project| &project.name);
+        self.shard.context.config().containers().any(|other| {
+            !other.is_one_off
+                && other.compose_service == name
+                && other.project.as_ref().map(|project| &project.name) == own
+        })
+    }
+
+    /// In an answer of the agent, replaces the addresses of containers in other networks by their virtual addresses.
+    fn with_reachable_addresses(
+        &self,
+        container: &CapturedContainer,
+        answer: Vec<u8>,
+    ) -> Option<Vec<u8>> {
+        let config = self.shard.context.config();
+        let mut message = Message::from_vec(&answer).ok()?;
+        let mut is_changed = false;
+        for record in message.answers.iter_mut().chain(&mut message.additionals) {
+            let apart = record
+                .data
+                .ip_addr()
+                .filter(|address| address.is_ipv4() && !container.plan.is_neighbour(*address));
+            if let Some(address) = apart.and_then(|address| {
+                config
+                    .container_at(address)?
+                    .container()?
+                    .plan
+                    .virtual_address
+            }) {
+                record.data = RData::A(address.into());
+                is_changed = true;
             }
+        }
+        if is_changed {
+            message.to_vec().ok()
+        } else {
+            Some(answer)
         }
     }
 
@@ -288,16 +340,7 @@ impl ContainerNames {
             key_in(namespace, &wanted.service),
         );
         let own = config.service(&self.id).filter(|_| wanted.is_local())?;
-        let mut called = own
-            .outbounds
-            .iter()
-            .filter(|one| one.name.eq_ignore_ascii_case(&key));
-        called.find_map(|outbound| match outbound.bind {
-            TcpOrUnixAddress::Tcp(SocketAddr::V4(at)) if is_virtual((*at.ip()).into()) => {
-                Some(*at.ip())
-            }
-            _ => None,
-        })
+        own.called_address(&key)
     }
 
     /// The agent's records for a name in its domain, as texts. `is_silent`: it has not answered an earlier query of this lookup.

@@ -14,13 +14,15 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::container_call::ContainerCall;
 use super::open_connections::OutgoingHandle;
+use super::outbound::outbound_pair;
 use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::config::{CaptureListener, MeshService, TcpOrUnixAddress};
 use crate::egress::{CalledHost, OutsideCallCounts, OutsideHost, observed_port};
-use crate::observe::telemetry::{ServicePair, TrafficDirection};
+use crate::observe::telemetry::ServicePair;
 use crate::relay::{ConnectionRelay, RelayHandle};
 
 /// Time for the application to name the host, if that decides where the connection goes.
@@ -32,7 +34,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Timeout for connecting to a host outside the mesh.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Name of all hosts outside the mesh in metrics and logs. No service can have this name.
-const OUTSIDE: &str = "(outside)";
+pub(super) const OUTSIDE: &str = "(outside)";
 
 impl ProxyShard {
     /// Serves a connection that an application has opened to `to`, which is no virtual address.
@@ -55,6 +57,9 @@ impl ProxyShard {
                 .as_ref()
                 .is_some_and(|one| one.has_names_at(to.port()))
         };
+        let early = service
+            .container()
+            .and_then(|container| container.early_connections.take(to));
         let name = match find(&ip) {
             Some(_) => None,
             None => {
@@ -63,7 +68,12 @@ impl ProxyShard {
                     true => NAME_TIMEOUT,
                     false => LISTED_NAME_TIMEOUT,
                 };
-                read_host(&mut stream, &mut received, limit).await
+                let greeting = async { early.as_ref()?.readable().await.ok() };
+                tokio::select! {
+                    biased;
+                    name = read_host(&mut stream, &mut received, limit) => name,
+                    Some(()) = greeting, if !name_matters => None,
+                }
             }
         };
         let caller = stream.peer_addr().ok();
@@ -72,7 +82,15 @@ impl ProxyShard {
         let destination = find(host);
         if let Some(address) = destination.and_then(|found| found.address) {
             let to = SocketAddr::new(address, to.port());
-            return self.call_virtual(service, &captured, local, to).await;
+            let found = self
+                .find_upstream(
+                    &service,
+                    &captured,
+                    address,
+                    ContainerCall { to, instance: None },
+                )
+                .await;
+            return self.call_in_mesh(&service, found, to, local).await;
         }
         let shown = match &name {
             Some(name) => format!("{to} ({name})"),
@@ -121,7 +139,10 @@ impl ProxyShard {
                 self.recorder
                     .refused(&service, &outside(&service), &cause, ends);
             }
-            None => self.pass(&service, &captured, local, (to, ends)).await,
+            None => {
+                self.pass(&service, &captured, local, early, (to, ends))
+                    .await
+            }
         }
     }
 
@@ -131,22 +152,24 @@ impl ProxyShard {
         service: &Arc<MeshService>,
         captured: &CaptureListener,
         local: AppSocket,
+        early: Option<TcpStream>,
         (to, ends): (SocketAddr, ConnectionAddresses<'_>),
     ) {
         let (pair, began) = (outside(service), self.context.clock.monotonic());
-        let dialed = timeout(CONNECT_TIMEOUT, service.connect(to)).await;
-        let dialed = dialed.unwrap_or_else(|late| Err(late.into()));
-        let connected = dialed.and_then(|stream| Ok((stream.local_addr()?, stream)));
-        let (address, stream) = match connected {
-            Ok(connected) => connected,
-            Err(error) => {
-                let to = TcpOrUnixAddress::Tcp(to);
-                let cause = RefusalCause::unreachable("proxy.connect", &to, &error);
+        let connected = match early {
+            Some(stream) => Ok(stream),
+            None => connect_outside(service, to).await,
+        };
+        let stream = match connected {
+            Ok(stream) => stream,
+            Err(cause) => {
                 local.abort_on_close();
                 return self.recorder.refused(service, &pair, &cause, ends);
             }
         };
-        let _open = captured.outside_calls.insert(address);
+        let _open = stream
+            .local_addr()
+            .map(|address| captured.outside_calls.insert(address));
         let counter = self.recorder.opened(&pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         // The application and the host decide when an idle connection ends, as without a proxy.
@@ -156,6 +179,18 @@ impl ProxyShard {
             ConnectionRelay::new(local, AppSocket::from(stream), relay_handle, counter).await;
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
+}
+
+pub(super) async fn connect_outside(
+    service: &MeshService,
+    to: SocketAddr,
+) -> Result<TcpStream, RefusalCause> {
+    let dialed = timeout(CONNECT_TIMEOUT, service.connect(to)).await;
+    dialed
+        .unwrap_or_else(|late| Err(late.into()))
+        .map_err(|error| {
+            RefusalCause::unreachable("proxy.connect", &TcpOrUnixAddress::Tcp(to), &error)
+        })
 }
 
 /// Reads the first bytes of a connection until they name a host. `None`: they do not, or not within `limit`.
@@ -184,10 +219,5 @@ pub(super) async fn read_host(
 
 /// Labels for connections to hosts outside the mesh.
 fn outside(service: &MeshService) -> ServicePair {
-    ServicePair {
-        direction: TrafficDirection::Outbound,
-        source: service.name.clone(),
-        destination: OUTSIDE.into(),
-        instance: service.id.clone(),
-    }
+    outbound_pair(service, OUTSIDE.into())
 }

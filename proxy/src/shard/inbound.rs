@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,9 @@ use crate::tls::DirectTlsStream;
 use crate::tls::handshake::AuthenticatedStream;
 use crate::tunnel::{AcceptStream, ConnectionOutcome, Tunnel, TunnelSide};
 use crate::wire::ResetReason;
+
+/// Reason id: the application does not accept the connection.
+pub(super) const NO_APPLICATION: &str = "proxy.no_application";
 
 /// What an admitted connection holds until it ends: a permit of the connection limit, and its part in the load of an
 /// instance outside the mesh.
@@ -113,7 +116,8 @@ impl ProxyShard {
         }
         let pair = pair(service, caller);
         let began = self.context.clock.monotonic();
-        let (_permit, application) = match self.admit((service, inbound), None, caller).await {
+        let (_permit, application) = match self.admit((service, inbound), None, caller, None).await
+        {
             Ok(admitted) => admitted,
             Err(cause) => {
                 self.recorder.refused(
@@ -184,7 +188,7 @@ impl ProxyShard {
             ))
             .await;
         }
-        if inbound.http.is_some() {
+        if inbound.is_http_at(port) {
             let pipe = tunnel.pipe(stream);
             return self
                 .answer_requests((service, port), caller, HttpConnection::new(pipe))
@@ -192,7 +196,8 @@ impl ProxyShard {
         }
         let pair = pair(service, caller);
         let began = self.context.clock.monotonic();
-        let (_permit, application) = match self.admit((service, inbound), port, caller).await {
+        let (_permit, application) = match self.admit((service, inbound), port, caller, None).await
+        {
             Ok(admitted) => admitted,
             Err(cause) => {
                 self.recorder.refused(
@@ -218,7 +223,7 @@ impl ProxyShard {
     pub(super) async fn call_local_service(
         &self,
         from: &Arc<MeshService>,
-        (outbound, port): (&OutboundListener, Option<&str>),
+        (outbound, port): (Option<&OutboundListener>, Option<&str>),
         to: &Arc<MeshService>,
         local: AppSocket,
         mut counter: ByteCounter,
@@ -239,8 +244,12 @@ impl ProxyShard {
         };
         let caller = Rc::new(AuthenticatedCaller::here(from.identity.spiffe.clone()));
         let pair = pair(to, &caller);
+        let source = from
+            .container()
+            .and_then(|_| local.peer())
+            .map(|address| address.ip());
         let began = self.context.clock.monotonic();
-        let (_permit, application) = match self.admit((to, inbound), port, &caller).await {
+        let (_permit, application) = match self.admit((to, inbound), port, &caller, source).await {
             Ok(admitted) => admitted,
             Err(cause) => {
                 self.recorder
@@ -255,9 +264,11 @@ impl ProxyShard {
             &caller,
             IncomingHandle::Relay(Rc::downgrade(&relay_handle)),
         );
-        let relay =
-            OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.stated_idle_timeout());
-        self.connections.watch_call(from, Some(outbound), relay);
+        let relay = OutgoingHandle::Relay(
+            Rc::downgrade(&relay_handle),
+            outbound.map_or(Duration::ZERO, OutboundListener::stated_idle_timeout),
+        );
+        self.connections.watch_call(from, outbound, relay);
         let outcome = ConnectionRelay::new(local, application, relay_handle, counter).await;
         // From the called side's point of view, sent and received are reversed.
         let seen = ConnectionOutcome {
@@ -291,6 +302,7 @@ impl ProxyShard {
         (service, inbound): (&Arc<MeshService>, &InboundListener),
         port: Option<&str>,
         caller: &AuthenticatedCaller,
+        source: Option<IpAddr>,
     ) -> Result<(AdmissionPermits, AppSocket), RefusalCause> {
         self.check_validity(caller)?;
         let decision = inbound.intentions.decide(caller.service());
@@ -303,7 +315,7 @@ impl ProxyShard {
         if !inbound.authorizers.is_empty() {
             Box::pin(authorize_connection(self, service, inbound, caller)).await?;
         }
-        let application = inbound.application_at(port);
+        let application = service.application_at(port);
         let application = application.ok_or_else(|| RefusalCause::no_port(port))?;
         let permit = inbound
             .gate
@@ -315,7 +327,7 @@ impl ProxyShard {
             let connected = self.dial_external(called, None, limit).await?;
             return Ok(((permit, Some(connected.active)), connected.socket));
         }
-        let local = dial(Some(service), application, limit).await?;
+        let local = dial_from(source, Some(service), &application, limit).await?;
         Ok(((permit, None), local))
     }
 }
@@ -338,7 +350,25 @@ pub(super) async fn dial(
     address: &TcpOrUnixAddress,
     limit: Duration,
 ) -> Result<AppSocket, RefusalCause> {
+    dial_from(None, service, address, limit).await
+}
+
+/// Like [`dial`]. `source`: the address of a calling container, which the application sees if both are in one subnet.
+async fn dial_from(
+    source: Option<IpAddr>,
+    service: Option<&MeshService>,
+    address: &TcpOrUnixAddress,
+    limit: Duration,
+) -> Result<AppSocket, RefusalCause> {
     let dialing = async {
+        if let (Some(source), Some(container), TcpOrUnixAddress::Tcp(to)) =
+            (source, service.and_then(MeshService::container), address)
+            && container.plan.has_subnet_with(source, to.ip())
+        {
+            return Ok(Box::pin(container.namespace.connect_as(source, *to))
+                .await?
+                .into());
+        }
         Ok(match address {
             TcpOrUnixAddress::Tcp(address) => match service {
                 Some(service) => service.connect(*address).await?.into(),
@@ -348,8 +378,7 @@ pub(super) async fn dial(
         })
     };
     let dialed: Result<std::io::Result<AppSocket>, _> = timeout(limit, dialing).await;
-    let failed =
-        |why: &dyn Display| RefusalCause::unreachable("proxy.no_application", address, why);
+    let failed = |why: &dyn Display| RefusalCause::unreachable(NO_APPLICATION, address, why);
     match dialed {
         Ok(Ok(local)) => Ok(local),
         Ok(Err(error)) => Err(failed(&error)),

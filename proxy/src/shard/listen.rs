@@ -349,7 +349,7 @@ impl ProxyShard {
                     return;
                 };
                 spawn_boxed(async move {
-                    shard.call(service, outbound, local).await;
+                    shard.call(service, outbound, local, None).await;
                     drop(open);
                 });
             }

@@ -7,6 +7,7 @@
 
 mod acme_check;
 mod captured;
+mod container_call;
 mod container_listeners;
 mod container_names;
 mod context;
@@ -14,9 +15,11 @@ mod egress;
 mod external;
 mod gateway;
 mod handshakes;
+mod held_calls;
 mod http;
 mod inbound;
 mod listen;
+mod listener_query;
 mod open_connections;
 mod outbound;
 mod passthrough;

@@ -3,11 +3,13 @@
 //! Owns: connecting to an endpoint, and trying another one while no application has received a byte.
 //! Never: reads HTTP; `http::outbound` handles the requests of upstreams with an HTTP protocol.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use weft_identity::ca::MeshVerifier;
 
+use super::container_call::{ContainerCall, port_at};
 use super::open_connections::OutgoingHandle;
 use super::pools::{UpstreamConnection, WAITED};
 use super::recorder::ConnectionAddresses;
@@ -15,14 +17,15 @@ use super::{ProxyShard, RefusalCause};
 use crate::app_socket::AppSocket;
 use crate::balance::{Endpoint, EndpointKey};
 use crate::byte_counter::ByteCounter;
-use crate::config::{MeshService, OutboundListener};
+use crate::config::{MeshService, OutboundListener, UpstreamBranch};
+use crate::numbered_port::NumberedPort;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
 use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
 
 /// Maximum number of endpoints tried for one connection.
-const TRIES: usize = 3;
+pub(super) const TRIES: usize = 3;
 /// Reason id: the service is outside the mesh, and none of its terminating gateways can be reached.
 pub(super) const NO_GATEWAY: &str = "egress.no_gateway";
 
@@ -33,18 +36,14 @@ impl ProxyShard {
         service: Arc<MeshService>,
         outbound: Arc<OutboundListener>,
         local: AppSocket,
+        call: Option<Rc<ContainerCall>>,
     ) {
         if let Some(http) = outbound.http {
             return self
-                .call_requests((service, outbound), http, local, None)
+                .call_requests((service, outbound), http, local, None, call)
                 .await;
         }
-        let pair = ServicePair {
-            direction: TrafficDirection::Outbound,
-            source: service.name.clone(),
-            destination: outbound.destination.clone(),
-            instance: service.id.clone(),
-        };
+        let pair = outbound_pair(&service, outbound.destination.clone());
         let caller = local.peer();
         let ends = ConnectionAddresses {
             remote: caller.as_ref().map(|address| address as _),
@@ -52,7 +51,35 @@ impl ProxyShard {
             upstream: None,
         };
         let to = (&service, &*outbound);
-        self.forward_connection(to, &pair, ends, local).await;
+        self.forward_connection(to, &pair, ends, local, call.as_deref())
+            .await;
+    }
+
+    /// Forwards a connection to a port of a container on this host to which no config entry applies.
+    pub(super) async fn call_container(
+        &self,
+        service: &Arc<MeshService>,
+        called: &Arc<MeshService>,
+        to: SocketAddr,
+        local: AppSocket,
+    ) {
+        let pair = outbound_pair(service, called.name.clone());
+        let began = self.context.clock.monotonic();
+        let caller = local.peer();
+        let port = NumberedPort::from(to).name();
+        let counter = self.recorder.opened(&pair);
+        let (outcome, refused) = self
+            .call_local_service(service, (None, Some(&port)), called, local, counter)
+            .await;
+        if let Some(local) = refused {
+            local.abort_on_close();
+        }
+        let ends = ConnectionAddresses {
+            remote: caller.as_ref().map(|address| address as _),
+            local: None,
+            upstream: Some(&to),
+        };
+        self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 
     /// Forwards a connection to an endpoint of `outbound` as TCP, and records it. `ends`: addresses of the client and of
@@ -63,6 +90,7 @@ impl ProxyShard {
         pair: &ServicePair,
         ends: ConnectionAddresses<'_>,
         mut local: AppSocket,
+        call: Option<&ContainerCall>,
     ) {
         let began = self.context.clock.monotonic();
         let refuse = |local: AppSocket, cause: &RefusalCause| {
@@ -76,7 +104,7 @@ impl ProxyShard {
         // The last endpoint that refused the connection, and the outcome.
         let mut refusal: Option<(ConnectionOutcome, Endpoint)> = None;
         let (outcome, endpoint) = loop {
-            let reached = self.reach(service, outbound, pair, &mut tried).await;
+            let reached = self.reach(service, outbound, call, pair, &mut tried).await;
             let (connection, port, endpoint) = match (reached, refusal.take()) {
                 (Ok(found), None) => {
                     self.recorder.metrics().opened(pair);
@@ -90,7 +118,7 @@ impl ProxyShard {
                 }
             };
             let _active = endpoint.state.begin();
-            let connection = (connection, port.as_deref());
+            let connection = (connection, port);
             let (outcome, refused) = self
                 .carry(
                     service,
@@ -101,6 +129,8 @@ impl ProxyShard {
                 )
                 .await;
             match outcome.reset {
+                // A closed port that is not the service's says nothing about the instance.
+                Some(ResetReason::NoApplication) if outbound.keeps_called_port() => {}
                 Some(reason @ (ResetReason::NoApplication | ResetReason::NoPort)) => {
                     self.picker.record_reset(outbound, &endpoint.state, reason);
                 }
@@ -127,12 +157,14 @@ impl ProxyShard {
         &self,
         service: &Arc<MeshService>,
         outbound: &OutboundListener,
-        (connection, port): (UpstreamConnection, Option<&str>),
+        (connection, port): (UpstreamConnection, Option<Arc<str>>),
         local: AppSocket,
         counter: ByteCounter,
     ) -> (ConnectionOutcome, Option<AppSocket>) {
         match connection {
-            UpstreamConnection::Tunnel(tunnel) => match tunnel.open(local) {
+            UpstreamConnection::Tunnel(tunnel) => match tunnel
+                .with_port(port, || tunnel.open(local))
+            {
                 Ok(stream) => {
                     let mut stream = stream.counted_by(counter);
                     let carried =
@@ -162,8 +194,14 @@ impl ProxyShard {
                 )
             }
             UpstreamConnection::SameNode(target) => {
-                self.call_local_service(service, (outbound, port), &target, local, counter)
-                    .await
+                self.call_local_service(
+                    service,
+                    (Some(outbound), port.as_deref()),
+                    &target,
+                    local,
+                    counter,
+                )
+                .await
             }
         }
     }
@@ -173,6 +211,7 @@ impl ProxyShard {
         &self,
         service: &MeshService,
         outbound: &OutboundListener,
+        call: Option<&ContainerCall>,
         pair: &ServicePair,
         tried: &mut Vec<EndpointKey>,
     ) -> Result<(UpstreamConnection, Option<Arc<str>>, Endpoint), RefusalCause> {
@@ -183,7 +222,7 @@ impl ProxyShard {
             .ok_or(RefusalCause::new("proxy.no_endpoint"))?;
         while tried.len() < TRIES {
             let now = self.context.clock.monotonic();
-            let Some((target, endpoint)) = self.picker.pick(branch, tried, now, None) else {
+            let Some((target, endpoint)) = self.picker.pick(branch, call, tried, now, None) else {
                 break;
             };
             tried.push(endpoint.key());
@@ -200,7 +239,7 @@ impl ProxyShard {
                     if branch.is_failover(target) {
                         self.recorder.metrics().of(pair).failovers += 1;
                     }
-                    return Ok((connection, target.port.clone(), endpoint));
+                    return Ok((connection, port_at(call, target, &endpoint), endpoint));
                 }
                 // The task that performed the handshake has counted the failure.
                 Err(cause) if cause.reason == WAITED => last = Some(cause),
@@ -210,19 +249,30 @@ impl ProxyShard {
                 }
             }
         }
-        let is_outside_mesh = branch.is_outside_mesh();
         Err(match last {
-            Some(cause) if is_outside_mesh => cause.of_gateway(&outbound.destination),
+            Some(cause) if branch.is_outside_mesh() => cause.of_gateway(&outbound.destination),
             Some(cause) => cause,
-            None => {
-                let detail = branch.no_endpoint_detail(&outbound.destination);
-                let reason = match is_outside_mesh {
-                    true => NO_GATEWAY,
-                    false => "proxy.no_endpoint",
-                };
-                RefusalCause::with(reason, &detail)
-            }
+            None => no_endpoint(branch, outbound),
         })
+    }
+}
+
+pub(super) fn no_endpoint(branch: &UpstreamBranch, outbound: &OutboundListener) -> RefusalCause {
+    let reason = if branch.is_outside_mesh() {
+        NO_GATEWAY
+    } else {
+        "proxy.no_endpoint"
+    };
+    RefusalCause::with(reason, &branch.no_endpoint_detail(&outbound.destination))
+}
+
+/// Labels for the calls of `service`.
+pub(super) fn outbound_pair(service: &MeshService, destination: Arc<str>) -> ServicePair {
+    ServicePair {
+        direction: TrafficDirection::Outbound,
+        source: service.name.clone(),
+        destination,
+        instance: service.id.clone(),
     }
 }
 

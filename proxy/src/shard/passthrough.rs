@@ -211,7 +211,13 @@ async fn route_requests(
     };
     let socket = OutsideTlsStream::Rustls(stream).into();
     shard
-        .call_requests((service, outbound), http, socket, Some(Rc::new(caller)))
+        .call_requests(
+            (service, outbound),
+            http,
+            socket,
+            Some(Rc::new(caller)),
+            None,
+        )
         .await;
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::container_call::{ContainerCall, InstanceChoice};
 use super::context::ShardContext;
 use crate::balance::{Endpoint, EndpointFailure, EndpointKey, EndpointState, RoundRobinCursor};
 use crate::config::{ExternalService, OutboundListener, UpstreamBranch, UpstreamTarget};
@@ -34,10 +35,16 @@ impl EndpointPicker {
     pub(super) fn pick<'a>(
         &self,
         branch: &'a UpstreamBranch,
+        call: Option<&ContainerCall>,
         tried: &[EndpointKey],
         now: Duration,
         hashed: Option<u64>,
     ) -> Option<(&'a UpstreamTarget, Endpoint)> {
+        match call.map(|call| call.choose(&self.context.config(), branch, tried)) {
+            Some(InstanceChoice::Called(target, endpoint)) => return Some((target, endpoint)),
+            Some(InstanceChoice::Failed) => return None,
+            Some(InstanceChoice::Balanced) | None => {}
+        }
         let mut rng = self.context.rng.borrow_mut();
         let mut cursors = self.cursors.borrow_mut();
         let targets = || branch.targets.iter();

@@ -18,13 +18,14 @@ use tokio::time::timeout;
 use weft_proto::v1;
 
 use super::inbound::dial;
+use super::listener_query::check_listener;
 use super::{AuthenticatedCaller, ProxyShard, RefusalCause};
 use crate::config::{InboundListener, MeshService, TcpOrUnixAddress};
 use crate::http::exchange::ExchangeProgress;
 use crate::observe::telemetry::static_reason;
 use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{StreamPipe, Tunnel, TunnelSide};
-use crate::wire::PROBE_PORT;
+use crate::wire::{LISTENER_QUERY, PROBE_PORT};
 
 /// Connections that are opened at once. If some are not accepted although others are, the network loses packets.
 const CONNECTIONS: usize = 20;
@@ -82,19 +83,12 @@ impl ProbedEndpoint {
         };
         let (tunnel, driver) = Tunnel::new(*records, TunnelSide::Opener, Rc::default());
         tunnel.call_port(format!("{PROBE_PORT}{}", self.port).into());
-        let Some(mut pipe) = tunnel.open_pipe() else {
+        let Some(pipe) = tunnel.open_pipe() else {
             return Ok(());
         };
         tokio::task::spawn_local(driver);
         let mut answer = String::new();
-        let reading = async {
-            pipe.shutdown().await?;
-            (&mut pipe)
-                .take(ANSWER_BYTES_MAX)
-                .read_to_string(&mut answer)
-                .await
-        };
-        let read = timeout(ANSWER_TIMEOUT, reading).await;
+        let read = timeout(ANSWER_TIMEOUT, read_answer(pipe, &mut answer)).await;
         *progress = ExchangeProgress::Sent;
         match (answer.split_once('\t'), read) {
             (Some(("", _)), _) => *progress = ExchangeProgress::LastByte,
@@ -112,6 +106,14 @@ impl ProbedEndpoint {
         }
         Ok(())
     }
+}
+
+pub(super) async fn read_answer(
+    mut pipe: StreamPipe,
+    answer: &mut String,
+) -> std::io::Result<usize> {
+    pipe.shutdown().await?;
+    pipe.take(ANSWER_BYTES_MAX).read_to_string(answer).await
 }
 
 /// One of [`CONNECTIONS`] connections, unless some are lost.
@@ -184,7 +186,10 @@ impl ProxyShard {
                 inbound.intentions.decide(caller.service()),
             ));
         }
-        let application = inbound
+        if let Some(port) = port.and_then(|port| port.strip_prefix(LISTENER_QUERY)) {
+            return check_listener(service, Some(port).filter(|port| !port.is_empty())).await;
+        }
+        let application = service
             .application_at(port)
             .ok_or_else(|| RefusalCause::no_port(port))?;
         let _permit = inbound
@@ -197,7 +202,7 @@ impl ProxyShard {
                     .await?
                     .socket
             }
-            None => dial(Some(service), application, APPLICATION_TIMEOUT).await?,
+            None => dial(Some(service), &application, APPLICATION_TIMEOUT).await?,
         };
         // The kernel accepts connections for a stopped process, too. One that runs closes them, or sends a greeting.
         let reacting = async {

@@ -1,6 +1,7 @@
 //! Connections between applications on loopback sockets, through the proxies of two nodes with certificates of one
 //! authority.
 
+mod containers;
 mod mesh_gateway;
 mod node;
 mod peers;

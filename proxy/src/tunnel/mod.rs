@@ -94,6 +94,8 @@ struct TunnelState {
     next_stream: u32,
     /// Named port of the application for streams opened here; `None`: the default port.
     port: Option<Arc<str>>,
+    /// Whether the peer supports ports in OPEN frames.
+    peer_knows_ports: bool,
     /// Highest stream id that the peer has opened.
     last_opened: u32,
     opens: bool,
@@ -232,6 +234,7 @@ impl Tunnel {
             last_sender: 0,
             driver: None,
             next_stream: 1,
+            peer_knows_ports: false,
             port: None,
             last_opened: 0,
             opens,
@@ -258,6 +261,22 @@ impl Tunnel {
     /// [`ALPN_PORTS`](wire::ALPN_PORTS).
     pub fn call_port(&self, port: Arc<str>) {
         self.state.borrow_mut().port = Some(port);
+    }
+
+    /// Like [`Self::call_port`], only for the stream that `open` opens.
+    pub(crate) fn with_port<T>(&self, port: Option<Arc<str>>, open: impl FnOnce() -> T) -> T {
+        let usual = std::mem::replace(&mut self.state.borrow_mut().port, port);
+        let opened = open();
+        self.state.borrow_mut().port = usual;
+        opened
+    }
+
+    pub(crate) fn set_peer_knows_ports(&self, knows_ports: bool) {
+        self.state.borrow_mut().peer_knows_ports = knows_ports;
+    }
+
+    pub(crate) fn peer_knows_ports(&self) -> bool {
+        self.state.borrow().peer_knows_ports
     }
 
     /// Sets the longest outage of the network that established streams survive; 0: the default.

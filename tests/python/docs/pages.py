@@ -92,6 +92,7 @@ def run(page, weft, wrap):
             "LC_ALL": "C.UTF-8",
             "PAGE": str(page),
             "REPOSITORY": str(ROOT),
+            "DOCKER_BIN": os.environ.get("DOCKER_BIN", ""),
             "PEERS": os.environ.get("PEERS", str(pathlib.Path.home() / ".cache/weft-peers")),
         }
         command = [*wrap, "sh", "-c", 'ip link set lo up && bash "$0"; exit', top / "page.sh"]

@@ -2,14 +2,18 @@
 //!
 //! Never: comes from a file or a request. A client that could name a namespace would get into that container's network.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// Key in the metadata of an instance; the value is [`ContainerProject::name`].
 pub const PROJECT_META: &str = "weft-project";
+/// Key in the metadata of a container in the mesh. Its proxy accepts calls to all its ports by number, and with a warning it is called only
+/// if no instance is passing.
+pub const CONTAINER_META: &str = "weft-container";
 
 /// Marks a registration that the agent has made for a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,10 +23,13 @@ pub struct ContainerOrigin {
     pub id: String,
     /// `None`: it is not in the mesh.
     pub network: Option<ContainerNetwork>,
+    /// Whether it has the identity of its service without being an instance. It is not in the catalog then.
+    #[serde(default)]
+    pub is_one_off: bool,
 }
 
 /// Where the proxy and the checks of a container in the mesh open their sockets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerNetwork {
     /// Socket of `weft capture`.
@@ -30,14 +37,33 @@ pub struct ContainerNetwork {
     pub namespace: PathBuf,
     /// The container's DNS server.
     pub resolver: Option<Ipv4Addr>,
-    /// Calls of other containers to these addresses go to its service.
     pub addresses: Vec<IpAddr>,
+    #[serde(default)]
+    pub subnets: Vec<IpNet>,
+    /// Addresses in these subnets of containers that have ended.
+    #[serde(default)]
+    pub former_addresses: BTreeMap<IpAddr, AddressOwner>,
+    /// Whether it was sent its stop signal.
+    #[serde(default)]
+    pub is_stopping: bool,
+    /// The name that the engine's DNS has for it in its project; empty: none.
+    #[serde(default)]
+    pub compose_service: String,
     /// `None`: the names that it looks up are those of `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<ContainerProject>,
     /// Pods are not saved with the registrations.
     #[serde(skip)]
     pub pod: Option<PodOrigin>,
+}
+
+/// The service that the address of a container has belonged to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct AddressOwner {
+    /// Its key.
+    pub service: String,
+    pub project: Option<String>,
 }
 
 /// The Compose project or Kubernetes namespace whose services a name without a namespace means.

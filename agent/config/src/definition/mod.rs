@@ -29,7 +29,10 @@ pub use check::{
     OsServiceCheck, SCRIPT_TIMEOUT_DEFAULT, ScriptCheck, TIMEOUT_DEFAULT, TargetTls, TcpCheck,
     UdpCheck,
 };
-pub use container::{ContainerNetwork, ContainerOrigin, ContainerProject, PROJECT_META, PodOrigin};
+pub use container::{
+    AddressOwner, CONTAINER_META, ContainerNetwork, ContainerOrigin, ContainerProject,
+    PROJECT_META, PodOrigin,
+};
 pub use fields::{ObjectReader, UnknownKeys};
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};
 pub use service::{DefinitionError, ServiceDefinition};

@@ -49,10 +49,11 @@ pub(crate) fn compare(
     adopt_tags(table, remote);
     for (id, entry) in table.services.iter_mut() {
         entry.blocked = false;
-        entry.in_sync = remote
-            .services
-            .get(id)
-            .is_some_and(|theirs| same_service(&entry.local.service, theirs));
+        entry.in_sync = entry.local.is_local_only()
+            || remote
+                .services
+                .get(id)
+                .is_some_and(|theirs| same_service(&entry.local.service, theirs));
         if entry.in_sync {
             table.tags.written(id);
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use serde_json::json;
 use weft_cluster::WriteError;
-use weft_config::definition::{CheckStatus, RegistrationSource};
+use weft_config::definition::{CheckStatus, ContainerOrigin, RegistrationSource};
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
@@ -67,6 +67,25 @@ async fn a_registration_is_in_the_catalog_at_once_with_its_checks() {
         cluster.service_ids().is_empty() && cluster.checks().is_empty()
     })
     .await;
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_one_off_container_stays_out_of_the_catalog() {
+    let (cluster, local) = (Cluster::new(), open(None));
+    let running = local.start(cluster.clone(), no_tokens());
+    let mut job = service(json!({"Name": "job"}));
+    job.container = Some(Arc::new(ContainerOrigin {
+        id: "1".to_owned(),
+        network: None,
+        is_one_off: true,
+    }));
+    local.register_service(job, API).await.unwrap();
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    assert_eq!(
+        (cluster.service_ids().len(), local.counts().out_of_sync),
+        (0, 0)
+    );
     running.stop().await;
 }
 

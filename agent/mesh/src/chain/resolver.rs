@@ -23,6 +23,7 @@ use weft_proxy::filter::retry::{RetryCondition, RouteRetryPolicy};
 use weft_proxy::filter::rewrite::is_rewrite;
 use weft_proxy::http::header_variables::unknown_variables;
 use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
+use weft_proxy::numbered_port::CALLED_PORT;
 use weft_proxy::plan::{RoutePlan, SplitPlan};
 
 pub(crate) use self::gateway::{resolve_ingress, resolve_rules};
@@ -170,7 +171,7 @@ pub(crate) fn named_port_chain(
         return None;
     }
     let mut chain = direct_chain(service);
-    if !ports.is_empty() && !ports.contains_key(port) {
+    if !ports.is_empty() && !ports.contains_key(port) && port != CALLED_PORT {
         let names: Vec<&str> = ports.keys().map(String::as_str).collect();
         let what = format!(
             "no instance has a port named {port:?}, only {}",

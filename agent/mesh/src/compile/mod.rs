@@ -2,7 +2,9 @@
 
 pub(crate) mod authorizers;
 pub(crate) mod compiled_mesh;
+pub(crate) mod datagrams;
 pub(crate) mod egress;
+mod endpoints;
 mod exposed;
 pub(crate) mod jwt_providers;
 mod opaque_settings;

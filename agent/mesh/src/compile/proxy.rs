@@ -1,23 +1,21 @@
 //! Compiles a proxy's registration and catalog data into the proxy's plan. Pure functions.
 //!
-//! Owns: defaults of timeouts, limits and addresses; which endpoints an upstream has. Never: reads the catalog, waits,
+//! Owns: defaults of timeouts, limits and addresses. Never: reads the catalog, waits,
 //! or keeps state.
 //! Source: Consul docs, "Proxy configuration reference", "Envoy proxy configuration".
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_catalog::InstanceHealth;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::config_entry::service::{REQUEST_HEADERS_KB_MAX, RateLimits};
-use weft_catalog::filter;
 use weft_catalog::mesh::default_port;
 use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration, RegisteredUpstream};
 use weft_catalog::mesh::server_name::internal_server_name;
+use weft_config::definition::CONTAINER_META;
 use weft_identity::ca::TrustDomain;
 use weft_proto::v1;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
@@ -27,17 +25,16 @@ use weft_proxy::config::{
 };
 use weft_proxy::filter::rate::RateLimitPlan;
 use weft_proxy::plan::{
-    BranchLimits, BranchPlan, EndpointPlan, InboundPlan, LeafPlan, ServicePlan, TargetPlan,
-    UpstreamPlan, is_server_name,
+    BranchLimits, BranchPlan, InboundPlan, LeafPlan, ServicePlan, TargetPlan, UpstreamPlan,
+    is_server_name,
 };
 
+pub(crate) use super::endpoints::{endpoints, is_gateway, no_gateway_problem, subset_filter};
 use super::exposed;
 pub(crate) use super::opaque_settings::OpaqueSettings;
 use super::settings;
 use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
-use crate::chain::locality::{
-    KnownEndpoints, LocatedEndpoint, by_distance, in_one_group, of_instance,
-};
+use crate::chain::locality::{KnownEndpoints, by_distance, in_one_group};
 use crate::chain::remote_cluster::{TargetIdentity, routed, upstream_label};
 use crate::chain::resolver::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget, NamedPorts};
 use crate::observe::{access_log, traces};
@@ -235,7 +232,10 @@ fn inbound(
         },
         LocalSocket::Unix { path, .. } => TcpOrUnixAddress::Unix(path.into(), None),
     };
-    if matches!(&application, TcpOrUnixAddress::Tcp(address) if address.port() == 0) {
+    // A container is called at any port, by its number.
+    if matches!(&application, TcpOrUnixAddress::Tcp(address) if address.port() == 0)
+        && !service.meta.contains_key(CONTAINER_META)
+    {
         let what = "the port of the application is not known: set local_service_port";
         problems.push(ProxyProblem::new("proxy.local_service_port", what));
         return None;
@@ -485,9 +485,12 @@ fn upstream(
     })
 }
 
-/// Whether an upstream stands for an address that a pod has called.
+/// Whether an upstream stands for an address that a container or pod has called.
 fn is_captured(address: IpAddr, proxy: &v1::Service) -> bool {
-    !address.is_loopback() && proxy.meta.contains_key(weft_pod_records::POD_META)
+    !address.is_loopback()
+        && [weft_pod_records::POD_META, CONTAINER_META]
+            .iter()
+            .any(|key| proxy.meta.contains_key(key))
 }
 
 /// Compiles one branch of a discovery chain. `port`: the named port to call. `mode`: which mesh gateways are used for other
@@ -669,114 +672,6 @@ fn outlier(settings: OpaqueSettings<'_>) -> OutlierDetection {
         },
         ..default
     }
-}
-
-/// Endpoints of `target` among a service's instances, without those whose checks are critical. `here`: the name of this
-/// node, and whether a service id is a proxy that runs here.
-pub(crate) fn endpoints(
-    target: &DiscoveryTarget,
-    rows: &[InstanceHealth<'_>],
-    here: (&str, &dyn Fn(&str) -> bool),
-) -> Vec<LocatedEndpoint> {
-    let (node, is_ours) = here;
-    // A service with sidecars is called through them, although a gateway may be linked to it, too.
-    let is_in_mesh = rows.iter().any(|row| !is_gateway(row));
-    let is_in_subset = subset_filter(&target.filter, target.only_passing);
-    let is_meant = |row: &&InstanceHealth<'_>| match is_gateway(row) {
-        // The gateway selects the instances of the subset.
-        true => !is_in_mesh && target.instance.is_empty(),
-        false => is_in_subset(row) && is_instance(row, &target.instance),
-    };
-    let mut found: Vec<LocatedEndpoint> = rows
-        .iter()
-        .filter(is_meant)
-        // A caller that names an address means that instance, whatever its health.
-        .filter(|row| {
-            has_address(row, &target.instance)
-                || !row.checks.iter().any(|check| check.status == "critical")
-        })
-        .filter_map(|row| endpoint(row, node, is_ours))
-        .collect();
-    found.sort_by_key(|endpoint| endpoint.plan.address);
-    found.dedup_by_key(|endpoint| endpoint.plan.address);
-    found
-}
-
-/// Whether a proxy, or an application that needs none, is the instance with this service id, node or address. Empty: any is.
-fn is_instance(row: &InstanceHealth<'_>, name: &str) -> bool {
-    name.is_empty()
-        || has_address(row, name)
-        || [
-            &row.node.name,
-            &row.service.id,
-            &weft_catalog::mesh::destination_id(row.service).to_string(),
-        ]
-        .iter()
-        .any(|own| own.eq_ignore_ascii_case(name))
-}
-
-fn has_address(row: &InstanceHealth<'_>, address: &str) -> bool {
-    !address.is_empty() && row.service.address == address
-}
-
-/// Whether an instance belongs to the subset with this filter expression, which is empty for all.
-pub(crate) fn subset_filter(
-    expression: &str,
-    only_passing: bool,
-) -> impl Fn(&InstanceHealth<'_>) -> bool {
-    // Stored entries have valid filters; an invalid one matches no instance.
-    let filter = (!expression.is_empty()).then(|| filter::parse(expression));
-    move |row| {
-        let warns = || row.checks.iter().any(|check| check.status == "warning");
-        let is_selected = filter
-            .as_ref()
-            .is_none_or(|filter| filter.as_ref().is_ok_and(|filter| filter.matches(row)));
-        is_selected && !(only_passing && warns())
-    }
-}
-
-/// Whether an instance is a terminating gateway linked to the service, rather than an instance of the service itself.
-pub(crate) fn is_gateway(row: &InstanceHealth<'_>) -> bool {
-    row.service.kind == "terminating-gateway"
-}
-
-/// The problem that a service outside the mesh has no gateway: a reason id and the text.
-pub(crate) fn no_gateway_problem(service: &str) -> (&'static str, String) {
-    let what =
-        format!("{service} is outside the mesh, and no terminating gateway for it is healthy");
-    ("egress.no_gateway", what)
-}
-
-fn endpoint(
-    row: &InstanceHealth<'_>,
-    node: &str,
-    is_ours: &dyn Fn(&str) -> bool,
-) -> Option<LocatedEndpoint> {
-    let is = |status: &str| row.checks.iter().any(|check| check.status == status);
-    let service = row.service;
-    let address = match service.address.as_str() {
-        "" => row.node.address.as_str(),
-        own => own,
-    };
-    let port = u16::try_from(service.port).ok().filter(|port| *port != 0)?;
-    // Skip host names: endpoints need an IP address, and there is no resolver here.
-    let ip = address.parse().ok()?;
-    let weights = service.weights.as_ref();
-    let weight = match is("warning") {
-        true => weights.map_or(1, |weights| weights.warning),
-        false => weights.map_or(1, |weights| weights.passing),
-    };
-    let is_here = row.node.name.eq_ignore_ascii_case(node) && is_ours(&service.id);
-    let plan = EndpointPlan {
-        address: SocketAddr::new(ip, port),
-        weight,
-        local_proxy_id: is_here.then(|| Arc::from(service.id.as_str())),
-        instance: None,
-    };
-    Some(LocatedEndpoint {
-        plan,
-        locality: of_instance(service, row.node),
-    })
 }
 
 fn clamped(number: u64) -> u32 {

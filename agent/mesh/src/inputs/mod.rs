@@ -1,6 +1,7 @@
 //! What the plans of proxies depend on, and how it is read.
 
 pub(crate) mod catalog_reader;
+mod container_upstreams;
 pub(crate) mod hostnames;
 pub(crate) mod pending_data;
 pub(crate) mod pod_addresses;

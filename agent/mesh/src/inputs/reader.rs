@@ -30,6 +30,7 @@ use weft_proxy::egress::{EgressPlan, is_virtual};
 use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
+use super::container_upstreams;
 use super::pod_addresses::{self, CallerPlace};
 use super::virtual_upstreams::ADDRESSES_MAX;
 use super::virtual_upstreams::RequestedVirtualAddresses;
@@ -96,7 +97,7 @@ pub(crate) struct CatalogInputReader {
 impl CatalogInputReader {
     /// The registration merged with config entries. A transparent proxy also gets an upstream for each virtual address
     /// that its application has called. An external proxy cannot report these, and gets all (`wanted` is `None`).
-    /// In containers and pods, a call to the number of a further port of the service goes to that port, and an address stays the service's.
+    /// In containers and pods, a call keeps its port, and an address stays the service's.
     pub(crate) fn with_requested_upstreams(
         &self,
         service: &v1::Service,
@@ -138,7 +139,7 @@ impl CatalogInputReader {
                 None => self.catalog.read(&ViewTopic::Address(address), |reader| {
                     reader.virtual_service(address).rows.map(str::to_owned)
                 }),
-                // A service gets another address when its last instance is replaced, and programs keep the one that they have looked up.
+                // Before cluster version 6, a service gets another address when its last instance is replaced, and programs keep the one that they have looked up.
                 Some(name) if is_container => Some(Some(name.clone())),
                 // The name is known from an earlier round: read only that service's view, not the one of all addresses.
                 Some(name) => self.catalog.read(&ViewTopic::connect(name), |reader| {
@@ -150,13 +151,11 @@ impl CatalogInputReader {
                 wanted.set_service(&service.id, address, found.as_deref());
             }
             if let Some(name) = found.unwrap_or(name) {
-                let ports = if is_container {
-                    self.further_ports(&name)
+                if is_container {
+                    more.extend(self.container_upstreams(&name, address));
                 } else {
-                    BTreeMap::new()
-                };
-                more.extend(ports.into_iter().map(|(number, port)| json!({"DestinationName": name, "DestinationPort": port, "LocalBindAddress": address, "LocalBindPort": number})));
-                more.push(json!({"DestinationName": name, "LocalBindAddress": address}));
+                    more.push(json!({"DestinationName": name, "LocalBindAddress": address}));
+                }
             }
         }
         if more.is_empty() {
@@ -165,15 +164,17 @@ impl CatalogInputReader {
         self.with_central(&with_upstreams(service, more))
     }
 
-    /// The names of a service's ports other than the default one, by number.
-    fn further_ports(&self, service: &str) -> BTreeMap<u32, String> {
-        let ports = self.catalog.read(&ViewTopic::connect(service), |reader| {
-            let instances = reader.service_instances(service).rows.into_iter();
-            let ports = instances
-                .flat_map(|instance| instance.service.ports.iter().filter(|port| !port.default));
-            ports.map(|port| (port.port, port.name.clone())).collect()
+    fn container_upstreams(&self, service: &str, address: IpAddr) -> Vec<Value> {
+        let known = self.catalog.read(&ViewTopic::connect(service), |reader| {
+            let instances: Vec<_> = reader
+                .service_instances(service)
+                .rows
+                .into_iter()
+                .map(|instance| &**instance.service)
+                .collect();
+            container_upstreams::upstreams(service, address, &instances)
         });
-        ports.unwrap_or_default()
+        known.unwrap_or_else(|| container_upstreams::upstreams(service, address, &[]))
     }
 
     /// An upstream for each service with a virtual address.

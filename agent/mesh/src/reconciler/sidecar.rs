@@ -12,7 +12,7 @@ use weft_catalog::mesh;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
-use weft_proxy::plan::{ContainerPlan, PodPlan, ProjectPlan, ServicePlan};
+use weft_proxy::plan::{ContainerPlan, FormerAddress, PodPlan, ProjectPlan, ServicePlan};
 
 use super::MeshReconciler;
 use super::warming::{self, PendingParts};
@@ -138,22 +138,42 @@ impl MeshReconciler {
         {
             http.timeout = Duration::ZERO;
         }
-        let Some(network) = registered
+        let Some(origin) = registered
             .as_ref()
-            .and_then(|local| local.container.as_ref()?.network.as_ref())
+            .and_then(|local| local.container.as_ref())
         else {
             return;
         };
-        let address = self.inputs.catalog.read(
-            &weft_catalog::view::ViewTopic::connect(&plan.name),
-            |reader| reader.virtual_address(&plan.name).rows,
-        );
+        let Some(network) = &origin.network else {
+            return;
+        };
+        let virtual_address = |service: &str| {
+            self.inputs
+                .catalog
+                .read(&weft_catalog::view::ViewTopic::connect(service), |reader| {
+                    reader.virtual_address(service).rows
+                })
+                .flatten()
+        };
+        let former = network
+            .former_addresses
+            .iter()
+            .map(|(address, owner)| FormerAddress {
+                address: *address,
+                service: owner.service.clone(),
+                virtual_address: virtual_address(&owner.service),
+            });
         plan.captured = Some(ContainerPlan::CAPTURED);
         plan.container = Some(ContainerPlan {
             helper: network.helper.clone(),
             namespace: network.namespace.clone(),
             addresses: network.addresses.clone(),
-            virtual_address: address.flatten(),
+            subnets: network.subnets.clone(),
+            former_addresses: former.collect(),
+            is_stopping: network.is_stopping,
+            is_one_off: origin.is_one_off,
+            compose_service: network.compose_service.clone(),
+            virtual_address: virtual_address(&plan.name),
             resolver: network.resolver,
             agent_dns: self.inputs.config.dns,
             domain: self.inputs.config.domain.clone(),
@@ -175,7 +195,7 @@ impl MeshReconciler {
         {
             inbound.plaintext = weft_proxy::config::PlaintextPolicy::Accept;
         }
-        // A container without a port only makes calls.
+        // A pod without a port only makes calls.
         problems.retain(|problem| problem.reason != "proxy.local_service_port");
     }
 

@@ -83,6 +83,7 @@ impl ProxyShard {
                 gateway: Some(port.bind),
                 certificate: client.certificate,
                 peer_caller: None,
+                container_call: None,
             },
             first: (service, port),
             peer: client.address,

@@ -474,7 +474,8 @@ impl ProxyShard {
                 return ApplicationOutcome::not_admitted(refused);
             }
         };
-        let Some(address) = inbound.application_at(passing.port) else {
+        let address = service.application_at(passing.port);
+        let Some(address) = address.as_deref() else {
             let cause = RefusalCause::no_port(passing.port);
             return ApplicationOutcome::unreachable(cause.reason, cause.detail);
         };

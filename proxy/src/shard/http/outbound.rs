@@ -18,9 +18,11 @@ use crate::http::client_cert::ClientCertificate;
 use crate::http::exchange::HttpConnection;
 use crate::http::http2;
 use crate::http::http2::PeerDistance;
-use crate::observe::telemetry::{ServicePair, TrafficDirection};
+use crate::observe::telemetry::ServicePair;
 use crate::relay::{RelayHandle, RelayStream};
+use crate::shard::container_call::ContainerCall;
 use crate::shard::open_connections::OutgoingHandle;
+use crate::shard::outbound::outbound_pair;
 use crate::task::spawn_boxed;
 
 /// The client of a connection.
@@ -38,23 +40,20 @@ pub(super) struct DownstreamClient {
     pub(super) certificate: Option<Rc<ClientCertificate>>,
     /// The peer's service for which a mesh gateway routes requests.
     pub(super) peer_caller: Option<Rc<AuthenticatedCaller>>,
+    pub(super) container_call: Option<Rc<ContainerCall>>,
 }
 
 impl DownstreamClient {
     /// A client on this machine, without an address.
     pub(super) fn local(service: &MeshService, outbound: &OutboundListener) -> Self {
         Self {
-            pair: ServicePair {
-                direction: TrafficDirection::Outbound,
-                source: service.name.clone(),
-                destination: outbound.destination.clone(),
-                instance: service.id.clone(),
-            },
+            pair: outbound_pair(service, outbound.destination.clone()),
             address: None,
             protocol: "HTTP/1.1",
             gateway: None,
             certificate: None,
             peer_caller: None,
+            container_call: None,
         }
     }
 }
@@ -67,6 +66,7 @@ impl ProxyShard {
         http: HttpSettings,
         mut local: AppSocket,
         peer_caller: Option<Rc<AuthenticatedCaller>>,
+        container_call: Option<Rc<ContainerCall>>,
     ) {
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         let requests = OutgoingHandle::Requests(Rc::downgrade(&relay_handle));
@@ -74,8 +74,14 @@ impl ProxyShard {
             .watch_call(&service, Some(&outbound), requests);
         {
             // Pinned first, because `select!` would copy this large future.
-            let calling =
-                pin!(self.call_one_by_one(service, outbound, http, &mut local, peer_caller));
+            let calling = pin!(self.call_one_by_one(
+                service,
+                outbound,
+                http,
+                &mut local,
+                peer_caller,
+                container_call
+            ));
             tokio::select! {
                 biased;
                 () = calling => return,
@@ -95,10 +101,12 @@ impl ProxyShard {
         http: HttpSettings,
         local: &mut AppSocket,
         peer_caller: Option<Rc<AuthenticatedCaller>>,
+        container_call: Option<Rc<ContainerCall>>,
     ) {
         let mut client = DownstreamClient {
             address: local.peer(),
             peer_caller,
+            container_call,
             ..DownstreamClient::local(&service, &outbound)
         };
         let mut downstream = HttpConnection::new(local);

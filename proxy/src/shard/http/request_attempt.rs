@@ -40,6 +40,7 @@ use crate::http::spoken_protocol::WRONG_PROTOCOL;
 use crate::http::{client_cert, deadline};
 use crate::observe::telemetry::static_reason;
 use crate::relay::{RelayHandle, RelayStream};
+use crate::shard::container_call::port_at;
 use crate::shard::pools::UpstreamConnection;
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::pools::{PoolKey, PooledConnection};
@@ -81,7 +82,8 @@ impl ProxyShard {
         };
         let result = match self.context.service_here(endpoint) {
             Some(here) => {
-                let at = (&here, target.port.as_deref());
+                let port = port_at(call.container_call, target, endpoint);
+                let at = (&here, port.as_deref());
                 let asking = self.request_local_service(call, at, downstream, flow, declines);
                 // Boxed: otherwise the task of every request would have room for the called side, too.
                 let result = Box::pin(asking).await;

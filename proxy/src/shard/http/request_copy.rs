@@ -168,6 +168,7 @@ impl ProxyShard {
             mirrors: Vec::new(),
             certificate: None,
             peer_caller: copy.peer_caller.as_deref(),
+            container_call: None,
             is_from_outside: false,
             is_copy: true,
             spans: OpenSpans::default(),

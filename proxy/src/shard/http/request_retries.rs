@@ -51,6 +51,7 @@ use crate::observe::access_log::AccessRecord;
 use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
+use crate::shard::container_call::ContainerCall;
 use crate::shard::context::ShardContext;
 use crate::shard::open_connections::OutgoingHandle;
 use crate::shard::recorder::ShardRecorder;
@@ -100,6 +101,7 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) certificate: Option<&'a ClientCertificate>,
     /// The peer's service for which a mesh gateway routes the request.
     pub(super) peer_caller: Option<&'a AuthenticatedCaller>,
+    pub(super) container_call: Option<&'a ContainerCall>,
     /// Whether this is the copy of a mirrored request.
     pub(super) is_copy: bool,
     pub(super) spans: OpenSpans,
@@ -361,11 +363,17 @@ impl ProxyShard {
         let mut cause: Option<String> = None;
         loop {
             let now = self.context.clock.monotonic();
-            let mut picked = self.picker.pick(call.branch, &tried, now, call.hashed);
+            // The retries of a route may go to any instance.
+            let called = call.container_call.filter(|_| again == 0);
+            let mut picked = self
+                .picker
+                .pick(call.branch, called, &tried, now, call.hashed);
             if picked.is_none() && again > 0 {
                 // All endpoints were tried; one of them may have recovered.
                 tried.clear();
-                picked = self.picker.pick(call.branch, &tried, now, call.hashed);
+                picked =
+                    self.picker
+                        .pick(call.branch, call.container_call, &tried, now, call.hashed);
             }
             let Some((target, endpoint)) = picked else {
                 // No endpoint is left, and none has received the request.

@@ -110,6 +110,7 @@ pub(super) fn route<'a>(
         mirrors,
         certificate: client.certificate.as_deref(),
         peer_caller: client.peer_caller.as_deref(),
+        container_call: client.container_call.as_deref(),
         is_copy: false,
         spans: OpenSpans::new(kind, trace, began),
         last_attempt: Cell::new((None, 0)),

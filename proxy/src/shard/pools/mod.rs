@@ -201,6 +201,13 @@ impl ConnectionPools {
         }
     }
 
+    /// Whether the endpoint is known to need a TLS connection for each call.
+    pub(super) fn lacks_tunnels(&self, target: &UpstreamTarget, endpoint: &Endpoint) -> bool {
+        self.tunnels
+            .borrow()
+            .is_plain(&TunnelKey::new(target, endpoint))
+    }
+
     /// A tunnel to the endpoint, or a new connection to it within `limit`.
     pub(super) async fn connect_endpoint(
         &self,
@@ -240,8 +247,8 @@ impl ConnectionPools {
             endpoint
                 .state
                 .record_connection(now.saturating_sub(begun), now);
-            if target.port.is_some() && !matches!(connection, AuthenticatedStream::Tunnel(_, true))
-            {
+            let knows_ports = matches!(connection, AuthenticatedStream::Tunnel(_, true));
+            if target.port.is_some() && !knows_ports {
                 // The peer would connect the stream to the default port.
                 let detail = "the instance's proxy does not support named ports: upgrade it, or call the default port";
                 return Err(RefusalCause::with(NO_PORT, &detail));
@@ -255,6 +262,7 @@ impl ConnectionPools {
             };
             let (tunnel, driver) =
                 Tunnel::new(records, TunnelSide::Opener, self.context.tick.clone());
+            tunnel.set_peer_knows_ports(knows_ports);
             if let Some(port) = &target.port {
                 tunnel.call_port(port.clone());
             }

@@ -77,6 +77,10 @@ impl TunnelPool {
         entry.tunnels.iter().find(|t| t.has_room()).cloned()
     }
 
+    pub(in crate::shard) fn is_plain(&self, key: &TunnelKey) -> bool {
+        self.by_key.get(key).is_some_and(|entry| entry.is_plain)
+    }
+
     /// Semaphore for the handshake, so that waiting connections can share its tunnel; `None`: the peer does not support
     /// tunnels, and each connection needs a handshake of its own.
     pub(in crate::shard) fn handshake_semaphore(

@@ -121,6 +121,10 @@ impl Node {
             .await;
     }
 
+    pub(super) fn configured(&self, id: &str) -> Arc<MeshService> {
+        self.config.lock().unwrap().service(id).unwrap().clone()
+    }
+
     /// Replaces the taps.
     pub(in crate::shard) async fn tap(&self, taps: &[RequestTap]) {
         self.config.lock().unwrap().taps = ActiveTap::new(taps);

@@ -1,0 +1,50 @@
+//! The addresses of containers that have ended. Programs such as nginx look a name up only once, so these still lead to their services.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use weft_config::definition::AddressOwner;
+
+use crate::container::RunningContainer;
+use crate::placement::Placements;
+
+/// Maximum number of former addresses that are remembered.
+const FORMER_ADDRESSES_MAX: usize = 1_024;
+
+/// The service of the mesh that each address has last belonged to.
+#[derive(Default)]
+pub(crate) struct AddressOwners(pub(crate) BTreeMap<IpAddr, AddressOwner>);
+
+impl AddressOwners {
+    /// Notes the running containers, with their services if they are instances in the mesh, and returns the former addresses.
+    pub(crate) fn update(
+        &mut self,
+        running: &[(&RunningContainer, Option<AddressOwner>)],
+        placements: &Placements,
+    ) -> BTreeMap<IpAddr, AddressOwner> {
+        let states = || running.iter().map(|(state, _)| state);
+        let known = std::mem::take(&mut self.0).into_iter();
+        let former = known.filter(|(address, owner)| {
+            let has_changed_hands = owner
+                .project
+                .as_deref()
+                .zip(placements.owner(&owner.service))
+                .is_some_and(|(was, is)| was != is);
+            // The subnet of an empty network may pass to another project.
+            !has_changed_hands
+                && states().any(|state| state.is_neighbour(*address))
+                && !states().any(|state| state.addresses.contains(address))
+        });
+        let former: BTreeMap<_, _> = former.take(FORMER_ADDRESSES_MAX).collect();
+        self.0.clone_from(&former);
+        for (state, owner) in running {
+            self.0.extend(
+                state
+                    .addresses
+                    .iter()
+                    .filter_map(|address| Some((*address, owner.clone()?))),
+            );
+        }
+        former
+    }
+}

@@ -1,0 +1,96 @@
+//! Containers with `network_mode: service:NAME`, which run in the network of another container.
+//!
+//! Nothing can distinguish the calls of the two, so in the mesh they are one service: that of the network's owner.
+
+use crate::container::{Container, NetworkMode};
+use crate::labels::{self, LabelledService, asks_for_mesh, list};
+
+const ALLOW: &str = "weft.allow";
+/// The labels that add to those of the owner.
+const LISTS: [&str; 3] = [ALLOW, "weft.public", "weft.exclude"];
+
+/// The container whose network `guest` uses.
+pub(crate) fn owner_of<'a>(guest: &Container, all: &'a [Container]) -> Option<&'a Container> {
+    let NetworkMode::Container(owner) = &guest.network_mode else {
+        return None;
+    };
+    let named = all.iter().find(|one| one.name == *owner);
+    named.or_else(|| all.iter().find(|one| one.id.starts_with(owner)))
+}
+
+/// Gives guests the addresses and ports of their owners. In the mesh, it moves their labels and their names in `weft.allow` to the owners.
+pub(crate) fn merged(all: &[Container]) -> Vec<Container> {
+    let mut merged = all.to_vec();
+    let mut renamed = Vec::new();
+    for (at, guest) in all.iter().enumerate() {
+        let Some(owner) = owner_of(guest, all) else {
+            continue;
+        };
+        if let (Some(state), Some(shared)) = (&mut merged[at].running, &owner.running) {
+            state.addresses.clone_from(&shared.addresses);
+            state.ports.extend(&shared.ports);
+        }
+        let (Some(of_guest), Some(of_owner)) = (in_mesh(guest), in_mesh(owner)) else {
+            continue;
+        };
+        for one in merged.iter_mut().filter(|one| one.id == owner.id) {
+            for (label, more) in guest
+                .labels
+                .iter()
+                .filter(|(label, _)| LISTS.contains(&label.as_str()))
+            {
+                one.labels
+                    .entry(label.clone())
+                    .or_default()
+                    .extend([",", more]);
+            }
+        }
+        if guest.project() == owner.project() {
+            renamed.push((guest.project(), of_guest.name, of_owner.name));
+        }
+    }
+    for (project, guest, owner) in renamed {
+        let of_project = merged.iter_mut().filter(|one| one.project() == project);
+        for allowed in of_project.filter_map(|one| one.labels.get_mut(ALLOW)) {
+            let callers = list(Some(allowed)).into_iter();
+            let callers: Vec<_> = callers
+                .map(|name| {
+                    if labels::without_dots(&name).eq_ignore_ascii_case(&guest) {
+                        owner.clone()
+                    } else {
+                        name
+                    }
+                })
+                .collect();
+            *allowed = callers.join(",");
+        }
+    }
+    merged
+}
+
+/// Why a guest that asks for the mesh does not get all of it.
+pub(crate) fn problem(guest: &Container, owner: &Container) -> Option<String> {
+    let name = &owner.name;
+    if !asks_for_mesh(&owner.labels) {
+        return Some(format!(
+            "it uses the network of {name}, which is not in the mesh: add weft.mesh=true there"
+        ));
+    }
+    let is_ignored = |label: &&String| {
+        label.starts_with("weft.")
+            && !LISTS.contains(&label.as_str())
+            && !["weft.mesh", "weft.service"].contains(&label.as_str())
+    };
+    labels::parse(&guest.labels).err().or_else(|| {
+        let label = guest.labels.keys().find(is_ignored)?;
+        Some(format!(
+            "{label} has no effect, because it uses the network of {name}: move the label there"
+        ))
+    })
+}
+
+fn in_mesh(container: &Container) -> Option<LabelledService> {
+    labels::parse(&container.labels)
+        .ok()?
+        .filter(|service| service.mesh.is_some())
+}

@@ -1,0 +1,171 @@
+//! Which instances of a service are the endpoints of a target. Pure functions.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weft_catalog::{InstanceHealth, filter};
+use weft_config::definition::CONTAINER_META;
+use weft_proxy::plan::EndpointPlan;
+
+use crate::chain::locality::{LocatedEndpoint, of_instance};
+use crate::chain::resolver::DiscoveryTarget;
+
+/// Endpoints of `target` among a service's instances, without those whose checks are critical. `here`: the name of this
+/// node, and whether a service id is a proxy that runs here.
+pub(crate) fn endpoints(
+    target: &DiscoveryTarget,
+    rows: &[InstanceHealth<'_>],
+    here: (&str, &dyn Fn(&str) -> bool),
+) -> Vec<LocatedEndpoint> {
+    let (node, is_ours) = here;
+    // A service with sidecars is called through them, although a gateway may be linked to it, too.
+    let is_in_mesh = rows.iter().any(|row| !is_gateway(row));
+    let is_in_subset = subset_filter(&target.filter, target.only_passing);
+    let is_meant = |row: &&InstanceHealth<'_>| match is_gateway(row) {
+        // The gateway selects the instances of the subset.
+        true => !is_in_mesh && target.instance.is_empty(),
+        false => is_in_subset(row) && is_instance(row, &target.instance),
+    };
+    let (last_resort, preferred): (Vec<_>, Vec<_>) = rows
+        .iter()
+        .filter(is_meant)
+        // A caller that names an address means that instance, whatever its health.
+        .filter(|row| {
+            has_address(row, &target.instance)
+                || !row.checks.iter().any(|check| check.status == "critical")
+        })
+        // Such as a container before its first HEALTHCHECK.
+        .partition(|row| {
+            row.service.meta.contains_key(CONTAINER_META)
+                && row.checks.iter().any(|check| check.status == "warning")
+        });
+    let rows = if preferred.is_empty() {
+        last_resort
+    } else {
+        preferred
+    };
+    let mut found: Vec<_> = rows
+        .into_iter()
+        .filter_map(|row| endpoint(row, node, is_ours))
+        .collect();
+    found.sort_by_key(|endpoint| endpoint.plan.address);
+    found.dedup_by_key(|endpoint| endpoint.plan.address);
+    found
+}
+
+/// Whether a proxy, or an application that needs none, is the instance with this service id, node or address. Empty: any is.
+fn is_instance(row: &InstanceHealth<'_>, name: &str) -> bool {
+    name.is_empty()
+        || has_address(row, name)
+        || [
+            &row.node.name,
+            &row.service.id,
+            &weft_catalog::mesh::destination_id(row.service).to_string(),
+        ]
+        .iter()
+        .any(|own| own.eq_ignore_ascii_case(name))
+}
+
+fn has_address(row: &InstanceHealth<'_>, address: &str) -> bool {
+    !address.is_empty() && row.service.address == address
+}
+
+/// Whether an instance belongs to the subset with this filter expression, which is empty for all.
+pub(crate) fn subset_filter(
+    expression: &str,
+    only_passing: bool,
+) -> impl Fn(&InstanceHealth<'_>) -> bool {
+    // Stored entries have valid filters; an invalid one matches no instance.
+    let filter = (!expression.is_empty()).then(|| filter::parse(expression));
+    move |row| {
+        let warns = || row.checks.iter().any(|check| check.status == "warning");
+        let is_selected = filter
+            .as_ref()
+            .is_none_or(|filter| filter.as_ref().is_ok_and(|filter| filter.matches(row)));
+        is_selected && !(only_passing && warns())
+    }
+}
+
+/// Whether an instance is a terminating gateway linked to the service, rather than an instance of the service itself.
+pub(crate) fn is_gateway(row: &InstanceHealth<'_>) -> bool {
+    row.service.kind == "terminating-gateway"
+}
+
+/// The problem that a service outside the mesh has no gateway: a reason id and the text.
+pub(crate) fn no_gateway_problem(service: &str) -> (&'static str, String) {
+    let what =
+        format!("{service} is outside the mesh, and no terminating gateway for it is healthy");
+    ("egress.no_gateway", what)
+}
+
+fn endpoint(
+    row: &InstanceHealth<'_>,
+    node: &str,
+    is_ours: &dyn Fn(&str) -> bool,
+) -> Option<LocatedEndpoint> {
+    let is = |status: &str| row.checks.iter().any(|check| check.status == status);
+    let service = row.service;
+    let address = match service.address.as_str() {
+        "" => row.node.address.as_str(),
+        own => own,
+    };
+    let port = u16::try_from(service.port).ok().filter(|port| *port != 0)?;
+    // Skip host names: endpoints need an IP address, and there is no resolver here.
+    let ip = address.parse().ok()?;
+    let weights = service.weights.as_ref();
+    let weight = match is("warning") {
+        true => weights.map_or(1, |weights| weights.warning),
+        false => weights.map_or(1, |weights| weights.passing),
+    };
+    let is_here = row.node.name.eq_ignore_ascii_case(node) && is_ours(&service.id);
+    let plan = EndpointPlan {
+        address: SocketAddr::new(ip, port),
+        weight,
+        local_proxy_id: is_here.then(|| Arc::from(service.id.as_str())),
+        instance: None,
+    };
+    Some(LocatedEndpoint {
+        plan,
+        locality: of_instance(service, row.node),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::v1;
+
+    use super::*;
+
+    #[test]
+    fn a_container_with_a_warning_is_called_only_if_none_is_passing() {
+        let node = Arc::new(v1::Node {
+            address: "10.0.0.9".to_owned(),
+            ..v1::Node::default()
+        });
+        let services = [1, 2].map(|port| {
+            Arc::new(v1::Service {
+                port,
+                meta: [(CONTAINER_META.to_owned(), "true".to_owned())].into(),
+                ..v1::Service::default()
+            })
+        });
+        for (statuses, expected) in [(["warning", "passing"], 2), (["warning", "critical"], 1)] {
+            let checks = statuses.map(|status| {
+                Arc::new(v1::Check {
+                    status: status.to_owned(),
+                    ..v1::Check::default()
+                })
+            });
+            let rows = [0, 1].map(|at| InstanceHealth {
+                node: &node,
+                service: &services[at],
+                checks: vec![&checks[at]],
+            });
+            let found = endpoints(&DiscoveryTarget::default(), &rows, ("near", &|_| false));
+            assert_eq!(
+                Vec::from_iter(found.iter().map(|one| one.plan.address.port())),
+                [expected]
+            );
+        }
+    }
+}

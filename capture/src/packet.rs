@@ -1,0 +1,178 @@
+//! A packet that a rule has dropped, and that can be sent again or answered.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use etherparse::{
+    IpHeaders, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket, TcpHeader, TransportSlice,
+};
+use socket2::{Domain, Protocol, Socket, Type};
+
+const HOP_LIMIT: u8 = 64;
+const IPPROTO_RAW: i32 = 255;
+
+/// A TCP segment or a UDP datagram.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldPacket {
+    pub from: SocketAddr,
+    pub to: SocketAddr,
+    /// `None`: UDP.
+    tcp: Option<TcpHeader>,
+    payload: Vec<u8>,
+}
+
+impl HeldPacket {
+    /// `None`: it is truncated, a fragment, or of another protocol.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let packet = SlicedPacket::from_ip(bytes).ok()?;
+        let (from, to): (IpAddr, IpAddr) = match packet.net? {
+            NetSlice::Ipv4(ip) => (
+                ip.header().source().into(),
+                ip.header().destination().into(),
+            ),
+            NetSlice::Ipv6(ip) => (
+                ip.header().source().into(),
+                ip.header().destination().into(),
+            ),
+            NetSlice::Arp(_) => return None,
+        };
+        match packet.transport? {
+            TransportSlice::Tcp(tcp) => Some(Self {
+                from: SocketAddr::new(from, tcp.source_port()),
+                to: SocketAddr::new(to, tcp.destination_port()),
+                tcp: Some(tcp.to_header()),
+                payload: tcp.payload().to_vec(),
+            }),
+            TransportSlice::Udp(udp) => Some(Self {
+                from: SocketAddr::new(from, udp.source_port()),
+                to: SocketAddr::new(to, udp.destination_port()),
+                tcp: None,
+                payload: udp.payload().to_vec(),
+            }),
+            _ => None,
+        }
+    }
+
+    /// A segment to port 0 of the loopback address. The rules of a captured container drop it; otherwise the kernel ignores it.
+    pub(crate) fn heartbeat() -> Self {
+        let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0);
+        Self::reset(address, address, 0)
+    }
+
+    /// The answer of a closed port to this SYN (RFC 9293 §3.10.7.1).
+    #[must_use]
+    pub(crate) fn refusal(&self) -> Self {
+        let sequence = self.tcp.as_ref().map_or(0, |tcp| tcp.sequence_number);
+        Self::reset(self.to, self.from, sequence.wrapping_add(1))
+    }
+
+    fn reset(from: SocketAddr, to: SocketAddr, acknowledgment_number: u32) -> Self {
+        let tcp = TcpHeader {
+            rst: true,
+            ack: true,
+            acknowledgment_number,
+            ..TcpHeader::new(from.port(), to.port(), 0, 0)
+        };
+        Self {
+            from,
+            to,
+            tcp: Some(tcp),
+            payload: Vec::new(),
+        }
+    }
+
+    pub(crate) const fn is_tcp(&self) -> bool {
+        self.tcp.is_some()
+    }
+
+    /// Sends it through a [`raw_socket`], on the route to `via`.
+    pub(crate) fn send(&self, socket: &Socket, via: IpAddr) -> io::Result<()> {
+        socket
+            .send_to(&self.to_bytes()?, &SocketAddr::new(via, 0).into())
+            .map(drop)
+    }
+
+    /// The logged bytes cannot be sent as they are: the kernel leaves the checksum to the network device.
+    fn to_bytes(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let ip = self.ip_header().ok_or(io::ErrorKind::InvalidInput)?;
+        let written = match &self.tcp {
+            Some(tcp) => ip.tcp_header(tcp.clone()).write(&mut bytes, &self.payload),
+            None => ip
+                .udp(self.from.port(), self.to.port())
+                .write(&mut bytes, &self.payload),
+        };
+        written.map(|()| bytes).map_err(io::Error::other)
+    }
+
+    fn ip_header(&self) -> Option<PacketBuilderStep<IpHeaders>> {
+        match (self.from.ip(), self.to.ip()) {
+            (IpAddr::V4(from), IpAddr::V4(to)) => {
+                Some(PacketBuilder::ipv4(from.octets(), to.octets(), HOP_LIMIT))
+            }
+            (IpAddr::V6(from), IpAddr::V6(to)) => {
+                Some(PacketBuilder::ipv6(from.octets(), to.octets(), HOP_LIMIT))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A socket that sends whole IP packets, and receives nothing.
+pub(crate) fn raw_socket(domain: Domain) -> io::Result<Socket> {
+    Socket::new(domain, Type::RAW, Some(Protocol::from(IPPROTO_RAW)))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn datagram(from: &str, to: &str) -> HeldPacket {
+        HeldPacket {
+            from: from.parse().unwrap(),
+            to: to.parse().unwrap(),
+            tcp: None,
+            payload: b"hello".to_vec(),
+        }
+    }
+
+    pub(crate) fn syn(from: &str, to: &str) -> HeldPacket {
+        let packet = datagram(from, to);
+        let tcp = TcpHeader {
+            syn: true,
+            ..TcpHeader::new(packet.from.port(), packet.to.port(), u32::MAX, 1_024)
+        };
+        HeldPacket {
+            tcp: Some(tcp),
+            payload: Vec::new(),
+            ..packet
+        }
+    }
+
+    #[test]
+    fn a_refusal_comes_from_the_called_port_and_acknowledges_the_syn() {
+        for (from, to) in [
+            ("172.18.0.2:40000", "172.18.0.3:80"),
+            ("[fd00::2]:40000", "[fd00::3]:80"),
+        ] {
+            let call = syn(from, to);
+            let refusal = HeldPacket::parse(&call.refusal().to_bytes().unwrap()).unwrap();
+            assert_eq!((refusal.from, refusal.to), (call.to, call.from));
+            let tcp = refusal.tcp.unwrap();
+            assert_eq!(
+                (tcp.rst, tcp.ack, tcp.acknowledgment_number),
+                (true, true, 0)
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_whole_datagram_is_sent_again() {
+        let packet = datagram("172.18.0.2:40000", "172.18.0.3:8125");
+        let bytes = packet.to_bytes().unwrap();
+        assert_eq!(HeldPacket::parse(&bytes), Some(packet));
+        for length in 0..bytes.len() {
+            assert_eq!(HeldPacket::parse(&bytes[..length]), None, "{length}");
+        }
+    }
+}

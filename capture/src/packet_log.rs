@@ -1,0 +1,96 @@
+//! Receives the packets of rules with `log group`.
+//!
+//! A rule that logs and drops, and a raw socket that sends the packet again, stand in for `queue`, which some kernels lack.
+//! Source: the kernel's `nfnetlink_log.h`.
+
+use std::io::{self, Read as _};
+
+use rustix::io::Errno;
+use socket2::Socket;
+
+use crate::netlink::{self, NETLINK_NETFILTER, attribute, find_attribute};
+use crate::packet::HeldPacket;
+
+/// One socket in each network namespace can have it.
+pub(crate) const LOG_GROUP: u16 = 30_565;
+/// `NFNL_SUBSYS_ULOG << 8 | NFULNL_MSG_CONFIG`.
+const CONFIGURE: u16 = 0x401;
+const NFULA_CFG_CMD: u16 = 1;
+const NFULNL_CFG_CMD_BIND: u8 = 1;
+const NFULA_CFG_MODE: u16 = 2;
+const NFULNL_COPY_PACKET: u8 = 2;
+const NFULA_CFG_QTHRESH: u16 = 5;
+const NFULA_IFINDEX_PHYSINDEV: u16 = 6;
+const NFULA_PAYLOAD: u16 = 9;
+/// Size of `struct nfgenmsg`.
+const FAMILY_HEADER_BYTES: usize = 4;
+const PACKET_BYTES_MAX: u32 = 2_048;
+/// Room for a burst of some thousand connections.
+const BUFFER_BYTES: usize = 2 << 20;
+
+pub(crate) struct LoggedPacket {
+    /// Interface index of the bridge's port at which it has arrived.
+    pub(crate) bridge_port: Option<u32>,
+    pub(crate) packet: HeldPacket,
+}
+
+/// A non-blocking socket for the packets of this thread's namespace.
+pub(crate) fn open() -> io::Result<Socket> {
+    let socket = netlink::open(NETLINK_NETFILTER)?;
+    // In a user namespace the default size has to do.
+    let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES);
+    let mode = [
+        &PACKET_BYTES_MAX.to_be_bytes()[..],
+        &[NFULNL_COPY_PACKET, 0],
+    ]
+    .concat();
+    let body = [
+        &[0, 0][..],
+        &LOG_GROUP.to_be_bytes(),
+        &attribute(NFULA_CFG_CMD, &[NFULNL_CFG_CMD_BIND]),
+        &attribute(NFULA_CFG_MODE, &mode),
+        // By default the kernel collects packets for a second.
+        &attribute(NFULA_CFG_QTHRESH, &1_u32.to_be_bytes()),
+    ];
+    netlink::execute(&socket, CONFIGURE, 0, &body.concat())?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// Whether a socket receives the packets of this thread's namespace.
+pub(crate) fn has_receiver() -> bool {
+    let groups = std::fs::read_to_string("/proc/thread-self/net/netfilter/nfnetlink_log");
+    groups.is_ok_and(|groups| {
+        groups
+            .lines()
+            .any(|line| line.starts_with(&format!("{LOG_GROUP} ")))
+    })
+}
+
+/// The next packet that can be sent again.
+pub(crate) fn receive(mut socket: &Socket) -> io::Result<LoggedPacket> {
+    let mut received = [0; 2 * PACKET_BYTES_MAX as usize];
+    loop {
+        let length = match socket.read(&mut received) {
+            // Packets were lost, as on any network.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => continue,
+            length => length?,
+        };
+        if let Some(logged) =
+            netlink::messages(&received[..length]).find_map(|(_, body)| parse(body))
+        {
+            return Ok(logged);
+        }
+    }
+}
+
+fn parse(body: &[u8]) -> Option<LoggedPacket> {
+    let attributes = body.get(FAMILY_HEADER_BYTES..)?;
+    let port = find_attribute(attributes, NFULA_IFINDEX_PHYSINDEV);
+    Some(LoggedPacket {
+        bridge_port: port
+            .and_then(|index| index.try_into().ok())
+            .map(u32::from_be_bytes),
+        packet: HeldPacket::parse(find_attribute(attributes, NFULA_PAYLOAD)?)?,
+    })
+}

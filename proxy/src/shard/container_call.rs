@@ -1,0 +1,155 @@
+//! A call keeps its address, instance and port (ADR 65).
+//!
+//! Owns: what the address that a container calls stands for, and when a config entry may lead the call to another instance.
+//! Never: does any IO.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use rustls_pki_types::ServerName;
+use weft_catalog::mesh::server_name::MeshServerName;
+use weft_identity::ca::SpiffeId;
+
+use crate::balance::{BalancingPolicy, Endpoint, EndpointKey};
+use crate::config::{MeshService, RunningConfig, UpstreamBranch, UpstreamTarget};
+use crate::numbered_port::{CALLED_PORT, NumberedPort};
+
+/// What the address of a container stands for.
+#[derive(Debug)]
+pub(super) enum CalledAddress {
+    /// A running container of the mesh.
+    Instance(Arc<MeshService>),
+    /// The container has ended. This is the virtual address of its service.
+    Service(Ipv4Addr),
+}
+
+impl CalledAddress {
+    /// `None`: it is outside the mesh, or in a network that the engine keeps apart from the caller's.
+    pub(super) fn of(
+        config: &RunningConfig,
+        caller: &MeshService,
+        address: IpAddr,
+    ) -> Option<Self> {
+        let own = &caller.container()?.plan;
+        if own.pod.is_some() || !own.is_neighbour(address) {
+            return None;
+        }
+        if let Some(instance) = config.container_at(address) {
+            return Some(Self::Instance(instance.clone()));
+        }
+        let former = config.former_address(address)?;
+        // A service without instances has no virtual address, but may have a failover.
+        former
+            .virtual_address
+            .or_else(|| caller.called_address(&former.service))
+            .map(Self::Service)
+    }
+}
+
+/// A call as the application of a container or pod has made it.
+#[derive(Clone, Debug)]
+pub(super) struct ContainerCall {
+    pub(super) to: SocketAddr,
+    /// Id of the proxy of the container with that address; `None`: the address stands for a service.
+    pub(super) instance: Option<Arc<str>>,
+}
+
+/// Where the next attempt of a call goes.
+#[derive(Debug)]
+pub(super) enum InstanceChoice<'a> {
+    Called(&'a UpstreamTarget, Endpoint),
+    /// The called instance has failed, and no other may take its place.
+    Failed,
+    Balanced,
+}
+
+impl ContainerCall {
+    pub(super) fn choose<'a>(
+        &self,
+        config: &RunningConfig,
+        branch: &'a UpstreamBranch,
+        tried: &[EndpointKey],
+    ) -> InstanceChoice<'a> {
+        self.called_instance(config, branch, tried)
+            .unwrap_or(InstanceChoice::Balanced)
+    }
+
+    fn called_instance<'a>(
+        &self,
+        config: &RunningConfig,
+        branch: &'a UpstreamBranch,
+        tried: &[EndpointKey],
+    ) -> Option<InstanceChoice<'a>> {
+        let called = config.service(self.instance.as_ref()?)?;
+        let (inbound, container) = (called.inbound.as_ref()?, &called.container()?.plan);
+        let (target, failover) = branch.targets.split_first()?;
+        if !container.addresses.contains(&self.to.ip())
+            || target.balancer.policy() != BalancingPolicy::default()
+        {
+            return None;
+        }
+        let endpoints = target.balancer.endpoints();
+        let listed = endpoints
+            .iter()
+            .find(|endpoint| endpoint.local_proxy_id == self.instance);
+        let has_failover = failover
+            .iter()
+            .any(|next| !next.balancer.endpoints().is_empty());
+        let is_replaceable = container.is_stopping && endpoints.len() > listed.iter().len();
+        // A request must not arrive in the moment in which the program ends.
+        if is_replaceable && inbound.http.is_some() {
+            return None;
+        }
+        let endpoint = match listed {
+            Some(listed) => listed.clone(),
+            // Only its health keeps it out of the list.
+            None if !has_failover && is_whole_service(target, called) => Endpoint {
+                address: inbound.bind,
+                weight: 1,
+                local_proxy_id: self.instance.clone(),
+                state: Arc::default(),
+                behind: None,
+            },
+            None => return None,
+        };
+        if !tried.contains(&endpoint.key()) {
+            return Some(InstanceChoice::Called(target, endpoint));
+        }
+        (!has_failover && !is_replaceable).then_some(InstanceChoice::Failed)
+    }
+}
+
+/// The port of the application to request from an endpoint; `None`: the default one.
+pub(super) fn port_at(
+    call: Option<&ContainerCall>,
+    target: &UpstreamTarget,
+    endpoint: &Endpoint,
+) -> Option<Arc<str>> {
+    match call {
+        Some(call) if call.instance.is_some() && call.instance == endpoint.local_proxy_id => {
+            Some(NumberedPort::from(call.to).name())
+        }
+        Some(call) if target.port.as_deref() == Some(CALLED_PORT) => Some(
+            NumberedPort {
+                address: None,
+                number: call.to.port(),
+            }
+            .name(),
+        ),
+        _ => target.port.clone(),
+    }
+}
+
+/// Whether a target is the service of `called` in its own datacenter, without a subset.
+fn is_whole_service(target: &UpstreamTarget, called: &MeshService) -> bool {
+    let (ServerName::DnsName(name), SpiffeId::Service { datacenter, .. }) =
+        (&target.server_name, &called.identity.spiffe)
+    else {
+        return false;
+    };
+    MeshServerName::parse(name.as_ref()).is_some_and(|name| {
+        !name.is_external
+            && name.place == datacenter
+            && name.key().eq_ignore_ascii_case(&called.name)
+    })
+}

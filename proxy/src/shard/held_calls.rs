@@ -1,0 +1,349 @@
+//! Decides about the calls of a container or pod before their handshake, so that a port without a listener refuses them (ADR 65).
+//!
+//! Never: allows or denies a call, or refuses one on a guess. A released call takes the usual path.
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use weft_base::Backoff;
+use weft_capture::{HEARTBEAT_INTERVAL, HeldCalls, HeldPacket, NetworkNamespace};
+
+use super::captured::{CallDestination, UNKNOWN_DESTINATION};
+use super::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
+use super::egress::{OUTSIDE, connect_outside};
+use super::listen::pause;
+use super::listener_query::check_listener;
+use super::outbound::{TRIES, no_endpoint, outbound_pair};
+use super::recorder::ConnectionAddresses;
+use super::{ProxyShard, RefusalCause};
+use crate::config::{CapturedContainer, MeshService, OutboundListener};
+use crate::numbered_port::NumberedPort;
+use crate::task::spawn_boxed;
+
+/// Maximum number of calls of a container that are held at once; further ones are released.
+const HELD_MAX: usize = 1_024;
+/// Time for a released call to take its connection to the outside.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the agent to capture a container that has its proxy.
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
+const CAPTURE_PAUSE: Duration = Duration::from_millis(10);
+/// A program closes its port at the stop signal. The proxy learns of that signal within this time.
+const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
+/// During a takeover the previous process receives the calls for a moment. An earlier helper cannot hold calls until it is upgraded.
+const OPENING: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(30));
+/// Number of failed attempts after which that is no takeover.
+const FAILURES_BEFORE_WARNING: u32 = 10;
+
+struct CallHolder {
+    shard: Rc<ProxyShard>,
+    /// Id of the container's proxy.
+    id: Arc<str>,
+    namespace: Arc<NetworkNamespace>,
+    /// Source and destination of the undecided calls.
+    held: RefCell<HashSet<(SocketAddr, SocketAddr)>>,
+    /// The destinations on other machines that had a listener in this second of the shard's clock.
+    listening: RefCell<(u32, HashSet<SocketAddr>)>,
+}
+
+struct RefusedCall {
+    destination: Arc<str>,
+    cause: RefusalCause,
+}
+
+/// Decides about the calls of the proxy `id`. It tries to receive them before it returns, so that the first rules hold calls.
+pub(super) fn serve(
+    shard: Rc<ProxyShard>,
+    id: Arc<str>,
+    namespace: Arc<NetworkNamespace>,
+) -> impl Future<Output = ()> {
+    let opened = namespace.hold_calls();
+    let holder = Rc::new(CallHolder {
+        shard,
+        id,
+        namespace,
+        held: RefCell::default(),
+        listening: RefCell::default(),
+    });
+    async move {
+        let calls = match opened {
+            Ok(calls) => calls,
+            Err(_) => holder.open_later().await,
+        };
+        let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
+        loop {
+            tokio::select! {
+                _ = heartbeats.tick() => { holder.namespace.heartbeat().await; }
+                call = calls.next() => match call {
+                    Ok(call) => holder.hold(call),
+                    Err(error) => pause(&error).await,
+                },
+            }
+        }
+    }
+}
+
+impl CallHolder {
+    async fn open_later(&self) -> HeldCalls {
+        let mut failures = 0_u32;
+        loop {
+            failures = failures.saturating_add(1);
+            sleep(OPENING.pause_after(failures)).await;
+            match self.namespace.hold_calls() {
+                Ok(calls) => return calls,
+                Err(error) if failures == FAILURES_BEFORE_WARNING => {
+                    tracing::warn!(reason = "container.helper", proxy.id = %self.id, %error, "calls to closed ports are reset, not refused: upgrade weft capture, and give it the capability NET_RAW");
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn hold(self: &Rc<Self>, call: HeldPacket) {
+        let (from, to) = (call.from, call.to);
+        let has_room = self.held.borrow().len() < HELD_MAX;
+        if !self.held.borrow_mut().insert((from, to)) {
+            return;
+        }
+        let service = self
+            .shard
+            .context
+            .config()
+            .service(&self.id)
+            .filter(|_| has_room)
+            .cloned();
+        let (holder, work) = (self.clone(), self.shard.connections.count_connection());
+        spawn_boxed(async move {
+            let is_refused = match &service {
+                Some(service) => holder.is_refused(service, &call).await,
+                None => false,
+            };
+            // If the packet is not sent, the caller repeats its SYN.
+            let _ = if is_refused {
+                holder.namespace.refuse(&call).await
+            } else {
+                holder.namespace.release(&call).await
+            };
+            holder.held.borrow_mut().remove(&(from, to));
+            drop(work);
+        });
+    }
+
+    async fn is_refused(&self, service: &Arc<MeshService>, call: &HeldPacket) -> bool {
+        let Err(refused) = self.check(service, call).await else {
+            return false;
+        };
+        let ends = ConnectionAddresses {
+            remote: Some(&call.from),
+            upstream: Some(&call.to),
+            local: None,
+        };
+        self.shard.recorder.refused(
+            service,
+            &outbound_pair(service, refused.destination),
+            &refused.cause,
+            ends,
+        );
+        true
+    }
+
+    async fn check(
+        &self,
+        service: &Arc<MeshService>,
+        call: &HeldPacket,
+    ) -> Result<(), RefusedCall> {
+        let (Some(captured), Some(container)) = (&service.captured, service.container()) else {
+            return Ok(());
+        };
+        let (context, to) = (&self.shard.context, call.to);
+        let meaning = || CalledAddress::of(&context.config(), service, to.ip());
+        if let Some(CalledAddress::Instance(called)) = meaning() {
+            self.wait_until_settled(&called, to).await;
+        }
+        let (destination, checked) = match self.shard.find_destination(service, captured, to).await
+        {
+            Some(Err(cause)) => (UNKNOWN_DESTINATION.into(), Err(cause)),
+            Some(Ok(CallDestination::Container(called))) => (
+                called.name.clone(),
+                check_listener(&called, Some(&NumberedPort::from(to).name())).await,
+            ),
+            Some(Ok(CallDestination::Upstream(service, outbound, call))) => (
+                outbound.destination.clone(),
+                self.check_upstream(&service, &outbound, &call).await,
+            ),
+            None => {
+                let is_in_mesh = || meaning().is_some() || self.shard.is_in_mesh(service, to.ip());
+                let connected = tokio::select! {
+                    biased;
+                    // The address is that of a container that has just started.
+                    () = context.wait_for(|| is_in_mesh().then_some(())) => None,
+                    connected = self.connect_early(service, container, call) => Some(connected),
+                };
+                match connected {
+                    Some(connected) => (OUTSIDE.into(), connected),
+                    None => return Box::pin(self.check(service, call)).await,
+                }
+            }
+        };
+        checked.map_err(|cause| RefusedCall { destination, cause })
+    }
+
+    /// Waits while the agent is behind with a container that starts or stops.
+    async fn wait_until_settled(&self, called: &MeshService, to: SocketAddr) {
+        let Some(container) = called.container() else {
+            return;
+        };
+        // Only its rules can show the caller's address.
+        let capturing = async {
+            while !container.namespace.heartbeat().await {
+                sleep(CAPTURE_PAUSE).await;
+            }
+        };
+        let _ = timeout(CAPTURE_TIMEOUT, capturing).await;
+        let context = &self.shard.context;
+        let has_replica = context
+            .config()
+            .services
+            .iter()
+            .any(|other| other.name == called.name && other.id != called.id);
+        if has_replica && !container.namespace.has_listener(to).await {
+            let is_stopping = || {
+                context
+                    .config()
+                    .service(&called.id)
+                    .and_then(|now| now.container())
+                    .is_none_or(|now| now.plan.is_stopping)
+            };
+            let _ = timeout(
+                STOP_NOTICE_TIMEOUT,
+                context.wait_for(|| is_stopping().then_some(())),
+            )
+            .await;
+        }
+    }
+
+    /// Connects to a host outside the mesh, unless the name in the call's first bytes decides where it goes.
+    async fn connect_early(
+        &self,
+        service: &MeshService,
+        container: &CapturedContainer,
+        call: &HeldPacket,
+    ) -> Result<(), RefusalCause> {
+        let (from, to) = (call.from, call.to);
+        let passes = self
+            .shard
+            .context
+            .config()
+            .egress
+            .as_ref()
+            .is_some_and(|policy| {
+                !policy.plan.denies_others
+                    && !policy.has_names_at(to.port())
+                    && policy
+                        .destination(&service.name, &to.ip().to_string(), to.port())
+                        .is_none()
+            });
+        if passes {
+            let early = container.early_connections.clone();
+            early.put(from, to, connect_outside(service, to).await?);
+            spawn_boxed(async move {
+                sleep(ARRIVAL_TIMEOUT).await;
+                early.discard(from, to);
+            });
+        }
+        Ok(())
+    }
+
+    /// Fails if no instance that the call can reach has a listener.
+    async fn check_upstream(
+        &self,
+        service: &Arc<MeshService>,
+        outbound: &Arc<OutboundListener>,
+        call: &ContainerCall,
+    ) -> Result<(), RefusalCause> {
+        if outbound.routes.iter().any(|route| {
+            route.response.is_some() || route.fault.is_some() || route.retries.most > 0
+        }) {
+            return Ok(());
+        }
+        let config = self.shard.context.config().clone();
+        let mut candidates = Vec::new();
+        for branch in &outbound.branches {
+            if let InstanceChoice::Called(target, endpoint) = call.choose(&config, branch, &[]) {
+                let is_only_one = matches!(
+                    call.choose(&config, branch, &[endpoint.key()]),
+                    InstanceChoice::Failed
+                );
+                candidates.push((target, endpoint));
+                if is_only_one {
+                    continue;
+                }
+            }
+            let all = branch.targets.iter().flat_map(|target| {
+                target
+                    .balancer
+                    .endpoints()
+                    .iter()
+                    .map(move |endpoint| (target, endpoint.clone()))
+            });
+            candidates.extend(all.take(TRIES + 1));
+        }
+        let mut refusal = outbound
+            .branches
+            .first()
+            .filter(|_| candidates.is_empty())
+            .map(|branch| no_endpoint(branch, outbound));
+        // A service with this many healthy instances is not starting.
+        if candidates.len() > TRIES {
+            return Ok(());
+        }
+        let mut elsewhere = Vec::new();
+        for (target, endpoint) in candidates {
+            let port = port_at(Some(call), target, &endpoint);
+            match self.shard.context.service_here(&endpoint) {
+                Some(here) => match check_listener(&here, port.as_deref()).await {
+                    Ok(()) => return Ok(()),
+                    Err(cause) => refusal = Some(cause),
+                },
+                None => elsewhere.push((target, endpoint, port)),
+            }
+        }
+        if !elsewhere.is_empty() && self.listening_now().contains(&call.to) {
+            return Ok(());
+        }
+        let mut queries = JoinSet::new();
+        for (target, endpoint, port) in elsewhere {
+            let (shard, service, target) = (self.shard.clone(), service.clone(), target.clone());
+            queries.spawn_local(async move {
+                shard
+                    .query_listener(&service, &target, &endpoint, port.as_deref())
+                    .await
+            });
+        }
+        while let Some(answer) = queries.join_next().await {
+            let Ok(Err(cause)) = answer else {
+                // A handshake that is broken off would count as a failure at the other side.
+                queries.detach_all();
+                self.listening_now().insert(call.to);
+                return Ok(());
+            };
+            refusal = Some(cause);
+        }
+        refusal.map_or(Ok(()), Err)
+    }
+
+    fn listening_now(&self) -> std::cell::RefMut<'_, HashSet<SocketAddr>> {
+        let now = self.shard.context.tick.get();
+        std::cell::RefMut::map(self.listening.borrow_mut(), |(second, destinations)| {
+            if std::mem::replace(second, now) != now {
+                destinations.clear();
+            }
+            destinations
+        })
+    }
+}

@@ -1,0 +1,86 @@
+//! Whether an application listens at a port, on this machine or on another.
+//!
+//! The query to another proxy is a probe with a special port, which an earlier version answers as a port that does not exist.
+//! Never: fails unless it is known that a call would.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::inbound::{NO_APPLICATION, dial};
+use super::pools::UpstreamConnection;
+use super::probe::read_answer;
+use super::{ProxyShard, RefusalCause};
+use crate::balance::Endpoint;
+use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
+use crate::wire::{LISTENER_QUERY, PORT_BYTES_MAX, PROBE_PORT};
+
+/// Time for a tunnel, and again for the answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Fails if the application of a service on this machine does not listen at `port`.
+pub(super) async fn check_listener(
+    service: &MeshService,
+    port: Option<&str>,
+) -> Result<(), RefusalCause> {
+    let inbound = service
+        .inbound
+        .as_ref()
+        .filter(|inbound| inbound.external.is_none());
+    let application = service.application_at(port);
+    let (Some(inbound), Some(application @ TcpOrUnixAddress::Tcp(address))) =
+        (inbound, application.as_deref())
+    else {
+        return Ok(());
+    };
+    let has_listener = match service.container() {
+        Some(container) => container.namespace.has_listener(*address).await,
+        None => !address.ip().is_loopback() || weft_capture::has_listener(*address),
+    };
+    if has_listener {
+        return Ok(());
+    }
+    // A packet filter rule may lead the port elsewhere.
+    dial(Some(service), application, inbound.connect_timeout)
+        .await
+        .map(drop)
+}
+
+impl ProxyShard {
+    /// Like [`check_listener`], for an endpoint on another machine.
+    pub(super) async fn query_listener(
+        &self,
+        service: &MeshService,
+        target: &UpstreamTarget,
+        endpoint: &Endpoint,
+        port: Option<&str>,
+    ) -> Result<(), RefusalCause> {
+        let name = format!("{PROBE_PORT}{LISTENER_QUERY}{}", port.unwrap_or_default());
+        // Other proxies would take the connection for a call.
+        if target.is_outside_mesh
+            || self.pools.lacks_tunnels(target, endpoint)
+            || name.len() > PORT_BYTES_MAX
+        {
+            return Ok(());
+        }
+        let pipe = match self
+            .pools
+            .connect_endpoint(service, target, endpoint, QUERY_TIMEOUT)
+            .await
+        {
+            Ok(UpstreamConnection::Tunnel(tunnel)) if tunnel.peer_knows_ports() => {
+                tunnel.with_port(Some(name.into()), || tunnel.open_pipe())
+            }
+            Err(cause) if cause.reason == "proxy.connect" => return Err(cause),
+            _ => None,
+        };
+        let mut answer = String::new();
+        if let Some(pipe) = pipe {
+            let _ = timeout(QUERY_TIMEOUT, read_answer(pipe, &mut answer)).await;
+        }
+        match answer.split_once('\t') {
+            Some((NO_APPLICATION, detail)) => Err(RefusalCause::with(NO_APPLICATION, &detail)),
+            _ => Ok(()),
+        }
+    }
+}

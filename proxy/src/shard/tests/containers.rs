@@ -1,0 +1,308 @@
+//! Where the calls of containers go, and the query for a listener.
+
+use super::*;
+use crate::config::{CapturedContainer, HttpSettings, UpstreamBranch};
+use crate::plan::{ContainerPlan, FormerAddress};
+use crate::shard::captured::upstream_at;
+use crate::shard::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
+
+const WHOLE_SERVICE: &str = "db.default.dc1.internal.test.consul";
+
+/// The service `db` with the default port 5432, and `web`, which calls it.
+struct TwoServices {
+    db: Arc<MeshService>,
+    web: Arc<MeshService>,
+}
+
+impl TwoServices {
+    async fn new(http: Option<HttpSettings>) -> Self {
+        let mesh = TestMesh::new(CLUSTER);
+        let mut node = Node::new(&mesh);
+        node.http = http;
+        let bind = node
+            .called(&mesh, "db", address("172.18.0.2:5432"), ALLOW_WEB)
+            .await;
+        node.caller(&mesh, "web", "db", &[bind]).await;
+        Self {
+            db: node.configured("db-proxy"),
+            web: node.configured("web-proxy"),
+        }
+    }
+
+    /// `healthy`: the ids of its endpoints' proxies.
+    fn target(
+        &self,
+        server_name: &'static str,
+        healthy: &[&str],
+        policy: BalancingPolicy,
+    ) -> UpstreamTarget {
+        let endpoints = (1..).zip(healthy).map(|(port, id)| Endpoint {
+            address: ([127, 0, 0, 1], port).into(),
+            weight: 1,
+            local_proxy_id: Some((*id).into()),
+            state: Arc::default(),
+            behind: None,
+        });
+        UpstreamTarget {
+            server_name: ServerName::try_from(server_name).unwrap(),
+            balancer: EndpointBalancer::new(
+                endpoints.collect(),
+                policy,
+                OutlierDetection::default(),
+            ),
+            ..self.web.outbounds[0].branches[0].targets[0].clone()
+        }
+    }
+
+    /// What the attempts of a call to the address of `db` get.
+    fn attempts(&self, targets: Vec<UpstreamTarget>, is_stopping: bool) -> &'static str {
+        let config = RunningConfig {
+            services: vec![in_container(
+                &self.db,
+                ContainerPlan {
+                    is_stopping,
+                    ..plan("172.18.0.2")
+                },
+            )],
+            ..RunningConfig::default()
+        };
+        let call = ContainerCall {
+            to: address("172.18.0.2:5432"),
+            instance: Some(self.db.id.clone()),
+        };
+        let branch = UpstreamBranch {
+            targets,
+            ..UpstreamBranch::default()
+        };
+        let InstanceChoice::Called(target, endpoint) = call.choose(&config, &branch, &[]) else {
+            return "any";
+        };
+        assert_eq!(
+            port_at(Some(&call), target, &endpoint).as_deref(),
+            Some("@172.18.0.2:5432")
+        );
+        match call.choose(&config, &branch, &[endpoint.key()]) {
+            InstanceChoice::Failed => "called",
+            _ => "called, then any",
+        }
+    }
+}
+
+fn address(text: &str) -> SocketAddr {
+    text.parse().unwrap()
+}
+
+fn plan(address: &str) -> ContainerPlan {
+    ContainerPlan {
+        addresses: vec![address.parse().unwrap()],
+        subnets: vec![format!("{address}/16").parse().unwrap()],
+        ..ContainerPlan::default()
+    }
+}
+
+fn in_container(service: &MeshService, plan: ContainerPlan) -> Arc<MeshService> {
+    let namespace = Arc::new(weft_capture::NetworkNamespace::new(
+        plan.helper.clone(),
+        plan.namespace.clone(),
+    ));
+    let captured = CaptureListener {
+        container: Some(Arc::new(CapturedContainer {
+            plan,
+            namespace,
+            early_connections: Arc::default(),
+        })),
+        bind: ContainerPlan::CAPTURED,
+        address_requests: Arc::default(),
+        outside_calls: Arc::default(),
+    };
+    Arc::new(MeshService {
+        captured: Some(captured),
+        ..service.clone()
+    })
+}
+
+#[tokio::test]
+async fn the_address_of_a_replica_is_that_replica_unless_an_entry_says_otherwise() {
+    let services = TwoServices::new(None).await;
+    let target = |name, healthy| services.target(name, healthy, BalancingPolicy::default());
+    let (both, other) = (&["other", "db-proxy"][..], &["other"][..]);
+    let subset = "v2.db.default.dc1.internal.test.consul";
+    let far = "db.default.dc2.internal.test.consul";
+    for (case, targets, expected) in [
+        ("healthy", vec![target(WHOLE_SERVICE, both)], "called"),
+        ("not healthy", vec![target(WHOLE_SERVICE, other)], "called"),
+        ("in the subset", vec![target(subset, both)], "called"),
+        ("not in the subset", vec![target(subset, other)], "any"),
+        ("redirected", vec![target(far, other)], "any"),
+        (
+            "with a failover",
+            vec![target(WHOLE_SERVICE, both), target(far, other)],
+            "called, then any",
+        ),
+        (
+            "failed over",
+            vec![target(WHOLE_SERVICE, &[]), target(far, other)],
+            "any",
+        ),
+        (
+            "with a policy",
+            vec![services.target(WHOLE_SERVICE, both, BalancingPolicy::RoundRobin)],
+            "any",
+        ),
+    ] {
+        assert_eq!(services.attempts(targets, false), expected, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_stopping_replica_gives_way_only_to_a_healthy_one() {
+    for (http, with_other) in [
+        (None, "called, then any"),
+        (Some(HttpSettings::default()), "any"),
+    ] {
+        let services = TwoServices::new(http).await;
+        let attempts = |healthy| {
+            services.attempts(
+                vec![services.target(WHOLE_SERVICE, healthy, BalancingPolicy::default())],
+                true,
+            )
+        };
+        assert_eq!(
+            (attempts(&["other"]), attempts(&[])),
+            (with_other, "called")
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_address_counts_only_in_a_network_of_the_caller() {
+    let services = TwoServices::new(None).await;
+    let former = FormerAddress {
+        address: [172, 18, 0, 9].into(),
+        service: "db".to_owned(),
+        virtual_address: Some([240, 0, 0, 1].into()),
+    };
+    let db = in_container(
+        &services.db,
+        ContainerPlan {
+            former_addresses: vec![former],
+            ..plan("172.18.0.2")
+        },
+    );
+    let config = RunningConfig {
+        services: vec![db],
+        ..RunningConfig::default()
+    };
+    let meaning = |caller, last| {
+        CalledAddress::of(
+            &config,
+            &in_container(&services.web, plan(caller)),
+            [172, 18, 0, last].into(),
+        )
+    };
+    assert!(matches!(
+        meaning("172.18.0.3", 2),
+        Some(CalledAddress::Instance(_))
+    ));
+    assert!(matches!(
+        meaning("172.18.0.3", 9),
+        Some(CalledAddress::Service(_))
+    ));
+    for (caller, last) in [("172.18.0.3", 4), ("172.19.0.3", 2), ("172.19.0.3", 9)] {
+        assert!(meaning(caller, last).is_none(), "{caller} {last}");
+    }
+}
+
+#[tokio::test]
+async fn a_numbered_port_leads_only_into_a_container_and_never_past_its_http_rules() {
+    let machine = TwoServices::new(Some(HttpSettings::default())).await.db;
+    let container = in_container(&machine, plan("172.18.0.2"));
+    let at =
+        |service: &MeshService, port| service.application_at(Some(port)).map(|at| at.to_string());
+    assert_eq!(at(&container, "@22").unwrap(), "172.18.0.2:22");
+    for port in ["@127.0.0.1:22", "@172.18.0.3:22", "@", "@65536"] {
+        assert_eq!(at(&container, port), None, "{port}");
+    }
+    assert_eq!(at(&machine, "@22"), None);
+    let inbound = container.inbound.as_ref().unwrap();
+    assert_eq!(
+        ["@22", "@5432", "@172.18.0.2:05432"].map(|port| inbound.is_http_at(Some(port))),
+        [false, true, true]
+    );
+}
+
+#[tokio::test]
+async fn only_port_80_of_a_virtual_address_stands_for_the_port_of_the_service() {
+    let services = TwoServices::new(None).await;
+    let upstream = |name, bind, port: Option<&str>| {
+        let target = UpstreamTarget {
+            port: port.map(Arc::from),
+            ..services.target(WHOLE_SERVICE, &[], BalancingPolicy::default())
+        };
+        Arc::new(OutboundListener::new(
+            name,
+            TcpOrUnixAddress::Tcp(address(bind)),
+            vec![target],
+        ))
+    };
+    let web = MeshService {
+        outbounds: vec![
+            upstream("own", "240.0.0.1:5432", None),
+            upstream("numbered", "240.0.0.1:0", Some("@")),
+        ],
+        ..(*services.web).clone()
+    };
+    for (called, expected) in [
+        ("240.0.0.1:5432", "own"),
+        ("240.0.0.1:80", "own"),
+        ("240.0.0.1:22", "numbered"),
+        ("172.18.0.9:80", "numbered"),
+    ] {
+        assert_eq!(
+            &*upstream_at(&web, [240, 0, 0, 1].into(), address(called))
+                .unwrap()
+                .name,
+            expected,
+            "{called}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_allowed_caller_learns_of_a_listener_without_a_connection_to_it() {
+    let mesh = TestMesh::new(CLUSTER);
+    let (near, mut far) = (Node::new(&mesh), Node::new(&mesh));
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    far.ports
+        .insert("closed".to_owned(), TcpOrUnixAddress::Tcp(free().await));
+    let bind = far
+        .called(&mesh, "db", listener.local_addr().unwrap(), ALLOW_WEB)
+        .await;
+    for (caller, port, reason) in [
+        ("web", "", ""),
+        ("web", "closed", "proxy.no_application"),
+        ("api", "closed", "intention.default_deny"),
+    ] {
+        near.caller(&mesh, caller, "db", &[bind]).await;
+        let target =
+            near.configured(&format!("{caller}-proxy")).outbounds[0].branches[0].targets[0].clone();
+        let endpoint = probe::ProbedEndpoint {
+            address: bind,
+            client: target.client,
+            server_name: target.server_name,
+            port: format!("{}{port}", crate::wire::LISTENER_QUERY),
+        };
+        assert_eq!(
+            tokio::task::LocalSet::new()
+                .run_until(endpoint.probe())
+                .await
+                .reason,
+            reason
+        );
+    }
+    assert_eq!(
+        listener.accept().unwrap_err().kind(),
+        std::io::ErrorKind::WouldBlock
+    );
+}
