@@ -72,7 +72,7 @@ services:
   capture:
     <<: *host
     command: ["capture"]
-    cap_add: [SYS_ADMIN, NET_ADMIN]
+    cap_add: [SYS_ADMIN, NET_ADMIN, NET_RAW]
     volumes: ["sockets:/run/weft-capture", "/var/run/docker/netns:/run/docker/netns:ro,rslave"]
     network_mode: host
 

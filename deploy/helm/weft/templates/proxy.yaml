@@ -20,7 +20,7 @@ spec:
           restartPolicy: Always
           image: {{ include "weft.image" . }}
           command: [/weft, capture, -pods, -socket=/run/weft-pods/helper.sock, -namespaces=/run/netns]
-          securityContext: {{ include "weft.confined" (list "SYS_ADMIN" "NET_ADMIN") }}
+          securityContext: {{ include "weft.confined" (list "SYS_ADMIN" "NET_ADMIN" "NET_RAW") }}
           volumeMounts: [{name: run, mountPath: /run/weft-pods}, {name: netns, mountPath: /run/netns, mountPropagation: HostToContainer}]
       containers:
         - name: proxy
