@@ -92,7 +92,15 @@ pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSoc
 
 impl ContainerNames {
     async fn answer(&self, container: &CapturedContainer, packet: &[u8]) -> Option<Vec<u8>> {
-        let query = Message::from_vec(packet).ok()?;
+        let Some(query) = Message::from_vec(packet)
+            .ok()
+            .filter(|query| !query.queries.is_empty())
+        else {
+            // The resolver may understand it.
+            return timeout(RESOLVER_TIMEOUT, ask_resolver(container, packet))
+                .await
+                .ok()?;
+        };
         let question = query.queries.first()?;
         let name = question.name().to_ascii().to_ascii_lowercase();
         let name = name.trim_end_matches('.');
@@ -361,8 +369,10 @@ impl ContainerNames {
         let packet = query.to_vec().map_err(|_| ResponseCode::NXDomain)?;
         let patience = last.as_ref().map_or(AGENT_TIMEOUT, |_| REFRESH_TIMEOUT);
         let answer = timeout(patience, ask_agent(container, &packet)).await;
-        let Some(records) = answer.ok().flatten().as_deref().and_then(texts) else {
-            is_silent.set(true);
+        let answer = answer.ok().flatten();
+        // A failure for one name, such as that of a namespace that the agent may not read, says nothing about the next.
+        is_silent.set(answer.is_none());
+        let Some(records) = answer.as_deref().and_then(texts) else {
             return last.ok_or(ResponseCode::ServFail);
         };
         let mut all = self.last_answers.borrow_mut();

@@ -16,7 +16,7 @@ use weft_identity::ca::{MeshVerifier, PeerRole, RefusalReason};
 
 use super::context::ShardContext;
 use super::{AuthenticatedCaller, seconds, tunnel_limit};
-use crate::config::PlaintextPolicy;
+use crate::config::{IDLE_TIMEOUT, PlaintextPolicy};
 use crate::config::{MeshService, OutboundListener, RunningConfig, TcpOrUnixAddress};
 use crate::relay::RelayHandle;
 use crate::tunnel::Tunnel;
@@ -147,6 +147,20 @@ struct IncomingConnection {
     absence: DrainPeriod,
 }
 
+/// Zero: none. The default does not apply to a container's callers on this host: subscriptions and pools may be silent for days.
+pub(super) fn idle_timeout(service: &MeshService, caller: &AuthenticatedCaller) -> Duration {
+    let idle_max = service
+        .inbound
+        .as_ref()
+        .map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
+    let is_local_container_call = service.container().is_some() && caller.chain.is_empty();
+    if is_local_container_call && idle_max == IDLE_TIMEOUT {
+        Duration::ZERO
+    } else {
+        idle_max
+    }
+}
+
 fn end_if_idle(relay_handle: &RelayHandle, idle_max: Duration) {
     if !idle_max.is_zero() && relay_handle.idle_seconds() >= seconds(idle_max) {
         relay_handle.stop(ResetReason::Idle);
@@ -223,8 +237,9 @@ impl OpenConnections {
             .retain(|connection| connection.check_timeouts(now));
         self.incoming.borrow_mut().retain(|entry| {
             let service = config.service(&entry.service);
-            let inbound = service.and_then(|s| s.inbound.as_ref());
-            let idle_max = inbound.map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
+            let idle_max = service.map_or(Duration::ZERO, |service| {
+                idle_timeout(service, &entry.caller)
+            });
             if entry.absence.has_lasted(now) {
                 entry.what.expire();
             }

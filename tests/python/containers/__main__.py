@@ -9,6 +9,7 @@ import contextlib
 import os
 import pathlib
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -55,6 +56,24 @@ while True:
         if door.connect_ex((sys.argv[1], 6379)) == 0:
             print("got in", flush=True)
     time.sleep(0.001)
+"""
+# Prints the result of a connect.
+CONNECTER = "import os, socket, sys; print(os.strerror(socket.socket().connect_ex((sys.argv[1], int(sys.argv[2])))))"
+ECHO = """
+import socket
+port = socket.socket(type=socket.SOCK_DGRAM)
+port.bind(("", 8125))
+while True:
+    port.sendto(*port.recvfrom(99))
+"""
+# Always from the same port, so that all datagrams belong to one flow.
+SENDER = """
+import socket
+port = socket.socket(type=socket.SOCK_DGRAM)
+port.bind(("", 8125))
+port.settimeout(1)
+port.sendto(b"echoed".upper(), ("echo", 8125))
+print(port.recv(99))
 """
 
 
@@ -131,7 +150,7 @@ class Checks:
             ),
             host.address("db"),
         )
-        lookups = "import socket; print({socket.gethostbyname('db')[:4] for _ in range(1000)})"
+        lookups = "import socket; print({socket.gethostbyname('db.virtual.consul')[:4] for _ in range(1000)})"
         self.report.check(
             "no query slips past the proxy",
             host.inside("web", "python3", "-c", lookups),
@@ -166,6 +185,39 @@ class Checks:
             "PONG",
         )
         host.docker("rm", "-f", "job")
+
+    def closed_ports(self):
+        host = self.host
+
+        def connect(name, port):
+            return host.inside("web", "python3", "-c", CONNECTER, name, str(port))
+
+        self.now("a name of the mesh keeps a further port", host.curl("web", "api:8001"), "v1:8001")
+        self.now("and refuses at a closed one", connect("api", 8002), REFUSED)
+        self.now("a URL without a port means the service's", host.curl("web", "api"), "v1:8000")
+        host.vm.api.put("/agent/service/register", {"Name": "late", "Port": 9101, "Connect": {"SidecarService": {}}})
+        host.allow("web", "late")
+        until(lambda: host.healthy("late"), 1)
+        self.soon("a machine's service that does not listen refuses", lambda: connect("late", 9101), REFUSED)
+        self.soon("explain names the cause", lambda: host.weft("explain", "call", "web", "late"), "127.0.0.1:9101")
+        with socket.create_server(("127.0.0.1", 9101)):
+            self.soon("it accepts once it listens", lambda: connect("late", 9101), "Success")
+        host.vm.api.put("/agent/service/deregister/late", None)
+
+    def datagrams(self):
+        host = self.host
+
+        def send():
+            return host.inside("web", "python3", "-c", SENDER)
+
+        host.run("echo", "service=plain mesh=true", "python", "python3", "-c", ECHO)
+        until(lambda: host.status("echo"), "captured")
+        self.now("UDP without an intention", send(), "timed out")
+        host.allow("web", "plain")
+        self.soon("an operator's intention opens UDP", send, "ECHOED")
+        host.agent.api.put("/connect/intentions/exact?source=web&destination=plain", {"Action": "deny"})
+        self.soon("a denial ends a running flow", send, "timed out")
+        host.docker("rm", "-f", "echo")
 
     def first_millisecond(self):
         host, db = self.host, self.host.address("db")
@@ -305,7 +357,7 @@ class Checks:
             "web",
             "python3",
             "-c",
-            "import socket; print(socket.gethostbyname('backend'))",
+            "import socket; print(socket.gethostbyname('api'))",
         )
         host.docker("rm", "-f", "api-3")
         until(lambda: host.cluster.operator().get("/catalog/connect/api"), [])
@@ -556,6 +608,8 @@ def main():
             )
             checks = Checks(host, report)
             scenarios = [
+                checks.closed_ports,
+                checks.datagrams,
                 checks.first_millisecond,
                 checks.changes,
                 checks.last_instance,

@@ -65,7 +65,11 @@ pub(crate) fn proxy_statuses(
     let mut rows: BTreeMap<String, ProxyStatus> = BTreeMap::new();
     let plans = made.plans();
     for plan in plans.filter(|plan| plan.registration() == plan.id) {
-        let upstreams = plan.upstreams.iter().map(|upstream| UpstreamStatus {
+        let listed = plan
+            .upstreams
+            .iter()
+            .filter(|upstream| !is_for_further_ports(upstream));
+        let upstreams = listed.map(|upstream| UpstreamStatus {
             name: upstream.name.to_string(),
             bind: upstream.bind.to_string(),
             endpoints: endpoints(&upstream.branches),
@@ -219,6 +223,14 @@ fn terminating_gateway(
             .collect(),
         ..ProxyStatus::default()
     }
+}
+
+/// Whether an upstream only repeats the first one of its service, for the other ports of its containers.
+fn is_for_further_ports(upstream: &weft_proxy::plan::UpstreamPlan) -> bool {
+    let mut targets = upstream.branches.iter().flat_map(|branch| &branch.targets);
+    upstream.name != upstream.service()
+        && targets
+            .any(|target| target.port.as_deref() == Some(weft_proxy::numbered_port::CALLED_PORT))
 }
 
 /// The certificates of a gateway, and the CAs with which it verifies others. Of a list of CAs, the last to expire counts.

@@ -1,7 +1,7 @@
 //! Where the calls of containers go, and the query for a listener.
 
 use super::*;
-use crate::config::{CapturedContainer, HttpSettings, UpstreamBranch};
+use crate::config::{CapturedContainer, HttpSettings, IDLE_TIMEOUT, UpstreamBranch};
 use crate::plan::{ContainerPlan, FormerAddress};
 use crate::shard::captured::upstream_at;
 use crate::shard::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
@@ -19,6 +19,7 @@ impl TwoServices {
         let mesh = TestMesh::new(CLUSTER);
         let mut node = Node::new(&mesh);
         node.http = http;
+        node.idle_timeout = IDLE_TIMEOUT;
         let bind = node
             .called(&mesh, "db", address("172.18.0.2:5432"), ALLOW_WEB)
             .await;
@@ -305,4 +306,13 @@ async fn an_allowed_caller_learns_of_a_listener_without_a_connection_to_it() {
         listener.accept().unwrap_err().kind(),
         std::io::ErrorKind::WouldBlock
     );
+}
+
+#[tokio::test]
+async fn an_idle_connection_between_containers_of_a_host_stays_open() {
+    let TwoServices { db, web } = TwoServices::new(None).await;
+    let caller = AuthenticatedCaller::here(web.identity.spiffe.clone());
+    let timeouts = [in_container(&db, plan("172.18.0.2")), db]
+        .map(|called| open_connections::idle_timeout(&called, &caller));
+    assert_eq!(timeouts, [Duration::ZERO, IDLE_TIMEOUT]);
 }

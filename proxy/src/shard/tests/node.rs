@@ -67,6 +67,7 @@ pub(in crate::shard) struct Node {
     /// Named ports of its services, and the one that its upstreams use.
     pub(in crate::shard) ports: BTreeMap<String, TcpOrUnixAddress>,
     pub(in crate::shard) port: Option<Arc<str>>,
+    pub(super) idle_timeout: Duration,
     /// SNI for its upstreams.
     pub(in crate::shard) server_name: &'static str,
     /// Uses the first version of the tunnel, without named ports.
@@ -101,6 +102,7 @@ impl Node {
             ports: BTreeMap::new(),
             port: None,
             server_name: "db.default.dc1.internal.mesh",
+            idle_timeout: Duration::ZERO,
             is_older: false,
             exported_to: Vec::new(),
             peer: None,
@@ -194,7 +196,7 @@ impl Node {
             ports: self.ports.clone(),
             connect_timeout: Duration::from_secs(1),
             handshake_timeout: Duration::from_secs(2),
-            idle_timeout: Duration::ZERO,
+            idle_timeout: self.idle_timeout,
             gate: ConcurrencyLimit::new(100),
             rules: RequestRules::new(intentions(sources).entries()),
             intentions: DestinationIntentions {
