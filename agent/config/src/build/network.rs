@@ -309,11 +309,16 @@ impl ConfigBuilder<'_> {
         } else {
             ["GetPrivateInterfaces", "GetPublicInterfaces"]
         };
-        for source in sources {
+        // Other machines cannot reach the bridges of containers, so these count only if there is nothing else.
+        let all = &self.machine.interfaces;
+        let mut outer = all.clone();
+        outer.retain(|one| one.has_default_route || !is_container_bridge(&one.name));
+        let choices = [&outer, all].map(|interfaces| sources.map(|source| (interfaces, source)));
+        for (interfaces, source) in choices.into_iter().flatten() {
             let template = format!(
                 "{{{{ {source} | include \"type\" \"{family}\" | join \"address\" \" \" }}}}"
             );
-            let found = address_template::expand(&template, &self.machine.interfaces)?;
+            let found = address_template::expand(&template, interfaces)?;
             let addresses: Vec<IpAddr> = found
                 .split_whitespace()
                 .filter_map(|text| text.parse().ok())
@@ -549,4 +554,13 @@ pub(super) fn parse_recursor(text: &str) -> Option<SocketAddr> {
             .ok()
             .map(|ip| SocketAddr::new(ip, 53))
     })
+}
+
+/// Whether Docker or Podman gives a bridge this name.
+fn is_container_bridge(name: &str) -> bool {
+    let is_network_id =
+        |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let stem = name.trim_end_matches(|character: char| character.is_ascii_digit());
+    ["docker", "docker_gwbridge", "podman", "cni-podman"].contains(&stem)
+        || name.strip_prefix("br-").is_some_and(is_network_id)
 }

@@ -228,3 +228,32 @@ fn start_join_is_retry_join_and_no_node_joins_itself() {
     assert_eq!(config.join.retry_join, others);
     assert_eq!(config.join.clouds.len(), 1);
 }
+
+#[test]
+fn bridges_of_containers_are_not_advertised() {
+    for (name, is_ignored) in [
+        ("docker0", true),
+        ("br-0123456789ab", true),
+        ("podman1", true),
+        ("br-lan", false),
+    ] {
+        let mut host = machine();
+        host.interfaces.push(InterfaceAddress {
+            address: "172.17.0.1".parse().unwrap(),
+            name: name.into(),
+            has_default_route: false,
+            ..host.interfaces[1].clone()
+        });
+        let request = ConfigSources {
+            hcl: vec![r#"bind_addr = "0.0.0.0" data_dir = "/d" allow_unencrypted = true"#.into()],
+            ..ConfigSources::default()
+        };
+        let advertised =
+            load(&request, &host).map(|config| config.network.tagged_addresses["lan"].clone());
+        assert_eq!(
+            advertised.ok().as_deref(),
+            is_ignored.then_some("10.0.0.7"),
+            "{name}"
+        );
+    }
+}
