@@ -376,7 +376,10 @@ raw! {
     RawProxy { in_process: bool, socket: String, user: String }
 }
 raw! {
-    RawDocker { capture_socket: String, enabled: bool, namespaces: bool, socket: String, token: String }
+    RawDocker {
+        acme_ca_file: String, acme_directory: String, acme_email: String, capture_socket: String, enabled: bool, namespaces: bool,
+        socket: String, token: String
+    }
 }
 raw! {
     RawKubernetes { cluster: String, token: String }

@@ -719,6 +719,18 @@ pub struct DockerConfig {
     pub namespaces: bool,
     /// Registers containers, and writes what their labels declare; `None`: the token for services from files.
     pub token: Option<Secret<String>>,
+    /// `None`: routes need a gateway of the operator.
+    pub acme: Option<DockerAcmeConfig>,
+}
+
+/// Where the certificates for the routes of containers come from (`docker.acme_*`).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DockerAcmeConfig {
+    pub email: String,
+    /// Empty: Let's Encrypt.
+    pub directory: String,
+    /// Path on the servers of the certificates that verify the directory; empty: those of the system.
+    pub ca_file: String,
 }
 
 /// The pods of this node (`kubernetes`).

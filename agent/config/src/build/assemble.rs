@@ -45,7 +45,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
     let (scripts, checks) = checks(values, &raw);
     let default_intention_policy = intention_policy(values, &raw, &acl);
     let definitions = [("service", raw.service), ("services", raw.services)];
-    let services = values.services(&definitions, scripts);
+    let mut services = values.services(&definitions, scripts);
     let connect = raw.connect.as_ref();
     let builtin_proxy = connect.and_then(|connect| connect.builtin_proxy) != Some(false);
     let telemetry = raw.telemetry.unwrap_or_default();
@@ -94,7 +94,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
         limits: values.limits(&raw.limits.unwrap_or_default()),
         views: values.views(&raw.views.unwrap_or_default()),
         proxy: proxy(raw.proxy.unwrap_or_default()),
-        docker: super::docker(raw.docker.unwrap_or_default()),
+        docker: values.docker(raw.docker.unwrap_or_default(), &mut services),
         kubernetes: super::kubernetes(raw.kubernetes.unwrap_or_default()),
         log,
         checks,

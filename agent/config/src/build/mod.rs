@@ -8,6 +8,7 @@ mod acl;
 mod assemble;
 mod audit;
 mod auto;
+mod docker;
 mod identity;
 mod mesh;
 mod network;
@@ -96,18 +97,6 @@ fn proxy(raw: super::raw::RawProxy) -> ProxyConfig {
             .filter(|path| !path.is_empty())
             .map(PathBuf::from),
     }
-}
-
-fn docker(raw: super::raw::RawDocker) -> Option<super::runtime::DockerConfig> {
-    let given = |text: Option<String>| text.filter(|text| !text.is_empty());
-    raw.enabled
-        .unwrap_or(false)
-        .then(|| super::runtime::DockerConfig {
-            socket: given(raw.socket).map(|path| path.trim_start_matches("unix://").into()),
-            capture_socket: given(raw.capture_socket).map(PathBuf::from),
-            namespaces: raw.namespaces.unwrap_or(false),
-            token: given(raw.token).map(Secret::new),
-        })
 }
 
 fn kubernetes(raw: super::raw::RawKubernetes) -> Option<super::runtime::KubernetesNodeConfig> {

@@ -39,6 +39,11 @@ pub use service::{DefinitionError, ServiceDefinition};
 pub use status::{AggregateStatus, CheckStatus};
 pub use threshold::{CheckThresholds, ResultStreak};
 
+/// Name of the gateway that agents with `docker.acme_email` run for the routes of containers.
+pub const LABELS_GATEWAY: &str = "weft-edge";
+/// Description of an intention that the labels of a container have written.
+pub const LABELS_MARK: &str = "(labels of a container)";
+
 /// Port range for automatic assignment (`ports.sidecar_min_port`, `sidecar_max_port`). `None` disables it:
 /// registrations must then specify a port.
 pub type SidecarPorts = Option<RangeInclusive<u16>>;

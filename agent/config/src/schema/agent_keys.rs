@@ -73,6 +73,9 @@ pub(crate) const TOP: &[SchemaKey] = &[
     key(
         "docker",
         Section(&[
+            key("acme_ca_file", Text),
+            key("acme_directory", Text),
+            key("acme_email", Text),
             key("capture_socket", Text),
             key("enabled", Bool),
             key("namespaces", Bool),

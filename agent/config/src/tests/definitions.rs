@@ -101,3 +101,28 @@ fn watches_append_and_commands_need_permission() {
         "belong to the mesh",
     );
 }
+
+#[test]
+fn an_email_address_adds_the_gateway_for_containers() {
+    let docker = |keys: &str| format!("docker {{ enabled = true {keys} }}\n");
+    assert!(ok(&docker("")).services.is_empty());
+    let with_email = docker(r#"acme_email = "ops@shop.example""#);
+    assert!(
+        ok(&with_email).services[0]
+            .service
+            .proxy_json
+            .contains("0.0.0.0")
+    );
+    let own = ok(&(with_email + r#"service { name = "weft-edge" kind = "api-gateway" port = 1 }"#));
+    assert_eq!((own.services.len(), own.services[0].service.port), (1, 1));
+    for (keys, expected) in [
+        (r#"acme_email = "ops""#, "docker.acme_email must"),
+        (r#"acme_ca_file = "/ca.pem""#, "docker.acme_email must"),
+        (
+            r#"acme_email = "a@b" acme_directory = "b""#,
+            "docker.acme_directory must",
+        ),
+    ] {
+        check_error(&docker(keys), expected);
+    }
+}
