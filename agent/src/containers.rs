@@ -78,6 +78,7 @@ pub(crate) fn follow(
             api,
             dns_api: with_token(None, TokenSlot::Dns),
             mirrors_projects: docker.namespaces,
+            acme: docker.acme.clone(),
             names_file: config
                 .data_dir
                 .as_ref()

@@ -12,15 +12,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use weft_base::Backoff;
+use weft_config::runtime::DockerAcmeConfig;
 use weft_proto::service_name::ServiceName;
 
 use crate::api::AgentHttpApi;
 use crate::callers::{CallerResolver, NameHolder, name_holder};
 use crate::entries::{self, WantedEntries};
+use crate::https_gateway;
 use crate::labels::DeclaredEntries;
 use crate::placement::{Placement, Placements};
 
-const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const RETRIES: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_secs(5));
 /// Interval at which callers that are not on this host are looked up in the catalog.
 const CALLERS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -75,6 +78,9 @@ pub(crate) struct DeclarationWriter {
     holders: BTreeMap<String, NameHolder>,
     /// By key.
     written: BTreeMap<String, WantedEntries>,
+    acme: Option<DockerAcmeConfig>,
+    /// Whether the gateway of `acme` fits what is written.
+    is_gateway_written: bool,
     results: watch::Sender<DeclarationResults>,
 }
 
@@ -109,27 +115,32 @@ impl DeclarationWriter {
             prepared: BTreeSet::new(),
             holders: BTreeMap::new(),
             written: BTreeMap::new(),
+            acme: None,
+            is_gateway_written: false,
             results,
         };
         (writer, receiver)
     }
 
+    /// With settings, routes go to the agents' own gateway, and get certificates.
+    pub(crate) fn with_acme(self, acme: Option<DockerAcmeConfig>) -> Self {
+        Self { acme, ..self }
+    }
+
     /// `declared` is `None` until the containers are known.
     pub(crate) async fn follow(mut self, mut declared: watch::Receiver<Option<HostDeclarations>>) {
-        let mut retry = RETRY_INTERVALS.0;
+        let mut retry = RETRIES;
         loop {
             let host = declared.borrow_and_update().clone();
             if let Some(host) = host {
                 self.apply(&host).await;
             }
-            let has_problems = !self.results.borrow().problems.is_empty();
-            retry = match has_problems {
-                true => (retry * 2).min(RETRY_INTERVALS.1),
-                false => RETRY_INTERVALS.0,
-            };
+            let has_problems = !self.results.borrow().problems.is_empty()
+                || (self.acme.is_some() && !self.is_gateway_written);
             let pause = if has_problems {
-                retry
+                retry.fail()
             } else {
+                retry.reset();
                 CALLERS_INTERVAL
             };
             tokio::select! {
@@ -168,6 +179,7 @@ impl DeclarationWriter {
         self.prepared.retain(|service| running.contains(service));
         self.save().await;
         self.write_entries(host, &mut problems).await;
+        self.write_gateway(host, &mut problems).await;
         let results = DeclarationResults {
             placements: self.placements.clone(),
             problems,
@@ -272,7 +284,8 @@ impl DeclarationWriter {
                     wanted_entries(&mut resolver, &key, &containers, &mut findings).await?;
                 if self.written.get(&key) != Some(&wanted) {
                     self.written.remove(&key);
-                    entries::write(&*self.api, &key, &wanted).await?;
+                    self.is_gateway_written = false;
+                    entries::write(&*self.api, &key, &wanted, self.acme.is_some()).await?;
                     self.written.insert(key.clone(), wanted);
                 }
                 Ok::<_, String>(())
@@ -289,6 +302,35 @@ impl DeclarationWriter {
             }
         }
         self.holders = resolver.found;
+    }
+
+    async fn write_gateway(
+        &mut self,
+        host: &HostDeclarations,
+        problems: &mut BTreeMap<String, Vec<String>>,
+    ) {
+        let Some(acme) = self.acme.as_ref().filter(|_| !self.is_gateway_written) else {
+            return;
+        };
+        let routes = host
+            .entries
+            .iter()
+            .filter_map(|one| Some((&one.service, &one.declared.route.as_ref()?.0)));
+        let routes: BTreeMap<_, _> = routes.collect();
+        let hostnames = routes.values().copied().cloned().collect();
+        let written = https_gateway::write(&*self.api, acme, &hostnames).await;
+        self.is_gateway_written = written.as_ref().is_ok_and(BTreeMap::is_empty);
+        for (service, hostname) in routes {
+            if let Some(why) = written
+                .as_ref()
+                .map_or_else(Some, |refused| refused.get(hostname))
+            {
+                problems
+                    .entry(service.clone())
+                    .or_default()
+                    .push(format!("its route gets no HTTPS: {why}"));
+            }
+        }
     }
 }
 

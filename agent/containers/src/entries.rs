@@ -7,20 +7,23 @@ use std::collections::BTreeMap;
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use weft_config::definition::PROJECT_META;
+use weft_config::definition::{LABELS_GATEWAY, LABELS_MARK, PROJECT_META};
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use crate::api::{AgentHttpApi, in_path, lacks_namespaces};
+use crate::https_gateway::listener_name;
 use crate::labels::DeclaredEntries;
 
-/// Description of an intention from labels.
-const MARK: &str = "(labels of a container)";
 /// Key and value in the metadata of an entry from labels.
-const META_MARK: (&str, &str) = ("weft-applied-by", "container-labels");
+pub(crate) const META_MARK: (&str, &str) = ("weft-applied-by", "container-labels");
 /// Key in the metadata of a route; the value is its gateway, host and path.
 const ROUTE_META: &str = "weft-route";
 /// Key in the metadata of an entry that a resource of Kubernetes has made.
 const KUBERNETES_META: &str = "weft-cluster";
+/// Key and value in the metadata of intentions that turn audit mode on.
+const AUDIT_MODE: (&str, &str) = ("weft-mode", "audit");
+/// Key beside it if `weft.audit` has done that.
+const AUDIT_META: &str = "weft-mode-by";
 const ALL_NAMESPACES: &str = "*/*";
 
 /// What the labels of a service mean.
@@ -45,16 +48,17 @@ impl WantedEntries {
     }
 }
 
-/// Brings the entries of the service with this key in line.
+/// Brings the entries of the service with this key in line. `has_acme`: this agent runs [`LABELS_GATEWAY`].
 pub(crate) async fn write(
     api: &dyn AgentHttpApi,
     service: &str,
     wanted: &WantedEntries,
+    has_acme: bool,
 ) -> Result<(), String> {
     let declared = &wanted.declared;
     let needs_nothing = *declared == DeclaredEntries::default();
     let mut gateway = match declared.route {
-        Some(_) => Some(find_gateway(api, wanted).await?),
+        Some(_) => Some(find_gateway(api, wanted, has_acme).await?),
         None => None,
     };
     let stored = EntriesOfService {
@@ -113,10 +117,17 @@ pub(crate) async fn write(
         )
         .await?;
     }
+    if declared.is_audited && has_restrictions_of_others(&stored.intentions) {
+        return Err("weft.audit would also lift intentions that labels have not written: remove the label, or these".to_owned());
+    }
     conflict.map_or(Ok(()), Err)
 }
 
-async fn send(api: &dyn AgentHttpApi, service: &str, operations: Vec<Value>) -> Result<(), String> {
+pub(crate) async fn send(
+    api: &dyn AgentHttpApi,
+    service: &str,
+    operations: Vec<Value>,
+) -> Result<(), String> {
     if operations.is_empty() {
         return Ok(());
     }
@@ -134,7 +145,11 @@ async fn send(api: &dyn AgentHttpApi, service: &str, operations: Vec<Value>) -> 
 }
 
 /// `Null`: there is none. `is_optional`: also if the token may not read it, because labels cannot have written it then.
-async fn read(api: &dyn AgentHttpApi, path: &str, is_optional: bool) -> Result<Value, String> {
+pub(crate) async fn read(
+    api: &dyn AgentHttpApi,
+    path: &str,
+    is_optional: bool,
+) -> Result<Value, String> {
     match api
         .send(Method::GET, &format!("/v1/config/{path}"), String::new())
         .await?
@@ -149,15 +164,19 @@ async fn read(api: &dyn AgentHttpApi, path: &str, is_optional: bool) -> Result<V
 
 fn refusal((status, body): (StatusCode, String)) -> String {
     let remedy = if status == StatusCode::FORBIDDEN {
-        "; set docker.token to a token that may, or remove these labels and use weft apply"
+        "; a join token cannot choose callers or routes: set docker.token to a token that may, or remove these labels and use weft apply"
     } else {
         ""
     };
     format!("{}{remedy}", body.trim())
 }
 
-/// The key of the route's gateway: the project's own, or else a machine's in `default`.
-async fn find_gateway(api: &dyn AgentHttpApi, wanted: &WantedEntries) -> Result<String, String> {
+/// The key of the route's gateway: the project's own, else this agent's, else a machine's in `default`.
+async fn find_gateway(
+    api: &dyn AgentHttpApi,
+    wanted: &WantedEntries,
+    has_acme: bool,
+) -> Result<String, String> {
     let label = wanted.declared.gateway.as_deref();
     if let Some(text) = label
         && let gateway = ServiceName::parse(text)
@@ -167,7 +186,8 @@ async fn find_gateway(api: &dyn AgentHttpApi, wanted: &WantedEntries) -> Result<
     }
     let named = |list: Value| -> Vec<Value> {
         let all = list.as_array().into_iter().flatten();
-        all.filter(|one| label.is_none_or(|name| one["Name"] == name))
+        // Only agents with `docker.acme_email` order certificates for their gateway.
+        all.filter(|one| label.map_or(!is_from_labels(one), |name| one["Name"] == name))
             .cloned()
             .collect()
     };
@@ -176,6 +196,9 @@ async fn find_gateway(api: &dyn AgentHttpApi, wanted: &WantedEntries) -> Result<
         None => Vec::new(),
     };
     if gateways.is_empty() {
+        if has_acme && label.is_none() {
+            return Ok(LABELS_GATEWAY.to_owned());
+        }
         gateways = named(read(api, "api-gateway", label.is_some()).await?);
         let is_of_pods = |one: &Value| !one["Meta"][KUBERNETES_META].is_null();
         if let [only] = &gateways[..]
@@ -192,11 +215,15 @@ async fn find_gateway(api: &dyn AgentHttpApi, wanted: &WantedEntries) -> Result<
         ([only], _) => Ok(key_of(only, "")),
         (_, Some(name)) => Ok(name.to_owned()),
         ([], _) => Err(
-            "weft.route needs an api-gateway entry, and the token for containers sees none"
+            "weft.route needs an api-gateway entry, and the token for containers sees none; with docker.acme_email, the agent runs a gateway"
                 .to_owned(),
         ),
         _ => Err("there are several API gateways: name one with weft.gateway".to_owned()),
     }
+}
+
+pub(crate) fn is_from_labels(entry: &Value) -> bool {
+    entry["Meta"][META_MARK.0] == META_MARK.1
 }
 
 /// The key of an entry, or of a reference in an entry of the namespace `own`.
@@ -231,7 +258,7 @@ fn with_protocol(mut entry: Value, protocol: &str, wanted: &WantedEntries) -> Va
 }
 
 /// An item for `/v1/txn/config`. It fails if the entry has changed since it `was` read.
-fn operation(verb: &str, entry: Value, was: &Value) -> Value {
+pub(crate) fn operation(verb: &str, entry: Value, was: &Value) -> Value {
     json!({"Verb": verb, "Entry": entry, "Index": was["ModifyIndex"].as_u64().unwrap_or_default()})
 }
 
@@ -282,16 +309,23 @@ fn operations(
         );
         push("set", entry, &stored.defaults);
     }
-    if let Some(sources) = changed_sources(
-        namespace,
-        &stored.intentions,
-        declared.allowed.as_deref(),
-        gateway,
-    ) {
-        let (verb, mut entry) = (
-            if sources.is_empty() { "delete" } else { "set" },
-            or_new(&stored.intentions, "service-intentions"),
-        );
+    let mut entry = or_new(&stored.intentions, "service-intentions");
+    let is_audited = declared.is_audited && !has_restrictions_of_others(&entry);
+    let is_mode_changed = set_audit_mode(&mut entry, is_audited);
+    // Audit mode covers only what the entry itself denies, not the default policy.
+    let allowed = declared.allowed.as_deref().or(is_audited.then_some(&[]));
+    let sources = changed_sources(namespace, &entry, allowed, gateway);
+    if let Some(mut sources) = sources.or_else(|| {
+        entry["Sources"]
+            .as_array()
+            .filter(|_| is_mode_changed)
+            .cloned()
+    }) {
+        for source in sources.iter_mut().filter_map(Value::as_object_mut) {
+            // Only servers may write these.
+            source.retain(|name, _| !name.starts_with("Legacy"));
+        }
+        let verb = if sources.is_empty() { "delete" } else { "set" };
         entry["Sources"] = sources.into();
         push(verb, entry, &stored.intentions);
     }
@@ -309,6 +343,10 @@ fn operations(
             {
                 route["Meta"] = meta;
                 route["Parents"] = json!([reference(gateway, namespace)]);
+                // Not at port 80, where it would be served without TLS until there is a certificate.
+                if let Some(listener) = listener_name(host).filter(|_| gateway == LABELS_GATEWAY) {
+                    route["Parents"][0]["SectionName"] = listener.into();
+                }
                 route["Hostnames"] = [host]
                     .into_iter()
                     .filter(|host| !host.is_empty())
@@ -318,10 +356,32 @@ fn operations(
                 push("set", route, &stored.route);
             }
         }
-        _ if stored.route["Meta"][key] == value => push("delete", route, &stored.route),
+        _ if is_from_labels(&stored.route) => push("delete", route, &stored.route),
         _ => {}
     }
     operations
+}
+
+fn has_restrictions_of_others(intentions: &Value) -> bool {
+    let mut sources = intentions["Sources"].as_array().into_iter().flatten();
+    !intentions["JWT"].is_null()
+        || sources.any(|source| source["Description"] != LABELS_MARK && source["Action"] != "allow")
+}
+
+/// Returns whether that changes the entry. An audit mode that an operator has turned on stays.
+fn set_audit_mode(intentions: &mut Value, is_audited: bool) -> bool {
+    let (key, value) = AUDIT_MODE;
+    let mut meta = intentions["Meta"].as_object().cloned().unwrap_or_default();
+    if is_audited && meta.get(key).is_none_or(|mode| mode != value) {
+        meta.insert(key.to_owned(), value.into());
+        meta.insert(AUDIT_META.to_owned(), META_MARK.1.into());
+    } else if !is_audited && meta.remove(AUDIT_META).is_some() {
+        meta.remove(key);
+    } else {
+        return false;
+    }
+    intentions["Meta"] = meta.into();
+    true
 }
 
 /// The sources that the intentions of a service in `namespace` need; `None`: they have them.
@@ -355,7 +415,7 @@ fn changed_sources(
         .into_iter()
         .flatten()
         .cloned()
-        .partition(|source| source["Description"] == MARK);
+        .partition(|source| source["Description"] == LABELS_MARK);
     // What an operator has decided stays.
     wanted.retain(|name, _| {
         !sources.iter().any(|source| {
@@ -370,13 +430,9 @@ fn changed_sources(
     if has == wanted {
         return None;
     }
-    for source in sources.iter_mut().filter_map(Value::as_object_mut) {
-        // Only servers may write these.
-        source.retain(|name, _| !name.starts_with("Legacy"));
-    }
     sources.extend(wanted.into_iter().map(|(key, action)| {
         let mut source = reference(&key, namespace);
-        (source["Action"], source["Description"]) = (action.into(), MARK.into());
+        (source["Action"], source["Description"]) = (action.into(), LABELS_MARK.into());
         source
     }));
     Some(sources)
@@ -388,7 +444,7 @@ mod tests {
 
     #[test]
     fn labels_replace_their_own_intentions_and_no_others() {
-        let stored = json!({"Sources": [{"Name": "batch", "Action": "deny"}, {"Name": "web", "Action": "allow", "Description": MARK}, {"Name": "*", "Action": "deny", "Description": MARK}]});
+        let stored = json!({"Sources": [{"Name": "batch", "Action": "deny"}, {"Name": "web", "Action": "allow", "Description": LABELS_MARK}, {"Name": "*", "Action": "deny", "Description": LABELS_MARK}]});
         let check = |allowed: Option<&[&str]>| {
             let allowed: Option<Vec<_>> =
                 allowed.map(|names| names.iter().map(|name| (*name).to_owned()).collect());

@@ -26,8 +26,9 @@ const OF_ALL: [&str; 8] = [
     "weft.check.interval",
     MESH,
 ];
-const OF_MESH: [&str; 6] = [
+const OF_MESH: [&str; 7] = [
     "weft.allow",
+    "weft.audit",
     "weft.public",
     "weft.exclude",
     "weft.protocol",
@@ -74,6 +75,8 @@ pub(crate) struct LabelledChecks {
 pub(crate) struct DeclaredEntries {
     /// The only callers; `None`: the labels do not say.
     pub(crate) allowed: Option<Vec<String>>,
+    /// Whether other callers are only recorded.
+    pub(crate) is_audited: bool,
     pub(crate) protocol: Option<String>,
     /// Host name, empty for all, and prefix of the path.
     pub(crate) route: Option<(String, String)>,
@@ -233,6 +236,7 @@ fn declared_entries(labels: &Labels) -> Result<DeclaredEntries, String> {
         .transpose()?;
     Ok(DeclaredEntries {
         allowed,
+        is_audited: flag(labels, "weft.audit")?,
         protocol,
         route,
         gateway,

@@ -14,6 +14,7 @@ mod declarations;
 mod engine;
 mod entries;
 mod former_addresses;
+mod https_gateway;
 mod instances;
 mod labels;
 mod placement;

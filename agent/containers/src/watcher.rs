@@ -58,6 +58,8 @@ pub struct WatcherConfig {
     pub dns_api: Arc<dyn AgentHttpApi>,
     /// Whether each Compose project is a namespace.
     pub mirrors_projects: bool,
+    /// `None`: routes need a gateway of the operator.
+    pub acme: Option<weft_config::runtime::DockerAcmeConfig>,
     /// Keeps which project each name belongs to.
     pub names_file: Option<PathBuf>,
     /// By the network namespace of a container, those of the callers that its intentions allow.
@@ -103,6 +105,7 @@ impl ContainerWatcher {
                 config.mirrors_projects,
                 config.names_file.clone(),
             );
+            let writer = writer.with_acme(config.acme.clone());
             let helper = Arc::new(CaptureClient(config.helper_socket.clone()));
             let mut watcher = Self::new(config, helper, declared, results);
             tokio::join!(writer.follow(to_write), async {

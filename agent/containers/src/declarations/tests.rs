@@ -51,13 +51,15 @@ impl AgentHttpApi for FakeApi {
                     };
                 }
             }
-            (_, "/v1/config/http-route?ns=*") => {
-                let routes = stored
-                    .values()
-                    .filter(|entry| entry["Kind"] == "http-route");
+            (_, "/v1/config/http-route?ns=*" | "/v1/config/acme-certificate") => {
+                let listed = stored.values().filter(|entry| {
+                    entry["Kind"]
+                        .as_str()
+                        .is_some_and(|kind| path.contains(kind))
+                });
                 return Ok((
                     StatusCode::OK,
-                    routes.cloned().collect::<Value>().to_string(),
+                    listed.cloned().collect::<Value>().to_string(),
                 ));
             }
             _ => {
@@ -135,6 +137,32 @@ impl TestHost {
             .get(&format!("/v1/config/{kind}/{}", in_path(key)))
             .cloned()
             .unwrap_or_default()
+    }
+
+    /// Writes an entry in `default` as an operator does.
+    fn store(&self, path: &str, entry: &Value) {
+        self.api
+            .stored
+            .lock()
+            .insert(format!("/v1/config/{path}"), entry.clone());
+    }
+
+    fn with_acme(api: Arc<FakeApi>, email: &str) -> Self {
+        let mut host = Self::start(api, false, None);
+        host.writer.acme = Some(DockerAcmeConfig {
+            email: email.to_owned(),
+            ..DockerAcmeConfig::default()
+        });
+        host
+    }
+
+    fn https_hosts(&self) -> String {
+        let gateway = self.entry("api-gateway/weft-edge");
+        let listeners = gateway["Listeners"].as_array().unwrap().iter();
+        listeners
+            .filter_map(|one| one["Hostname"].as_str())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     fn allowed(&self, key: &str) -> String {
@@ -333,4 +361,63 @@ async fn a_project_takes_neither_the_route_nor_the_protocol_of_another() {
         route["Parents"],
         json!([{"Name": "edge", "Namespace": "default"}])
     );
+}
+
+#[tokio::test]
+async fn a_host_name_has_a_certificate_while_any_agent_has_a_route_for_it() {
+    let mut one = TestHost::with_acme(Arc::default(), "a@b");
+    let mut other = TestHost::with_acme(one.api.clone(), "c@d");
+    let certificate = "acme-certificate/weft-edge-a.example";
+    one.run(&[
+        "live/web weft.route=A.example",
+        "live/dev weft.route=dev.localhost",
+        "live/own weft.route=c.example weft.gateway=edge",
+    ])
+    .await;
+    assert_eq!(one.https_hosts(), "a.example");
+    assert_eq!(one.allowed("web"), "weft-edge");
+    other.run(&["live/api weft.route=a.example/api"]).await;
+    assert_eq!(one.entry(certificate)["Contacts"][0], "c@d");
+    one.run(&["live/web weft.route=b.example"]).await;
+    assert_eq!(one.https_hosts(), "a.example b.example");
+    other.run(&["live/api"]).await;
+    assert_eq!(one.https_hosts(), "b.example");
+    assert!(one.entry(certificate).is_null());
+}
+
+#[tokio::test]
+async fn the_gateway_and_the_certificates_of_an_operator_stay() {
+    for (kind, name, is_refused) in [
+        ("api-gateway", "weft-edge", true),
+        ("acme-certificate", "weft-edge-a.example", false),
+    ] {
+        let mut host = TestHost::with_acme(Arc::default(), "a@b");
+        let (path, entry) = (
+            format!("{kind}/{name}"),
+            json!({"Kind": kind, "Name": name}),
+        );
+        host.store(&path, &entry);
+        host.run(&["live/web weft.route=a.example"]).await;
+        assert_eq!(host.problems("live/web").contains("no HTTPS"), is_refused);
+        host.run(&["live/web"]).await;
+        assert_eq!(host.entry(&path), entry);
+    }
+}
+
+#[tokio::test]
+async fn audit_mode_ends_with_its_label_and_lifts_nothing_of_an_operator() {
+    let (mut host, path) = (TestHost::new(false), "service-intentions/db");
+    let is_audited = |host: &TestHost| host.entry(path)["Meta"]["weft-mode"] == "audit";
+    host.run(&["live/db weft.audit=true"]).await;
+    assert!(is_audited(&host) && host.entry(path)["Sources"][0]["Action"] == "deny");
+    host.run(&["live/db weft.allow="]).await;
+    assert!(!is_audited(&host));
+    let mut entry = json!({"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "job", "Action": "deny"}]});
+    host.store(path, &entry);
+    host.run(&["live/db weft.audit=true"]).await;
+    assert!(!is_audited(&host) && host.problems("live/db").contains("weft.audit"));
+    entry["Meta"] = json!({"weft-mode": "audit"});
+    host.store(path, &entry);
+    host.run(&["live/db weft.allow=web"]).await;
+    assert!(is_audited(&host));
 }

@@ -152,6 +152,7 @@ impl WatchedHost {
             api: host.clone(),
             dns_api: host.clone(),
             mirrors_projects: false,
+            acme: None,
             names_file: None,
             senders: senders.subscribe(),
             local,
