@@ -253,7 +253,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
     route(GET, "/v1/agent/views", OPERATOR_READ, NONE, to!(views_endpoint::list),
         "Lists this agent's cached views of the catalog: state, age, index and size of each.", "weft"),
     route(GET, "/v1/agent/containers", OPERATOR_READ, NONE, to!(agent::containers),
-        "Lists the running containers with labels of weft: services, state and problems of each.", "weft"),
+        "Lists the running containers with labels of weft: services, state and problems of each; and those of all Compose projects.", "weft"),
     route(PUT, "/v1/agent/join/", AGENT_WRITE, &["wan"], to!(agent::join),
         "Joins the cluster of another agent.", "api-docs/agent#join-agent"),
     route(PUT, "/v1/agent/leave", AGENT_WRITE, NONE, to!(agent::leave),

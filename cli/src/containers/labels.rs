@@ -1,0 +1,107 @@
+//! `weft containers labels`: watches a Compose project, and prints its labels.
+//!
+//! Never: changes anything. Audit mode is a label in the printed file, so the end of this command cannot leave it behind.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use weft_config::stderr::note;
+use weft_proto::clock::{Clock as _, SystemClock};
+use weft_proto::service_name::WILDCARD;
+
+use super::override_file::{ComposeProject, ObservedCall};
+use crate::child::ForwardedSignals;
+use crate::client::{AgentHttpClient, ClientArgs};
+use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::progress::TimedProgress;
+use crate::{observation, output};
+
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub(super) struct ContainerLabelsArgs {
+    /// Name of the Compose project
+    project: String,
+    /// Its services that do not run now, such as jobs; naming the others does no harm
+    services: Vec<String>,
+    /// How long to watch; Ctrl-C ends it earlier. Earlier calls count too
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = weft_proto::duration::parse)]
+    duration: Duration,
+    /// Print the file for audit mode, also for services that are in the mesh already
+    #[arg(long)]
+    audit: bool,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+pub(super) async fn print(client: AgentHttpClient, args: &ContainerLabelsArgs) -> CliResult {
+    let report = super::read_report(&client).await?;
+    super::require_enabled(&report)?;
+    if report["Projects"].is_null() {
+        return Err(CliFailure::new(
+            CliExit::Negative,
+            "the agent does not show its Compose projects",
+        )
+        .hint("that needs an agent of this version on a Docker host"));
+    }
+    let project = ComposeProject::new(&args.project, parse(&report["Projects"])?, &args.services)?;
+    let file = if args.audit || !project.is_in_mesh() {
+        note!(
+            "note: start {} with this file, use it, and run this command again",
+            args.project
+        );
+        project.audit_file(args.audit)
+    } else {
+        project.require_registered()?;
+        let calls = watch(&client.in_namespace(WILDCARD), &project, args.duration).await;
+        if project.is_audited() {
+            note!(
+                "note: {} stays in audit mode until it is started without weft.audit=true",
+                args.project
+            );
+        }
+        project.enforcing_file(&calls?)
+    };
+    output::print_result(client.format(), file.yaml(), json!(file))
+}
+
+/// The calls to the project. They are collected, because a proxy forgets them when it is replaced.
+async fn watch(
+    client: &AgentHttpClient,
+    project: &ComposeProject,
+    duration: Duration,
+) -> Result<Vec<ObservedCall>, CliFailure> {
+    let (clock, mut signals) = (SystemClock::new(), ForwardedSignals::listen());
+    let mut progress = TimedProgress::new("watching", duration);
+    let (mut calls, mut is_stopped) = (BTreeMap::new(), false);
+    loop {
+        let seen = observation::read(client, "/v1/internal/ui/calls", &[]).await?;
+        for call in parse::<Vec<ObservedCall>>(&seen["Calls"])? {
+            if project.has_key(&call.destination) {
+                calls.insert((call.source.clone(), call.destination.clone()), call);
+            }
+        }
+        if is_stopped || clock.monotonic() >= duration {
+            progress.finish();
+            observation::note_missing(&seen);
+            return Ok(calls.into_values().collect());
+        }
+        progress.at(clock.monotonic(), || {
+            format!("callers seen: {}", calls.len())
+        });
+        is_stopped = tokio::time::timeout(READ_INTERVAL, signals.stop_requested())
+            .await
+            .is_ok();
+    }
+}
+
+fn parse<T: DeserializeOwned>(value: &Value) -> Result<T, CliFailure> {
+    T::deserialize(value).map_err(|why| {
+        CliFailure::new(
+            CliExit::Internal,
+            format!("cannot read the agent's response: {why}"),
+        )
+    })
+}
