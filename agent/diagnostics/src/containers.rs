@@ -1,9 +1,11 @@
 //! Checks of the containers that this agent follows.
 
+use std::net::IpAddr;
+
 use serde_json::Value;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CONTAINERS, CheckFacts};
+use super::facts::{AgentCheck, CONTAINERS, CheckFacts, SELF};
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
@@ -13,6 +15,22 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     hint: "weft containers shows the state of each",
     evaluate: labels,
 }];
+
+/// Skips advice for clusters on a mesh for the containers of one host, which no other machine can join.
+pub(crate) fn skip_on_single_host(facts: &CheckFacts) -> Result<(), CheckVerdict> {
+    let (about, report) = (facts.response(SELF), facts.response(CONTAINERS));
+    let address = about
+        .ok()
+        .and_then(|about| about["Member"]["Addr"].as_str()?.parse::<IpAddr>().ok());
+    match address.is_some_and(|address| address.is_loopback())
+        && report.is_ok_and(|report| report["Enabled"] == true)
+    {
+        true => Err(CheckVerdict::skipped(
+            "this mesh is for the containers of one host",
+        )),
+        false => Ok(()),
+    }
+}
 
 fn labels(facts: &CheckFacts) -> CheckResult {
     let report = facts.response(CONTAINERS)?;

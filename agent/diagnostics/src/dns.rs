@@ -130,6 +130,8 @@ fn failures(facts: &CheckFacts) -> CheckResult {
 }
 
 fn resolver(facts: &CheckFacts) -> CheckResult {
+    // Containers get their answers from the proxy.
+    crate::containers::skip_on_single_host(facts)?;
     let (_, name) = own_server(facts)?;
     let name = name.trim_end_matches('.').to_owned();
     Ok(match facts.test(LocalTest::Resolve(name))? {

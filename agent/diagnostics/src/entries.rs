@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use weft_base::shell_word;
 use weft_catalog::intention::is_wildcard;
+use weft_config::definition::LABELS_MARK;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CHAIN, CheckFacts, ENTRIES};
@@ -24,7 +25,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "config.intentions",
         condition: "all intentions are about known services",
-        hint: "correct the name, or delete the intention with weft intention delete SOURCE DESTINATION",
+        hint: "correct the name, for a container in its label weft.allow, or delete the intention with weft intention delete SOURCE DESTINATION",
         evaluate: intentions,
     },
     DiagnosticCheck {
@@ -42,7 +43,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "config.audit_mode",
         condition: "the intentions are enforced",
-        hint: "see what would be denied with weft intention audit, then end the audit mode with weft intention enforce",
+        hint: "see what would be denied with weft intention audit, then end the audit mode with weft intention enforce, or remove the label weft.audit",
         evaluate: audit_mode,
     },
     DiagnosticCheck {
@@ -71,6 +72,9 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
         let destination = field_text(entry, "Name");
         // A service of a peer is not in this catalog.
         let sources = items(entry, "Sources").filter(|source| is_absent(source, "Peer"));
+        // What labels have written outlives the containers, so that the service is closed when they return.
+        let is_running = known.has_instances(&destination);
+        let sources = sources.filter(|source| is_running || source["Description"] != LABELS_MARK);
         for source in sources.map(|source| field_text(source, "Name")) {
             if is_unknown(&source) || is_unknown(&destination) {
                 let names = [&source, &destination].map(|name| match is_unknown(name) {

@@ -1,6 +1,6 @@
 //! Names of services, to find names that lead nowhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_proto::service_name::ServiceName;
 
@@ -20,6 +20,8 @@ const NAMING_KINDS: [&str; 4] = [
 pub(crate) struct KnownServices {
     /// By name in lower case.
     names: BTreeMap<String, String>,
+    /// In lower case.
+    with_instances: BTreeSet<String>,
 }
 
 impl KnownServices {
@@ -30,8 +32,13 @@ impl KnownServices {
         let entries = entries?.into_iter();
         let entries =
             entries.filter(|entry| NAMING_KINDS.iter().any(|kind| entry["Kind"] == *kind));
+        let with_instances = services
+            .clone()
+            .map(|row| field_text(row, "Name").to_ascii_lowercase())
+            .collect();
         let names = services.chain(entries).map(|row| field_text(row, "Name"));
         Ok(Self {
+            with_instances,
             names: names
                 .map(|name| (name.to_ascii_lowercase(), name))
                 .collect(),
@@ -40,6 +47,10 @@ impl KnownServices {
 
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.names.contains_key(&name.to_ascii_lowercase())
+    }
+
+    pub(crate) fn has_instances(&self, name: &str) -> bool {
+        self.with_instances.contains(&name.to_ascii_lowercase())
     }
 
     /// A plausible correction: this name in another namespace, or a similar one in its own.

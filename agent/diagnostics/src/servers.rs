@@ -336,6 +336,9 @@ fn tolerance(facts: &CheckFacts) -> CheckResult {
         return Err(CheckVerdict::skipped("this is a -dev agent"));
     }
     let voters = voters(facts)?;
+    if voters == 1 {
+        crate::containers::skip_on_single_host(facts)?;
+    }
     let spare = facts.response(SERVERS)?["FailureTolerance"].as_u64();
     Ok(match spare.unwrap_or_default() {
         0 => {

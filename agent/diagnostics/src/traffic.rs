@@ -52,7 +52,7 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "calls.denied",
         condition: "services only call what they may call",
-        hint: "allow the call with weft intention create SOURCE DESTINATION, or find out why it is made",
+        hint: "allow the call with weft intention create SOURCE DESTINATION or a container's label weft.allow, or find out why it is made",
         evaluate: denied,
     },
     DiagnosticCheck {

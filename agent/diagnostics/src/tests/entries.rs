@@ -43,3 +43,20 @@ pub(super) const FAULTS: &[Fault] = &[
         );
     }),
 ];
+
+#[test]
+fn intentions_from_labels_count_only_while_their_service_runs() {
+    for (name, expected) in [("gone", &[][..]), ("web", &["config.intentions"])] {
+        let mut facts = super::well();
+        let source = json!({"Name": "wbe", "Action": "allow", "Description": weft_config::definition::LABELS_MARK});
+        entry(
+            &mut facts,
+            json!({"Kind": "service-defaults", "Name": "gone"}),
+        );
+        entry(
+            &mut facts,
+            json!({"Kind": "service-intentions", "Name": name, "Sources": [source]}),
+        );
+        assert_eq!(super::reporting(&facts), expected);
+    }
+}

@@ -11,6 +11,7 @@ use weft_catalog::intention::{
     is_in_audit_mode, is_wildcard,
 };
 use weft_catalog::request_conditions::RequestAttributes;
+use weft_config::definition::{LABELS_MARK, PROJECT_META};
 use weft_proto::service_name::ServiceName;
 
 use super::{CallCase, combined};
@@ -211,11 +212,11 @@ fn judged(
             format!(
                 "the intention {rule} also denies callers of other namespaces, such as {caller}"
             ),
-            allow(caller, service, false),
+            allow_caller(case, service, false),
         ),
         "intention.deny" => (
             format!("the intention {rule} denies {caller} to call {service}"),
-            allow(caller, service, replaces),
+            allow_caller(case, service, replaces),
         ),
         // A permission decides, or none matches.
         _ if !rule.is_empty() => (
@@ -230,7 +231,7 @@ fn judged(
                 misspelt_intention(case, service)
                     .unwrap_or_else(|| "and the default policy denies it".to_owned())
             ),
-            allow(caller, service, false),
+            allow_caller(case, service, false),
         ),
     };
     let step = match is_audited(case, decision) {
@@ -240,6 +241,39 @@ fn judged(
     step.because(decision.reason)
         .decided_by(deciding(case, decision))
         .mended_by(remedy)
+}
+
+/// Advises the label `weft.allow` if it has closed the service, or if nothing else has intentions for a service of a Compose project.
+/// `replaces`: there is an intention for these two services, which no label overrules.
+fn allow_caller(case: &CallCase<'_>, service: &str, replaces: bool) -> String {
+    let reader = case.facts.cluster.reader;
+    let project_of = |key: &str| {
+        let instances = reader.service_instances(key).rows;
+        // Pods have a project too.
+        let mut containers = instances
+            .iter()
+            .filter(|one| one.service.short_id().starts_with("docker-"));
+        containers.find_map(|one| one.service.meta.get(PROJECT_META).map(ToString::to_string))
+    };
+    let project = project_of(service);
+    let entry = reader.config_entry(Kind::ServiceIntentions, service).rows;
+    let sources = entry
+        .and_then(|entry| intentions(entry))
+        .into_iter()
+        .flat_map(|entry| &entry.sources);
+    let (of_labels, others): (Vec<_>, Vec<_>) =
+        sources.partition(|source| source.description == LABELS_MARK);
+    let labels_decide = of_labels.iter().any(|source| source.action == "deny")
+        || (project.is_some() && others.is_empty());
+    if replaces || !labels_decide {
+        return allow(&case.caller.name, service, replaces);
+    }
+    let caller = ServiceName::parse(&case.caller.name);
+    let name = match project.is_some() && project == project_of(&case.caller.name) {
+        true => caller.name().to_owned(),
+        false => format!("{}/{}", caller.namespace(), caller.name()),
+    };
+    format!("add {name} to the label weft.allow of {service}, then: docker compose up -d")
 }
 
 /// Whether the deciding source is a wildcard that does not stand for the caller, and closes the destination all the same.

@@ -94,6 +94,8 @@ const FAULTS: &[FaultCase] = &[
     ("the intention is missing", |w| w.denies = true, "intention", "weft intention create -allow web db"),
     ("the intention is misspelt", |w| { w.denies = true; w.entry(intentions("db", json!([{"Name": "wbe", "Action": "allow"}]))); }, "intention", "weft intention create -allow web db"),
     ("an intention denies these services", |w| w.entry(intentions("db", json!([{"Name": "web", "Action": "deny"}]))), "intention", "weft intention create -replace -allow web db"),
+    ("a label denies the caller", |w| w.entry(intentions("db", json!([{"Name": "*", "Action": "deny", "Description": "(labels of a container)"}]))), "intention", "add default/web to the label weft.allow of db, then: docker compose up -d"),
+    ("an operator denies what a label could allow", |w| w.entry(intentions("db", json!([{"Name": "web", "Action": "deny"}, {"Name": "*", "Action": "deny", "Description": "(labels of a container)"}]))), "intention", "weft intention create -replace -allow web db"),
     ("an intention denies all callers", |w| w.entry(intentions("db", json!([{"Name": "*", "Action": "deny"}]))), "intention", "weft intention create -allow web db"),
     ("no permission has the path", |w| { only_api(w); w.path = "/admin?all"; }, "intention", r#""PathExact":"/admin""#),
     ("no permission has the method", |w| { only_api(w); w.path = "/api/x"; w.method = "POST"; }, "intention", r#""Methods":["POST"]"#),
