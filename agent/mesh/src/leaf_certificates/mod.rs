@@ -88,6 +88,8 @@ struct LeafRenewal {
     failures: u32,
     /// When the certificate was last requested, on the monotonic clock.
     last_requested: Duration,
+    /// False while it has only been loaded from disk.
+    was_requested: bool,
     is_renewing: bool,
     /// Active root and its index when an early renewal was last planned.
     planned_for: Option<(String, u64)>,
@@ -440,6 +442,10 @@ impl LeafCertificates {
         let (inner, service, entry) = (inner.clone(), service.to_owned(), entry.clone());
         tokio::spawn(async move {
             let made = inner.renew(&service, &entry).await;
+            if made.as_ref().is_err_and(LeafError::is_denied) && inner.is_gone(&service, &entry) {
+                tracing::info!(service.name = %service, "dropped the leaf certificate of a service that is gone");
+                return inner.forget(&service);
+            }
             let mut plan = entry.plan.lock();
             plan.is_renewing = false;
             // The CA's clock may show the second of the cut-off, or an earlier one after a change of leader.
@@ -476,6 +482,7 @@ impl LeafEntry {
                 retry_at: Duration::ZERO,
                 failures: 0,
                 last_requested: requested_at,
+                was_requested: false,
                 is_renewing: false,
                 planned_for: None,
                 caller_token: Secret::new(String::new()),
@@ -485,7 +492,7 @@ impl LeafEntry {
 
     fn requested(&self, token: &str, now: Duration) {
         let mut plan = self.plan.lock();
-        plan.last_requested = now;
+        (plan.last_requested, plan.was_requested) = (now, true);
         if !token.is_empty() && plan.caller_token.reveal() != token {
             plan.caller_token = Secret::new(token.to_owned());
         }
@@ -638,6 +645,19 @@ impl LeafCertificatesInner {
             text: why
                 .unwrap_or_else(|| "the leaf certificate was not valid when it arrived".to_owned()),
         })
+    }
+
+    /// Whether the service is not registered here, and nothing uses its certificate.
+    fn is_gone(&self, service: &str, entry: &LeafEntry) -> bool {
+        let is_registered = self
+            .local
+            .services()
+            .values()
+            .any(|local| local.service.name == service);
+        let plan = entry.plan.lock();
+        let is_in_use = plan.was_requested
+            && self.clock.monotonic().saturating_sub(plan.last_requested) < IN_USE;
+        !is_registered && !is_in_use
     }
 
     fn forget(&self, service: &str) {

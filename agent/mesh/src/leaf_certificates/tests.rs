@@ -425,3 +425,19 @@ async fn a_callers_token_is_used_until_it_is_denied() {
     leaves.inner.renew("web", &entry).await.unwrap();
     assert_eq!(*server.1.lock(), ["denied", "own", "own", "denied", ""]);
 }
+
+#[tokio::test]
+async fn a_stored_certificate_that_nothing_uses_is_dropped_when_its_renewal_is_denied() {
+    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let leaves = LeafCertificates {
+        inner: Arc::new(leaves(&server, &clock)),
+    };
+    let entry = leaves.entry("web").unwrap();
+    entry.leaf.send_replace(Some(Arc::new(leaf(1, 2))));
+    entry.plan.lock().caller_token = Secret::new("denied".to_owned());
+    leaves.renew_if_due("web", &entry, None);
+    while entry.plan.lock().is_renewing && leaves.last("web").is_some() {
+        tokio::task::yield_now().await;
+    }
+    assert!(leaves.last("web").is_none());
+}
