@@ -5,7 +5,8 @@
 #   docker compose --profile peers up              as well: a second cluster, whose payments replace those of the shop when it
 #                                                  has none; see ./demo.sh lose-home
 # Inside, agents speak without keys (allow_unencrypted, allow_open_http), so that there is nothing to set up; services speak
-# mutual TLS with each other all the same. For machines that matter: `weft init`, and examples/vm-cluster.
+# mutual TLS with each other all the same. Each agent warns of these settings when it starts.
+# For machines that matter: `weft init`, and examples/vm-cluster.
 
 x-weft: &weft
   image: ${WEFT_IMAGE:-weft}
@@ -17,7 +18,7 @@ x-weft: &weft
 
 x-server: &server
   <<: *weft
-  healthcheck: { test: ["CMD", "/weft", "operator", "raft", "list-peers"], interval: 2s, timeout: 5s, retries: 30 }
+  healthcheck: { test: ["CMD", "/weft", "check", "-only=servers.leader"], interval: 2s, timeout: 5s, retries: 30 }
 
 # As in deploy/compose/weft.yml, but in the network of the shop.
 x-host: &host
@@ -28,10 +29,13 @@ x-options: &options >-
   allow_unencrypted = true allow_open_http = true default_intention_policy = "deny" leave_on_terminate = false
   retry_join = ["172.31.177.11", "172.31.177.12", "172.31.177.13"] retry_interval = "1s"
 
+x-healthy: &healthy { condition: service_healthy }
+
 x-service: &service
   <<: *weft
   entrypoint: ["/weft-demo"]
   networks: [shop]
+  depends_on: { agent: *healthy }
 
 x-observer: &observer
   profiles: [observability]
@@ -63,6 +67,8 @@ services:
               "-hcl=docker { enabled = true } proxy { socket = \"/run/weft-capture/proxy.sock\" }"]
     volumes: ["agent:/var/lib/weft", "sockets:/run/weft-capture", "/var/run/docker.sock:/var/run/docker.sock"]
     network_mode: "service:proxy"
+    depends_on: { server-1: *healthy, server-2: *healthy, server-3: *healthy, capture: { condition: service_started } }
+    healthcheck: { test: ["CMD", "/weft", "connect", "ca", "get-config"], interval: 2s, timeout: 5s, retries: 30 }
   proxy:
     <<: *host
     command: ["proxy", "run", "-socket", "/run/weft-capture/proxy.sock"]
@@ -105,6 +111,7 @@ services:
   customer:
     <<: *service
     command: ["customer", "web:8080"]
+    depends_on: { welcome: { condition: service_completed_successfully } }
   welcome:
     <<: *service
     command: ["welcome", "agent:8500", "web:8080"]

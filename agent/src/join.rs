@@ -13,6 +13,8 @@ use crate::role::server_discovery;
 
 /// Number of attempts with a short pause. Servers of one cluster usually start together.
 const QUICK_ATTEMPTS: u32 = 20;
+/// Number of these that fail without a warning.
+const QUIET_ATTEMPTS: u32 = 6;
 const QUICK_PAUSE: Duration = Duration::from_millis(500);
 /// Short pause if a cloud is called in each attempt: clouds limit the rate of requests per account.
 const QUICK_CLOUD_PAUSE: Duration = Duration::from_secs(5);
@@ -64,7 +66,12 @@ pub(crate) async fn retry_join(
                 "no address to join in the {pool} pool answered in {tries} tries (retry_max): {why}"
             );
         }
-        if why != logged {
+        // With a cloud, the first failure may be a wrong setting, and the attempts are further apart.
+        if tries <= QUIET_ATTEMPTS && config.clouds.is_empty() {
+            if tries == 1 {
+                tracing::info!(reason = %why, "waiting for an address to join in the {pool} pool");
+            }
+        } else if why != logged {
             tracing::warn!(retry_interval = ?config.retry_interval, reason = %why, "no address to join in the {pool} pool answered yet, retrying");
             logged = why;
         }
