@@ -183,8 +183,6 @@ impl ContainerProtection {
             if self.senders.get(*namespace) != Some(&addresses) {
                 match self.helper.set_senders(namespace, &addresses).await {
                     Ok(()) => _ = self.senders.insert((*namespace).clone(), addresses),
-                    // The namespace of a container that ends is gone before its event arrives.
-                    Err(_) if receiver.is_stopping => {}
                     Err(error) => result = Err(error),
                 }
             }

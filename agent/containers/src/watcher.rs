@@ -79,6 +79,8 @@ pub struct ContainerWatcher {
     /// When everything was last read; `None`: nothing is known yet.
     read_at: Option<Duration>,
     engine_error: Option<String>,
+    /// Since when the rules for UDP could not be written.
+    senders_failed_at: Option<Duration>,
     /// Ids of the containers that events have named since.
     changed: BTreeSet<String>,
     /// When a container was sent its stop signal, by id.
@@ -145,6 +147,7 @@ impl ContainerWatcher {
             bridges: Vec::new(),
             read_at: None,
             engine_error: None,
+            senders_failed_at: None,
             changed: BTreeSet::new(),
             stopping: BTreeMap::new(),
             registered: BTreeMap::new(),
@@ -285,12 +288,7 @@ impl ContainerWatcher {
             .collect();
         self.protection.protect(wanted, now).await;
         // Before the gate lets the first datagrams of a new container pass.
-        let senders = self.config.senders.borrow_and_update().clone();
-        let senders_error = self
-            .protection
-            .allow_datagrams(&containers, &senders)
-            .await
-            .err();
+        let senders_problem = self.allow_datagrams(&containers, now).await;
         // Without the engine no new container is admitted, so the lease must end: it holds networks outside the mesh.
         if self.engine_error.is_none() {
             self.protection.admit(&containers, &self.bridges, now).await;
@@ -315,9 +313,7 @@ impl ContainerWatcher {
             .engine_error
             .iter()
             .cloned()
-            .chain(gate_error.or(
-                senders_error.map(|error| format!("the rules for UDP are not up to date: {error}")),
-            ))
+            .chain(gate_error.or(senders_problem))
             .collect();
         let mut statuses = Vec::new();
         for (container, state, one) in &planned {
@@ -329,13 +325,31 @@ impl ContainerWatcher {
         self.config.statuses.set_projects(projects.collect());
         let pause = match statuses.iter().any(|one| one.state == "starting") {
             true => STARTING_PAUSE,
-            false if problems.is_empty() && statuses.iter().all(|one| one.problems.is_empty()) => {
+            false
+                if problems.is_empty()
+                    && self.senders_failed_at.is_none()
+                    && statuses.iter().all(|one| one.problems.is_empty()) =>
+            {
                 FULL_READ_INTERVAL
             }
             false => RETRY_PAUSE,
         };
         self.config.statuses.set(statuses, problems);
         pause
+    }
+
+    /// Returns a problem only if it lasts: the namespace of a container that ends is gone before its event arrives.
+    async fn allow_datagrams(&mut self, containers: &[Container], now: Duration) -> Option<String> {
+        let senders = self.config.senders.borrow_and_update().clone();
+        let since = self.senders_failed_at.take().unwrap_or(now);
+        let error = self
+            .protection
+            .allow_datagrams(containers, &senders)
+            .await
+            .err()?;
+        self.senders_failed_at = Some(since);
+        (now >= since + STARTING_MAX)
+            .then(|| format!("the rules for UDP are not up to date: {error}"))
     }
 
     /// Registers first, so that the address of a container that has ended leads to its successor without a gap.
