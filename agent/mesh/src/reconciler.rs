@@ -178,6 +178,8 @@ struct MeshReconciler {
     mesh_gateways: MeshGatewayCompiler,
     /// What sidecars wait for.
     warming: PendingData,
+    /// When to log that endpoints are still unknown, by proxy and detail; `None`: it is logged.
+    unknown_endpoints: BTreeMap<(String, String), Option<Duration>>,
     runtime: ProxyRuntime,
     clock: Arc<dyn Clock>,
     topics: ReadTopics,
@@ -230,6 +232,7 @@ impl MeshReconciler {
             topics_moved: false,
             change: None,
             warming: PendingData::default(),
+            unknown_endpoints: BTreeMap::new(),
             applied: None,
             inherited: BTreeMap::new(),
             routing_gateway: None,
@@ -314,6 +317,7 @@ impl MeshReconciler {
         self.mesh_gateways.end_round(is_registered);
         self.warming.retain(is_registered);
         let deadlines = [
+            self.log_unknown_endpoints(now),
             self.warming.next_deadline(now),
             self.gateways.next_deadline(now),
             self.terminating.next_deadline(now),

@@ -447,7 +447,12 @@ impl AntiEntropyDriver {
 
     async fn compare(&mut self) -> bool {
         if let Err(error) = self.backend.barrier(ReadConsistency::Default).await {
-            tracing::warn!(%error, "cannot compare this agent's registrations with the catalog; will retry");
+            // After a start, the first attempt comes before the agent has joined.
+            if self.backoff.pause() == RETRY_MIN {
+                tracing::info!(%error, "waiting for a server to compare this agent's registrations with");
+            } else {
+                tracing::warn!(%error, "cannot compare this agent's registrations with the catalog; will retry");
+            }
             return false;
         }
         let mut table = self.local.table.lock();

@@ -3,13 +3,34 @@
 //! Owns: that each fault and problem is logged once.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use weft_proxy::data_plane::SnapshotFault;
 
 use super::MeshReconciler;
 use crate::problem::ProxyProblem;
 
+const UNKNOWN: &str = "proxy.endpoints_unknown";
+/// At the first call to a service, a client agent needs a moment to fetch its instances.
+const UNKNOWN_GRACE: Duration = Duration::from_secs(2);
+
 impl MeshReconciler {
+    /// Logs the endpoints that have been unknown for too long. Returns when the next ones will have been.
+    pub(super) fn log_unknown_endpoints(&mut self, now: Duration) -> Option<Duration> {
+        let before = std::mem::take(&mut self.unknown_endpoints);
+        for (id, found) in &self.applied.as_ref()?.0.problems {
+            for problem in found.iter().filter(|problem| problem.reason == UNKNOWN) {
+                let key = (id.clone(), problem.detail.clone());
+                let mut due = *before.get(&key).unwrap_or(&Some(now + UNKNOWN_GRACE));
+                if due.take_if(|due| *due <= now).is_some() {
+                    tracing::warn!(proxy.id = %id, reason = UNKNOWN, detail = %problem.detail, "proxy ignores part of its configuration");
+                }
+                self.unknown_endpoints.insert(key, due);
+            }
+        }
+        self.unknown_endpoints.values().flatten().min().copied()
+    }
+
     /// Logs faults and problems that are new since the last round.
     pub(super) fn log_new_problems(
         &self,
@@ -32,7 +53,7 @@ impl MeshReconciler {
                         .get(id)
                         .is_some_and(|known| known.contains(problem))
                 });
-                if !is_known && problem.reason != super::warming::WARMING {
+                if !is_known && ![super::warming::WARMING, UNKNOWN].contains(&problem.reason) {
                     tracing::warn!(proxy.id = %id, reason = problem.reason, detail = %problem.detail, "proxy ignores part of its configuration");
                 }
             }
