@@ -117,7 +117,7 @@ install_for() {
     containers | compose)
       need_docker
       tools/setup-docker.sh >/dev/null
-      need_deb /usr/bin/python3:python3 /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server ;;
+      need_deb /usr/bin/python3:python3 /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server pebble:pebble ;;
     kubernetes | pods | gateway_api)
       need_root
       need_namespaces
@@ -363,6 +363,7 @@ journey_containers() {
 stage_containers() {
   current_docker_test docs.pages "$WEFT" tutorials/compose.md
   current_docker_test containers "$WEFT"
+  current_docker_test containers.single_host "$WEFT"
 }
 
 journey_compose() {
