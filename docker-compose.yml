@@ -4,8 +4,7 @@
 #                                                  traces of one request in ten at 16686
 #   docker compose --profile peers up              as well: a second cluster, whose payments replace those of the shop when it
 #                                                  has none; see ./demo.sh lose-home
-# Inside, agents speak without keys (allow_unencrypted, allow_open_http), so that there is nothing to set up; services speak
-# mutual TLS with each other all the same. Each agent warns of these settings when it starts.
+# The agents listen only on loopback addresses of this host, so they need no keys. Services use mutual TLS all the same.
 # For machines that matter: `weft init`, and examples/vm-cluster.
 
 x-weft: &weft
@@ -16,20 +15,26 @@ x-weft: &weft
   tmpfs: ["/tmp"]
   restart: unless-stopped
 
-x-server: &server
+x-local: &local
   <<: *weft
+  network_mode: host
+  userns_mode: host
+
+x-server: &server
+  <<: *local
   healthcheck: { test: ["CMD", "/weft", "check", "-only=servers.leader"], interval: 2s, timeout: 5s, retries: 30 }
 
-# As in deploy/compose/weft.yml, but in the network of the shop.
+# As in deploy/compose/weft.yml.
 x-host: &host
-  <<: *weft
+  <<: *local
   user: "0"
 
 x-options: &options >-
-  allow_unencrypted = true allow_open_http = true default_intention_policy = "deny" leave_on_terminate = false
-  retry_join = ["172.31.177.11", "172.31.177.12", "172.31.177.13"] retry_interval = "1s"
+  default_intention_policy = "deny" leave_on_terminate = false
+  retry_join = ["127.31.177.11", "127.31.177.12", "127.31.177.13"] retry_interval = "1s"
 
 x-healthy: &healthy { condition: service_healthy }
+x-started: &started { condition: service_started }
 
 x-service: &service
   <<: *weft
@@ -46,41 +51,37 @@ x-observer: &observer
 services:
   server-1:
     <<: *server
-    command: ["agent", "-server", "-node=server-1", "-bootstrap-expect=3", "-data-dir=/data", "-bind=172.31.177.11", "-client=0.0.0.0", "-hcl", *options]
+    command: ["agent", "-server", "-node=server-1", "-bootstrap-expect=3", "-data-dir=/data", "-bind=127.31.177.11", "-client=127.31.177.11", "-hcl", *options]
     volumes: ["server-1:/data"]
-    networks: { shop: { ipv4_address: 172.31.177.11 } }
+    environment: ["WEFT_HTTP_ADDR=127.31.177.11:8500"]
   server-2:
     <<: *server
-    command: ["agent", "-server", "-node=server-2", "-bootstrap-expect=3", "-data-dir=/data", "-bind=172.31.177.12", "-client=0.0.0.0", "-hcl", *options]
+    command: ["agent", "-server", "-node=server-2", "-bootstrap-expect=3", "-data-dir=/data", "-bind=127.31.177.12", "-client=127.31.177.12", "-hcl", *options]
     volumes: ["server-2:/data"]
-    networks: { shop: { ipv4_address: 172.31.177.12 } }
+    environment: ["WEFT_HTTP_ADDR=127.31.177.12:8500"]
   server-3:
     <<: *server
-    command: ["agent", "-server", "-node=server-3", "-bootstrap-expect=3", "-data-dir=/data", "-bind=172.31.177.13", "-client=0.0.0.0", "-hcl", *options]
+    command: ["agent", "-server", "-node=server-3", "-bootstrap-expect=3", "-data-dir=/data", "-bind=127.31.177.13", "-client=127.31.177.13", "-hcl", *options]
     volumes: ["server-3:/data"]
-    networks: { shop: { ipv4_address: 172.31.177.13 } }
+    environment: ["WEFT_HTTP_ADDR=127.31.177.13:8500"]
 
   # One agent for the host. It makes services of the containers below by their labels.
   agent:
     <<: *host
-    command: ["agent", "-node=host", "-data-dir=/var/lib/weft", "-bind=172.31.177.21", "-client=0.0.0.0", "-ui", "-hcl", *options,
+    command: ["agent", "-node=host", "-data-dir=/var/lib/weft", "-bind=127.31.177.21", "-client=127.0.0.1 127.31.177.21", "-ui", "-hcl", *options,
               "-hcl=docker { enabled = true } proxy { socket = \"/run/weft-capture/proxy.sock\" }"]
     volumes: ["agent:/var/lib/weft", "sockets:/run/weft-capture", "/var/run/docker.sock:/var/run/docker.sock"]
-    network_mode: "service:proxy"
-    depends_on: { server-1: *healthy, server-2: *healthy, server-3: *healthy, capture: { condition: service_started } }
+    depends_on: { server-1: *healthy, server-2: *healthy, server-3: *healthy, proxy: *started, capture: *started }
     healthcheck: { test: ["CMD", "/weft", "connect", "ca", "get-config"], interval: 2s, timeout: 5s, retries: 30 }
   proxy:
     <<: *host
     command: ["proxy", "run", "-socket", "/run/weft-capture/proxy.sock"]
     volumes: ["sockets:/run/weft-capture"]
-    networks: { shop: { ipv4_address: 172.31.177.21, aliases: [agent] } }
-    ports: ["127.0.0.1:8500:8500", "127.0.0.1:8600:8600", "127.0.0.1:8600:8600/udp"]
   capture:
     <<: *host
     command: ["capture"]
     cap_add: [SYS_ADMIN, NET_ADMIN, NET_RAW]
     volumes: ["sockets:/run/weft-capture", "/var/run/docker/netns:/run/docker/netns:ro,rslave"]
-    network_mode: host
 
   web:
     <<: *service
@@ -113,34 +114,35 @@ services:
     command: ["customer", "web:8080"]
     depends_on: { welcome: { condition: service_completed_successfully } }
   welcome:
-    <<: *service
-    command: ["welcome", "agent:8500", "web:8080"]
+    <<: *local
+    entrypoint: ["/weft-demo"]
+    command: ["welcome", "127.0.0.1:8500", "127.0.0.1:8080"]
+    depends_on: { agent: *healthy }
     restart: "no"
 
   # A second cluster, with the profile `peers`. Its server is the machine of its services, too.
   away:
     <<: *server
     profiles: [peers]
-    command: ["agent", "-server", "-node=away", "-bootstrap-expect=1", "-data-dir=/data", "-bind=172.31.177.41", "-client=0.0.0.0", "-config-file=/services.hcl"]
+    command: ["agent", "-server", "-node=away", "-bootstrap-expect=1", "-data-dir=/data", "-bind=127.31.177.41", "-client=127.31.177.41", "-config-file=/services.hcl"]
     volumes: ["away:/data", "./examples/demo/config/away.hcl:/services.hcl:ro"]
-    networks: { shop: { ipv4_address: 172.31.177.41 } }
+    environment: ["WEFT_HTTP_ADDR=127.31.177.41:8500"]
   payments-away-1:
-    <<: *weft
+    <<: *local
     profiles: [peers]
     entrypoint: ["/weft-demo"]
-    command: ["payments", "127.0.0.1:9001", "away"]
-    network_mode: "service:away"
+    command: ["payments", "127.31.177.41:9001", "away"]
   payments-away-2:
-    <<: *weft
+    <<: *local
     profiles: [peers]
     entrypoint: ["/weft-demo"]
-    command: ["payments", "127.0.0.1:9002", "away"]
-    network_mode: "service:away"
+    command: ["payments", "127.31.177.41:9002", "away"]
   # Peers the clusters, after `welcome` has set the rules of the shop.
   peering:
-    <<: *service
+    <<: *local
     profiles: [peers]
-    command: ["peer", "172.31.177.21:8500", "172.31.177.41:8500"]
+    entrypoint: ["/weft-demo"]
+    command: ["peer", "127.31.177.21:8500", "127.31.177.41:8500"]
     volumes: ["./examples/demo/config/peering:/peering:ro"]
     depends_on: { welcome: { condition: service_completed_successfully }, away: { condition: service_healthy } }
     restart: "no"
@@ -149,14 +151,16 @@ services:
   prometheus:
     <<: *observer
     image: prom/prometheus:v2.55.1
-    command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=1d"]
+    command: ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=1d",
+              "--web.listen-address=127.0.0.1:9090"]
     volumes: ["./deploy/prometheus:/etc/prometheus:ro"]
-    networks: { shop: { ipv4_address: 172.31.177.31 } }
-    ports: ["127.0.0.1:9090:9090"]
+    network_mode: host
+    extra_hosts: ["agent:127.0.0.1"]
   grafana:
     <<: *observer
     image: grafana/grafana:11.6.0
     environment:
+      GF_SERVER_HTTP_ADDR: 127.0.0.1
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/weft-mesh.json
@@ -166,8 +170,8 @@ services:
       - "./deploy/grafana/provisioning/datasources.yml:/etc/grafana/provisioning/datasources/weft.yml:ro"
       - "./deploy/grafana/provisioning/dashboards.yml:/etc/grafana/provisioning/dashboards/weft.yml:ro"
       - "./deploy/grafana/dashboards:/etc/grafana/dashboards:ro"
-    networks: { shop: { ipv4_address: 172.31.177.32 } }
-    ports: ["127.0.0.1:3000:3000"]
+    network_mode: host
+    extra_hosts: ["prometheus:127.0.0.1", "jaeger:127.0.0.1"]
   jaeger:
     <<: *observer
     image: jaegertracing/all-in-one:1.62.0
@@ -176,11 +180,10 @@ services:
     ports: ["127.0.0.1:16686:16686"]
   # Tells the proxies of Jaeger, after `welcome` has set the rules: those of a start without this profile know nothing of it.
   tracing:
-    <<: *weft
+    <<: *local
     profiles: [observability]
-    command: ["config", "write", "-http-addr=172.31.177.21:8500", "/tracing.json"]
+    command: ["config", "write", "/tracing.json"]
     volumes: ["./examples/demo/config/tracing.json:/tracing.json:ro"]
-    networks: { shop: {} }
     depends_on: { welcome: { condition: service_completed_successfully } }
     restart: "no"
 

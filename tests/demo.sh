@@ -60,10 +60,11 @@ image
 step "demo: docker-compose up"
 began=$SECONDS
 docker-compose --no-ansi up -d >/dev/null 2>&1 || docker-compose up -d
-welcome=$(docker-compose ps -q welcome)
+welcome=$(docker-compose ps -aq welcome)
 [ "$(timeout 180 docker wait "$welcome")" = 0 ] || die "the shop did not open: $(docker logs "$welcome" 2>&1)"
 echo "every service answers through the mesh after $((SECONDS - began)) s"
 docker logs "$welcome"
+if [ "$SCOPE" = all ] && docker-compose logs --no-color | grep -E 'WARN|ERROR'; then die "the demo starts with warnings"; fi
 mib=$(memory_mib)
 echo "all containers together take $mib MiB"
 [ "$mib" -le $MEMORY_MAX_MIB ] || die "that is more than $MEMORY_MAX_MIB"
@@ -84,7 +85,7 @@ fi
 step "demo: a second cluster"
 began=$SECONDS
 docker-compose --profile peers up -d >/dev/null 2>&1 || docker-compose --profile peers up -d
-peering=$(docker-compose --profile peers ps -q peering)
+peering=$(docker-compose --profile peers ps -aq peering)
 [ "$(timeout 120 docker wait "$peering")" = 0 ] || die "the clusters are not peered: $(docker logs "$peering" 2>&1)"
 ./demo.sh lose-home
 echo "the second cluster took $((SECONDS - began)) s"

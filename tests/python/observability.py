@@ -23,11 +23,12 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 COMPOSED = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
 COMPOSED |= yaml.safe_load((ROOT / "tests/python/shop/machines.yml").read_text())["services"]
 del COMPOSED["proxy"], COMPOSED["capture"]
+COMPOSED["tracing"]["network_mode"] = "service:agent"
 # Without the second cluster, which Prometheus does not observe.
 SERVICES = {name: service for name, service in COMPOSED.items() if "peers" not in service.get("profiles", [])}
 ADDRESSES = {name: service["networks"]["shop"]["ipv4_address"] for name, service in SERVICES.items()
              if "ipv4_address" in service.get("networks", {}).get("shop", {})}
-PROMETHEUS = f"http://{ADDRESSES['prometheus']}:9090/api/v1"
+PROMETHEUS = "http://127.0.0.1:9090/api/v1"
 PATIENCE_SECONDS = 100
 
 # What nobody can see in this shop, and why.

@@ -1,7 +1,5 @@
 # The second cluster. Its only server also has the mesh gateway and the payments.
 datacenter               = "away"
-allow_unencrypted        = true
-allow_open_http          = true
 default_intention_policy = "deny"
 
 service {
@@ -15,10 +13,12 @@ service {
   name = "payments"
   port = 9001
   connect {
-    sidecar_service {}
+    sidecar_service {
+      proxy { local_service_address = "127.31.177.41" }
+    }
   }
   check {
-    http     = "http://127.0.0.1:9001/health"
+    http     = "http://127.31.177.41:9001/health"
     interval = "5s"
     timeout  = "2s"
   }
@@ -29,10 +29,12 @@ service {
   name = "payments"
   port = 9002
   connect {
-    sidecar_service {}
+    sidecar_service {
+      proxy { local_service_address = "127.31.177.41" }
+    }
   }
   check {
-    http     = "http://127.0.0.1:9002/health"
+    http     = "http://127.31.177.41:9002/health"
     interval = "5s"
     timeout  = "2s"
   }

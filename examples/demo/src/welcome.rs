@@ -8,6 +8,7 @@ use crate::http::{get, request};
 
 /// Config entries of the demo: protocols, intentions and routes.
 const ENTRIES: &str = include_str!("../config/entries.json");
+const SERVICES: [&str; 5] = ["web", "api", "payments", "stock", "currency"];
 const SHOP: &str = "the shop did not start";
 const REST: Duration = Duration::from_millis(200);
 /// Number of attempts; with the pauses, about two minutes.
@@ -21,6 +22,11 @@ pub(crate) async fn greet(agent: &str, web: &str) -> Result<()> {
             matches!(answer, Ok(answer) if answer.status == 200)
         })
         .await?;
+    }
+    // An earlier order would fail, and leave a warning in the proxy's log.
+    for service in SERVICES {
+        let path = format!("/v1/health/connect/{service}");
+        until(SHOP, async || matches!(get(agent, &path).await, Ok(answer) if answer.body.contains("passing") && !answer.body.contains("critical"))).await?;
     }
     until(
         SHOP,

@@ -7,6 +7,18 @@ x-service: &service
   entrypoint: ["/weft-demo"]
 
 services:
+  server-1:
+    command: ["agent", "-server", "-node=server-1", "-bootstrap-expect=3", "-data-dir=/data", "-bind=172.31.177.11", "-client=0.0.0.0", "-hcl", *options]
+    volumes: ["server-1:/data"]
+    networks: { shop: { ipv4_address: 172.31.177.11 } }
+  server-2:
+    command: ["agent", "-server", "-node=server-2", "-bootstrap-expect=3", "-data-dir=/data", "-bind=172.31.177.12", "-client=0.0.0.0", "-hcl", *options]
+    volumes: ["server-2:/data"]
+    networks: { shop: { ipv4_address: 172.31.177.12 } }
+  server-3:
+    command: ["agent", "-server", "-node=server-3", "-bootstrap-expect=3", "-data-dir=/data", "-bind=172.31.177.13", "-client=0.0.0.0", "-hcl", *options]
+    volumes: ["server-3:/data"]
+    networks: { shop: { ipv4_address: 172.31.177.13 } }
   agent:
     command: ["agent", "-node=web", "-data-dir=/data", "-bind=172.31.177.21", "-client=0.0.0.0", "-ui", "-config-file=/services.hcl", "-hcl", *options]
     volumes: ["agent:/data", "./tests/python/shop/web.hcl:/services.hcl:ro"]
