@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::mesh::registration::LocalSocket;
+use weft_config::definition::CONTAINER_META;
 
 use super::CallCase;
 use crate::counted_noun::counted;
@@ -93,7 +94,14 @@ pub(super) fn application(case: &CallCase<'_>) -> ExplainStep {
         let local = registration.map(|registration| &registration.local);
         matches!(local, Some(LocalSocket::Tcp { port: 0, .. }))
     });
-    if let Some(proxy) = unknown.next() {
+    // Between containers, a call keeps its port.
+    let keeps_port = [&case.caller, &case.destination].iter().all(|service| {
+        service
+            .proxies
+            .iter()
+            .all(|proxy| proxy.row.service.meta.contains_key(CONTAINER_META))
+    });
+    if let Some(proxy) = unknown.next().filter(|_| !keeps_port) {
         let text = format!("{} does not know on which port {name} listens", proxy.id());
         return APPLICATION
             .failed(text)

@@ -232,6 +232,24 @@ fn a_healthy_call_works() {
 }
 
 #[test]
+fn only_a_container_can_call_a_container_without_a_port() {
+    let mut world = TestWorld::healthy();
+    world.proxy("db-proxy", "LocalServicePort", json!(0));
+    let mut cause_with_container = |id| {
+        world.service(id).meta.insert(
+            weft_config::definition::CONTAINER_META.into(),
+            "true".into(),
+        );
+        world.explain_call().cause().map(|step| step.id.to_string())
+    };
+    assert_eq!(
+        cause_with_container("db-proxy").as_deref(),
+        Some("application")
+    );
+    assert_eq!(cause_with_container("web-proxy"), None);
+}
+
+#[test]
 fn an_instance_counts_once_however_many_routes_lead_to_it() {
     let mut world = TestWorld::healthy();
     http(&mut world);
