@@ -131,6 +131,18 @@ impl NetworkNamespace {
         self.send(&call.refusal(), call.from.ip()).await
     }
 
+    /// Makes the `connect` of a held call fail with "no route to host".
+    ///
+    /// # Errors
+    /// The packet was not sent.
+    pub async fn report_unreachable(&self, call: &HeldPacket) -> io::Result<()> {
+        let own = SocketAddr::new(call.from.ip(), 0);
+        self.raw_socket(own.ip())
+            .await?
+            .send_to(&call.host_unreachable()?, &own.into())
+            .map(drop)
+    }
+
     /// Keeps the rules holding calls. Returns whether the container is captured with such rules.
     pub async fn heartbeat(&self) -> bool {
         let packet = HeldPacket::heartbeat();
@@ -140,15 +152,16 @@ impl NetworkNamespace {
     }
 
     async fn send(&self, packet: &HeldPacket, own_address: IpAddr) -> io::Result<()> {
+        packet.send(self.raw_socket(own_address).await?, own_address)
+    }
+
+    async fn raw_socket(&self, own_address: IpAddr) -> io::Result<&Socket> {
         let (cell, kind) = if own_address.is_ipv4() {
             (&self.raw4, SocketKind::Raw4)
         } else {
             (&self.raw6, SocketKind::Raw6)
         };
-        packet.send(
-            cell.get_or_try_init(|| self.single_socket(kind)).await?,
-            own_address,
-        )
+        cell.get_or_try_init(|| self.single_socket(kind)).await
     }
 
     async fn single_socket(&self, kind: SocketKind) -> io::Result<Socket> {

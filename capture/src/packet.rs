@@ -4,7 +4,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use etherparse::{
-    IpHeaders, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket, TcpHeader, TransportSlice,
+    Icmpv4Type, Icmpv6Type, IpHeaders, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket,
+    TcpHeader, TransportSlice, icmpv4, icmpv6,
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -64,6 +65,24 @@ impl HeldPacket {
     pub(crate) fn refusal(&self) -> Self {
         let sequence = self.tcp.as_ref().map_or(0, |tcp| tcp.sequence_number);
         Self::reset(self.to, self.from, sequence.wrapping_add(1))
+    }
+
+    /// The ICMP error that the caller's own kernel sends when the called host does not answer.
+    pub(crate) fn host_unreachable(&self) -> io::Result<Vec<u8>> {
+        let (mut bytes, original) = (Vec::new(), self.to_bytes()?);
+        let written = match self.from.ip() {
+            IpAddr::V4(own) => PacketBuilder::ipv4(own.octets(), own.octets(), HOP_LIMIT)
+                .icmpv4(Icmpv4Type::DestinationUnreachable(
+                    icmpv4::DestUnreachableHeader::Host,
+                ))
+                .write(&mut bytes, &original),
+            IpAddr::V6(own) => PacketBuilder::ipv6(own.octets(), own.octets(), HOP_LIMIT)
+                .icmpv6(Icmpv6Type::DestinationUnreachable(
+                    icmpv6::DestUnreachableCode::Address,
+                ))
+                .write(&mut bytes, &original),
+        };
+        written.map(|()| bytes).map_err(io::Error::other)
     }
 
     fn reset(from: SocketAddr, to: SocketAddr, acknowledgment_number: u32) -> Self {

@@ -60,6 +60,7 @@ pub(crate) struct RunningContainer {
     pub(crate) namespace: Option<PathBuf>,
     /// IPv4 first.
     pub(crate) addresses: Vec<IpAddr>,
+    /// The subnet of each address.
     pub(crate) subnets: Vec<IpNet>,
     /// The host's addresses in its networks.
     pub(crate) gateways: Vec<IpAddr>,
@@ -82,6 +83,18 @@ pub(crate) struct RunningContainer {
 impl RunningContainer {
     pub(crate) fn is_neighbour(&self, address: IpAddr) -> bool {
         self.subnets.iter().any(|subnet| subnet.contains(&address))
+    }
+
+    /// Leaves it no neighbour in an isolating network, so that the proxy does not connect what the engine keeps apart.
+    pub(crate) fn apply_isolation(&mut self, bridges: &[BridgeNetwork]) {
+        for (subnet, address) in self.subnets.iter_mut().zip(&self.addresses) {
+            if bridges
+                .iter()
+                .any(|bridge| bridge.isolates && bridge.subnets.contains(subnet))
+            {
+                *subnet = (*address).into();
+            }
+        }
     }
 
     /// In the mesh, an instance with a warning is called only if there is no better one.
@@ -134,6 +147,8 @@ pub(crate) struct BridgeNetwork {
     /// Name of the bridge on the host.
     pub(crate) interface: String,
     pub(crate) subnets: Vec<IpNet>,
+    /// Whether the engine keeps its containers apart (`enable_icc=false`).
+    pub(crate) isolates: bool,
 }
 
 /// Name of the engine's default network.

@@ -236,10 +236,14 @@ impl ContainerSource for ContainerEngine {
                 .ipam
                 .and_then(|ipam| ipam.config)
                 .unwrap_or_default();
-            let named = network
-                .options
-                .and_then(|mut options| options.remove("com.docker.network.bridge.name"));
+            let mut options = network.options.unwrap_or_default();
+            let named = options.remove("com.docker.network.bridge.name");
             BridgeNetwork {
+                // In the default network, links are exceptions that weft does not know.
+                isolates: network.name.as_deref() != Some(DEFAULT_NETWORK)
+                    && options
+                        .get("com.docker.network.bridge.enable_icc")
+                        .is_some_and(|value| value.starts_with(['f', 'F', '0'])),
                 interface: named
                     .unwrap_or_else(|| format!("br-{:.12}", network.id.unwrap_or_default())),
                 name: network.name.unwrap_or_default(),

@@ -311,6 +311,7 @@ mod tests {
         let bridges = ["shop", DEFAULT_NETWORK, "mail"].map(|name| BridgeNetwork {
             name: name.to_owned(),
             interface: name.to_owned(),
+            isolates: false,
             subnets: vec!["10.0.0.0/24".parse().unwrap()],
         });
         let mut protection = ContainerProtection::new(Arc::new(CaptureClient(PathBuf::new())));

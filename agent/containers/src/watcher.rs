@@ -243,6 +243,9 @@ impl ContainerWatcher {
             .buffered(INSPECTIONS_AT_ONCE)
             .collect()
             .await;
+        for state in self.containers.iter_mut().flat_map(|one| &mut one.running) {
+            state.apply_isolation(&bridges);
+        }
         self.bridges = bridges;
         let now = self.config.clock.monotonic();
         for container in &self.containers {

@@ -1,6 +1,6 @@
 //! DNS for containers in the mesh.
 //!
-//! A name of the agent's domain goes to the agent, and any other to the container's own resolver, and its answer stays. If that does not
+//! A name that the agent has in its domain goes to it, and any other to the container's own resolver, and its answer stays. If that does not
 //! know a short name that a service has, the answer is the service's virtual address. `project` decides which service a name means.
 //!
 //! Never: needs the agent for a service of the container's project on this host, or one that it has looked up before.
@@ -33,6 +33,8 @@ const QUERIES_MAX: u32 = 256;
 const RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The resolver knows containers at once. After this time it is asking others, and the mesh may answer first.
 const SHORT_NAME_TIMEOUT: Duration = Duration::from_millis(200);
+/// Time for the resolver to answer a name that the agent does not know.
+const UNKNOWN_NAME_TIMEOUT: Duration = Duration::from_millis(500);
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between queries to an agent that does not listen.
 const AGENT_PAUSE: Duration = Duration::from_millis(50);
@@ -109,9 +111,15 @@ impl ContainerNames {
             .strip_suffix(&container.plan.domain)
             .and_then(|rest| rest.strip_suffix('.'))
         {
-            return self
+            let answer = self
                 .answer_in_domain(container, (&query, packet), rest)
-                .await
+                .await;
+            if answer.as_deref().and_then(response_code) == Some(ResponseCode::NXDomain)
+                && let Some(resolved) = ask_resolver_in_domain(container, packet).await
+            {
+                return Some(resolved);
+            }
+            return answer
                 .and_then(|answer| self.with_reachable_addresses(container, answer))
                 .or_else(|| response(&query, ResponseCode::ServFail, None));
         }
@@ -139,9 +147,7 @@ impl ContainerNames {
             // A container without IPv6. The mesh has no such address either.
             [] => {
                 question.query_type() == RecordType::AAAA
-                    && Message::from_vec(resolved).is_ok_and(|message| {
-                        message.metadata.response_code == ResponseCode::NoError
-                    })
+                    && response_code(resolved) == Some(ResponseCode::NoError)
             }
             found => !found.iter().copied().all(is_hidden),
         };
@@ -406,6 +412,17 @@ async fn ask_resolver(container: &CapturedContainer, query: &[u8]) -> Option<Vec
     .await
 }
 
+/// The answer for a name in the agent's domain that only the container's resolver knows, such as a Consul in its project.
+async fn ask_resolver_in_domain(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
+    let resolved = timeout(UNKNOWN_NAME_TIMEOUT, ask_resolver(container, query))
+        .await
+        .ok()??;
+    // A resolver that forwards to the agent would reveal the services of other projects.
+    (response_code(&resolved)? == ResponseCode::NoError
+        && response_code(&ask_agent(container, query).await?)? == ResponseCode::NXDomain)
+        .then_some(resolved)
+}
+
 /// Also waits for an agent that restarts.
 async fn ask_agent(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
     let agent = container.plan.agent_dns?;
@@ -433,6 +450,10 @@ async fn exchange(socket: &UdpSocket, server: SocketAddr, query: &[u8]) -> Optio
     let length = socket.recv(&mut answer).await.ok()?;
     answer.truncate(length);
     Some(answer)
+}
+
+fn response_code(response: &[u8]) -> Option<ResponseCode> {
+    Some(Message::from_vec(response).ok()?.metadata.response_code)
 }
 
 fn addresses(response: &[u8]) -> Vec<IpAddr> {

@@ -4,6 +4,7 @@
 //! nowhere; and the count of each.
 //! Never: connects to another address because of a name in the connection.
 
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -158,7 +159,9 @@ impl ProxyShard {
         let (pair, began) = (outside(service), self.context.clock.monotonic());
         let connected = match early {
             Some(stream) => Ok(stream),
-            None => connect_outside(service, to).await,
+            None => connect_outside(service, to)
+                .await
+                .map_err(|error| outside_failure(to, &error)),
         };
         let stream = match connected {
             Ok(stream) => stream,
@@ -184,13 +187,12 @@ impl ProxyShard {
 pub(super) async fn connect_outside(
     service: &MeshService,
     to: SocketAddr,
-) -> Result<TcpStream, RefusalCause> {
-    let dialed = timeout(CONNECT_TIMEOUT, service.connect(to)).await;
-    dialed
-        .unwrap_or_else(|late| Err(late.into()))
-        .map_err(|error| {
-            RefusalCause::unreachable("proxy.connect", &TcpOrUnixAddress::Tcp(to), &error)
-        })
+) -> io::Result<TcpStream> {
+    timeout(CONNECT_TIMEOUT, service.connect(to)).await?
+}
+
+pub(super) fn outside_failure(to: SocketAddr, error: &io::Error) -> RefusalCause {
+    RefusalCause::unreachable("proxy.connect", &TcpOrUnixAddress::Tcp(to), error)
 }
 
 /// Reads the first bytes of a connection until they name a host. `None`: they do not, or not within `limit`.

@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashSet;
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use weft_capture::{HEARTBEAT_INTERVAL, HeldCalls, HeldPacket, NetworkNamespace};
 
 use super::captured::{CallDestination, UNKNOWN_DESTINATION};
 use super::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
-use super::egress::{OUTSIDE, connect_outside};
+use super::egress::{OUTSIDE, connect_outside, outside_failure};
 use super::listen::pause;
 use super::listener_query::check_listener;
 use super::outbound::{TRIES, no_endpoint, outbound_pair};
@@ -54,6 +55,8 @@ struct CallHolder {
 struct RefusedCall {
     destination: Arc<str>,
     cause: RefusalCause,
+    /// Whether the called host has not answered at all. A reset would tell the caller that it is up.
+    is_unreachable: bool,
 }
 
 /// Decides about the calls of the proxy `id`. It tries to receive them before it returns, so that the first rules hold calls.
@@ -119,25 +122,25 @@ impl CallHolder {
             .cloned();
         let (holder, work) = (self.clone(), self.shard.connections.count_connection());
         spawn_boxed(async move {
-            let is_refused = match &service {
-                Some(service) => holder.is_refused(service, &call).await,
-                None => false,
+            let refusal = match &service {
+                Some(service) => holder.refusal(service, &call).await,
+                None => None,
             };
             // If the packet is not sent, the caller repeats its SYN.
-            let _ = if is_refused {
-                holder.namespace.refuse(&call).await
-            } else {
-                holder.namespace.release(&call).await
+            let _ = match refusal {
+                Some(refused) if refused.is_unreachable => {
+                    holder.namespace.report_unreachable(&call).await
+                }
+                Some(_) => holder.namespace.refuse(&call).await,
+                None => holder.namespace.release(&call).await,
             };
             holder.held.borrow_mut().remove(&(from, to));
             drop(work);
         });
     }
 
-    async fn is_refused(&self, service: &Arc<MeshService>, call: &HeldPacket) -> bool {
-        let Err(refused) = self.check(service, call).await else {
-            return false;
-        };
+    async fn refusal(&self, service: &Arc<MeshService>, call: &HeldPacket) -> Option<RefusedCall> {
+        let refused = self.check(service, call).await.err()?;
         let ends = ConnectionAddresses {
             remote: Some(&call.from),
             upstream: Some(&call.to),
@@ -145,11 +148,11 @@ impl CallHolder {
         };
         self.shard.recorder.refused(
             service,
-            &outbound_pair(service, refused.destination),
+            &outbound_pair(service, refused.destination.clone()),
             &refused.cause,
             ends,
         );
-        true
+        Some(refused)
     }
 
     async fn check(
@@ -184,13 +187,21 @@ impl CallHolder {
                     () = context.wait_for(|| is_in_mesh().then_some(())) => None,
                     connected = self.connect_early(service, container, call) => Some(connected),
                 };
-                match connected {
-                    Some(connected) => (OUTSIDE.into(), connected),
-                    None => return Box::pin(self.check(service, call)).await,
-                }
+                let Some(connected) = connected else {
+                    return Box::pin(self.check(service, call)).await;
+                };
+                return connected.map_err(|error| RefusedCall {
+                    destination: OUTSIDE.into(),
+                    cause: outside_failure(to, &error),
+                    is_unreachable: error.kind() != io::ErrorKind::ConnectionRefused,
+                });
             }
         };
-        checked.map_err(|cause| RefusedCall { destination, cause })
+        checked.map_err(|cause| RefusedCall {
+            destination,
+            cause,
+            is_unreachable: false,
+        })
     }
 
     /// Waits while the agent is behind with a container that starts or stops.
@@ -233,7 +244,7 @@ impl CallHolder {
         service: &MeshService,
         container: &CapturedContainer,
         call: &HeldPacket,
-    ) -> Result<(), RefusalCause> {
+    ) -> io::Result<()> {
         let (from, to) = (call.from, call.to);
         let passes = self
             .shard

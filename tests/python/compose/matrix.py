@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from .host import HOST_ADDRESS, MACHINE_LISTENERS, OUTSIDE, STUB, run
 from .project import listeners_in, mount_namespace, transport
-from .stub import OUTSIDE_ADDRESS, OUTSIDE_NAME
+from .stub import DNS_NAMES, OUTSIDE_ADDRESS
 
 # Tried everywhere. Nothing listens at this port.
 COMMON_PORTS = {("tcp", 7999), ("udp", 7999), ("ping", 0)}
@@ -98,7 +98,7 @@ class CallMatrix:
         on_host = MACHINE_PORTS.union(*(one.listeners for one in self.running if one.network_mode == "host"))
         return [
             *(ProbeTarget(*name, ports) for name, ports in names.items()),
-            *(ProbeTarget(name, name, MACHINE_PORTS) for name in (OUTSIDE_NAME, "unknown", *caller.extra_hosts)),
+            *(ProbeTarget(name, name, MACHINE_PORTS) for name in (*DNS_NAMES, "unknown", *caller.extra_hosts)),
             ProbeTarget("localhost", "localhost", ports_of(caller)),
             ProbeTarget("", HOST_ADDRESS, on_host),
             ProbeTarget("", OUTSIDE_ADDRESS, MACHINE_PORTS),

@@ -125,6 +125,15 @@ def cached_address(host, report):
         report.check("then it is that container", call(project, "web", address), "app-plain-1")
 
 
+def unreachable_hosts(host, report):
+    with running(host, "--scale=isolated=2", "isolated") as project:
+        for address in ("172.29.1.200", "fd00:29::200"):
+            output = run("docker", "exec", "app-isolated-1", "bash", "-c", f"exec 2>&1; : </dev/tcp/{address}/5432", check=False)
+            report.check(f"nobody has {address}", output.rpartition(": ")[2], "No route to host")
+        report.check("an isolated container reaches itself", call(project, "isolated", "app-isolated-1"), "app-isolated-1")
+        report.check("it reaches no neighbour", call(project, "isolated", "app-isolated-2") in ("timeout", "unreachable"), True)
+
+
 def live_restore(host, report):
     settings = {"live-restore": True}
     with docker_with(host, settings), running(host, "db", "web", "plain") as project:
@@ -164,5 +173,8 @@ def removal_by_down(host, report):
 
 SCENARIOS = {
     scenario.__name__: scenario
-    for scenario in (waiting_for_a_port, first_calls, compose_run, first_healthcheck, cached_address, live_restore, userns_remap, removal_by_down)
+    for scenario in (
+        waiting_for_a_port, first_calls, compose_run, first_healthcheck, cached_address, unreachable_hosts,
+        live_restore, userns_remap, removal_by_down,
+    )
 }

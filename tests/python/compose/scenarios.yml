@@ -30,7 +30,15 @@ services:
     <<: *server
     healthcheck: {test: stub call tcp db.virtual.consul 5432, interval: 3s, retries: 1}
     labels: [weft.mesh=true]
+  isolated:
+    <<: *server
+    networks: [isolating]
+    labels: [weft.mesh=true, weft.allow=isolated]
 
 networks:
+  isolating:
+    driver_opts: {com.docker.network.bridge.enable_icc: "false"}
+    enable_ipv6: true
+    ipam: {config: [{subnet: 172.29.1.0/24}, {subnet: "fd00:29::/64"}]}
   default:
     ipam: {config: [{subnet: 172.29.0.0/24}]}

@@ -7,7 +7,7 @@
     stub probe                             makes the look-ups and calls of its input, and prints their results, both in JSON
 
 KIND is tcp, greet (TCP in which the server sends first), http or udp; for a call also ping. udp:53 is a DNS server too, which has only
-the name outside.test. An answer identifies its container by the mount namespace, because containers can share a hostname.
+the names in DNS_NAMES. An answer identifies its container by the mount namespace, because containers can share a hostname.
 """
 
 import asyncio
@@ -24,6 +24,8 @@ import sys
 import time
 
 OUTSIDE_NAME, OUTSIDE_ADDRESS = "outside.test", "192.0.2.2"
+# The second is in the agent's domain, as the names of a project's own Consul are.
+DNS_NAMES = (OUTSIDE_NAME, "outside.service.consul")
 REQUEST = b"probe\n"
 FAMILIES = {"IPv4": socket.AF_INET, "IPv6": socket.AF_INET6}
 IP_PKTINFO = 8
@@ -71,7 +73,7 @@ def answer_datagram(sock):
 
 def answer_dns(query):
     question = query[12 : query.index(0, 12) + 5]
-    known = question[:-5].lower() == b"".join(bytes([len(part)]) + part for part in OUTSIDE_NAME.encode().split(b"."))
+    known = question[:-5].lower() in (b"".join(bytes([len(part)]) + part for part in name.encode().split(b".")) for name in DNS_NAMES)
     count = int(known and question[-4:-2] == b"\0\1")
     record = struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(OUTSIDE_ADDRESS)
     return query[:2] + struct.pack("!5H", 0x8180 if known else 0x8183, 1, count, 0, 0) + question + record * count

@@ -87,6 +87,7 @@ impl ContainerSource for FakeHost {
         Ok(vec![BridgeNetwork {
             name: "shop".to_owned(),
             interface: "br-shop".to_owned(),
+            isolates: false,
             subnets: vec!["172.18.0.0/16".parse().unwrap()],
         }])
     }
