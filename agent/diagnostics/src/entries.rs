@@ -74,7 +74,11 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
         let sources = items(entry, "Sources").filter(|source| is_absent(source, "Peer"));
         // What labels have written outlives the containers, so that the service is closed when they return.
         let is_running = known.has_instances(&destination);
-        let sources = sources.filter(|source| is_running || source["Description"] != LABELS_MARK);
+        // A label also names jobs, which are registered only while they run.
+        let is_misspelt = |source| known.most_similar(&field_text(source, "Name")).is_some();
+        let sources = sources.filter(|source| {
+            source["Description"] != LABELS_MARK || (is_running && is_misspelt(*source))
+        });
         for source in sources.map(|source| field_text(source, "Name")) {
             if is_unknown(&source) || is_unknown(&destination) {
                 let names = [&source, &destination].map(|name| match is_unknown(name) {

@@ -45,10 +45,14 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 #[test]
-fn intentions_from_labels_count_only_while_their_service_runs() {
-    for (name, expected) in [("gone", &[][..]), ("web", &["config.intentions"])] {
+fn a_label_is_reported_only_for_a_misspelt_caller_of_a_running_service() {
+    for (name, caller, expected) in [
+        ("gone", "wbe", &[][..]),
+        ("web", "wbe", &["config.intentions"]),
+        ("web", "nightly-job", &[]),
+    ] {
         let mut facts = super::well();
-        let source = json!({"Name": "wbe", "Action": "allow", "Description": weft_config::definition::LABELS_MARK});
+        let source = json!({"Name": caller, "Action": "allow", "Description": weft_config::definition::LABELS_MARK});
         entry(
             &mut facts,
             json!({"Kind": "service-defaults", "Name": "gone"}),
