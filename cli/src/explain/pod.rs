@@ -36,7 +36,7 @@ pub(super) async fn service(
             ),
         )
         .hint(format!(
-            "write NAMESPACE/NAME; for a pod, the token must read the keys below {}",
+            "write NAMESPACE/NAME, for a container as weft containers shows it; for a pod, the token must read the keys below {}",
             ClusterKeys::ALL
         ))
     };
