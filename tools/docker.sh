@@ -9,6 +9,8 @@ DOCKER_TOOLS=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 # docker_prepare gives this mount namespace a /run and a /var/lib of its own, so that Docker has its usual paths.
 docker_prepare() {
   ip link set lo up
+  # An earlier `ip netns` leaves this mount. Docker finds it even below the new /run, and refuses it while it is private.
+  ! mountpoint -q /run/netns || mount --make-shared /run/netns
   mount -t tmpfs none /run
   mount -t tmpfs none /var/lib
   # As under systemd: the namespaces of new containers appear in the helper's container.
