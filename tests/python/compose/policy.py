@@ -6,6 +6,9 @@ from .project import transport
 
 def accepted_results(containers, call, plain):
     """The results that are right with labels, for a call that has the result `plain` without them."""
+    if plain == "Temporary failure in name resolution" and ".consul " in call and containers[call.split()[0]].in_mesh:
+        # An internal network has no upstream resolver, but the agent answers for its domain.
+        return ["Name or service not known"]
     if not isinstance(call, ProbeCall) or call.kind == "ping" or plain in (SEPARATED, "no answer"):
         return [plain]
     target = containers.get(call.target)
