@@ -12,6 +12,8 @@ from .stub import OUTSIDE_ADDRESS
 FILE = HERE / "scenarios.yml"
 # Longer than the minute for which the agent may go on with what it last knew from Docker.
 AFTER_RESTART_SECONDS = 70
+# The gate outlives the helper for this long, so that no container starts open while Docker or weft restarts.
+GATE_LEASE_SECONDS = 30
 
 
 @contextlib.contextmanager
@@ -159,11 +161,14 @@ def removal_by_down(host, report):
     with running(host, "db", "web", "plain") as project:
         check_calls(host, report, project, "before the removal")
         run(*WEFT_COMPOSE, "down", "--volumes")
+        lease_end = time.monotonic() + GATE_LEASE_SECONDS
         project.compose("down")
         with ComposeProject(FILE, name="later") as later:
             # More containers than before, so that old and new addresses are in use.
             later.start("--scale=plain=4", "plain", "published")
             later.wait_ready(host)
+            time.sleep(max(0, lease_end - time.monotonic()))
+            report.check("the gate's leases have ended", "expires" in run("nft", "list", "table", "bridge", "weft_gate", check=False), False)
             names = [f"later-plain-{number}" for number in range(1, 5)]
             report.check("a later project calls its containers", [call(later, "published", name) for name in names], names)
             report.check("its published port is open", call(later, "host", "127.0.0.1", 8080), "later-published-1")
