@@ -167,8 +167,9 @@ install_for() {
       need_deb python3:python3 openssl:openssl dig:bind9-dnsutils pebble:pebble "$FAKETIME"
       need_namespaces ;;
     upgrade)
-      need_deb python3:python3
-      need_namespaces
+      need_deb /usr/bin/python3:python3
+      need_docker
+      tools/setup-docker.sh >/dev/null
       tools/build-release.sh $LAST_RELEASE ;;
     oldest)
       need_deb python3:python3
@@ -428,6 +429,7 @@ long_test() {
 
 stage_upgrade() {
   long_test mixed_versions "$(tools/build-release.sh $LAST_RELEASE)"
+  current_docker_test compose.upgrade "$INSTALLED" "$(tools/build-release.sh $LAST_RELEASE)" $LAST_RELEASE
 }
 
 stage_oldest() {
