@@ -105,7 +105,9 @@ class Journey:
     def machine(self):
         cluster = self.cluster
         printed = cluster.weft("join-token", "create", "-node=vm", "-service=ledger")
-        (cluster.folder / "vm.token").write_text(next(word for word in printed.split() if word.startswith("weft-join")))
+        # kubectl relays both outputs separately, so the token can arrive in the middle of a line of the note.
+        assert "weft-join" in printed, printed
+        (cluster.folder / "vm.token").write_text(printed[printed.index("weft-join") :].split()[0])
         cluster.start_machine()
         run = f"{cluster.program} run -service ledger -port 8000 -timeout 5m -upstream db:5000 -- /usr/bin/python3 {APPLICATION} serve 127.0.0.1"
         cluster.on("vm", "bash", "-c", f"setsid {run} >{cluster.folder}/ledger.log 2>&1 </dev/null &")
