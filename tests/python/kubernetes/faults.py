@@ -22,7 +22,7 @@ class Faults(Journey):
         cluster, db = self.cluster, self.cluster.address("db")
         cluster.python("db", "open('/tmp/unready', 'w')")
         self.report.check("a pod that is not ready leaves DNS", last_result(lambda: cluster.dig("db.service.consul"), []), [])
-        self.soon("its Service has no instance", lambda: cluster.get("web", "db/"), CLOSED)
+        self.soon("its Service has no instance", lambda: cluster.get("web", "db/"), REJECTED)
         self.now("its address still leads to it", cluster.get("web", f"{db}:8000/"), "db-")
         cluster.python("db", "import os; os.remove('/tmp/unready')")
         self.soon("it returns", lambda: cluster.get("web", "db/"), "db-")
