@@ -77,10 +77,13 @@ fn a_service_registered_at_an_agent_is_found_everywhere() {
 #[test]
 fn a_client_agent_reports_its_role_and_serves_every_command() {
     let w = three_and_one();
-    let about = w.at(11).get("/v1/agent/self").unwrap().ok().json();
+    // An agent is ready with its first server, and learns of the others by gossip.
+    let about = w.until("the agent to know all three servers", || {
+        let about = w.at(11).try_json("/v1/agent/self")?;
+        (about["Stats"]["consul"]["known_servers"] == "3").then_some(about)
+    });
     assert_eq!(about["Config"]["Server"], false);
     assert_eq!(about["Stats"]["consul"]["server"], "false");
-    assert_eq!(about["Stats"]["consul"]["known_servers"], "3");
     assert!(about["Stats"]["raft"].is_null(), "{}", about["Stats"]);
     assert_eq!(about["Member"]["Tags"]["role"], "node");
     let say = |arguments: &[&str]| {
