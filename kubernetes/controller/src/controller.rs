@@ -5,9 +5,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use http::Method;
 use kube::runtime::watcher;
-use serde_json::json;
 use tokio::sync::watch;
 use weft_proto::clock::{Clock, SystemClock};
 
@@ -24,19 +22,17 @@ use crate::options::ControllerOptions;
 use crate::plan::ClusterPlan;
 use crate::plan::gateway_api::{GATEWAY_GROUP, GATEWAY_KINDS};
 use crate::plan::resources::KINDS;
-use crate::service_mirror;
 use crate::weft_api::WeftApi;
+use crate::{nodes, service_mirror};
 
 /// Interval at which weft is read again, to undo what others have changed.
-const READ_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const READ_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Changes that arrive together lead to one plan.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Selects the EndpointSlices that Kubernetes does not derive from a selector.
 const NOT_OF_SELECTORS: &str =
     "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
-/// The label by which a DaemonSet selects its pods.
-const NAME_LABEL: &str = "app.kubernetes.io/name";
 
 pub(crate) struct ClusterController {
     pub(crate) options: ControllerOptions,
@@ -46,14 +42,14 @@ pub(crate) struct ClusterController {
     /// The cluster's DNS server.
     pub(crate) resolver: Option<Ipv4Addr>,
     pub(crate) services: WatchedKind<WatchedService>,
-    namespaces: WatchedKind<NamedObject>,
-    nodes: WatchedKind<NamedObject>,
-    pods: WatchedKind<WatchedPod>,
+    pub(crate) namespaces: WatchedKind<NamedObject>,
+    pub(crate) nodes: WatchedKind<NamedObject>,
+    pub(crate) pods: WatchedKind<WatchedPod>,
     resources: Vec<WatchedKind<CustomObject>>,
     slices: WatchedKind<WatchedSlice>,
     gateway_api: Vec<WatchedKind<CustomObject>>,
     tls_secrets: Option<WatchedKind<WatchedSecret>>,
-    changed: watch::Sender<()>,
+    pub(crate) changed: watch::Sender<()>,
 }
 
 pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
@@ -151,7 +147,7 @@ impl ClusterController {
             self.follow(clock, planned),
             StatusReporter::new(&self.kube, clock).follow(plans.clone()),
             gateway_pods::follow(self, plans),
-            self.release_draining_proxies(),
+            nodes::follow(self),
             service_mirror::follow(self)
         );
     }
@@ -233,35 +229,6 @@ impl ClusterController {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
             }
-        }
-    }
-
-    /// A proxy's pod ends with its last connection. Its DaemonSet must neither wait for that, nor hold back its successor.
-    async fn release_draining_proxies(&self) {
-        let mut changes = self.changed.subscribe();
-        loop {
-            for pod in self.pods.list().unwrap_or_default() {
-                let pod = &pod.metadata;
-                if pod.namespace == self.options.namespace
-                    && pod.deletion_timestamp.is_some()
-                    && pod
-                        .labels
-                        .get(NAME_LABEL)
-                        .is_some_and(|name| name == "weft-proxy")
-                {
-                    let (path, patch) = (
-                        format!("{}/{}", self.kube.own("api/v1", "pods"), pod.name),
-                        json!({"metadata": {"labels": {NAME_LABEL: "weft-proxy-draining"}}}),
-                    );
-                    if let Err(error) = self.kube.call(Method::PATCH, &path, &patch).await {
-                        tracing::warn!(
-                            error = format!("{error:#}"),
-                            "cannot release a draining proxy"
-                        );
-                    }
-                }
-            }
-            let _ = tokio::time::timeout(READ_INTERVAL, changes.changed()).await;
         }
     }
 }

@@ -12,6 +12,7 @@ mod keys;
 mod kube_api;
 mod lease;
 mod login;
+mod nodes;
 mod objects;
 mod options;
 mod plan;
