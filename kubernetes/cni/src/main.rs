@@ -4,16 +4,20 @@
 //! Source: CNI specification 1.1.
 #![forbid(unsafe_code)]
 
+mod network_config;
+
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use weft_pod_records::node_files::{
     AGENT_SOCKET, MAY_START, MESH_NAMESPACES, PodSandbox, RUN_DIR, SANDBOXES, STATE_DIR,
 };
+
+use crate::network_config::NetworkConfig;
 
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 /// The error code on which the runtime tries again.
@@ -26,7 +30,7 @@ const CONNECT_PAUSES: (u32, Duration) = (100, Duration::from_millis(100));
 
 /// One call of the plugin.
 struct PluginCall {
-    config: Value,
+    config: NetworkConfig,
     /// `CNI_ARGS`.
     arguments: String,
     sandbox: String,
@@ -50,7 +54,7 @@ fn main() -> ExitCode {
         run_dir: RUN_DIR.into(),
         state_dir: STATE_DIR.into(),
     };
-    let version = &call.config["cniVersion"];
+    let version = &call.config.cni_version;
     match command.as_str() {
         "VERSION" => println!(
             "{}",
@@ -60,7 +64,8 @@ fn main() -> ExitCode {
             Ok(()) => println!(
                 "{}",
                 call.config
-                    .get("prevResult")
+                    .prev_result
+                    .as_ref()
                     .unwrap_or(&json!({"cniVersion": version}))
             ),
             Err(why) => {
@@ -99,10 +104,10 @@ impl PluginCall {
     fn add(&self) -> Result<(), String> {
         let namespace = self.argument("K8S_POD_NAMESPACE");
         let noted = self.note_sandbox();
-        if self.config["excludedNamespaces"]
-            .as_array()
-            .into_iter()
-            .flatten()
+        if self
+            .config
+            .excluded_namespaces
+            .iter()
             .any(|excluded| excluded == namespace)
         {
             return Ok(());
@@ -136,12 +141,7 @@ impl PluginCall {
         let file = self
             .sandbox_file()
             .ok_or_else(|| io::Error::other("the container runtime does not pass K8S_POD_UID"))?;
-        let addresses = self.config["prevResult"]["ips"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let mut addresses =
-            addresses.filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok());
+        let addresses = self.config.addresses();
         let sandbox = PodSandbox {
             id: self.sandbox.clone(),
             // Runtimes name it by the link /var/run.
@@ -149,7 +149,8 @@ impl PluginCall {
                 .namespace
                 .strip_prefix("/var")
                 .map_or_else(|_| self.namespace.clone(), |rest| Path::new("/").join(rest)),
-            address: addresses.find(std::net::IpAddr::is_ipv4),
+            address: addresses.iter().copied().find(std::net::IpAddr::is_ipv4),
+            addresses,
         };
         std::fs::create_dir_all(self.run_dir.join(SANDBOXES))?;
         weft_base::durable_file::write_unsynced(&file, &serde_json::to_vec(&sandbox)?)
@@ -198,7 +199,7 @@ mod tests {
     fn call(dir: &Path, namespace: &str, sandbox: &str) -> PluginCall {
         std::fs::write(dir.join(MESH_NAMESPACES), "shop\n").unwrap();
         PluginCall {
-            config: json!({"excludedNamespaces": ["weft"], "prevResult": {"ips": [{"address": "fd00::7/64"}, {"address": "10.244.1.7/24"}]}}),
+            config: serde_json::from_value(json!({"excludedNamespaces": ["weft"], "prevResult": {"ips": [{"address": "fd00::7/64"}, {"address": "10.244.1.7/24"}]}})).unwrap(),
             arguments: format!("IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_UID=u-1"),
             sandbox: sandbox.to_owned(),
             namespace: "/var/run/netns/cni-1".into(),
@@ -252,7 +253,8 @@ mod tests {
             PodSandbox {
                 id: "b".to_owned(),
                 namespace: "/run/netns/cni-1".into(),
-                address: Some([10, 244, 1, 7].into())
+                address: Some([10, 244, 1, 7].into()),
+                addresses: vec!["fd00::7".parse().unwrap(), [10, 244, 1, 7].into()],
             }
         );
         second.delete();

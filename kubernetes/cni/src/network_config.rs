@@ -1,0 +1,39 @@
+//! What the container runtime writes to the plugin's standard input.
+
+use std::net::IpAddr;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct NetworkConfig {
+    pub(crate) cni_version: String,
+    /// Their pods never wait for the agent.
+    pub(crate) excluded_namespaces: Vec<String>,
+    /// The result of the earlier plugins, which must be passed on with all its fields.
+    pub(crate) prev_result: Option<Value>,
+}
+
+#[derive(Deserialize)]
+struct EarlierResult {
+    ips: Vec<AssignedAddress>,
+}
+
+#[derive(Deserialize)]
+struct AssignedAddress {
+    /// With the length of its prefix.
+    address: String,
+}
+
+impl NetworkConfig {
+    /// The addresses that the earlier plugins have given to the pod.
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
+        self.prev_result
+            .iter()
+            .flat_map(EarlierResult::deserialize)
+            .flat_map(|result| result.ips)
+            .filter_map(|ip| ip.address.split('/').next()?.parse().ok())
+            .collect()
+    }
+}
