@@ -330,7 +330,7 @@ mod tests {
         let services = ["account", "web"].map(|name| PodService {
             id: format!("pod-{name}"),
             name: name.to_owned(),
-            ports: Vec::new(),
+            ..PodService::default()
         });
         let mut ids = |refusal: Option<&str>| {
             let mesh = MeshPod {

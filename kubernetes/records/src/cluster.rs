@@ -21,7 +21,7 @@ impl ClusterKeys<'_> {
         format!("{}{}/", Self::ALL, self.0)
     }
 
-    /// Prefix of [`Self::settings`] and [`Self::addresses`].
+    /// Prefix of [`Self::settings`], [`Self::addresses`] and [`Self::routing`].
     #[must_use]
     pub fn shared(self) -> String {
         format!("{}shared/", self.all())
@@ -37,6 +37,12 @@ impl ClusterKeys<'_> {
     #[must_use]
     pub fn addresses(self, part: &str) -> String {
         format!("{}addresses/{part}", self.shared())
+    }
+
+    /// Has a part of the [`crate::routing::ClusterRouting`].
+    #[must_use]
+    pub fn routing(self, part: &str) -> String {
+        format!("{}routing/{part}", self.shared())
     }
 
     /// Prefix of the [`crate::PodRecord`]s of a node, which follow by their uid.
@@ -57,7 +63,7 @@ pub struct ClusterSettings {
     pub api_addresses: Vec<IpAddr>,
 }
 
-/// The addresses of the Services and pods in the mesh. A call to a port that is not listed is refused.
+/// The addresses of the Services and pods in the mesh. [`crate::routing`] has the other ports and addresses.
 pub type ClusterAddresses = BTreeMap<IpAddr, Vec<AddressPort>>;
 
 /// Where a call to a port leads.

@@ -8,9 +8,12 @@
 mod cluster;
 pub mod node_files;
 mod pod;
+pub mod routing;
 
 pub use cluster::{AddressPort, ClusterAddresses, ClusterKeys, ClusterSettings};
-pub use pod::{CaptureExceptions, LoopbackUpstream, MeshPod, PodPort, PodRecord, PodService};
+pub use pod::{
+    CaptureExceptions, LoopbackUpstream, MeshPod, PodPort, PodRecord, PodService, PortProtocol,
+};
 
 /// Port in a pod to which the connections of its callers are redirected.
 pub const CALLERS_PORT: u16 = 15_006;
@@ -28,4 +31,8 @@ pub fn agent_node(node: &str, has_meta: impl FnOnce(&str) -> bool) -> &str {
     node.strip_suffix(POD_NODE_SUFFIX)
         .filter(|_| has_meta(CLUSTER_META))
         .unwrap_or(node)
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -77,6 +77,11 @@ pub struct MeshPod {
 }
 
 impl MeshPod {
+    /// The names whose intentions decide about a call to this port at the pod's own address.
+    pub fn names_at(&self, port: u16) -> impl Iterator<Item = &PodService> {
+        self.services.iter().filter(move |name| name.guards(port))
+    }
+
     /// What an agent without namespaces may do for the pod. It must not call under another name than its first.
     fn in_default_only(&self) -> Self {
         let is_in_default = |key: &str| !key.contains('/');
@@ -116,6 +121,26 @@ pub struct PodService {
     pub name: String,
     /// The first is the default port.
     pub ports: Vec<PodPort>,
+    /// `Some`: at the pod's address, the name also guards every port but these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub all_ports_except: Option<Vec<u16>>,
+}
+
+impl PodService {
+    #[must_use]
+    pub fn port(&self, number: u16) -> Option<&PodPort> {
+        self.ports.iter().find(|own| own.port == number)
+    }
+
+    /// Whether an intention for this name applies to a port at the pod's address.
+    #[must_use]
+    pub fn guards(&self, port: u16) -> bool {
+        self.port(port).is_some()
+            || self
+                .all_ports_except
+                .as_ref()
+                .is_some_and(|others| !others.contains(&port))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +148,40 @@ pub struct PodService {
 pub struct PodPort {
     pub name: String,
     pub port: u16,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub protocol: PortProtocol,
+}
+
+/// The protocol of a port while that of its service is an HTTP protocol. All ports of a TCP service are TCP.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PortProtocol {
+    #[default]
+    OfService,
+    Tcp,
+    Http1,
+    Http2,
+}
+
+impl PortProtocol {
+    /// Whether the port expects HTTP/2; `None`: it is carried as TCP.
+    #[must_use]
+    pub const fn uses_http2(self, of_service: bool) -> Option<bool> {
+        match self {
+            Self::OfService => Some(of_service),
+            Self::Tcp => None,
+            Self::Http1 => Some(false),
+            Self::Http2 => Some(true),
+        }
+    }
+
+    /// The tag of the address at which a pod's proxy accepts calls to a named port, in the catalog.
+    #[must_use]
+    pub fn address_tag(self, port: &str) -> String {
+        match self {
+            Self::Tcp => format!("weft-tcp-port-{port}"),
+            _ => format!("weft-port-{port}"),
+        }
+    }
 }
 
 /// Connections that do not go through the proxy.

@@ -244,7 +244,7 @@ impl ClusterPlanner<'_> {
         let new = |name: String| PodService {
             id: format!("{}-{}", pod.metadata.name, ServiceName::parse(&name).name()),
             name,
-            ports: Vec::new(),
+            ..PodService::default()
         };
         let mut called = chosen
             .iter()
@@ -432,7 +432,11 @@ fn add_port(service: &mut PodService, port: Option<u16>, name: String) {
         } else {
             name
         };
-        service.ports.push(PodPort { name, port });
+        service.ports.push(PodPort {
+            name,
+            port,
+            ..PodPort::default()
+        });
     }
 }
 

@@ -87,7 +87,7 @@ impl ClusterPlanner<'_> {
             services: vec![PodService {
                 id,
                 name,
-                ports: Vec::new(),
+                ..PodService::default()
             }],
             ..MeshPod::default()
         })
