@@ -15,8 +15,8 @@ use crate::kube_api::{KubeApi, WatchedKind};
 use crate::lease::ControllerLease;
 use crate::login::AgentLogins;
 use crate::objects::{
-    CONSUL_GROUP, ClusterObjects, CustomObject, NamedObject, WatchedPod, WatchedSecret,
-    WatchedService, WatchedSlice,
+    CONSUL_GROUP, ClusterObjects, CustomObject, NamedObject, WatchedNode, WatchedPod,
+    WatchedSecret, WatchedService, WatchedSlice,
 };
 use crate::options::ControllerOptions;
 use crate::plan::ClusterPlan;
@@ -43,7 +43,7 @@ pub(crate) struct ClusterController {
     pub(crate) resolver: Option<Ipv4Addr>,
     pub(crate) services: WatchedKind<WatchedService>,
     pub(crate) namespaces: WatchedKind<NamedObject>,
-    pub(crate) nodes: WatchedKind<NamedObject>,
+    pub(crate) nodes: WatchedKind<WatchedNode>,
     pub(crate) pods: WatchedKind<WatchedPod>,
     resources: Vec<WatchedKind<CustomObject>>,
     slices: WatchedKind<WatchedSlice>,

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use http::{Method, Request, header};
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Secret;
+use kube::Resource;
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::runtime::watcher::{self, Event};
 use parking_lot::Mutex;
@@ -27,19 +28,46 @@ const MISSING_KIND_PAUSE: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
 pub(crate) struct KubeApi {
-    client: kube::Client,
+    /// Its requests have a timeout, so it cannot watch.
+    pub(crate) client: kube::Client,
+    watch_client: kube::Client,
     /// weft's own namespace.
     pub(crate) namespace: String,
 }
 
 impl KubeApi {
     pub(crate) async fn connect(namespace: &str) -> anyhow::Result<Self> {
-        Ok(Self {
-            client: kube::Client::try_default()
-                .await
-                .context("no access to the Kubernetes API")?,
+        let client = kube::Client::try_default()
+            .await
+            .context("no access to the Kubernetes API")?;
+        Ok(Self::new(client, namespace))
+    }
+
+    pub(crate) fn new(client: kube::Client, namespace: &str) -> Self {
+        let watch_client = client.clone();
+        let with_timeout = tower::service_fn(move |request| {
+            let client = client.clone();
+            async move {
+                let exchange = async {
+                    let (head, body) = client.send(request).await?.into_parts();
+                    let body = kube::client::Body::from(body.collect_bytes().await?);
+                    Ok::<_, tower::BoxError>(http::Response::from_parts(head, body))
+                };
+                tokio::time::timeout(REQUEST_TIMEOUT, exchange).await?
+            }
+        });
+        Self {
+            client: kube::Client::new(with_timeout, namespace),
+            watch_client,
             namespace: namespace.to_owned(),
-        })
+        }
+    }
+
+    /// The objects of a kind in weft's namespace.
+    pub(crate) fn own_api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(
+        &self,
+    ) -> Api<K> {
+        Api::default_namespaced(self.client.clone())
     }
 
     /// Path of a kind in weft's namespace. `group`: such as `api/v1`.
@@ -84,22 +112,16 @@ impl KubeApi {
 
     /// The data of a Secret in weft's namespace.
     pub(crate) async fn secret(&self, name: &str) -> anyhow::Result<Option<TextMap>> {
-        let Some(secret) = self
-            .get(&format!("{}/{name}", self.own("api/v1", "secrets")))
-            .await?
-        else {
+        let context = || format!("cannot read the Secret {name}");
+        let secret = self.own_api::<Secret>().get_opt(name).await;
+        let Some(secret) = secret.with_context(context)? else {
             return Ok(None);
         };
-        let data = secret["data"].as_object().into_iter().flatten();
-        let data = data.map(|(key, value)| {
-            Ok((
-                key.clone(),
-                String::from_utf8(STANDARD.decode(value.as_str().unwrap_or_default())?)?,
-            ))
-        });
-        data.collect::<anyhow::Result<_>>()
-            .map(Some)
-            .with_context(|| format!("the Secret {name}"))
+        let mut data = TextMap::new();
+        for (key, value) in secret.data.unwrap_or_default() {
+            data.insert(key, String::from_utf8(value.0).with_context(context)?);
+        }
+        Ok(Some(data))
     }
 
     /// Follows all objects of a kind, and reports each change to `changed`. `api_version`: such as `v1` or `apps/v1`.
@@ -153,11 +175,19 @@ impl KubeApi {
             plural: plural(kind),
         };
         tokio::spawn(follow(
-            self.client.clone(),
+            self.watch_client.clone(),
             (resource, selection),
             Box::new(note),
         ));
         objects
+    }
+}
+
+/// Turns the error that an object exists already into `None`.
+pub(crate) fn unless_exists<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
+    match result {
+        Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(None),
+        result => result.map(Some),
     }
 }
 

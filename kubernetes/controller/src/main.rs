@@ -7,6 +7,7 @@
 mod apply;
 mod cni_config;
 mod controller;
+mod events;
 mod join;
 mod keys;
 mod kube_api;

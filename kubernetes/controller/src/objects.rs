@@ -3,20 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::Deserialize;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-
-use crate::weft_api::{items, text};
 
 pub(crate) type TextMap = BTreeMap<String, String>;
 
-/// Declares a struct whose fields may all be missing.
+/// Declares a struct in which any field may be missing or `null`. Names are in Kubernetes' camelCase, unless another case is given first.
 macro_rules! fields {
-    ($name:ident { $($(#[$attribute:meta])* $field:ident: $kind:ty),* $(,)? }) => {
-        #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-        #[serde(default, rename_all = "camelCase")]
-        pub(crate) struct $name { $($(#[$attribute])* pub(crate) $field: $kind),* }
+    ($name:ident $fields:tt) => { $crate::objects::fields!("camelCase" $name $fields); };
+    ($case:literal $name:ident { $($(#[$attribute:meta])* $field:ident: $kind:ty),* $(,)? }) => {
+        #[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
+        #[serde(default, rename_all = $case)]
+        pub(crate) struct $name {
+            $(#[serde(deserialize_with = "crate::objects::null_as_default")] $(#[$attribute])* pub(crate) $field: $kind),*
+        }
     };
+}
+pub(crate) use fields;
+
+/// Go writes an empty list or map as `null`.
+pub(crate) fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    input: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(input)?.unwrap_or_default())
 }
 
 fields!(ObjectMetadata { name: String, namespace: String, uid: String, generation: u64, labels: TextMap, annotations: TextMap, creation_timestamp: String, deletion_timestamp: Option<String> });
@@ -37,7 +47,16 @@ impl ObjectMetadata {
 
 pub(crate) const CONSUL_GROUP: &str = "consul.hashicorp.com";
 
-// A namespace or a node.
+fields!(WatchedNode {
+    metadata: ObjectMetadata,
+    status: WatchedNodeStatus
+});
+fields!(WatchedNodeStatus { addresses: Vec<WatchedNodeAddress>, conditions: Vec<StatusCondition> });
+fields!(WatchedNodeAddress {
+    r#type: String,
+    address: String
+});
+// An object of which only the metadata is used.
 fields!(NamedObject {
     metadata: ObjectMetadata
 });
@@ -67,7 +86,7 @@ fields!(LifecycleHooks {
     pre_stop: ProbeAction
 });
 fields!(ProbeAction { http_get: Option<ProbeTarget>, tcp_socket: Option<ProbeTarget>, grpc: Option<ProbeTarget> });
-fields!(ProbeTarget { port: Value });
+fields!(ProbeTarget { port: IntOrString });
 fields!(WatchedPodStatus { phase: String, #[serde(rename = "hostIP")] host_ip: String, #[serde(rename = "podIPs")] pod_ips: Vec<ListedAddress>, conditions: Vec<StatusCondition> });
 fields!(ListedAddress {
     ip: String,
@@ -93,16 +112,16 @@ impl WatchedPod {
     }
 
     /// A port that is given by its number or its name.
-    pub(crate) fn port(&self, port: &Value) -> Option<u16> {
+    pub(crate) fn port(&self, port: &IntOrString) -> Option<u16> {
         match port {
-            Value::String(name) => name.parse().ok().or_else(|| {
+            IntOrString::String(name) => name.parse().ok().or_else(|| {
                 Some(
                     self.tcp_ports()
                         .find(|port| port.name == *name)?
                         .container_port,
                 )
             }),
-            number => number.as_u64()?.try_into().ok(),
+            IntOrString::Int(number) => u16::try_from(*number).ok().filter(|number| *number != 0),
         }
     }
 
@@ -125,7 +144,7 @@ fields!(OfferedPort {
     protocol: String,
     app_protocol: String,
     port: u16,
-    target_port: Value,
+    target_port: IntOrString,
     node_port: u16
 });
 fields!(WatchedServiceStatus {
@@ -166,16 +185,11 @@ impl WatchedService {
             .filter(is_own)
         {
             let spec = &mut Arc::make_mut(&mut service).spec;
-            spec.listed_addresses.extend(
-                items(&slice.endpoints)
-                    .flat_map(|one| items(&one["addresses"]))
-                    .map(|address| text(address).to_owned()),
-            );
+            let addresses = slice.endpoints.iter().flat_map(|one| &one.addresses);
+            spec.listed_addresses.extend(addresses.cloned());
             for port in &mut spec.ports {
-                if let Some(listed) =
-                    items(&slice.ports).find(|listed| text(&listed["name"]) == port.name)
-                {
-                    port.target_port = listed["port"].clone();
+                if let Some(listed) = slice.ports.iter().find(|listed| listed.name == port.name) {
+                    port.target_port = IntOrString::Int(listed.port);
                 }
             }
         }
@@ -193,8 +207,13 @@ impl WatchedService {
 
 fields!(WatchedSlice {
     metadata: ObjectMetadata,
-    endpoints: Value,
-    ports: Value
+    endpoints: Vec<SliceEndpoint>,
+    ports: Vec<SlicePort>
+});
+fields!(SliceEndpoint { addresses: Vec<String> });
+fields!(SlicePort {
+    name: String,
+    port: i32
 });
 fields!(WatchedSecret {
     metadata: ObjectMetadata,
@@ -209,7 +228,7 @@ fn is_tcp(protocol: &str) -> bool {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterObjects {
     pub(crate) namespaces: Vec<Arc<NamedObject>>,
-    pub(crate) nodes: Vec<Arc<NamedObject>>,
+    pub(crate) nodes: Vec<Arc<WatchedNode>>,
     pub(crate) pods: Vec<Arc<WatchedPod>>,
     pub(crate) services: Vec<Arc<WatchedService>>,
     pub(crate) resources: Vec<Arc<CustomObject>>,

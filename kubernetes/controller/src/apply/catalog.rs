@@ -72,10 +72,14 @@ impl StoredCatalog {
         let mut writes = Vec::new();
         for (key, instance) in &plan.instances {
             let content = (
-                content_hash(&format!("{} {}", instance.node_address, instance.service)),
+                content_hash(&format!(
+                    "{} {}",
+                    instance.node_address,
+                    serde_json::to_string(&instance.service)?
+                )),
                 instance.illness.unwrap_or(PASSING).to_owned(),
             );
-            let namespace = text(&instance.service["Namespace"]).to_owned();
+            let namespace = instance.service.namespace.clone();
             if self.other_nodes.contains(&key.0.to_lowercase()) {
                 self.instances.insert(
                     key.clone(),
@@ -116,7 +120,9 @@ impl StoredCatalog {
         );
         let gone = self
             .instances
-            .extract_if(.., |key, _| !plan.instances.contains_key(key))
+            .extract_if(.., |key, _| {
+                !plan.instances.contains_key(key) && !plan.kept_instances.contains(key)
+            })
             .filter(|((node, _), _)| self.nodes.contains(node));
         let removals = gone
             .map(|((node, id), StoredInstance { namespace, .. })| {
@@ -135,6 +141,7 @@ impl StoredCatalog {
         let used: BTreeSet<_> = plan
             .instances
             .keys()
+            .chain(&plan.kept_instances)
             .map(|(node, _)| node.clone())
             .collect();
         for node in self
@@ -210,12 +217,12 @@ fn registration(
     instance: &PlannedInstance,
     (hash, output): &(String, String),
 ) -> Value {
-    let (mut service, id) = (instance.service.clone(), text(&instance.service["ID"]));
-    if !service["Meta"].is_object() {
-        service["Meta"] = json!({});
-    }
-    (service["Meta"][HASH_META], service["Meta"]["managed-by"]) =
-        (json!(hash), json!("weft-controller"));
+    let id = &instance.service.id;
+    let mut service = instance.service.clone();
+    service.meta.insert(HASH_META.to_owned(), hash.clone());
+    service
+        .meta
+        .insert("managed-by".to_owned(), "weft-controller".to_owned());
     let status = if instance.illness.is_some() {
         "critical"
     } else {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
+use weft_catalog::config_entry::form::same_name;
+use weft_catalog::config_entry::{ConfigEntryError, ParsedConfigEntry};
 use weft_outbound::escape;
 use weft_proto::service_name::{ServiceName, key_in};
 
@@ -130,10 +132,7 @@ async fn write(
     wanted: Option<(&WantedEntry, &str)>,
 ) -> anyhow::Result<Result<(), ServerRefusal>> {
     // The key in the path names the namespace. As a parameter, `*` would ask for a list.
-    let (path, parsed) = (
-        format!("/v1/config/{kind}/{}", escape(name)),
-        ServiceName::parse(name),
-    );
+    let path = format!("/v1/config/{kind}/{}", escape(name));
     let stored = match weft.offer(Method::GET, &path, &Value::Null).await? {
         Ok(stored) => stored,
         Err(refusal) => return Ok(Err(refusal)),
@@ -148,18 +147,21 @@ async fn write(
             weft.offer(Method::DELETE, &format!("{path}?cas={index}"), &Value::Null)
                 .await?
         }
-        Some((planned, _)) if !(stored.is_null() || is_ours || planned.takes_over) => {
+        Some((planned, _))
+            if !(stored.is_null()
+                || is_ours
+                || planned.takes_over
+                || has_lost_mark(&stored, name, planned)) =>
+        {
             return Ok(Err(ServerRefusal(format!(
                 "{kind}/{name} was written by other means; the annotation consul.hashicorp.com/migrate-entry: \"true\" replaces it"
             ))));
         }
         Some((planned, hash)) => {
-            let (mut entry, origin) = (planned.entry.clone(), &planned.origin);
-            if !parsed.is_in_default() {
-                (entry["Namespace"], entry["Name"]) =
-                    (json!(parsed.namespace()), json!(parsed.name()));
-            }
-            entry["Meta"] = json!({CLUSTER_META: cluster, HASH_META: hash, "external-source": "kubernetes", "weft-resource": format!("{} {}/{}", origin.kind, origin.namespace, origin.name)});
+            let entry = match marked(name, planned, cluster, hash) {
+                Ok(entry) => entry,
+                Err(error) => return Ok(Err(ServerRefusal(error.to_string()))),
+            };
             weft.offer(Method::PUT, &format!("/v1/config?cas={index}"), &entry)
                 .await?
         }
@@ -170,3 +172,58 @@ async fn write(
     );
     Ok(written.map(drop))
 }
+
+/// The fields of an entry, with the namespace of its `key` in a field of its own.
+fn request_fields(key: &str, wanted: &WantedEntry) -> Map<String, Value> {
+    let mut fields = wanted.entry.as_object().cloned().unwrap_or_default();
+    let name = ServiceName::parse(key);
+    if !name.is_in_default() {
+        fields.insert("Namespace".to_owned(), name.namespace().into());
+        fields.insert("Name".to_owned(), name.name().into());
+    }
+    fields
+}
+
+/// The entry with the ownership keys added to the user's metadata.
+fn marked(
+    key: &str,
+    wanted: &WantedEntry,
+    cluster: &str,
+    hash: &str,
+) -> Result<Value, ConfigEntryError> {
+    // The servers accept several spellings of `Meta` and use the last, so only one may remain.
+    let (mut only_meta, mut fields): (Map<_, _>, Map<_, _>) = request_fields(key, wanted)
+        .into_iter()
+        .partition(|(name, _)| same_name(name, "Meta"));
+    // Their parser reads the metadata of all kinds alike, and `mesh` needs no other field.
+    only_meta.insert("Kind".to_owned(), "mesh".into());
+    let (_, _, body) = ParsedConfigEntry::decode("", &only_meta.into())?;
+    let mut meta = body.meta().clone();
+    let origin = &wanted.origin;
+    let resource = format!("{} {}/{}", origin.kind, origin.namespace, origin.name);
+    let marks = [
+        (CLUSTER_META, cluster),
+        (HASH_META, hash),
+        ("external-source", "kubernetes"),
+        ("weft-resource", &resource),
+    ];
+    meta.extend(marks.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    fields.insert("Meta".to_owned(), meta.into_iter().collect());
+    Ok(fields.into())
+}
+
+/// Whether an earlier controller wrote `stored` for this resource. It let `spec.meta` replace the ownership keys, so the evidence is
+/// that the resource has this field, and the entry has exactly its content.
+fn has_lost_mark(stored: &Value, key: &str, wanted: &WantedEntry) -> bool {
+    let fields = request_fields(key, wanted);
+    if fields.keys().any(|name| same_name(name, "Meta"))
+        && let Ok(wanted) = ParsedConfigEntry::parse(&fields.into())
+        && let Ok(stored) = ParsedConfigEntry::parse(stored)
+    {
+        return stored.body == wanted.body && !stored.body.meta().contains_key(CLUSTER_META);
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests;

@@ -10,8 +10,7 @@ use tokio::sync::watch;
 use weft_proto::clock::Clock;
 
 use crate::kube_api::{KubeApi, plural};
-use crate::objects::CONSUL_GROUP;
-use crate::plan::{ClusterPlan, ObjectWarning, content_hash};
+use crate::plan::{ClusterPlan, ObjectWarning};
 
 /// The watch needs a moment to show a status that was written.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -43,24 +42,9 @@ impl<'a> StatusReporter<'a> {
                 .to_string();
             self.reported.retain(|warning| warnings.contains(warning));
             for warning in &warnings - &self.reported {
-                if self
-                    .send(
-                        Method::POST,
-                        &format!("/api/v1/namespaces/{}/events", warning.object.namespace),
-                        &event(&warning, &now),
-                    )
-                    .await
-                {
-                    tracing::warn!(
-                        object = format!(
-                            "{} {}/{}",
-                            warning.object.kind, warning.object.namespace, warning.object.name
-                        ),
-                        reason = warning.reason,
-                        "{}",
-                        warning.message
-                    );
-                    self.reported.insert(warning);
+                match crate::events::emit(self.kube, &warning, self.clock.wall()).await {
+                    Ok(()) => _ = self.reported.insert(warning),
+                    Err(error) => tracing::warn!(%error, "cannot create an Event"),
                 }
             }
             for (resource, status) in resources.values() {
@@ -92,19 +76,6 @@ impl<'a> StatusReporter<'a> {
             })
             .is_ok()
     }
-}
-
-/// Its name is the same for the next controller, which therefore does not repeat it.
-fn event(warning: &ObjectWarning, now: &str) -> Value {
-    let mut object = json!(warning.object);
-    object["apiVersion"] = match warning.object.is_resource() {
-        true => format!("{CONSUL_GROUP}/v1alpha1").into(),
-        false => "v1".into(),
-    };
-    json!({
-        "metadata": {"name": format!("weft.{}", content_hash(&format!("{warning:?}")))}, "involvedObject": object, "type": "Warning", "reason": warning.reason,
-        "message": warning.message, "source": {"component": "weft-controller"}, "firstTimestamp": now, "lastTimestamp": now, "count": 1,
-    })
 }
 
 /// `wanted` with the times of its conditions; `None`: it is stored already.

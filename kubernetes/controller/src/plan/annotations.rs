@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use weft_pod_records::{CaptureExceptions, LoopbackUpstream};
 use weft_proto::service_name::{ServiceName, parse_namespace};
 
@@ -113,7 +114,10 @@ pub(super) fn service_ports(pod: &WatchedPod) -> Result<Vec<u16>, ObjectProblem>
         &pod.metadata,
         "connect-service-port",
         "a port, or the name of a container's port",
-        |item| pod.port(&item.into()).filter(|port| *port != 0),
+        |item| {
+            pod.port(&IntOrString::String(item.to_owned()))
+                .filter(|port| *port != 0)
+        },
     )
 }
 

@@ -3,7 +3,9 @@
 //! Never: lets a bad object affect another one.
 
 mod annotations;
+mod entry;
 pub(crate) mod gateway_api;
+mod instance;
 mod names;
 mod pods;
 mod references;
@@ -17,15 +19,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings, PodRecord};
-use weft_proto::service_name::ServiceName;
 
 pub(crate) use weft_pod_records::CLUSTER_META;
 
+pub(crate) use self::entry::WantedEntry;
 use self::gateway_api::GatewayApi;
+pub(crate) use self::instance::{PlannedInstance, PlannedService};
 pub(crate) use self::names::{NameOwners, OutsideServices};
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
 use crate::options::ControllerOptions;
@@ -52,6 +54,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) node_names: BTreeMap<String, BTreeSet<String>>,
     /// By node, and id with its namespace.
     pub(crate) instances: BTreeMap<(String, String), PlannedInstance>,
+    /// The instances of Registrations with an invalid field. They stay as they were registered.
+    pub(crate) kept_instances: BTreeSet<(String, String)>,
     /// By kind and key.
     pub(crate) entries: BTreeMap<(String, String), WantedEntry>,
     /// By name.
@@ -65,7 +69,7 @@ pub(crate) struct ClusterPlan {
 }
 
 /// What an Event is about.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ObjectReference {
     pub(crate) kind: String,
     pub(crate) namespace: String,
@@ -99,24 +103,6 @@ pub(crate) struct ObjectWarning {
 
 /// The reason of an Event, and its message.
 pub(crate) type ObjectProblem = (&'static str, String);
-
-#[derive(Clone, Debug)]
-pub(crate) struct PlannedInstance {
-    pub(crate) origin: ObjectReference,
-    pub(crate) node_address: String,
-    /// As in a registration.
-    pub(crate) service: Value,
-    /// Why it is critical; `None`: it is passing.
-    pub(crate) illness: Option<&'static str>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct WantedEntry {
-    pub(crate) origin: ObjectReference,
-    pub(crate) entry: Value,
-    /// Whether it may replace one that was written by other means.
-    pub(crate) takes_over: bool,
-}
 
 impl ClusterPlan {
     pub(crate) fn warn(&mut self, object: &ObjectReference, (reason, message): ObjectProblem) {
@@ -255,16 +241,6 @@ pub(crate) fn plan(
     }
     plan.names = owners.namespaces;
     plan
-}
-
-/// Names an instance of the service `key` in its registration. Returns its id with the namespace.
-fn name_instance(service: &mut Value, key: &str, id: &str) -> String {
-    let name = ServiceName::parse(key);
-    (service["ID"], service["Service"]) = (json!(id), json!(name.name()));
-    if !name.is_in_default() {
-        service["Namespace"] = name.namespace().into();
-    }
-    name.sibling(id).key().into_owned()
 }
 
 pub(crate) fn content_hash(content: &impl ToString) -> String {

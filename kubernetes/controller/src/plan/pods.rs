@@ -11,10 +11,11 @@ use weft_pod_records::{
 use weft_proto::service_name::ServiceName;
 
 use super::annotations::{self, MeshMode};
+use super::instance::{PlannedServicePort, PlannedSidecar};
 use super::names::FINALIZE_HINT;
 use super::references::{DEFAULT_ACCOUNT_PREFIX, WrittenName};
 use super::services::port_name;
-use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, name_instance};
+use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, PlannedService};
 use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService};
 
 /// Far below the limit of a value, which would hold up all other pods.
@@ -383,20 +384,38 @@ impl ClusterPlanner<'_> {
             );
             meta.extend(self.owner_meta(&pod.metadata.namespace, &called.name));
             let port = called.ports.first().map_or(0, |port| port.port);
-            let mut application = json!({"Address": address, "Port": port, "Tags": annotations::tags(&pod.metadata), "Meta": meta});
-            let mut proxy = application.clone();
+            let mut application = PlannedService {
+                address: address.to_string(),
+                port,
+                tags: annotations::tags(&pod.metadata),
+                meta,
+                ..PlannedService::default()
+            };
+            let mut proxy = PlannedService {
+                kind: "connect-proxy",
+                proxy: Some(PlannedSidecar {
+                    destination_service_name: ServiceName::parse(&called.name).name().to_owned(),
+                    destination_service_id: called.id.clone(),
+                    local_service_port: port,
+                    mode: "transparent",
+                }),
+                ..application.clone()
+            };
             if called.ports.len() > 1 {
-                application["Port"] = 0.into();
-                application["Ports"] = called.ports.iter().map(|one| json!({"Name": one.name, "Port": one.port, "Default": one.port == port})).collect();
+                let ports = called.ports.iter().map(|one| PlannedServicePort {
+                    name: one.name.clone(),
+                    port: one.port,
+                    default: one.port == port,
+                });
+                application.ports = ports.collect();
+                application.port = 0;
             }
-            proxy["Kind"] = "connect-proxy".into();
-            proxy["Proxy"] = json!({"DestinationServiceName": ServiceName::parse(&called.name).name(), "DestinationServiceID": called.id, "LocalServicePort": port, "Mode": "transparent"});
             if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
-                proxy["Port"] = CALLERS_PORT.into();
+                proxy.port = CALLERS_PORT;
             }
             for (suffix, mut service) in [("", application), ("-sidecar-proxy", proxy)] {
                 let [name, id] = [&called.name, &called.id].map(|text| format!("{text}{suffix}"));
-                let id = name_instance(&mut service, &name, &id);
+                let id = service.set_name(&name, &id);
                 let instance = PlannedInstance {
                     origin: ObjectReference::new("Pod", &pod.metadata),
                     node_address: pod.status.host_ip.clone(),

@@ -4,14 +4,17 @@
 
 use std::sync::Arc;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
+use weft_catalog::config_entry::Kind;
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default, key_in, parse_namespace};
 
+use super::entry::entry_key;
+use super::instance::{PlannedService, PlannedWeights};
 use super::names::FINALIZE_HINT;
 use super::references::{WrittenName, field_text, is_field};
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, WantedEntry};
-use crate::objects::CustomObject;
-use crate::weft_api::text;
+use crate::objects::{CustomObject, TextMap, fields};
 
 /// Each with the kind of its config entry, if it becomes one.
 pub(crate) const KINDS: [(&str, &str); 14] = [
@@ -30,6 +33,26 @@ pub(crate) const KINDS: [(&str, &str); 14] = [
     ("PeeringDialer", ""),
     ("Registration", ""),
 ];
+
+// The service that a resource configures.
+fields!(ResourceSubject {
+    name: String,
+    namespace: String
+});
+fields!(RegistrationSpec {
+    node: String,
+    address: String,
+    service: Value,
+    check: RegistrationCheck
+});
+fields!(RegistrationCheck { status: String });
+// The two parts of a Registration's `service`.
+fields!(RegistrationName {
+    id: String,
+    name: String,
+    namespace: String
+});
+fields!(RegistrationDetails { address: String, port: u16, tags: Vec<String>, meta: TextMap, weights: Option<PlannedWeights> });
 
 impl ClusterPlanner<'_> {
     pub(super) fn add_resources(&mut self, resources: &[Arc<CustomObject>]) {
@@ -59,8 +82,15 @@ impl ClusterPlanner<'_> {
             .map_or("", |(_, entry)| entry);
         let mut fields = resource.spec.as_object().cloned().unwrap_or_default();
         let subject = match kind {
-            "service-intentions" => fields.remove("destination").unwrap_or_default(),
-            _ => json!({"name": origin.name, "namespace": field_text(&fields, "namespace")}),
+            "service-intentions" => read(
+                "spec.destination",
+                &fields.remove("destination").unwrap_or_default(),
+            )?,
+            _ => ResourceSubject {
+                // The servers store a Mesh of any name as `mesh`.
+                name: if kind == "mesh" { kind } else { &origin.name }.to_owned(),
+                namespace: field_text(&fields, "namespace").to_owned(),
+            },
         };
         // The spec must not choose another entry.
         fields.retain(|name, _| {
@@ -69,8 +99,8 @@ impl ClusterPlanner<'_> {
                 .any(|own| is_field(name, own))
         });
         let written = WrittenName {
-            name: text(&subject["name"]),
-            namespace: text(&subject["namespace"]),
+            name: &subject.name,
+            namespace: &subject.namespace,
             ..WrittenName::default()
         };
         let name = match origin.namespace == self.options.namespace {
@@ -96,8 +126,11 @@ impl ClusterPlanner<'_> {
             }
             _ => {}
         }
-        let mut entry = Value::Object(fields);
-        let key = (kind.to_owned(), name.clone());
+        let kind = Kind::parse(kind).map_err(|why| ("Invalid", why.to_string()))?;
+        let key = entry_key(kind, &name);
+        let has_protocol = fields
+            .iter()
+            .any(|(name, value)| is_field(name, "protocol") && !value.is_null());
         match self.plan.entries.get(&key) {
             Some(other) if other.origin.kind != "Service" => {
                 return Err((
@@ -108,23 +141,14 @@ impl ClusterPlanner<'_> {
                     ),
                 ));
             }
-            Some(of_service) if entry["protocol"].is_null() => {
-                entry["protocol"] = of_service.entry["Protocol"].clone()
+            Some(of_service) if !has_protocol => {
+                fields.insert("protocol".to_owned(), of_service.protocol().into());
             }
             _ => {}
         }
-        entry["Kind"] = kind.into();
-        if kind != "mesh" {
-            entry["Name"] = name.into();
-        }
-        self.plan.entries.insert(
-            key,
-            WantedEntry {
-                origin: origin.clone(),
-                entry,
-                takes_over: resource.metadata.annotation("migrate-entry") == Some("true"),
-            },
-        );
+        let mut wanted = WantedEntry::new(origin, kind, &name, fields);
+        wanted.takes_over = resource.metadata.annotation("migrate-entry") == Some("true");
+        self.plan.entries.insert(key, wanted);
         Ok(())
     }
 
@@ -215,28 +239,56 @@ impl ClusterPlanner<'_> {
         spec: &Value,
         origin: &ObjectReference,
     ) -> Result<(), ObjectProblem> {
-        let (node, given) = (text(&spec["node"]), &spec["service"]);
-        let name = text(&given["name"]);
-        if node.is_empty() || name.is_empty() {
+        let spec: RegistrationSpec = read("spec", spec)?;
+        let RegistrationName {
+            id,
+            name,
+            namespace,
+        } = read("spec.service", &spec.service)?;
+        if spec.node.is_empty() || name.is_empty() {
             return Err(("Invalid", "it needs node and service.name".to_owned()));
         }
-        let id = given["id"].as_str().unwrap_or(name);
-        let namespace = self.wanted_namespace(text(&given["namespace"]))?;
-        let mut service = json!({"ID": id, "Service": name, "Address": given["address"], "Port": given["port"], "Tags": given["tags"], "Meta": given["meta"], "Weights": given["weights"]});
-        match namespace.is_empty() {
-            true => _ = self.declared_outside.insert(name.to_lowercase()),
-            false => service["Namespace"] = namespace.as_str().into(),
+        let id = if id.is_empty() { name.clone() } else { id };
+        let namespace = self.wanted_namespace(&namespace)?;
+        if namespace.is_empty() {
+            self.declared_outside.insert(name.to_lowercase());
         }
-        let illness = (spec["check"]["status"] == "critical").then_some("its Registration says so");
-        self.plan.instances.insert(
-            (node.to_owned(), key_in(&namespace, id)),
-            PlannedInstance {
-                origin: origin.clone(),
-                node_address: text(&spec["address"]).to_owned(),
-                service,
-                illness,
-            },
-        );
+        let key = (spec.node, key_in(&namespace, &id));
+        if let Some(PlannedInstance { origin: other, .. }) = self.plan.instances.get(&key) {
+            let why = format!(
+                "the {} {}/{} has this instance already",
+                other.kind, other.namespace, other.name
+            );
+            return Err(("Duplicate", why));
+        }
+        let details: RegistrationDetails =
+            read("spec.service", &spec.service).map_err(|(_, why)| {
+                self.plan.kept_instances.insert(key.clone());
+                ("NotRegistered", why)
+            })?;
+        let service = PlannedService {
+            id,
+            name,
+            namespace,
+            address: details.address,
+            port: details.port,
+            tags: details.tags,
+            meta: details.meta,
+            weights: details.weights,
+            ..PlannedService::default()
+        };
+        let instance = PlannedInstance {
+            origin: origin.clone(),
+            node_address: spec.address,
+            service,
+            illness: (spec.check.status == "critical").then_some("its Registration says so"),
+        };
+        self.plan.instances.insert(key, instance);
         Ok(())
     }
+}
+
+/// Reads a part of a spec. `path` names it in the error.
+fn read<'a, T: Deserialize<'a> + Default>(path: &str, part: &'a Value) -> Result<T, ObjectProblem> {
+    crate::objects::null_as_default(part).map_err(|why| ("Invalid", format!("{path}: {why}")))
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
+use weft_catalog::config_entry::service::ServiceDefaults;
 use weft_pod_records::AddressPort;
 use weft_proto::service_name::ServiceName;
 
 use super::pods::{PlannedPod, destination};
-use super::{ClusterPlanner, ObjectProblem, ObjectReference, WantedEntry};
+use super::{ClusterPlanner, ObjectProblem, ObjectReference};
 use crate::objects::{OfferedPort, WatchedPod, WatchedService};
 
 impl ClusterPlanner<'_> {
@@ -98,15 +98,11 @@ impl ClusterPlanner<'_> {
     }
 
     pub(super) fn add_protocol(&mut self, origin: &ObjectReference, name: &str, protocol: &str) {
-        let entry = json!({"Kind": "service-defaults", "Name": name, "Protocol": protocol});
-        self.plan
-            .entries
-            .entry(("service-defaults".to_owned(), name.to_owned()))
-            .or_insert(WantedEntry {
-                origin: origin.clone(),
-                entry,
-                takes_over: false,
-            });
+        let defaults = ServiceDefaults {
+            protocol: protocol.to_owned(),
+            ..ServiceDefaults::default()
+        };
+        self.plan.add_entry(origin, name, &defaults);
     }
 
     /// The name for a port of the Service with the name `own`. Routes and protocols belong to names, so once routes name a Service, each further

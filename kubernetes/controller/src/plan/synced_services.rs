@@ -4,8 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
-
+use super::instance::{PlannedService, PlannedWeights};
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, annotations, pods};
 use crate::objects::{WatchedPod, WatchedService};
 
@@ -67,8 +66,18 @@ impl ClusterPlanner<'_> {
                 "{name}-{}",
                 super::content_hash(&format!("{address}:{port}"))
             );
-            let mut service = json!({"Address": address, "Port": port, "Tags": tags, "Meta": meta, "Weights": {"Passing": weight, "Warning": 1}});
-            let id = super::name_instance(&mut service, &key, &id);
+            let mut service = PlannedService {
+                address,
+                port,
+                tags: tags.clone(),
+                meta: meta.clone(),
+                weights: Some(PlannedWeights {
+                    passing: weight.into(),
+                    warning: 1,
+                }),
+                ..PlannedService::default()
+            };
+            let id = service.set_name(&key, &id);
             self.plan.instances.insert(
                 (node.clone(), id),
                 PlannedInstance {

@@ -1,6 +1,7 @@
 mod namespaces;
 
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use weft_pod_records::{MeshPod, PodRecord};
 
 use super::*;
@@ -144,7 +145,9 @@ fn a_pod_calls_as_its_account_and_is_called_as_each_service() {
     let of_pod = json!([{"Port": 8080, "Service": "front", "IsInstance": true}, {"Port": 9090, "Service": "front", "NamedPort": "pod-9090", "IsInstance": true}]);
     assert_eq!(addresses(&plan, "nodes/n1")["10.244.1.1"], of_pod);
     assert_eq!(
-        plan.instances[&("n1-virtual".to_owned(), "a-front-sidecar-proxy".to_owned())].service["Port"],
+        plan.instances[&("n1-virtual".to_owned(), "a-front-sidecar-proxy".to_owned())]
+            .service
+            .port,
         8080
     );
     assert_eq!(
@@ -341,9 +344,9 @@ fn a_service_outside_the_mesh_is_synced_if_it_asks() {
         .map(|((node, _), one)| {
             json!([
                 node,
-                one.service["Service"],
-                one.service["Address"],
-                one.service["Port"]
+                one.service.name,
+                one.service.address,
+                one.service.port
             ])
         })
         .collect();

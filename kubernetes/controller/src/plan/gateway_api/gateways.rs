@@ -8,10 +8,10 @@ use weft_proto::service_name::ServiceName;
 
 use super::listeners::{PlannedGateway, PlannedListener};
 use super::{GATEWAY_GROUP, GATEWAY_LABEL, RouteParent};
-use crate::objects::{ClusterObjects, CustomObject, WatchedPod};
+use crate::objects::{ClusterObjects, CustomObject, TextMap, WatchedPod};
 use crate::plan::{
-    ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, WantedEntry, condition,
-    content_hash, name_instance,
+    ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, PlannedService, WantedEntry,
+    condition, content_hash,
 };
 
 const SERVICE_TYPE_ANNOTATION: &str = "weft/service-type";
@@ -64,13 +64,21 @@ impl ClusterPlanner<'_> {
             .insert(name.clone());
         // Also before it has an address: the servers send the keys of its certificates only to a node that has an instance.
         let address = pod.status.pod_ips.first().map(|address| &address.ip);
-        let mut meta =
-            json!({POD_META: pod.metadata.name, "k8s-namespace": pod.metadata.namespace});
-        for (key, value) in self.owner_meta(&pod.metadata.namespace, &name) {
-            meta[key] = value.into();
-        }
-        let mut service = json!({"Kind": "api-gateway", "Address": address, "Port": gateway.spec["listeners"][0]["port"], "Meta": meta});
-        let key = name_instance(&mut service, &name, &id);
+        let mut meta = TextMap::from([
+            (POD_META.to_owned(), pod.metadata.name.clone()),
+            ("k8s-namespace".to_owned(), pod.metadata.namespace.clone()),
+        ]);
+        meta.extend(self.owner_meta(&pod.metadata.namespace, &name));
+        let mut service = PlannedService {
+            kind: "api-gateway",
+            address: address.cloned().unwrap_or_default(),
+            port: gateway.spec["listeners"][0]["port"]
+                .as_u64()
+                .unwrap_or_default() as u16,
+            meta,
+            ..PlannedService::default()
+        };
+        let key = service.set_name(&name, &id);
         let illness = (!is_serving(pod)).then_some("the pod is not ready");
         let instance = PlannedInstance {
             origin: ObjectReference::new("Pod", &pod.metadata),

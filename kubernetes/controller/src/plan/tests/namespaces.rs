@@ -1,5 +1,7 @@
 //! Where names are placed, and what references mean.
 
+use weft_proto::service_name::ServiceName;
+
 use super::*;
 use crate::weft_api::{items, text};
 
@@ -79,7 +81,7 @@ fn a_taken_name_goes_into_the_namespace_and_stays_there() {
         "/Meta/weft-project",
     ];
     assert_eq!(
-        fields.map(|field| proxy.service.pointer(field).unwrap()),
+        fields.map(|field| json!(proxy.service).pointer(field).unwrap().clone()),
         [
             "mail",
             "b-db-sidecar-proxy",
@@ -116,7 +118,7 @@ fn a_cluster_without_a_taken_name_has_no_namespace() {
     assert!(
         plan.instances
             .values()
-            .all(|one| one.service["Namespace"].is_null())
+            .all(|one| one.service.namespace.is_empty())
     );
     assert!(
         plan.keys
@@ -149,7 +151,7 @@ fn mirroring_keeps_the_pods_of_default_apart_from_machines() {
     assert!(
         plan.instances
             .values()
-            .all(|one| one.service["Namespace"].is_string())
+            .all(|one| !one.service.namespace.is_empty())
     );
     assert!(plan.names.contains_key("plain/web"));
     assert_eq!(

@@ -1,0 +1,71 @@
+//! Warnings about objects, as Kubernetes Events.
+
+use k8s_openapi::api::core::v1::{self as core, Event, EventSource};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, ObjectMeta, PostParams};
+use weft_proto::ids::UnixMillis;
+
+use crate::kube_api::{KubeApi, unless_exists};
+use crate::objects::CONSUL_GROUP;
+use crate::plan::{ObjectReference, ObjectWarning, content_hash};
+
+/// Creates an Event and logs it. Its name is a hash of the warning, so repeating the call, also in another controller, adds no second Event.
+pub(crate) async fn emit(
+    kube: &KubeApi,
+    warning: &ObjectWarning,
+    now: UnixMillis,
+) -> kube::Result<()> {
+    let object = &warning.object;
+    let namespace = Some(object.namespace.as_str()).filter(|name| !name.is_empty());
+    let event = Event {
+        metadata: ObjectMeta {
+            name: Some(format!("weft.{}", content_hash(&format!("{warning:?}")))),
+            ..ObjectMeta::default()
+        },
+        involved_object: core::ObjectReference {
+            api_version: Some(api_version(object)),
+            kind: Some(object.kind.clone()),
+            namespace: namespace.map(str::to_owned),
+            name: Some(object.name.clone()),
+            uid: Some(object.uid.clone()),
+            ..core::ObjectReference::default()
+        },
+        type_: Some("Warning".to_owned()),
+        reason: Some(warning.reason.to_owned()),
+        message: Some(warning.message.clone()),
+        source: Some(EventSource {
+            component: Some("weft-controller".to_owned()),
+            host: None,
+        }),
+        first_timestamp: Some(kubernetes_time(now)),
+        last_timestamp: Some(kubernetes_time(now)),
+        count: Some(1),
+        ..Event::default()
+    };
+    // Kubernetes keeps the Events of cluster-scoped objects in `default`.
+    let events = Api::namespaced(kube.client.clone(), namespace.unwrap_or("default"));
+    unless_exists(events.create(&PostParams::default(), &event).await)?;
+    tracing::warn!(
+        object = format!("{} {}/{}", object.kind, object.namespace, object.name),
+        reason = warning.reason,
+        "{}",
+        warning.message
+    );
+    Ok(())
+}
+
+/// A time in whole seconds, as Kubernetes stores it.
+pub(crate) fn kubernetes_time(at: UnixMillis) -> Time {
+    Time(Timestamp::from_second((at.get() / 1_000).cast_signed()).unwrap_or_default())
+}
+
+fn api_version(object: &ObjectReference) -> String {
+    if object.is_resource() {
+        format!("{CONSUL_GROUP}/v1alpha1")
+    } else if object.kind.ends_with("WebhookConfiguration") {
+        "admissionregistration.k8s.io/v1".to_owned()
+    } else {
+        "v1".to_owned()
+    }
+}

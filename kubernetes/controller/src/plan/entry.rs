@@ -1,0 +1,98 @@
+//! A config entry that weft should have.
+
+use serde_json::{Map, Value};
+use weft_catalog::config_entry::Kind;
+use weft_catalog::config_entry::api_gateway::{ApiGateway, HttpRoute};
+use weft_catalog::config_entry::gateway_certificate::GatewayCertificate;
+use weft_catalog::config_entry::routing::{ServiceRouter, ServiceSplitter};
+use weft_catalog::config_entry::service::ServiceDefaults;
+use weft_proto::json::JsonWriter;
+
+use super::references::field_text;
+use super::{ClusterPlan, ObjectReference};
+
+#[derive(Clone, Debug)]
+pub(crate) struct WantedEntry {
+    pub(crate) origin: ObjectReference,
+    /// JSON, because the spec of a resource is passed on as written: the servers validate it, and may be newer than the controller.
+    pub(crate) entry: Value,
+    /// Whether it may replace one that was written by other means.
+    pub(crate) takes_over: bool,
+}
+
+impl WantedEntry {
+    pub(super) fn new(
+        origin: &ObjectReference,
+        kind: Kind,
+        name: &str,
+        mut fields: Map<String, Value>,
+    ) -> Self {
+        fields.insert("Kind".to_owned(), kind.as_str().into());
+        if kind != Kind::Mesh {
+            fields.insert("Name".to_owned(), name.into());
+        }
+        Self {
+            origin: origin.clone(),
+            entry: fields.into(),
+            takes_over: false,
+        }
+    }
+
+    /// The protocol of a `service-defaults`; empty if it has none.
+    pub(super) fn protocol(&self) -> &str {
+        self.entry
+            .as_object()
+            .map_or("", |fields| field_text(fields, "protocol"))
+    }
+}
+
+impl ClusterPlan {
+    /// Adds an entry, unless the plan has one of this kind and name already.
+    pub(super) fn add_entry<T: GeneratedEntry>(
+        &mut self,
+        origin: &ObjectReference,
+        name: &str,
+        body: &T,
+    ) {
+        self.entries
+            .entry(entry_key(T::KIND, name))
+            .or_insert_with(|| {
+                let mut json = JsonWriter::with_capacity(256);
+                body.write(&mut json);
+                let fields = serde_json::from_slice(&json.into_bytes())
+                    .expect("an entry is written as a JSON object");
+                WantedEntry::new(origin, T::KIND, name, fields)
+            });
+    }
+}
+
+/// A key of [`ClusterPlan::entries`].
+pub(super) fn entry_key(kind: Kind, name: &str) -> (String, String) {
+    (kind.as_str().to_owned(), name.to_owned())
+}
+
+/// The content of an entry that the controller derives from Services, Gateways or routes.
+pub(super) trait GeneratedEntry {
+    const KIND: Kind;
+    fn write(&self, json: &mut JsonWriter);
+}
+
+macro_rules! generated_entries {
+    ($($body:ty => $kind:ident,)*) => {
+        $(impl GeneratedEntry for $body {
+            const KIND: Kind = Kind::$kind;
+            fn write(&self, json: &mut JsonWriter) {
+                self.write_json(json);
+            }
+        })*
+    };
+}
+
+generated_entries! {
+    ApiGateway => ApiGateway,
+    GatewayCertificate => InlineCertificate,
+    HttpRoute => HttpRoute,
+    ServiceDefaults => ServiceDefaults,
+    ServiceRouter => ServiceRouter,
+    ServiceSplitter => ServiceSplitter,
+}
