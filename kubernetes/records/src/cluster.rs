@@ -50,6 +50,12 @@ impl ClusterKeys<'_> {
     pub fn pods(self, node: &str) -> String {
         format!("{}nodes/{node}/", self.all())
     }
+
+    /// Has the uids of the node's pods that were captured late, as a JSON list. The node's agent writes it, so it is outside [`Self::all`].
+    #[must_use]
+    pub fn late_pods(self, node: &str) -> String {
+        format!("weft/kubernetes/late/{}/{node}", self.0)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,6 +14,8 @@ pub struct PodRecord {
     /// `None`: it has none yet, or that of its node.
     pub address: Option<IpAddr>,
     pub is_terminating: bool,
+    /// It asked for the mesh before it started, so the CNI plugin should have held it.
+    pub is_labelled_from_start: bool,
     /// `None`: it does not ask for the mesh.
     pub mesh: Option<MeshPod>,
 }
@@ -25,6 +27,8 @@ struct StoredPodRecord {
     name: String,
     address: Option<IpAddr>,
     is_terminating: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_labelled_from_start: bool,
     mesh: Option<MeshPod>,
     /// Replaces `mesh`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,6 +42,7 @@ impl From<PodRecord> for StoredPodRecord {
             name: record.name,
             address: record.address,
             is_terminating: record.is_terminating,
+            is_labelled_from_start: record.is_labelled_from_start,
             namespaced_mesh: record.mesh.filter(|all| Some(all) != mesh.as_ref()),
             mesh,
         }
@@ -50,6 +55,7 @@ impl From<StoredPodRecord> for PodRecord {
             name: stored.name,
             address: stored.address,
             is_terminating: stored.is_terminating,
+            is_labelled_from_start: stored.is_labelled_from_start,
             mesh: stored.namespaced_mesh.or(stored.mesh),
         }
     }

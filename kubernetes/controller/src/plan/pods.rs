@@ -82,6 +82,7 @@ impl ClusterPlanner<'_> {
                 name: pod.metadata.path(),
                 address,
                 is_terminating: pod.metadata.deletion_timestamp.is_some(),
+                is_labelled_from_start: false,
                 mesh: gateway.or_else(|| Some(one.as_ref()?.mesh.clone())),
             };
             self.pod_records.push((
