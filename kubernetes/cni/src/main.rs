@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use serde_json::json;
 use weft_pod_records::node_files::{
-    AGENT_SOCKET, MAY_START, MESH_NAMESPACES, PodSandbox, RUN_DIR, SANDBOXES, STATE_DIR,
+    AGENT_SOCKET, CNI_VERSIONS, MAY_START, MESH_NAMESPACES, PLUGIN_CALLED, PodSandbox, RUN_DIR,
+    SANDBOXES, STATE_DIR,
 };
 
 use crate::network_config::NetworkConfig;
 
-const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 /// The error code on which the runtime tries again.
 const TRY_AGAIN: u32 = 11;
 const MESH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,11 +54,13 @@ fn main() -> ExitCode {
         run_dir: RUN_DIR.into(),
         state_dir: STATE_DIR.into(),
     };
+    // The directory is missing after a reboot, until the installer runs.
+    let _ = std::fs::File::create(call.run_dir.join(PLUGIN_CALLED));
     let version = &call.config.cni_version;
     match command.as_str() {
         "VERSION" => println!(
             "{}",
-            json!({"cniVersion": version, "supportedVersions": VERSIONS})
+            json!({"cniVersion": version, "supportedVersions": CNI_VERSIONS})
         ),
         "ADD" => match call.add() {
             Ok(()) => println!(

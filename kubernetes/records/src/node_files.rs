@@ -15,6 +15,10 @@ pub const SANDBOXES: &str = "sandboxes";
 /// In [`RUN_DIR`]. The plugin sends a line with a pod's uid, and gets [`MAY_START`] or a reason. An empty line only reports a change.
 pub const AGENT_SOCKET: &str = "agent.sock";
 pub const MAY_START: &str = "start";
+/// In [`RUN_DIR`]. The plugin creates it at every call, which shows the installer that the container runtime finds the plugin.
+pub const PLUGIN_CALLED: &str = "plugin-called";
+/// The versions of the CNI specification that the plugin supports. Earlier ones have no chains.
+pub const CNI_VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
 /// The network of a pod, as the container runtime has made it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

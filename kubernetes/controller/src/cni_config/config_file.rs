@@ -1,0 +1,180 @@
+//! The files of a node's CNI configuration.
+//!
+//! Never: changes a file that it cannot parse, or drops a setting of another plugin.
+//! Source: CNI specification 1.1, "Network configuration format".
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use weft_base::durable_file;
+use weft_pod_records::node_files::CNI_VERSIONS;
+
+use super::PLUGIN;
+
+pub(super) struct CniConfigFile {
+    path: PathBuf,
+    list: PluginList,
+    /// The file has the settings of one plugin instead of a list.
+    is_single: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PluginList {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cni_version: Option<String>,
+    name: String,
+    #[serde(default)]
+    plugins: Vec<PluginEntry>,
+    #[serde(flatten)]
+    settings: Map<String, Value>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct PluginEntry {
+    #[serde(rename = "type")]
+    program: String,
+    #[serde(flatten)]
+    settings: Map<String, Value>,
+}
+
+impl CniConfigFile {
+    /// The one that the runtime uses.
+    pub(super) fn first(dir: &Path) -> anyhow::Result<Self> {
+        let paths = config_files(dir)?;
+        let path = paths.first().context("cni.confDir has no configuration: set the value platform, or cni.confDir to the container runtime's directory")?;
+        Self::read(path).with_context(|| format!("cannot read {} in cni.confDir", file_name(path)))
+    }
+
+    fn read(path: &Path) -> anyhow::Result<Self> {
+        let json = std::fs::read(path)?;
+        let mut list: PluginList = serde_json::from_slice(&json)?;
+        let is_single = list.plugins.is_empty();
+        if is_single {
+            list.plugins
+                .push(serde_json::from_slice(&json).context("it names no plugin")?);
+            list.settings.clear();
+        }
+        Ok(Self {
+            path: path.to_owned(),
+            list,
+            is_single,
+        })
+    }
+
+    /// Errors: why new pods might not start if the plugin were added, with its program in `bin_dir`.
+    pub(super) fn check_usable(&self, bin_dir: &Path) -> anyhow::Result<()> {
+        let (name, version) = (
+            file_name(&self.path),
+            self.list.cni_version.as_deref().unwrap_or_default(),
+        );
+        let programs = self
+            .list
+            .plugins
+            .iter()
+            .map(|plugin| plugin.program.as_str());
+        let mut others: Vec<_> = programs.filter(|program| *program != PLUGIN).collect();
+        ensure!(!others.is_empty(), "{name} names no other plugin");
+        ensure!(
+            !(self.is_single && others.iter().any(|program| program.starts_with("multus"))),
+            "{name} is managed by Multus, and cannot have a second plugin; weft needs a .conflist"
+        );
+        ensure!(
+            CNI_VERSIONS.contains(&version),
+            "{name} has the cniVersion {version:?}; weft needs one of {}",
+            CNI_VERSIONS.join(", ")
+        );
+        // The plugins of k3s are links whose target is not mounted here.
+        others.retain(|program| bin_dir.join(program).symlink_metadata().is_err());
+        ensure!(
+            others.is_empty(),
+            "cni.binDir lacks plugins that {name} names ({}): set the value platform, or cni.binDir to the container runtime's directory",
+            others.join(", ")
+        );
+        Ok(())
+    }
+
+    /// `namespace`: weft's own.
+    pub(super) fn has_plugin(&self, namespace: &str) -> bool {
+        self.list.plugins.contains(&own_entry(namespace))
+    }
+
+    pub(super) fn add_plugin(mut self, namespace: &str) -> anyhow::Result<()> {
+        let plugins = &mut self.list.plugins;
+        // It keeps its place: two plugins that both want to be last would take turns.
+        match plugins.iter_mut().find(|plugin| plugin.program == PLUGIN) {
+            Some(plugin) => *plugin = own_entry(namespace),
+            None => plugins.push(own_entry(namespace)),
+        }
+        self.write().context("cannot write to cni.confDir")
+    }
+
+    fn write(&self) -> std::io::Result<()> {
+        // Only a list can have several plugins.
+        let (path, before) = (self.path.with_extension("conflist"), self.path.metadata()?);
+        durable_file::write_with_mode(
+            &path,
+            &serde_json::to_vec_pretty(&self.list)?,
+            before.mode(),
+        )?;
+        if let Err(error) = std::os::unix::fs::chown(&path, Some(before.uid()), Some(before.gid()))
+        {
+            tracing::warn!(%error, "cannot keep the owner of the CNI configuration");
+        }
+        if path != self.path {
+            std::fs::remove_file(&self.path)?;
+        }
+        Ok(())
+    }
+}
+
+/// Takes the plugin out of all files.
+pub(super) fn remove_plugin(dir: &Path) -> anyhow::Result<()> {
+    for mut file in config_files(dir)?
+        .iter()
+        .flat_map(|path| CniConfigFile::read(path))
+    {
+        let before = file.list.plugins.len();
+        file.list.plugins.retain(|plugin| plugin.program != PLUGIN);
+        if file.list.plugins.len() < before {
+            file.write().context("cannot write to cni.confDir")?;
+        }
+    }
+    Ok(())
+}
+
+fn own_entry(namespace: &str) -> PluginEntry {
+    PluginEntry {
+        program: PLUGIN.to_owned(),
+        settings: Map::from_iter([(
+            "excludedNamespaces".to_owned(),
+            json!([namespace, "kube-system"]),
+        )]),
+    }
+}
+
+/// The path in this container means nothing to a user.
+fn file_name(path: &Path) -> impl std::fmt::Display {
+    path.file_name().unwrap_or_default().display()
+}
+
+fn config_files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let files = std::fs::read_dir(dir)
+        .context("cannot read cni.confDir")?
+        .flatten()
+        .map(|entry| entry.path());
+    let mut files: Vec<_> = files
+        .filter(|path| {
+            path.extension().is_some_and(|end| {
+                ["conf", "conflist", "json"]
+                    .iter()
+                    .any(|known| end == *known)
+            })
+        })
+        .collect();
+    files.sort();
+    Ok(files)
+}

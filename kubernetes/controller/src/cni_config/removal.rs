@@ -1,0 +1,85 @@
+//! Takes the plugin and the agent's keys off a node.
+
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+use anyhow::Context as _;
+use weft_base::durable_file;
+use weft_pod_records::node_files::{
+    AGENT_SOCKET, MESH_NAMESPACES, PLUGIN_CALLED, RUN_DIR, SANDBOXES, STATE_DIR,
+};
+
+use super::{CniOptions, LOOK_INTERVAL, PLUGIN, config_file, installer_lock};
+
+pub(crate) async fn remove(options: &CniOptions) -> anyhow::Result<()> {
+    let (lock, run_dir) = (installer_lock()?, Path::new(RUN_DIR));
+    // Either would undo it.
+    while lock.try_lock().is_err() || UnixStream::connect(run_dir.join(AGENT_SOCKET)).is_ok() {
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+    config_file::remove_plugin(&options.conf_dir)?;
+    // The runtime may have read the configuration just before.
+    tokio::time::sleep(LOOK_INTERVAL * 4).await;
+    for file in [
+        options.bin_dir.join(PLUGIN),
+        Path::new(STATE_DIR).join(MESH_NAMESPACES),
+        run_dir.join("known.json"),
+        run_dir.join(PLUGIN_CALLED),
+    ] {
+        remove_if_present(&file)?;
+    }
+    // There is none if no pod has started.
+    let _ = std::fs::remove_dir_all(run_dir.join(SANDBOXES));
+    forget_cluster(Path::new(STATE_DIR)).context("cannot remove the agent's keys")
+}
+
+/// The agent may never have run on this node, and the uninstallation may be repeated.
+pub(super) fn remove_if_present(file: &Path) -> std::io::Result<()> {
+    match durable_file::remove(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Removes the agent's keys and data, with which it could not join other servers. Its id stays: the same servers would
+/// refuse its name with another one.
+fn forget_cluster(state_dir: &Path) -> std::io::Result<()> {
+    remove_if_present(&state_dir.join("joined.json"))?;
+    let data_dir = state_dir.join("agent");
+    if !data_dir.exists() {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(data_dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            std::fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != "node-id" {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_id_of_an_agent_outlasts_the_uninstallation() {
+        let state = tempfile::tempdir().unwrap();
+        forget_cluster(state.path()).unwrap();
+        std::fs::create_dir_all(state.path().join("agent/identity")).unwrap();
+        let files = [
+            "joined.json",
+            "agent/identity/agent.pem",
+            "agent/lock",
+            "agent/node-id",
+        ];
+        let files = files.map(|name| state.path().join(name));
+        for file in &files {
+            std::fs::write(file, "").unwrap();
+        }
+        forget_cluster(state.path()).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [false, false, false, true]);
+    }
+}

@@ -1,0 +1,149 @@
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::*;
+
+const LIST: &str = r#"{"cniVersion": "1.0.0", "name": "pods", "disableCheck": true, "plugins": [{"type": "bridge", "mtu": 1400}]}"#;
+const SINGLE: &str = r#"{"cniVersion": "1.0.0", "name": "pods", "type": "bridge"}"#;
+
+/// A node with the plugin `bridge`, on which one directory serves for everything.
+struct TestNode {
+    dir: tempfile::TempDir,
+    options: CniOptions,
+}
+
+impl TestNode {
+    fn new(file: &str, config: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path();
+        for (name, content) in [(file, config), ("image", "program"), (MESH_NAMESPACES, "")] {
+            fs::write(path.join(name), content).unwrap();
+        }
+        std::os::unix::fs::symlink("not-mounted", path.join("bridge")).unwrap();
+        let options = CniOptions {
+            bin_dir: path.into(),
+            conf_dir: path.into(),
+            namespace: "weft".to_owned(),
+            node: "node1".to_owned(),
+            netns_dir: path.into(),
+            status_dir: Some(path.into()),
+            state_dir: Some(path.into()),
+        };
+        Self { dir, options }
+    }
+
+    fn installed() -> Self {
+        let node = Self::new("10.conflist", LIST);
+        node.install().unwrap();
+        check(&node.options).unwrap();
+        node
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn install(&self) -> anyhow::Result<()> {
+        PluginInstaller {
+            options: &self.options,
+            source: self.path("image"),
+            is_copied: true,
+        }
+        .install()
+    }
+
+    fn config(&self) -> Value {
+        serde_json::from_slice(&fs::read(self.path("10.conflist")).unwrap()).unwrap()
+    }
+
+    fn problem(&self) -> String {
+        format!("{:#}", check(&self.options).unwrap_err())
+    }
+}
+
+#[test]
+fn a_single_plugin_becomes_a_list_once() {
+    let node = TestNode::new("10.conf", SINGLE);
+    assert!(node.problem().contains("not installed yet"));
+    node.install()
+        .and_then(|()| node.install())
+        .and_then(|()| check(&node.options))
+        .unwrap();
+    assert!(!node.path("10.conf").exists());
+    let plugins = [
+        SINGLE.parse().unwrap(),
+        json!({"type": PLUGIN, "excludedNamespaces": ["weft", "kube-system"]}),
+    ];
+    assert_eq!(
+        node.config(),
+        json!({"cniVersion": "1.0.0", "name": "pods", "plugins": plugins})
+    );
+}
+
+#[test]
+fn a_node_that_fails_the_check_is_not_changed() {
+    for (file, config, reason) in [
+        ("10.conflist", r#"{"plugins": ["#, "cannot read 10.conflist"),
+        ("10.conflist", "[]", "cannot read"),
+        ("10.conflist", "", "cannot read"),
+        (
+            "10.conflist",
+            r#"{"name": "pods", "plugins": []}"#,
+            "names no plugin",
+        ),
+        (
+            "10.conflist",
+            &LIST.replace("bridge", "flannel"),
+            "names (flannel)",
+        ),
+        ("10.conflist.old", LIST, "has no configuration"),
+        ("10.conf", &SINGLE.replace("1.0.0", "0.2.0"), "cniVersion"),
+        (
+            "00-multus.conf",
+            &SINGLE.replace("bridge", "multus-shim"),
+            "Multus",
+        ),
+    ] {
+        let node = TestNode::new(file, config);
+        assert!(node.install().is_err(), "{config}");
+        assert!(node.problem().contains(reason), "{}", node.problem());
+        assert_eq!(fs::read_to_string(node.path(file)).unwrap(), config);
+        assert!(!node.path(PLUGIN).exists());
+    }
+}
+
+#[test]
+fn a_lost_program_returns_or_its_entry_goes() {
+    let node = TestNode::installed();
+    fs::remove_file(node.path(PLUGIN)).unwrap();
+    node.install().and_then(|()| check(&node.options)).unwrap();
+    fs::remove_file(node.path(PLUGIN)).unwrap();
+    fs::create_dir(node.path(PLUGIN)).unwrap();
+    assert!(node.install().is_err());
+    assert_eq!(node.config(), LIST.parse::<Value>().unwrap());
+}
+
+#[test]
+fn an_upgrade_to_a_wrong_directory_leaves_the_entry() {
+    let mut node = TestNode::installed();
+    let before = node.config();
+    node.options.bin_dir = node.path("unused");
+    assert!(node.install().is_err());
+    assert_eq!(node.config(), before);
+}
+
+#[test]
+fn a_plugin_that_the_runtime_does_not_find_is_taken_out() {
+    let node = TestNode::installed();
+    withdraw(&node.options, "failed in path [/bin]").unwrap();
+    assert_eq!(node.config(), LIST.parse::<Value>().unwrap());
+    assert!(node.problem().ends_with("[/bin]"));
+}
+
+#[test]
+fn a_node_is_not_ready_before_the_namespaces_are_known() {
+    let node = TestNode::installed();
+    fs::remove_file(node.path(MESH_NAMESPACES)).unwrap();
+    assert!(node.problem().contains("weft-agent"));
+}
