@@ -25,7 +25,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: weft-agent, app.kubernetes.io/part-of: weft}
-      annotations: {weft/config: {{ toJson $config | sha256sum | quote }}}
+      annotations: {weft/records-version: "2", weft/config: {{ toJson $config | sha256sum | quote }}}
     spec:
       {{- include "weft.nodePod" . | nindent 6 }}
       serviceAccountName: weft-agent

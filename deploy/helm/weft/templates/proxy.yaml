@@ -10,7 +10,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: weft-proxy, app.kubernetes.io/part-of: weft}
-      annotations: {kubectl.kubernetes.io/default-container: proxy}
+      annotations: {weft/records-version: "2", kubectl.kubernetes.io/default-container: proxy}
     spec:
       {{- include "weft.nodePod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ mul (regexFind "^[0-9]+" .Values.proxy.drain | atoi) $unit }}
