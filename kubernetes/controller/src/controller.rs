@@ -19,9 +19,9 @@ use crate::objects::{
     WatchedSecret, WatchedService, WatchedSlice,
 };
 use crate::options::ControllerOptions;
-use crate::plan::ClusterPlan;
 use crate::plan::gateway_api::{GATEWAY_GROUP, GATEWAY_KINDS};
 use crate::plan::resources::KINDS;
+use crate::plan::{ApiExtension, ClusterPlan};
 use crate::weft_api::WeftApi;
 use crate::{nodes, service_mirror};
 
@@ -48,6 +48,7 @@ pub(crate) struct ClusterController {
     resources: Vec<WatchedKind<CustomObject>>,
     slices: WatchedKind<WatchedSlice>,
     gateway_api: Vec<WatchedKind<CustomObject>>,
+    api_extensions: Vec<WatchedKind<ApiExtension>>,
     tls_secrets: Option<WatchedKind<WatchedSecret>>,
     pub(crate) changed: watch::Sender<()>,
 }
@@ -89,6 +90,21 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
                 )
             })
             .collect(),
+        api_extensions: [
+            (
+                "admissionregistration.k8s.io/v1",
+                "ValidatingWebhookConfiguration",
+            ),
+            (
+                "admissionregistration.k8s.io/v1",
+                "MutatingWebhookConfiguration",
+            ),
+            ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
+            ("apiregistration.k8s.io/v1", "APIService"),
+        ]
+        // The schema of one definition can have a megabyte.
+        .map(|(version, kind)| kube.watch(version, (kind, all().page_size(10)), &changed))
+        .into(),
         tls_secrets: has_gateways.then(|| {
             kube.watch(
                 "v1",
@@ -148,6 +164,7 @@ impl ClusterController {
             StatusReporter::new(&self.kube, clock).follow(plans.clone()),
             gateway_pods::follow(self, plans),
             nodes::follow(self),
+            nodes::open_pods::follow(self, clock),
             service_mirror::follow(self)
         );
     }
@@ -177,6 +194,13 @@ impl ClusterController {
                 .collect(),
             resources: all(&self.resources)?,
             gateway_api: all(&self.gateway_api)?,
+            // They only lead to warnings, so the plan does not wait for them.
+            api_extensions: self
+                .api_extensions
+                .iter()
+                .filter_map(WatchedKind::list)
+                .flatten()
+                .collect(),
             tls_secrets: self
                 .tls_secrets
                 .as_ref()

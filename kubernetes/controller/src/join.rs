@@ -63,7 +63,11 @@ async fn request(options: &JoinOptions) -> anyhow::Result<bytes::Bytes> {
         server_name: Some(LOGIN_NAME.to_owned()),
         ..ConnectionOptions::default()
     };
-    let request = Request::post(format!("https://{}:{PORT}/", options.controller))
+    let authority = match options.controller.parse() {
+        Ok(address) => std::net::SocketAddr::new(address, PORT).to_string(),
+        Err(_) => format!("{}:{PORT}", options.controller),
+    };
+    let request = Request::post(format!("https://{authority}/"))
         .extension(route)
         .body(read("token")?.into())?;
     let response = match tokio::time::timeout(

@@ -222,13 +222,10 @@ async fn follow(
     mut note: EventSink,
 ) {
     let keyed = |mut object: DynamicObject| {
-        (object.metadata.managed_fields, object.types) = (
-            None,
-            Some(kube::api::TypeMeta {
-                api_version: resource.api_version.clone(),
-                kind: resource.kind.clone(),
-            }),
-        );
+        object.types = Some(kube::api::TypeMeta {
+            api_version: resource.api_version.clone(),
+            kind: resource.kind.clone(),
+        });
         let mut object = serde_json::to_value(object).unwrap_or_default();
         if let Some(annotations) = object
             .pointer_mut("/metadata/annotations")

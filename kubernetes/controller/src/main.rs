@@ -11,6 +11,7 @@ mod events;
 mod join;
 mod keys;
 mod kube_api;
+mod label_time;
 mod lease;
 mod login;
 mod nodes;

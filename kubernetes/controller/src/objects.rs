@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+
+use crate::label_time::MeshLabelTime;
+use crate::plan::ApiExtension;
 
 pub(crate) type TextMap = BTreeMap<String, String>;
 
@@ -29,7 +33,7 @@ pub(crate) fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + D
     Ok(Option::deserialize(input)?.unwrap_or_default())
 }
 
-fields!(ObjectMetadata { name: String, namespace: String, uid: String, generation: u64, labels: TextMap, annotations: TextMap, creation_timestamp: String, deletion_timestamp: Option<String> });
+fields!(ObjectMetadata { name: String, namespace: String, uid: String, generation: u64, labels: TextMap, annotations: TextMap, creation_timestamp: String, deletion_timestamp: Option<String>, #[serde(rename = "managedFields")] mesh_label_time: MeshLabelTime });
 
 impl ObjectMetadata {
     /// An annotation of consul-k8s.
@@ -49,8 +53,10 @@ pub(crate) const CONSUL_GROUP: &str = "consul.hashicorp.com";
 
 fields!(WatchedNode {
     metadata: ObjectMetadata,
+    spec: WatchedNodeSpec,
     status: WatchedNodeStatus
 });
+fields!(WatchedNodeSpec { taints: Vec<Taint> });
 fields!(WatchedNodeStatus { addresses: Vec<WatchedNodeAddress>, conditions: Vec<StatusCondition> });
 fields!(WatchedNodeAddress {
     r#type: String,
@@ -94,7 +100,8 @@ fields!(ListedAddress {
 });
 fields!(StatusCondition {
     r#type: String,
-    status: String
+    status: String,
+    reason: String
 });
 
 impl WatchedPod {
@@ -109,6 +116,14 @@ impl WatchedPod {
         self.containers()
             .flat_map(|container| &container.ports)
             .filter(|port| is_tcp(&port.protocol))
+    }
+
+    /// Why the scheduler has not placed it. `None`: it has, or has not tried yet.
+    pub(crate) fn scheduling_failure(&self) -> Option<&str> {
+        let mut conditions = self.status.conditions.iter();
+        let failed =
+            conditions.find(|one| one.r#type == "PodScheduled" && one.status == "False")?;
+        self.spec.node_name.is_empty().then_some(&failed.reason)
     }
 
     /// A port that is given by its number or its name.
@@ -234,5 +249,6 @@ pub(crate) struct ClusterObjects {
     pub(crate) resources: Vec<Arc<CustomObject>>,
     /// Classes, Gateways, routes and ReferenceGrants.
     pub(crate) gateway_api: Vec<Arc<CustomObject>>,
+    pub(crate) api_extensions: Vec<Arc<ApiExtension>>,
     pub(crate) tls_secrets: Vec<Arc<WatchedSecret>>,
 }

@@ -31,6 +31,9 @@ pub(crate) struct ControllerOptions {
     /// Make a headless Service for each service outside Kubernetes
     #[arg(long)]
     pub(crate) sync_to_kubernetes: bool,
+    /// Label the namespaces whose new pods the admission policies keep off nodes without weft
+    #[arg(long, env = "WEFT_HOLD_PODS")]
+    pub(crate) hold_pods: bool,
     /// The image for the pods of Gateways; without it, the Gateway API is ignored
     #[arg(long)]
     pub(crate) gateway_image: Option<String>,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use weft_proto::clock::{Clock as _, SystemClock};
 
 use crate::apply::deregister_all;
@@ -18,20 +19,25 @@ pub(crate) async fn run(options: &ControllerOptions) -> anyhow::Result<()> {
     let kube = KubeApi::connect(&options.namespace).await?;
     let cleaning = async {
         loop {
-            let status = kube
-                .get(&kube.own("apis/apps/v1", "daemonsets/weft-uninstall"))
-                .await?
-                .unwrap_or_default()["status"]
-                .take();
-            if status["observedGeneration"].is_u64()
-                && status["numberReady"] == status["desiredNumberScheduled"]
-            {
+            let cleaners = kube
+                .own_api::<DaemonSet>()
+                .get_opt("weft-uninstall")
+                .await?;
+            if cleaners.and_then(|set| set.status).is_some_and(|status| {
+                status.observed_generation.is_some()
+                    && status.number_ready == status.desired_number_scheduled
+            }) {
                 return anyhow::Ok(());
             }
             tokio::time::sleep(PAUSE).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, cleaning).await.context(
+    let cleaned = tokio::time::timeout(TIMEOUT, cleaning).await;
+    // By now the controller has ended, which would write them again. They stop no pod, so the rest goes on without this.
+    if let Err(error) = crate::nodes::remove_marks(&kube).await {
+        tracing::warn!(%error, "cannot remove weft's labels from nodes and namespaces");
+    }
+    cleaned.context(
         "some nodes are not cleaned yet; the DaemonSet weft-uninstall stays until you delete it",
     )??;
     if options.external_secret.is_some() {

@@ -14,10 +14,10 @@ const OPERATIONS_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
 
 /// Each value with its index.
-pub(super) struct StoredKeys(BTreeMap<String, (String, u64)>);
+pub(crate) struct StoredKeys(BTreeMap<String, (String, u64)>);
 
 impl StoredKeys {
-    pub(super) async fn read(weft: &WeftApi, prefix: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn read(weft: &WeftApi, prefix: &str) -> anyhow::Result<Self> {
         let stored = weft.get(&format!("/v1/kv/{prefix}?recurse")).await?;
         let value = |one: &Value| {
             String::from_utf8(STANDARD.decode(text(&one["Value"])).unwrap_or_default())
@@ -30,12 +30,12 @@ impl StoredKeys {
         ))
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = (&String, &String)> {
         self.0.iter().map(|(key, (value, _))| (key, value))
     }
 
     /// Fails if a key has changed meanwhile: the controller of another cluster may have taken a name.
-    pub(super) async fn apply(
+    pub(crate) async fn apply(
         &mut self,
         weft: &WeftApi,
         wanted: &BTreeMap<String, String>,

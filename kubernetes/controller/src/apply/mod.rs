@@ -22,7 +22,7 @@ use weft_proto::service_name::{DEFAULT_NAMESPACE, WILDCARD};
 
 use self::catalog::StoredCatalog;
 use self::entries::ManagedEntries;
-use self::keys::StoredKeys;
+pub(crate) use self::keys::StoredKeys;
 use self::namespaces::StoredNamespaces;
 use self::node_access::NodeAccess;
 use self::peerings::StoredPeerings;

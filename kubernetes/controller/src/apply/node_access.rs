@@ -153,7 +153,7 @@ fn rules(
     has_namespaces: bool,
 ) -> String {
     let (read, write) = (json!({"policy": "read"}), json!({"policy": "write"}));
-    let mut rules = json!({"key_prefix": {keys.shared(): read, keys.pods(node): read}, "mesh": "read", "node_prefix": {"": read}, "service_prefix": {"": read}, "service": {}});
+    let mut rules = json!({"key": {keys.late_pods(node): write}, "key_prefix": {keys.shared(): read, keys.pods(node): read}, "mesh": "read", "node_prefix": {"": read}, "service_prefix": {"": read}, "service": {}});
     if has_namespaces {
         rules["namespace_prefix"] = json!({"": {"service_prefix": {"": read}}});
     }

@@ -6,6 +6,7 @@ mod annotations;
 mod entry;
 pub(crate) mod gateway_api;
 mod instance;
+mod membership;
 mod names;
 mod pods;
 mod references;
@@ -13,7 +14,8 @@ pub(crate) mod resources;
 mod services;
 mod synced_services;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+mod webhooks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -28,7 +30,9 @@ pub(crate) use weft_pod_records::CLUSTER_META;
 pub(crate) use self::entry::WantedEntry;
 use self::gateway_api::GatewayApi;
 pub(crate) use self::instance::{PlannedInstance, PlannedService};
+pub(crate) use self::membership::MeshMembership;
 pub(crate) use self::names::{NameOwners, OutsideServices};
+pub(crate) use self::webhooks::ApiExtension;
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
 use crate::options::ControllerOptions;
 
@@ -213,6 +217,7 @@ pub(crate) fn plan(
     planner.add_gateways(objects);
     planner.add_routes();
     planner.resolve_entries();
+    planner.warn_about_webhooks(objects);
     planner.add_pod_records();
     planner.keep_weft_namespaces();
     let ClusterPlanner {

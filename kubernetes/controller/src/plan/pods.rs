@@ -54,6 +54,7 @@ impl ClusterPlanner<'_> {
             BTreeMap::<&str, Vec<_>>::new(),
         );
         let mut ids = BTreeSet::new();
+        let membership = super::MeshMembership::new(objects, self.options);
         for pod in &objects.pods {
             let (node, namespace) = (&pod.spec.node_name, pod.metadata.namespace.as_str());
             // A pod can be reported before its namespace.
@@ -82,7 +83,7 @@ impl ClusterPlanner<'_> {
                 name: pod.metadata.path(),
                 address,
                 is_terminating: pod.metadata.deletion_timestamp.is_some(),
-                is_labelled_from_start: false,
+                is_labelled_from_start: membership.is_labelled_from_start(pod),
                 mesh: gateway.or_else(|| Some(one.as_ref()?.mesh.clone())),
             };
             self.pod_records.push((

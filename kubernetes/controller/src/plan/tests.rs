@@ -7,13 +7,13 @@ use weft_pod_records::{MeshPod, PodRecord};
 use super::*;
 
 /// A cluster in which the namespaces `shop` and `mail` are in the mesh, and `plain` is not.
-pub(super) struct TestCluster {
-    pub(super) objects: ClusterObjects,
-    pub(super) options: ControllerOptions,
+pub(crate) struct TestCluster {
+    pub(crate) objects: ClusterObjects,
+    pub(crate) options: ControllerOptions,
     owners: NameOwners,
 }
 
-pub(super) fn object<T: DeserializeOwned>(path: &str, mut more: Value) -> Arc<T> {
+pub(crate) fn object<T: DeserializeOwned>(path: &str, mut more: Value) -> Arc<T> {
     let (namespace, name) = path.split_once('/').unwrap_or(("", path));
     for (key, value) in [
         ("name", name),
@@ -33,7 +33,7 @@ pub(super) fn object<T: DeserializeOwned>(path: &str, mut more: Value) -> Arc<T>
 }
 
 impl TestCluster {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let labelled = json!({"metadata": {"labels": {"weft/mesh": "enabled"}}});
         let namespaces = vec![
             object("shop", labelled.clone()),
@@ -61,7 +61,7 @@ impl TestCluster {
     }
 
     /// A ready pod on `n1` with the label `app=ACCOUNT`.
-    pub(super) fn pod(&mut self, path: &str, account: &str, mut metadata: Value) {
+    pub(crate) fn pod(&mut self, path: &str, account: &str, mut metadata: Value) {
         metadata["labels"]["app"] = account.into();
         let ports = json!([{"name": "http", "containerPort": 8080}, {"containerPort": 9090}, {"containerPort": 53, "protocol": "UDP"}]);
         let spec = json!({"nodeName": "n1", "serviceAccountName": account, "containers": [{"ports": ports, "readinessProbe": {"httpGet": {"port": "http"}}}]});
@@ -72,7 +72,7 @@ impl TestCluster {
         ));
     }
 
-    pub(super) fn service(&mut self, path: &str, app: &str, metadata: Value) {
+    pub(crate) fn service(&mut self, path: &str, app: &str, metadata: Value) {
         let ports = json!([{"port": 80, "targetPort": "http", "appProtocol": "http"}]);
         let spec = json!({"selector": {"app": app}, "clusterIPs": [format!("10.96.0.{}", self.objects.services.len() + 1)], "ports": ports});
         self.objects
@@ -86,7 +86,7 @@ impl TestCluster {
             .push(object(path, json!({"kind": kind, "spec": spec})));
     }
 
-    pub(super) fn plan(&self) -> ClusterPlan {
+    pub(crate) fn plan(&self) -> ClusterPlan {
         plan(&self.objects, &self.options, self.owners.clone(), None)
     }
 }

@@ -1,0 +1,162 @@
+//! Decides the labels, annotations and taints that keep pods of the mesh off nodes without weft. Pure functions.
+//!
+//! The admission policies in the chart's `hold-pods.yaml` read them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::Taint;
+
+use super::{PROXY, own_name};
+use crate::objects::{ClusterObjects, ObjectMetadata};
+use crate::options::ControllerOptions;
+use crate::plan::MeshMembership;
+
+pub(super) const READY_LABEL: &str = "weft/ready";
+pub(super) const HOLD_LABEL: &str = "weft/hold-pods";
+pub(super) const EXEMPT_ANNOTATION: &str = "weft/exempt-pods";
+/// Users set it. By its prefix, the Cluster Autoscaler knows that it will go.
+pub(super) const STARTUP_TAINT: &str = "startup-taint.cluster-autoscaler.kubernetes.io/weft";
+/// The scheduler does not learn from a refusal, and would choose the same empty node again.
+pub(super) const AVOID_TAINT: &str = "weft/not-ready";
+/// Keeps the annotation far below Kubernetes' limit. Further pods get their turn when these are scheduled.
+const EXEMPT_PODS_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NodeMark {
+    Ready,
+    /// Not ready, while a pod of the mesh looks for a node.
+    Avoided,
+    Unmarked,
+}
+
+impl NodeMark {
+    /// The taints that a node with this mark has in place of `taints`.
+    pub(super) fn taints(self, taints: &[Taint]) -> Vec<Taint> {
+        let mut taints = taints.to_vec();
+        taints.retain(|taint| match taint.key.as_str() {
+            AVOID_TAINT => self == Self::Avoided,
+            STARTUP_TAINT => self != Self::Ready,
+            _ => true,
+        });
+        if self == Self::Avoided && taints.iter().all(|taint| taint.key != AVOID_TAINT) {
+            taints.push(Taint {
+                key: AVOID_TAINT.to_owned(),
+                effect: "PreferNoSchedule".to_owned(),
+                ..Taint::default()
+            });
+        }
+        taints
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct NamespaceMark {
+    pub(super) holds_pods: bool,
+    /// The uids of the waiting pods that are outside the mesh, with commas.
+    pub(super) exempt_pods: Option<String>,
+}
+
+/// The objects whose mark has to change, by name.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct MarkChanges<'a> {
+    pub(super) nodes: BTreeMap<&'a str, NodeMark>,
+    pub(super) namespaces: BTreeMap<&'a str, NamespaceMark>,
+    /// Pods of a deleted node whose name a new node has. Their status says nothing about it, so they are replaced.
+    pub(super) stale_proxies: Vec<&'a str>,
+}
+
+pub(super) fn changes<'a>(
+    objects: &'a ClusterObjects,
+    options: &ControllerOptions,
+) -> MarkChanges<'a> {
+    let membership = MeshMembership::new(objects, options);
+    let (mut ready, mut changes) = (BTreeSet::new(), MarkChanges::default());
+    let created: BTreeMap<_, _> = objects
+        .nodes
+        .iter()
+        .map(|node| (&node.metadata.name, &node.metadata.creation_timestamp))
+        .collect();
+    // A proxy's pod is ready when the plugin is installed and knows the namespaces of the mesh.
+    for pod in objects.pods.iter().filter(|pod| {
+        own_name(pod, &options.namespace) == Some(PROXY)
+            && pod.is_ready()
+            && pod.metadata.deletion_timestamp.is_none()
+    }) {
+        if created
+            .get(&pod.spec.node_name)
+            .is_some_and(|node| pod.metadata.creation_timestamp < **node)
+        {
+            changes.stale_proxies.push(&pod.metadata.name);
+        } else {
+            ready.insert(pod.spec.node_name.as_str());
+        }
+    }
+    let is_refused = options.hold_pods
+        && objects.pods.iter().any(|pod| {
+            pod.scheduling_failure() == Some("SchedulerError") && membership.has_pod(pod)
+        });
+    let mut are_all_ready = true;
+    for node in &objects.nodes {
+        let is_ready = ready.contains(node.metadata.name.as_str());
+        are_all_ready &= is_ready;
+        let mark = match (is_ready, is_refused) {
+            (true, _) => NodeMark::Ready,
+            (false, true) => NodeMark::Avoided,
+            (false, false) => NodeMark::Unmarked,
+        };
+        if has_label(&node.metadata, READY_LABEL) != is_ready
+            || mark.taints(&node.spec.taints) != node.spec.taints
+        {
+            changes.nodes.insert(&node.metadata.name, mark);
+        }
+    }
+    if options.hold_pods {
+        changes.namespaces = namespace_changes(objects, &membership, are_all_ready);
+    }
+    changes
+}
+
+fn namespace_changes<'a>(
+    objects: &'a ClusterObjects,
+    membership: &MeshMembership<'_>,
+    are_all_nodes_ready: bool,
+) -> BTreeMap<&'a str, NamespaceMark> {
+    let (mut with_mesh_pods, mut waiting) = (BTreeSet::new(), BTreeMap::<_, Vec<&str>>::new());
+    // The newest first: old pods that fit on no node must not fill the list.
+    for pod in objects.pods.iter().rev() {
+        if membership.has_pod(pod) {
+            with_mesh_pods.insert(&pod.metadata.namespace);
+        } else if !are_all_nodes_ready && pod.scheduling_failure().is_some() {
+            waiting
+                .entry(&pod.metadata.namespace)
+                .or_default()
+                .push(&pod.metadata.uid);
+        }
+    }
+    let mut changes = BTreeMap::new();
+    for namespace in objects.namespaces.iter().map(|one| &one.metadata) {
+        let holds_pods =
+            with_mesh_pods.contains(&namespace.name) || membership.has_namespace(namespace);
+        let uids = waiting.get(&namespace.name).filter(|_| holds_pods);
+        let exempt_pods = uids.map(|uids| uids[..uids.len().min(EXEMPT_PODS_MAX)].join(","));
+        if has_label(namespace, HOLD_LABEL) != holds_pods
+            || namespace.annotations.get(EXEMPT_ANNOTATION) != exempt_pods.as_ref()
+        {
+            changes.insert(
+                namespace.name.as_str(),
+                NamespaceMark {
+                    holds_pods,
+                    exempt_pods,
+                },
+            );
+        }
+    }
+    changes
+}
+
+fn has_label(object: &ObjectMetadata, label: &str) -> bool {
+    object
+        .labels
+        .get(label)
+        .is_some_and(|value| value == "true")
+}

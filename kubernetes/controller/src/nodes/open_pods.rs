@@ -1,0 +1,124 @@
+//! Events for the pods of the mesh that run, or have run, without being captured.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use weft_pod_records::ClusterKeys;
+use weft_proto::clock::Clock;
+
+use super::{DRAINING_PROXY, PROXY, own_name, watched_objects};
+use crate::apply::StoredKeys;
+use crate::controller::ClusterController;
+use crate::events;
+use crate::objects::ClusterObjects;
+use crate::options::ControllerOptions;
+use crate::plan::{MeshMembership, ObjectReference, ObjectWarning};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The uids that agents have reported, by node.
+pub(super) type LatePods<'a> = BTreeMap<&'a str, BTreeSet<String>>;
+
+pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
+    let (mut seen, mut reported) = (BTreeSet::new(), BTreeSet::new());
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(objects) = watched_objects(controller) else {
+            continue;
+        };
+        // A proxy's pod that is replaced is missing for a moment, so this must be seen twice.
+        let before = std::mem::replace(&mut seen, unprotected(&objects, &controller.options));
+        let mut warnings = &before & &seen;
+        match read_late_pods(controller, &objects).await {
+            Ok(late) => warnings.extend(captured_late(&objects, &late)),
+            // The controller's main loop warns when the servers do not answer.
+            Err(error) => tracing::debug!(
+                error = format!("{error:#}"),
+                "cannot read the late captures"
+            ),
+        }
+        reported.retain(|warning| warnings.contains(warning));
+        for warning in &warnings - &reported {
+            match events::emit(&controller.kube, &warning, clock.wall()).await {
+                Ok(()) => _ = reported.insert(warning),
+                Err(error) => tracing::warn!(%error, "cannot create an Event"),
+            }
+        }
+    }
+}
+
+/// Also deletes the keys of nodes that are gone.
+async fn read_late_pods<'a>(
+    controller: &ClusterController,
+    objects: &'a ClusterObjects,
+) -> anyhow::Result<LatePods<'a>> {
+    let keys = ClusterKeys(&controller.options.cluster);
+    let nodes: BTreeMap<_, _> = objects
+        .nodes
+        .iter()
+        .map(|node| {
+            (
+                keys.late_pods(&node.metadata.name),
+                node.metadata.name.as_str(),
+            )
+        })
+        .collect();
+    let mut stored = StoredKeys::read(&controller.weft, &keys.late_pods("")).await?;
+    let (mut late, mut kept) = (LatePods::new(), BTreeMap::new());
+    for (key, value) in stored.values() {
+        let Some(node) = nodes.get(key) else { continue };
+        match serde_json::from_str(value) {
+            Ok(uids) => {
+                late.insert(node, uids);
+                kept.insert(key.clone(), value.clone());
+            }
+            Err(error) => {
+                tracing::warn!(key, %error, "deleting a list of late captures that cannot be read")
+            }
+        }
+    }
+    stored.apply(&controller.weft, &kept).await?;
+    Ok(late)
+}
+
+pub(super) fn captured_late(objects: &ClusterObjects, late: &LatePods<'_>) -> Vec<ObjectWarning> {
+    let pods = objects.pods.iter().filter(|pod| {
+        late.get(pod.spec.node_name.as_str())
+            .is_some_and(|uids| uids.contains(&pod.metadata.uid))
+    });
+    pods.map(|pod| ObjectWarning {
+        object: ObjectReference::new("Pod", &pod.metadata),
+        reason: "CapturedLate",
+        message: format!("the CNI plugin on {} did not hold this pod, so it ran outside the mesh at first; restart it to end the connections of that time", pod.spec.node_name),
+    })
+    .collect()
+}
+
+pub(super) fn unprotected(
+    objects: &ClusterObjects,
+    options: &ControllerOptions,
+) -> BTreeSet<ObjectWarning> {
+    let membership = MeshMembership::new(objects, options);
+    let running = objects
+        .pods
+        .iter()
+        .filter(|pod| pod.status.phase == "Running");
+    let with_proxy: BTreeSet<_> = running
+        .clone()
+        .filter(|pod| {
+            matches!(
+                own_name(pod, &options.namespace),
+                Some(PROXY | DRAINING_PROXY)
+            )
+        })
+        .map(|pod| &pod.spec.node_name)
+        .collect();
+    running
+        .filter(|pod| !with_proxy.contains(&pod.spec.node_name) && membership.has_pod(pod))
+        .map(|pod| ObjectWarning {
+            object: ObjectReference::new("Pod", &pod.metadata),
+            reason: "Unprotected",
+            message: format!("weft-proxy does not run on {}; unless this pod was captured earlier, it is open to all callers", pod.spec.node_name),
+        })
+        .collect()
+}

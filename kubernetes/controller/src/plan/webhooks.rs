@@ -1,0 +1,145 @@
+//! Warns about pods that the Kubernetes API server calls. It has no certificate of the mesh, so the label cuts them off.
+
+use std::collections::BTreeMap;
+
+use super::{ClusterPlanner, ObjectReference};
+use crate::objects::{CONSUL_GROUP, ClusterObjects, ObjectMetadata, fields};
+
+const DEFAULT_PORT: u16 = 443;
+
+// A configuration of admission webhooks, a CustomResourceDefinition or an APIService.
+fields!(ApiExtension { metadata: ObjectMetadata, webhooks: Vec<CalledWebhook>, spec: ApiExtensionSpec });
+fields!(ApiExtensionSpec { service: Option<CalledService>, conversion: VersionConversion });
+fields!(VersionConversion {
+    webhook: CalledWebhook
+});
+fields!(CalledWebhook {
+    client_config: WebhookClient
+});
+fields!(WebhookClient { service: Option<CalledService> });
+fields!(CalledService { namespace: String, name: String, port: Option<u16> });
+
+impl ApiExtension {
+    /// Each Service that the API server calls, with what it is called as.
+    fn called_services(&self) -> impl Iterator<Item = (&'static str, &CalledService)> {
+        let admission = self
+            .webhooks
+            .iter()
+            .map(|webhook| ("the admission webhook", &webhook.client_config.service));
+        admission
+            .chain([
+                (
+                    "the conversion webhook of",
+                    &self.spec.conversion.webhook.client_config.service,
+                ),
+                ("the APIService", &self.spec.service),
+            ])
+            .filter_map(|(role, service)| Some((role, service.as_ref()?)))
+    }
+}
+
+impl ClusterPlanner<'_> {
+    pub(super) fn warn_about_webhooks(&mut self, objects: &ClusterObjects) {
+        // One Event for a port is enough: an operator may convert hundreds of kinds.
+        let mut called = BTreeMap::new();
+        for extension in &objects.api_extensions {
+            for (role, service) in extension
+                .called_services()
+                .filter(|(_, service)| self.settings.mesh_namespaces.contains(&service.namespace))
+            {
+                called
+                    .entry((
+                        &service.namespace,
+                        &service.name,
+                        service.port.unwrap_or(DEFAULT_PORT),
+                    ))
+                    .or_insert_with(|| format!("{role} {}", extension.metadata.name));
+            }
+        }
+        for ((namespace, name, port), role) in called {
+            let mut services = objects.services.iter();
+            let Some(service) = services
+                .find(|one| one.metadata.namespace == *namespace && one.metadata.name == *name)
+            else {
+                continue;
+            };
+            let Some(offered) = service.tcp_ports().find(|one| one.port == port) else {
+                continue;
+            };
+            for pod in objects
+                .pods
+                .iter()
+                .filter(|pod| pod.metadata.namespace == *namespace && service.selects(pod))
+            {
+                let Some(port) = pod
+                    .port(&offered.target_port)
+                    .filter(|port| self.needs_certificate(&pod.metadata.uid, *port))
+                else {
+                    continue;
+                };
+                let message = format!(
+                    "the API server calls this pod as {role}, and is refused because it is outside the mesh: give the pod the annotation \
+                     {CONSUL_GROUP}/transparent-proxy-exclude-inbound-ports: \"{port}\", or the label weft/mesh=permissive"
+                );
+                self.plan.warn(
+                    &ObjectReference::new("Pod", &pod.metadata),
+                    ("WebhookUnreachable", message),
+                );
+            }
+        }
+    }
+
+    fn needs_certificate(&self, uid: &str, port: u16) -> bool {
+        let found = self.pod_records.iter().find(|(_, pod, _)| pod.uid == uid);
+        found
+            .and_then(|(_, _, record)| record.mesh.as_ref())
+            .is_some_and(|mesh| {
+                !(mesh.is_permissive
+                    || mesh.is_gateway
+                    || mesh.exceptions.inbound_ports.contains(&port))
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::plan::tests::{TestCluster, object};
+
+    #[test]
+    fn only_a_pod_that_refuses_the_api_server_gets_an_event() {
+        let client = json!({"service": {"namespace": "shop", "name": "hook", "port": 80}});
+        for extension in [
+            json!({"webhooks": [{"clientConfig": {"url": "https://example.com"}}, {"clientConfig": client}]}),
+            json!({"spec": {"conversion": {"webhook": {"clientConfig": client}}}}),
+            json!({"spec": client}),
+        ] {
+            let mut cluster = TestCluster::new();
+            cluster
+                .objects
+                .api_extensions
+                .push(object("check", extension));
+            cluster.service("shop/hook", "hook", json!({}));
+            cluster.pod("shop/closed", "hook", json!({}));
+            cluster.pod("shop/other", "other", json!({}));
+            cluster.pod("mail/elsewhere", "hook", json!({}));
+            for mode in ["permissive", "disabled"] {
+                cluster.pod(
+                    &format!("shop/{mode}"),
+                    "hook",
+                    json!({"labels": {"weft/mesh": mode}}),
+                );
+            }
+            cluster.pod("shop/excluded", "hook", json!({"annotations": {"consul.hashicorp.com/transparent-proxy-exclude-inbound-ports": "8080"}}));
+            let warnings = cluster.plan().warnings.into_iter();
+            let warnings: Vec<_> = warnings
+                .filter(|one| one.reason == "WebhookUnreachable")
+                .collect();
+            assert!(
+                matches!(&warnings[..], [one] if one.object.name == "closed" && one.message.contains("\"8080\"")),
+                "{warnings:?}"
+            );
+        }
+    }
+}
