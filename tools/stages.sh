@@ -14,7 +14,7 @@ OTHERS=(packages ui migrate handover differential hashicorp observability client
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
-LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose)
+LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
 LONG_OTHERS=(years pods diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
@@ -118,10 +118,10 @@ install_for() {
       need_docker
       tools/setup-docker.sh >/dev/null
       need_deb /usr/bin/python3:python3 /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server pebble:pebble ;;
-    kubernetes | pods | gateway_api)
+    kubernetes | pods | manifests | gateway_api)
       need_root
       need_namespaces
-      need_deb /usr/bin/python3:python3 curl:curl dig:bind9-dnsutils pgrep:procps /usr/sbin/nginx:nginx-light
+      need_deb /usr/bin/python3:python3 curl:curl dig:bind9-dnsutils pgrep:procps /usr/sbin/nginx:nginx-light /usr/bin/redis-server:redis-server
       as_root tools/kube-cluster.sh install ;;
     observability)
       tools/setup-peers.sh observability
@@ -461,6 +461,13 @@ stage_pods() {
   as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/kubernetes.md
   for mode in iptables nftables; do
     as_root env PROXY_MODE=$mode WEFT_LONG_SCALE="$SCALE" python3 -B -m tests.python.kubernetes "$WEFT" long
+  done
+}
+
+stage_manifests() {
+  local mode
+  for mode in iptables nftables; do
+    as_root env PROXY_MODE=$mode python3 -B -m tests.python.kubernetes "$WEFT" manifests
   done
 }
 

@@ -7,7 +7,7 @@
     stub probe                             makes the look-ups and calls of its input, and prints their results, both in JSON
 
 KIND is tcp, greet (TCP in which the server sends first), http or udp; for a call also ping. udp:53 is a DNS server too, which has only
-the names in DNS_NAMES. An answer identifies its container by the mount namespace, because containers can share a hostname.
+the names in DNS_NAMES. An answer identifies its container by $STUB_NAME or the mount namespace, because containers can share a hostname.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ def family_of(address):
 
 
 def answer(local, port, peer):
-    return json.dumps({"container": os.readlink("/proc/self/ns/mnt"), "local": local, "port": port, "peer": peer}).encode()
+    return json.dumps({"container": os.environ.get("STUB_NAME") or os.readlink("/proc/self/ns/mnt"), "local": local, "port": port, "peer": peer}).encode()
 
 
 async def answer_stream(kind, reader, writer):

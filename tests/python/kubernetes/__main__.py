@@ -1,6 +1,6 @@
 """Pods and a machine in one mesh, on a real Kubernetes cluster. Needs root.
 
-    python3 -B -m tests.python.kubernetes WEFT [long | figures | gateway-api CHECKOUT]
+    python3 -B -m tests.python.kubernetes WEFT [long | figures | gateway-api CHECKOUT | manifests [FOLDER STEP...]]
 
 One line per check; exit 1 when any fails. PROXY_MODE=nftables is for kube-proxy."""
 
@@ -13,12 +13,15 @@ from .cluster import KubeCluster
 from .faults import Faults
 from .figures import Figures
 from .gateway_api import Replay
+from .manifests.phases import compare_manifests
 
 JOURNEY = ["install", "label", "calls", "namespaces", "machine", "gateway", "proxies"]
 LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot", "install_again"]
 
 
 def main():
+    if sys.argv[2:3] == ["manifests"]:
+        sys.exit(0 if compare_manifests(pathlib.Path(sys.argv[1]).resolve(), sys.argv[3:]) else 1)
     report = Report("kubernetes")
     with tempfile.TemporaryDirectory(prefix="weft-kubernetes-") as name:
         cluster = KubeCluster(pathlib.Path(name), pathlib.Path(sys.argv[1]).resolve())

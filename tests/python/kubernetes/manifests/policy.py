@@ -1,0 +1,67 @@
+"""What the label may change in the results of a call. Everything else has to stay as it is under Kubernetes alone."""
+
+from typing import NamedTuple
+
+from .objects import EXCLUDED_PORTS, INTENTIONS
+from .targets import Endpoint
+
+DENIALS = {"refused", "reset", "closed", "HTTP 403"}
+# In place of the caller's own address, in the family that it has called.
+CALLER = "the caller"
+
+
+class Answer(NamedTuple):
+    endpoint: Endpoint
+    peer: str
+
+    def __str__(self):
+        return f"{self.endpoint.pod}:{self.endpoint.port} sees {self.peer}"
+
+
+def endpoints_in(results):
+    return {one.endpoint for one in results if isinstance(one, Answer)}
+
+
+def has_intention(account, name):
+    return account == "client" or name in INTENTIONS.get(account, ())
+
+
+def is_allowed(live, caller, target, endpoint):
+    pod = live.workloads[endpoint.pod]
+    if target.kind == "udp" or pod.mesh == "disabled" or str(endpoint.port) in pod.annotations.get(EXCLUDED_PORTS, "").split(","):
+        return True
+    if target.address in caller.addresses:
+        # The call does not leave the pod.
+        return True
+    if caller.mesh == "disabled":
+        return pod.mesh == "permissive"
+    names = {target.service} if target.service else live.services_of(endpoint) or {pod.account, *live.services_of(Endpoint(pod.name, None))}
+    return any(has_intention(caller.account, name) for name in names)
+
+
+def accepted_results(live, caller, target, plain):
+    """The results that are right with the label, for a call that has the results `plain` without it. Each endpoint among them must answer."""
+    accepted = set()
+    for result in plain:
+        if isinstance(result, Answer):
+            # Where kube-proxy masquerades, weft need not.
+            accepted |= {result, result._replace(peer=CALLER)} if is_allowed(live, caller, target, result.endpoint) else DENIALS
+            continue
+        # Where packets are dropped, weft may make the connection attempt fail sooner.
+        accepted |= {result, "refused", "unreachable"} if result == "timeout" else {result}
+        # Where a call fails anyway, either reason may come first.
+        if not all(is_allowed(live, caller, target, endpoint) for endpoint in target.endpoints):
+            accepted |= DENIALS
+    return accepted
+
+
+def difference(results, accepted):
+    """The kind of difference, or None."""
+    got, wanted = endpoints_in(results), endpoints_in(accepted)
+    if got - wanted:
+        return "another pod or port answers" if wanted else "ANSWERS, but must fail"
+    if failures := sorted({"closed" if one == "reset" else one for one in results - accepted if isinstance(one, str)}):
+        return f"{', '.join(failures)} in place of {'an answer' if wanted else 'a denial' if accepted >= DENIALS else ' or '.join(sorted(accepted))}"
+    if wanted - got:
+        return "a pod never answers"
+    return "the application sees another address" if results - accepted else None
