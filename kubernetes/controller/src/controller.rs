@@ -5,23 +5,33 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use k8s_openapi::api::admissionregistration::v1::{
+    MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
+};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::runtime::watcher;
 use tokio::sync::watch;
 use weft_proto::clock::{Clock, SystemClock};
 
 use crate::apply::{StatusReporter, StoredCluster, gateway_pods};
 use crate::keys::{self, NodeTokenKey};
-use crate::kube_api::{KubeApi, WatchedKind};
+use crate::kube_api::KubeApi;
 use crate::lease::ControllerLease;
 use crate::login::AgentLogins;
+use crate::objects::custom::{self, CONSUL_KINDS};
+use crate::objects::gateway_api::{
+    GatewayObjects, WatchedClass, WatchedGateway, WatchedGrant, WatchedRoute,
+};
 use crate::objects::{
-    CONSUL_GROUP, ClusterObjects, CustomObject, NamedObject, WatchedNode, WatchedPod,
-    WatchedSecret, WatchedService, WatchedSlice,
+    ClusterObjects, CustomObject, NamedObject, WatchedNode, WatchedPod, WatchedSecret,
+    WatchedService, WatchedSlice,
 };
 use crate::options::ControllerOptions;
-use crate::plan::gateway_api::{GATEWAY_GROUP, GATEWAY_KINDS};
-use crate::plan::resources::KINDS;
 use crate::plan::{ApiExtension, ClusterPlan};
+use crate::watches::{ClusterWatches, WatchedKind};
 use crate::weft_api::WeftApi;
 use crate::{nodes, service_mirror};
 
@@ -47,17 +57,15 @@ pub(crate) struct ClusterController {
     pub(crate) pods: WatchedKind<WatchedPod>,
     resources: Vec<WatchedKind<CustomObject>>,
     slices: WatchedKind<WatchedSlice>,
-    gateway_api: Vec<WatchedKind<CustomObject>>,
+    gateway_api: Option<GatewayWatches>,
     api_extensions: Vec<WatchedKind<ApiExtension>>,
     tls_secrets: Option<WatchedKind<WatchedSecret>>,
     pub(crate) changed: watch::Sender<()>,
 }
 
 pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
-    let (kube, clock) = (
-        KubeApi::connect(&options.namespace).await?,
-        SystemClock::new(),
-    );
+    let kube = KubeApi::connect(&options.namespace).await?;
+    let clock = SystemClock::new();
     let weft = WeftApi::new(
         &options,
         &keys::for_servers(&kube, &options, clock.wall()).await?,
@@ -72,58 +80,32 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
     };
     let changed = watch::Sender::new(());
     let settings = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let (all, has_gateways) = (watcher::Config::default, options.gateway_image.is_some());
+    let all = watcher::Config::default;
+    let has_gateways = options.gateway_image.is_some();
+    let watches = ClusterWatches {
+        kube: &kube,
+        changed: &changed,
+    };
     let controller = ClusterController {
-        slices: kube.watch(
-            "discovery.k8s.io/v1",
-            ("EndpointSlice", all().labels(NOT_OF_SELECTORS)),
-            &changed,
-        ),
-        gateway_api: GATEWAY_KINDS
-            .iter()
-            .filter(|_| has_gateways)
-            .map(|(version, kind)| {
-                kube.watch(
-                    &format!("{GATEWAY_GROUP}/{version}"),
-                    (kind, all()),
-                    &changed,
-                )
-            })
-            .collect(),
-        api_extensions: [
-            (
-                "admissionregistration.k8s.io/v1",
-                "ValidatingWebhookConfiguration",
-            ),
-            (
-                "admissionregistration.k8s.io/v1",
-                "MutatingWebhookConfiguration",
-            ),
-            ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
-            ("apiregistration.k8s.io/v1", "APIService"),
-        ]
-        // The schema of one definition can have a megabyte.
-        .map(|(version, kind)| kube.watch(version, (kind, all().page_size(10)), &changed))
-        .into(),
-        tls_secrets: has_gateways.then(|| {
-            kube.watch(
-                "v1",
-                ("Secret", all().fields("type=kubernetes.io/tls")),
-                &changed,
-            )
-        }),
-        resolver: settings
-            .lines()
-            .find_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok()),
-        namespaces: kube.watch("v1", ("Namespace", all()), &changed),
-        nodes: kube.watch("v1", ("Node", all()), &changed),
-        pods: kube.watch("v1", ("Pod", all()), &changed),
-        services: kube.watch("v1", ("Service", all()), &changed),
-        resources: KINDS
-            .iter()
-            .map(|(kind, _)| {
-                kube.watch(&format!("{CONSUL_GROUP}/v1alpha1"), (kind, all()), &changed)
-            })
+        slices: watches.built_in::<EndpointSlice, _>(all().labels(NOT_OF_SELECTORS)),
+        gateway_api: has_gateways.then(|| GatewayWatches::start(&watches)),
+        api_extensions: vec![
+            watches.built_in::<ValidatingWebhookConfiguration, _>(all()),
+            watches.built_in::<MutatingWebhookConfiguration, _>(all()),
+            // The schema of one definition can have a megabyte.
+            watches.built_in::<CustomResourceDefinition, _>(all().page_size(10)),
+            watches.built_in::<APIService, _>(all()),
+        ],
+        tls_secrets: has_gateways
+            .then(|| watches.built_in::<Secret, _>(all().fields("type=kubernetes.io/tls"))),
+        resolver: ipv4_resolver(&settings),
+        namespaces: watches.built_in::<Namespace, _>(all()),
+        nodes: watches.built_in::<Node, _>(all()),
+        pods: watches.built_in::<Pod, _>(all()),
+        services: watches.built_in::<Service, _>(all()),
+        resources: CONSUL_KINDS
+            .into_iter()
+            .map(|kind| watches.custom(kind))
             .collect(),
         options,
         kube,
@@ -138,9 +120,9 @@ pub(crate) async fn run(options: ControllerOptions) -> anyhow::Result<()> {
     };
     let leading = async {
         loop {
-            lease.acquire().await;
+            let renewed = lease.acquire().await;
             tokio::select! {
-                () = lease.hold() => {}
+                () = lease.hold(renewed) => {}
                 () = controller.lead(&clock) => {}
             }
         }
@@ -170,18 +152,8 @@ impl ClusterController {
     }
 
     fn objects(&self) -> Option<ClusterObjects> {
-        let (all, slices) = (
-            |kinds: &[WatchedKind<CustomObject>]| {
-                Some(
-                    kinds
-                        .iter()
-                        .map(WatchedKind::list)
-                        .collect::<Option<Vec<_>>>()?
-                        .concat(),
-                )
-            },
-            self.slices.list()?,
-        );
+        let slices = self.slices.list()?;
+        let resources: Option<Vec<_>> = self.resources.iter().map(WatchedKind::list).collect();
         Some(ClusterObjects {
             namespaces: self.namespaces.list()?,
             nodes: self.nodes.list()?,
@@ -192,8 +164,11 @@ impl ClusterController {
                 .iter()
                 .map(|service| service.with_slices(&slices))
                 .collect(),
-            resources: all(&self.resources)?,
-            gateway_api: all(&self.gateway_api)?,
+            resources: resources?.concat(),
+            gateway_api: match &self.gateway_api {
+                Some(watches) => watches.objects()?,
+                None => GatewayObjects::default(),
+            },
             // They only lead to warnings, so the plan does not wait for them.
             api_extensions: self
                 .api_extensions
@@ -209,11 +184,9 @@ impl ClusterController {
     }
 
     async fn follow(&self, clock: &dyn Clock, planned: watch::Sender<ClusterPlan>) {
-        let (mut changes, mut stored, mut logged) = (
-            self.changed.subscribe(),
-            None::<(StoredCluster, Duration)>,
-            String::new(),
-        );
+        let mut changes = self.changed.subscribe();
+        let mut stored = None::<(StoredCluster, Duration)>;
+        let mut logged = String::new();
         loop {
             changes.mark_unchanged();
             let Some(objects) = self.objects() else {
@@ -254,5 +227,55 @@ impl ClusterController {
                 }
             }
         }
+    }
+}
+
+struct GatewayWatches {
+    classes: WatchedKind<WatchedClass>,
+    gateways: WatchedKind<WatchedGateway>,
+    http_routes: WatchedKind<WatchedRoute>,
+    grpc_routes: WatchedKind<WatchedRoute>,
+    grants: WatchedKind<WatchedGrant>,
+}
+
+impl GatewayWatches {
+    fn start(watches: &ClusterWatches<'_>) -> Self {
+        Self {
+            classes: watches.custom(custom::GATEWAY_CLASS),
+            gateways: watches.custom(custom::GATEWAY),
+            http_routes: watches.custom(custom::HTTP_ROUTE),
+            grpc_routes: watches.custom(custom::GRPC_ROUTE),
+            grants: watches.custom(custom::REFERENCE_GRANT),
+        }
+    }
+
+    fn objects(&self) -> Option<GatewayObjects> {
+        Some(GatewayObjects {
+            classes: self.classes.list()?,
+            gateways: self.gateways.list()?,
+            routes: [self.http_routes.list()?, self.grpc_routes.list()?].concat(),
+            grants: self.grants.list()?,
+        })
+    }
+}
+
+/// The first IPv4 name server in a `resolv.conf`. Queries to an IPv6 one are not captured.
+fn ipv4_resolver(settings: &str) -> Option<Ipv4Addr> {
+    settings
+        .lines()
+        .find_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_resolver_is_skipped() {
+        assert_eq!(ipv4_resolver("nameserver fd00::a\n"), None);
+        assert_eq!(
+            ipv4_resolver("nameserver fd00::a\nnameserver 10.96.0.10\n"),
+            Some(Ipv4Addr::new(10, 96, 0, 10))
+        );
     }
 }

@@ -7,7 +7,7 @@ use kube::api::{Api, ObjectMeta, PostParams};
 use weft_proto::ids::UnixMillis;
 
 use crate::kube_api::{KubeApi, unless_exists};
-use crate::objects::CONSUL_GROUP;
+use crate::objects::custom::CustomKind;
 use crate::plan::{ObjectReference, ObjectWarning, content_hash};
 
 /// Creates an Event and logs it. Its name is a hash of the warning, so repeating the call, also in another controller, adds no second Event.
@@ -61,8 +61,8 @@ pub(crate) fn kubernetes_time(at: UnixMillis) -> Time {
 }
 
 fn api_version(object: &ObjectReference) -> String {
-    if object.is_resource() {
-        format!("{CONSUL_GROUP}/v1alpha1")
+    if let Some(kind) = CustomKind::named(&object.kind) {
+        kind.resource().api_version
     } else if object.kind.ends_with("WebhookConfiguration") {
         "admissionregistration.k8s.io/v1".to_owned()
     } else {

@@ -5,14 +5,16 @@ use std::path::Path;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::Method;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kube::api::PostParams;
+use serde::Serialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use weft_identity::enrolment::{create_signer, new_secret};
 use weft_identity::pki::{CaRequest, CertKind, CertRequest, PemKeyPair, create_ca, create_cert};
 use weft_proto::ids::{UnixMillis, new_uuid};
 
-use crate::kube_api::KubeApi;
+use crate::kube_api::{KubeApi, create_or_merge, metadata, unless_exists};
 use crate::objects::TextMap;
 use crate::options::ControllerOptions;
 
@@ -60,14 +62,17 @@ pub(crate) async fn for_logins(kube: &KubeApi, now: UnixMillis) -> anyhow::Resul
         ]))
     };
     let keys = read_or_create(kube, "weft-login", create).await?;
-    let (path, public) = (
-        kube.own("api/v1", "configmaps"),
-        json!({"metadata": {"name": "weft-login"}, "data": {"ca.crt": keys.get("ca.crt")}}),
-    );
-    if kube.call(Method::POST, &path, &public).await?.is_none() {
-        kube.call(Method::PATCH, &format!("{path}/weft-login"), &public)
-            .await?;
-    }
+    let ca = keys
+        .get("ca.crt")
+        .context("the Secret weft-login has no ca.crt")?;
+    let public = ConfigMap {
+        metadata: metadata("weft-login"),
+        data: Some(named([("ca.crt", ca.clone())])),
+        ..ConfigMap::default()
+    };
+    create_or_merge(&kube.own_api(), &public)
+        .await
+        .context("cannot write the ConfigMap weft-login")?;
     Ok(keys)
 }
 
@@ -76,21 +81,42 @@ async fn read_or_create(
     name: &str,
     create: impl FnOnce() -> anyhow::Result<TextMap>,
 ) -> anyhow::Result<TextMap> {
-    if kube.secret(name).await?.is_none()
-        && kube
-            .call(
-                Method::POST,
-                &kube.own("api/v1", "secrets"),
-                &json!({"metadata": {"name": name}, "stringData": create()?}),
-            )
-            .await?
-            .is_some()
-    {
+    if let Some(keys) = kube.secret(name).await? {
+        return Ok(keys);
+    }
+    let secret = Secret {
+        metadata: metadata(name),
+        string_data: Some(create()?),
+        ..Secret::default()
+    };
+    let created = kube.own_api().create(&PostParams::default(), &secret).await;
+    let created =
+        unless_exists(created).with_context(|| format!("cannot create the Secret {name}"))?;
+    if created.is_some() {
         tracing::info!(secret = name, "created keys");
     }
     kube.secret(name)
         .await?
         .with_context(|| format!("the Secret {name} is gone"))
+}
+
+/// An item of `acl.initial_tokens` in the servers' configuration.
+#[derive(Default, Serialize)]
+struct ServerPodToken {
+    accessor_id: String,
+    description: &'static str,
+    secret_sha256: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    policies: Vec<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    templated_policies: Vec<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    node_identities: Vec<ServerPodIdentity>,
+}
+
+#[derive(Serialize)]
+struct ServerPodIdentity {
+    node_name: String,
 }
 
 fn server_keys(datacenter: &str, now: UnixMillis) -> anyhow::Result<TextMap> {
@@ -107,19 +133,33 @@ fn server_keys(datacenter: &str, now: UnixMillis) -> anyhow::Result<TextMap> {
         (Path::new("ca.crt"), Path::new("ca.key")),
         now,
     )?;
-    let (admin, controller, agent) = (new_uuid(), new_uuid(), new_uuid());
-    let token = |description: &str, secret: &str| json!({"accessor_id": new_uuid(), "description": description, "secret_sha256": format!("{:x}", Sha256::digest(secret))});
-    let mut tokens = [
-        token("Administrator in the server pods", &admin),
-        token("weft-controller", &controller),
-        token("Agent token of the server pods", &agent),
+    let admin = new_uuid();
+    let controller = new_uuid();
+    let agent = new_uuid();
+    let token = |description, secret: &str| ServerPodToken {
+        accessor_id: new_uuid(),
+        description,
+        secret_sha256: format!("{:x}", Sha256::digest(secret)),
+        ..ServerPodToken::default()
+    };
+    let servers = (0..SERVERS_MAX).map(|number| ServerPodIdentity {
+        node_name: format!("weft-server-{number}"),
+    });
+    let tokens = [
+        ServerPodToken {
+            policies: vec!["global-management"],
+            ..token("Administrator in the server pods", &admin)
+        },
+        ServerPodToken {
+            policies: vec!["global-management"],
+            ..token("weft-controller", &controller)
+        },
+        ServerPodToken {
+            templated_policies: vec!["builtin/dns"],
+            node_identities: servers.collect(),
+            ..token("Agent token of the server pods", &agent)
+        },
     ];
-    (tokens[0]["policies"], tokens[1]["policies"]) =
-        (json!(["global-management"]), json!(["global-management"]));
-    tokens[2]["node_identities"] = (0..SERVERS_MAX)
-        .map(|number| json!({"node_name": format!("weft-server-{number}")}))
-        .collect();
-    tokens[2]["templated_policies"] = json!(["builtin/dns"]);
     let gossip_key =
         STANDARD.encode(new_secret().context("the system's random number generator failed")?);
     let config = json!({"encrypt": gossip_key, "acl": {"tokens": {"agent": agent, "dns": agent}, "initial_tokens": tokens}});
@@ -173,15 +213,23 @@ fn named<const N: usize>(files: [(&str, String); N]) -> TextMap {
 #[derive(Clone)]
 pub(crate) struct NodeTokenKey(pub(crate) String);
 
+pub(crate) struct NodePodsToken {
+    pub(crate) accessor: String,
+    pub(crate) secret: String,
+}
+
 impl NodeTokenKey {
-    /// Accessor id and secret.
-    pub(crate) fn token(&self, node: &str) -> [String; 2] {
-        ["accessor", "secret"].map(|part| {
+    pub(crate) fn token(&self, node: &str) -> NodePodsToken {
+        let derive = |part: &str| {
             let mut bytes = [0; 16];
             bytes.copy_from_slice(&Sha256::digest(format!("{part}\n{node}\n{}", self.0))[..16]);
             uuid::Builder::from_random_bytes(bytes)
                 .into_uuid()
                 .to_string()
-        })
+        };
+        NodePodsToken {
+            accessor: derive("accessor"),
+            secret: derive("secret"),
+        }
     }
 }

@@ -3,30 +3,38 @@
 //! Never: takes the name of the node from the request. Kubernetes confirms it.
 
 use std::convert::Infallible;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
+use kube::api::{Api, PostParams};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
-use crate::keys::NodeTokenKey;
+use crate::keys::{NodePodsToken, NodeTokenKey};
 use crate::kube_api::KubeApi;
 use crate::objects::TextMap;
-use crate::weft_api::{WeftApi, items, text};
+use crate::weft_api::WeftApi;
 
 pub(crate) const PORT: u16 = 8443;
 const AUDIENCE: &str = "weft";
 const CONNECTIONS_MAX: usize = 256;
+const BACKLOG: u32 = 1_024;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(25);
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
@@ -37,6 +45,20 @@ pub(crate) struct AgentLogins {
     pub(crate) key: NodeTokenKey,
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeJoinRequest<'a> {
+    node: &'a str,
+    #[serde(rename = "TTL")]
+    ttl: &'a str,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeJoinToken {
+    token: String,
+}
+
 impl AgentLogins {
     pub(crate) async fn serve(self, keys: &TextMap) -> anyhow::Result<()> {
         let pem = |name: &str| keys.get(name).map(String::as_bytes).unwrap_or_default();
@@ -45,21 +67,19 @@ impl AgentLogins {
             vec![CertificateDer::from_pem_slice(pem("tls.crt"))?],
             PrivateKeyDer::from_pem_slice(pem("tls.key"))?,
         )?;
-        let (acceptor, logins, permits) = (
-            TlsAcceptor::from(Arc::new(config)),
-            Arc::new(self),
-            Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-        );
-        let listener = TcpListener::bind(("0.0.0.0", PORT))
-            .await
-            .context("cannot listen for agents")?;
+        let acceptor = TlsAcceptor::from(Arc::new(config));
+        let logins = Arc::new(self);
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let listener = listen(TcpSocket::new_v6(), PORT).context("cannot listen for agents")?;
         loop {
             let permit = permits.clone().acquire_owned().await?;
             let (stream, _) = listener.accept().await?;
-            let (acceptor, logins) = (acceptor.clone(), logins.clone());
+            let acceptor = acceptor.clone();
+            let logins = logins.clone();
             // An agent without an answer asks again.
             tokio::spawn(tokio::time::timeout(CONNECTION_TIMEOUT, async move {
-                let (stream, _permit) = (acceptor.accept(stream).await.ok()?, permit);
+                let _permit = permit;
+                let stream = acceptor.accept(stream).await.ok()?;
                 let service = hyper::service::service_fn(|request| logins.answer(request));
                 hyper::server::conn::http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service)
@@ -90,56 +110,71 @@ impl AgentLogins {
         let token = weft_outbound::read_body(body, TOKEN_BYTES_MAX)
             .await
             .map_err(anyhow::Error::msg)?;
-        let review = json!({"spec": {"token": String::from_utf8_lossy(&token).trim(), "audiences": [AUDIENCE]}});
-        let review = self
-            .kube
-            .call(
-                Method::POST,
-                "/apis/authentication.k8s.io/v1/tokenreviews",
-                &review,
-            )
-            .await?
-            .unwrap_or_default();
-        let node = reviewed_node(&review["status"], &self.kube.namespace)?;
-        let [accessor, secret] = self.key.token(node);
+        let review = TokenReview {
+            spec: TokenReviewSpec {
+                token: Some(String::from_utf8_lossy(&token).trim().to_owned()),
+                audiences: Some(vec![AUDIENCE.to_owned()]),
+            },
+            ..TokenReview::default()
+        };
+        let reviews = Api::all(self.kube.client.clone());
+        let review = reviews
+            .create(&PostParams::default(), &review)
+            .await
+            .context("cannot create a TokenReview")?;
+        let node = &reviewed_node(review.status.unwrap_or_default(), &self.kube.namespace)?;
+        let NodePodsToken { accessor, secret } = self.key.token(node);
         self.weft
-            .get(&format!("/v1/acl/token/{accessor}"))
+            .get::<IgnoredAny>(&format!("/v1/acl/token/{accessor}"))
             .await
             .context(
                 "the token for this node's pods cannot be read; the leading controller makes it",
             )?;
-        let created = self
-            .weft
-            .call(
-                Method::PUT,
-                "/v1/operator/join-token",
-                &json!({"Node": node, "TTL": "10m"}),
-            )
-            .await?;
+        let request = NodeJoinRequest { node, ttl: "10m" };
+        let created: NodeJoinToken = self.weft.put("/v1/operator/join-token", &request).await?;
         tracing::info!(node.name = node, "admitted an agent");
         // The agent's own token reads only `default`, and pods look up names of all namespaces.
         Ok(
-            json!({"join_token": created["Token"], "acl": {"tokens": {"dns": secret}}, "kubernetes": {"cluster": self.cluster, "token": secret}}),
+            json!({"join_token": created.token, "acl": {"tokens": {"dns": secret}}, "kubernetes": {"cluster": self.cluster, "token": secret}}),
         )
     }
 }
 
-/// The node of an agent's pod, from the status of a TokenReview.
-fn reviewed_node<'a>(status: &'a Value, namespace: &str) -> anyhow::Result<&'a str> {
+/// Listens on all IPv6 and IPv4 addresses. `ipv6` is an error if the kernel has no IPv6.
+fn listen(ipv6: io::Result<TcpSocket>, port: u16) -> io::Result<TcpListener> {
+    let open = |socket: TcpSocket, address: SocketAddr| {
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    let dual_stack = ipv6.and_then(|socket| {
+        SockRef::from(&socket).set_only_v6(false)?;
+        open(socket, (Ipv6Addr::UNSPECIFIED, port).into())
+    });
+    dual_stack.or_else(|error| {
+        tracing::info!(%error, "listening for agents on IPv4 only");
+        open(TcpSocket::new_v4()?, (Ipv4Addr::UNSPECIFIED, port).into())
+    })
+}
+
+/// The node of an agent's pod.
+fn reviewed_node(status: TokenReviewStatus, namespace: &str) -> anyhow::Result<String> {
     ensure!(
-        status["authenticated"] == true
-            && items(&status["audiences"]).any(|audience| audience == AUDIENCE),
+        status.authenticated == Some(true)
+            && status.audiences.iter().flatten().any(|one| one == AUDIENCE),
         "Kubernetes does not accept the token for the audience {AUDIENCE}: {}",
-        text(&status["error"])
+        status.error.unwrap_or_default()
     );
-    let user = &status["user"];
+    let user = status.user.unwrap_or_default();
+    let account = user.username.unwrap_or_default();
     ensure!(
-        user["username"] == format!("system:serviceaccount:{namespace}:weft-agent"),
-        "{} is not the account of weft's agents",
-        user["username"]
+        account == format!("system:serviceaccount:{namespace}:weft-agent"),
+        "{account:?} is not the account of weft's agents"
     );
-    user["extra"]["authentication.kubernetes.io/node-name"][0]
-        .as_str()
+    user.extra
+        .unwrap_or_default()
+        .get("authentication.kubernetes.io/node-name")
+        .and_then(|names| names.first().cloned())
         .context("the token names no node; that needs Kubernetes 1.30")
 }
 
@@ -147,8 +182,24 @@ fn reviewed_node<'a>(status: &'a Value, namespace: &str) -> anyhow::Result<&'a s
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn agents_connect_by_ipv4_and_where_the_kernel_has_it_by_ipv6() {
+        let connect = |address: &str, listener: &TcpListener| {
+            std::net::TcpStream::connect((address, listener.local_addr().unwrap().port()))
+        };
+        let both = listen(TcpSocket::new_v6(), 0).unwrap();
+        connect("127.0.0.1", &both).unwrap();
+        let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+        assert_eq!(connect("::1", &both).is_ok(), has_ipv6);
+        let without_ipv6 = listen(Err(io::ErrorKind::Unsupported.into()), 0).unwrap();
+        connect("127.0.0.1", &without_ipv6).unwrap();
+    }
+
     #[test]
     fn only_the_pod_of_an_agent_gets_a_node() {
+        let reviewed_node = |status: &Value, namespace| {
+            reviewed_node(TokenReviewStatus::deserialize(status).unwrap(), namespace)
+        };
         let user = json!({"username": "system:serviceaccount:weft:weft-agent", "extra": {"authentication.kubernetes.io/node-name": ["node1"]}});
         let good = json!({"authenticated": true, "audiences": ["weft"], "user": user});
         assert_eq!(reviewed_node(&good, "weft").unwrap(), "node1");

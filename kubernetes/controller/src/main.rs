@@ -8,6 +8,8 @@ mod apply;
 mod cni_config;
 mod controller;
 mod events;
+#[cfg(test)]
+mod fake_api;
 mod join;
 mod keys;
 mod kube_api;
@@ -20,6 +22,7 @@ mod options;
 mod plan;
 mod service_mirror;
 mod uninstall;
+mod watches;
 mod weft_api;
 
 use std::process::ExitCode;

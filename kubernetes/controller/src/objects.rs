@@ -1,13 +1,17 @@
 //! The fields of Kubernetes objects that the controller uses. Others are dropped when an object is read.
 
+pub(crate) mod custom;
+pub(crate) mod gateway_api;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
+pub(crate) use self::custom::CustomObject;
+use self::gateway_api::GatewayObjects;
 use crate::label_time::MeshLabelTime;
 use crate::plan::ApiExtension;
 
@@ -65,14 +69,6 @@ fields!(WatchedNodeAddress {
 // An object of which only the metadata is used.
 fields!(NamedObject {
     metadata: ObjectMetadata
-});
-// A custom resource.
-fields!(CustomObject {
-    api_version: String,
-    kind: String,
-    metadata: ObjectMetadata,
-    spec: Value,
-    status: Value
 });
 
 fields!(WatchedPod {
@@ -247,8 +243,7 @@ pub(crate) struct ClusterObjects {
     pub(crate) pods: Vec<Arc<WatchedPod>>,
     pub(crate) services: Vec<Arc<WatchedService>>,
     pub(crate) resources: Vec<Arc<CustomObject>>,
-    /// Classes, Gateways, routes and ReferenceGrants.
-    pub(crate) gateway_api: Vec<Arc<CustomObject>>,
+    pub(crate) gateway_api: GatewayObjects,
     pub(crate) api_extensions: Vec<Arc<ApiExtension>>,
     pub(crate) tls_secrets: Vec<Arc<WatchedSecret>>,
 }

@@ -6,20 +6,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use http::Method;
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Service, ServiceSpec};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
+use kube::api::{ListParams, ObjectMeta, PostParams};
+use kube::{Resource as _, ResourceExt as _};
 
 use crate::controller::ClusterController;
+use crate::kube_api::{KubeApi, create_or_merge, delete_if_present, metadata, unless_exists};
 use crate::plan::HASH_META;
-use crate::weft_api::{items, text};
+use crate::weft_api::catalog::ResponseNode;
 
 const LABEL: &str = "weft/mirrored";
+const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The most that an EndpointSlice takes.
 const ENDPOINTS_MAX: usize = 1_000;
 
 /// The addresses of a service's instances, by their port.
-type MirroredEndpoints = BTreeMap<u64, BTreeSet<Ipv4Addr>>;
+type MirroredEndpoints = BTreeMap<u16, BTreeSet<Ipv4Addr>>;
 
 pub(crate) async fn follow(controller: &ClusterController) {
     let mut written = BTreeMap::new();
@@ -38,7 +42,8 @@ async fn mirror(
     controller: &ClusterController,
     written: &mut BTreeMap<String, MirroredEndpoints>,
 ) -> anyhow::Result<()> {
-    let (kube, Some(services)) = (&controller.kube, controller.services.list()) else {
+    let kube = &controller.kube;
+    let Some(services) = controller.services.list() else {
         return Ok(());
     };
     let existing = services
@@ -48,79 +53,107 @@ async fn mirror(
     let is_mirror: BTreeMap<_, _> = existing
         .map(|service| (service.name.as_str(), service.labels.contains_key(LABEL)))
         .collect();
-    let wanted = match controller.options.sync_to_kubernetes {
-        true => endpoints(&controller.weft.get("/v1/internal/ui/nodes").await?),
-        false => BTreeMap::new(),
+    let wanted = if controller.options.sync_to_kubernetes {
+        endpoints(&controller.weft.list("/v1/internal/ui/nodes").await?)
+    } else {
+        BTreeMap::new()
     };
-    let (services, slices) = (
-        kube.own("api/v1", "services"),
-        kube.own("apis/discovery.k8s.io/v1", "endpointslices"),
-    );
     written
         .retain(|name, was| wanted.get(name) == Some(was) && is_mirror.contains_key(name.as_str()));
     for (name, _) in is_mirror
         .iter()
         .filter(|(name, is_mirror)| **is_mirror && !wanted.contains_key(**name))
     {
-        kube.call(Method::DELETE, &format!("{services}/{name}"), &Value::Null)
-            .await?;
+        delete_if_present(&kube.own_api::<Service>(), name).await?;
     }
     for (name, endpoints) in wanted {
         if written.contains_key(&name) || is_mirror.get(name.as_str()) == Some(&false) {
             continue;
         }
-        kube.call(Method::POST, &services, &json!({"metadata": {"name": name, "labels": {LABEL: "true"}}, "spec": {"clusterIP": "None"}})).await?;
-        let Some(service) = kube
-            .get(&format!("{services}/{name}"))
-            .await?
-            .filter(|service| service["metadata"]["labels"][LABEL] == "true")
-        else {
-            continue;
-        };
-        for (port, addresses) in &endpoints {
-            let slice = json!({
-                "metadata": {
-                    "name": format!("{name}.{port}"), "labels": {LABEL: "true", "kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": "weft-controller"},
-                    "ownerReferences": [{"apiVersion": "v1", "kind": "Service", "name": name, "uid": service["metadata"]["uid"]}],
-                },
-                "addressType": "IPv4", "ports": if *port == 0 { json!([]) } else { json!([{"port": port}]) },
-                "endpoints": addresses.iter().take(ENDPOINTS_MAX).map(|address| json!({"addresses": [address]})).collect::<Vec<_>>(),
-            });
-            if kube.call(Method::POST, &slices, &slice).await?.is_none() {
-                kube.call(Method::PATCH, &format!("{slices}/{name}.{port}"), &slice)
-                    .await?;
-            }
+        if write(kube, &name, &endpoints).await? {
+            written.insert(name, endpoints);
         }
-        for slice in items(
-            &kube
-                .get(&format!(
-                    "{slices}?labelSelector={LABEL},kubernetes.io/service-name%3D{name}"
-                ))
-                .await?
-                .unwrap_or_default()["items"],
-        ) {
-            if !endpoints.contains_key(&slice["ports"][0]["port"].as_u64().unwrap_or_default()) {
-                kube.call(
-                    Method::DELETE,
-                    &format!("{slices}/{}", text(&slice["metadata"]["name"])),
-                    &Value::Null,
-                )
-                .await?;
-            }
-        }
-        written.insert(name, endpoints);
     }
     Ok(())
 }
 
+/// Writes a Service and its EndpointSlices. Returns false if another Service has the name.
+async fn write(kube: &KubeApi, name: &str, endpoints: &MirroredEndpoints) -> kube::Result<bool> {
+    let services = kube.own_api();
+    let service = Service {
+        metadata: ObjectMeta {
+            labels: Some([(LABEL.to_owned(), "true".to_owned())].into()),
+            ..metadata(name)
+        },
+        spec: Some(ServiceSpec {
+            cluster_ip: Some("None".to_owned()),
+            ..ServiceSpec::default()
+        }),
+        status: None,
+    };
+    unless_exists(services.create(&PostParams::default(), &service).await)?;
+    let service = services.get(name).await?;
+    if service
+        .labels()
+        .get(LABEL)
+        .is_none_or(|value| value != "true")
+    {
+        return Ok(false);
+    }
+    let slices = kube.own_api();
+    let mut wanted = BTreeSet::new();
+    for (port, addresses) in endpoints {
+        let slice = slice(&service, *port, addresses);
+        create_or_merge(&slices, &slice).await?;
+        wanted.insert(slice.name_any());
+    }
+    let own = ListParams::default().labels(&format!("{LABEL},{SERVICE_LABEL}={name}"));
+    for slice in slices.list_metadata(&own).await? {
+        if !wanted.contains(&slice.name_any()) {
+            delete_if_present(&slices, &slice.name_any()).await?;
+        }
+    }
+    Ok(true)
+}
+
+fn slice(service: &Service, port: u16, addresses: &BTreeSet<Ipv4Addr>) -> EndpointSlice {
+    let name = service.name_any();
+    let labels = [
+        (LABEL, "true"),
+        (SERVICE_LABEL, &name),
+        ("endpointslice.kubernetes.io/managed-by", "weft-controller"),
+    ];
+    let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let ports = (port != 0).then(|| EndpointPort {
+        port: Some(port.into()),
+        ..EndpointPort::default()
+    });
+    let endpoints = addresses.iter().map(|address| Endpoint {
+        addresses: vec![address.to_string()],
+        ..Endpoint::default()
+    });
+    EndpointSlice {
+        metadata: ObjectMeta {
+            labels: Some(labels.into()),
+            owner_references: service.owner_ref(&()).map(|owner| vec![owner]),
+            ..metadata(&format!("{name}.{port}"))
+        },
+        address_type: "IPv4".to_owned(),
+        ports: Some(ports.into_iter().collect()),
+        endpoints: endpoints.take(ENDPOINTS_MAX).collect(),
+    }
+}
+
 /// `nodes`: each with its services and checks. Leaves out the names and addresses that Kubernetes would refuse.
-fn endpoints(nodes: &Value) -> BTreeMap<String, MirroredEndpoints> {
+fn endpoints(nodes: &[ResponseNode]) -> BTreeMap<String, MirroredEndpoints> {
     let mut found = BTreeMap::<_, MirroredEndpoints>::new();
-    for node in items(nodes) {
-        for service in items(&node["Services"]).filter(|service| {
-            text(&service["Kind"]).is_empty() && service["Meta"][HASH_META].is_null()
-        }) {
-            let name = text(&service["Service"]).to_lowercase();
+    for node in nodes {
+        for service in node
+            .services
+            .iter()
+            .filter(|service| service.kind.is_empty() && !service.meta.contains_key(HASH_META))
+        {
+            let name = service.service.to_lowercase();
             if name.len() > 63
                 || !name.starts_with(|first: char| first.is_ascii_lowercase())
                 || name.ends_with('-')
@@ -130,26 +163,24 @@ fn endpoints(nodes: &Value) -> BTreeMap<String, MirroredEndpoints> {
             {
                 continue;
             }
-            let is_critical = items(&node["Checks"]).any(|check| {
-                check["Status"] == "critical"
-                    && (text(&check["ServiceID"]).is_empty() || check["ServiceID"] == service["ID"])
+            let is_critical = node.checks.iter().any(|check| {
+                check.status == "critical"
+                    && (check.service_id.is_empty() || check.service_id == service.id)
             });
-            let address = [&service["Address"], &node["Address"]]
+            let address = [&service.address, &node.address]
                 .into_iter()
-                .map(text)
                 .find(|address| !address.is_empty())
                 .and_then(|address| address.parse::<Ipv4Addr>().ok());
             let ports = found.entry(name).or_default();
-            if let Some(address) = address.filter(|address| {
-                !(is_critical
-                    || address.is_loopback()
-                    || address.is_link_local()
-                    || address.is_unspecified())
-            }) {
-                ports
-                    .entry(service["Port"].as_u64().unwrap_or_default())
-                    .or_default()
-                    .insert(address);
+            if let Ok(port) = u16::try_from(service.port)
+                && let Some(address) = address.filter(|address| {
+                    !(is_critical
+                        || address.is_loopback()
+                        || address.is_link_local()
+                        || address.is_unspecified())
+                })
+            {
+                ports.entry(port).or_default().insert(address);
             }
         }
     }
@@ -158,6 +189,8 @@ fn endpoints(nodes: &Value) -> BTreeMap<String, MirroredEndpoints> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -167,6 +200,7 @@ mod tests {
             {"ID": "d", "Service": "pod", "Meta": {HASH_META: "1"}}, {"ID": "e", "Service": "edge", "Kind": "api-gateway"},
         ]);
         let nodes = json!([{"Address": "192.0.2.1", "Services": services, "Checks": [{"ServiceID": "b", "Status": "critical"}]}]);
+        let nodes: Vec<_> = serde_json::from_value(nodes).unwrap();
         assert_eq!(
             json!(endpoints(&nodes)),
             json!({"ledger": {"80": ["192.0.2.1"]}})

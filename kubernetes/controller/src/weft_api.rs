@@ -1,16 +1,19 @@
 //! Requests to the HTTPS API of the servers.
 
+pub(crate) mod catalog;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use http::{Method, Request, StatusCode};
-use rustls::ClientConfig;
+use futures::future::BoxFuture;
+use http::{Method, Request, Response, StatusCode};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use weft_outbound::{AddressPolicy, ConnectionOptions, escape, fetch, parse_roots, tls_config};
 use weft_proto::service_name::is_default;
 
@@ -21,19 +24,26 @@ use crate::options::ControllerOptions;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
+/// Sends a request and reads its response. Tests replace the network here.
+type WeftTransport =
+    dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Response<Bytes>, String>> + Send + Sync;
+
 #[derive(Clone)]
 pub(crate) struct WeftApi {
     servers: Vec<String>,
     /// Rises when a server does not answer.
     failures: Arc<AtomicUsize>,
     server_name: String,
-    tls: Arc<ClientConfig>,
+    transport: Arc<WeftTransport>,
     token: String,
 }
 
-/// The servers have refused what a request says; repeating it is of no use.
+/// The servers have refused the content of a request; repeating it is of no use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServerRefusal(pub(crate) String);
+
+/// The outer error: the servers cannot answer now, or their response is unreadable.
+pub(crate) type RefusableResult<T> = anyhow::Result<Result<T, ServerRefusal>>;
 
 impl WeftApi {
     /// `secret`: `ca.crt` and `token`; if the servers demand a client certificate, also `tls.crt` and `tls.key`.
@@ -50,51 +60,117 @@ impl WeftApi {
             )),
             None => None,
         };
+        let roots = parse_roots(field("ca.crt")?).map_err(anyhow::Error::msg)?;
+        let tls = tls_config(roots, identity)?;
         Ok(Self {
             servers: options.servers.clone(),
             failures: Arc::default(),
             server_name: format!("server.{}.consul", options.datacenter),
-            tls: tls_config(
-                parse_roots(field("ca.crt")?).map_err(anyhow::Error::msg)?,
-                identity,
-            )?,
+            transport: Arc::new(move |request| {
+                let tls = tls.clone();
+                Box::pin(fetch(
+                    request,
+                    AddressPolicy::Any,
+                    || Ok(tls),
+                    RESPONSE_BYTES_MAX,
+                ))
+            }),
             token: field("token")?.trim().to_owned(),
         })
     }
 
-    /// `Null`: there is no such thing.
-    pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        self.call(Method::GET, path, &Value::Null).await
+    /// A client to which `server` responds.
+    #[cfg(test)]
+    pub(crate) fn fake(
+        server: impl Fn(Request<Bytes>) -> (u16, String) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            servers: vec!["server.invalid".to_owned()],
+            failures: Arc::default(),
+            server_name: String::new(),
+            token: String::new(),
+            transport: Arc::new(move |request| {
+                let (status, body) = server(request);
+                let response = Response::builder().status(status).body(body.into());
+                Box::pin(async { Ok(response.unwrap()) })
+            }),
+        }
     }
 
-    pub(crate) async fn call(
-        &self,
-        method: Method,
-        path: &str,
-        body: &Value,
-    ) -> anyhow::Result<Value> {
-        self.offer(method, path, body)
+    /// Reads something that must exist.
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        self.find(path)
             .await?
-            .map_err(|refusal| anyhow!("{path}: {}", refusal.0))
+            .with_context(|| format!("GET {path}: not found"))
     }
 
-    /// The outer error: the servers cannot answer now.
-    pub(crate) async fn offer(
+    /// Reads a list. As in Consul, an empty one may be `null`.
+    pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Vec<T>> {
+        Ok(self.get::<Option<_>>(path).await?.unwrap_or_default())
+    }
+
+    /// `None`: the status is 404.
+    pub(crate) async fn find<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Option<T>> {
+        accepted(path, self.try_call(Method::GET, path).await)
+    }
+
+    pub(crate) async fn put<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> anyhow::Result<T> {
+        accepted(path, self.try_write(Method::PUT, path, body).await)
+    }
+
+    pub(crate) async fn delete(&self, path: &str) -> anyhow::Result<()> {
+        accepted(path, self.try_delete(path).await)
+    }
+
+    /// Succeeds also if there is nothing to delete.
+    pub(crate) async fn try_delete(&self, path: &str) -> RefusableResult<()> {
+        Ok(self
+            .send(Method::DELETE, path, Bytes::new())
+            .await?
+            .map(drop))
+    }
+
+    /// A request without a body. `None`: the status is 404.
+    pub(crate) async fn try_call<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        body: &Value,
-    ) -> anyhow::Result<Result<Value, ServerRefusal>> {
+    ) -> RefusableResult<Option<T>> {
+        Ok(match self.send(method, path, Bytes::new()).await? {
+            Ok(body) => Ok(body.map(|body| decode(path, &body)).transpose()?),
+            Err(refusal) => Err(refusal),
+        })
+    }
+
+    pub(crate) async fn try_write<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> RefusableResult<T> {
+        let body = serde_json::to_vec(body)?;
+        Ok(match self.send(method, path, body.into()).await? {
+            Ok(body) => Ok(decode(path, &body.unwrap_or_default())?),
+            Err(refusal) => Err(refusal),
+        })
+    }
+
+    /// Returns the body; `None`: a `GET` or `DELETE` has the status 404.
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> RefusableResult<Option<Bytes>> {
         let failures = self.failures.load(Relaxed);
         let server = &self.servers[failures % self.servers.len()];
         let options = ConnectionOptions {
             server_name: Some(self.server_name.clone()),
             ..ConnectionOptions::default()
-        };
-        let body = if body.is_null() {
-            Bytes::new()
-        } else {
-            body.to_string().into()
         };
         let request = Request::builder()
             .method(&method)
@@ -102,16 +178,7 @@ impl WeftApi {
             .header("x-consul-token", &self.token)
             .extension(options)
             .body(body)?;
-        let response = tokio::time::timeout(
-            REQUEST_TIMEOUT,
-            fetch(
-                request,
-                AddressPolicy::Any,
-                || Ok(self.tls.clone()),
-                RESPONSE_BYTES_MAX,
-            ),
-        )
-        .await;
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, (self.transport)(request)).await;
         let response = response
             .unwrap_or_else(|_| Err(format!("no answer within {REQUEST_TIMEOUT:?}")))
             .map_err(|why| {
@@ -131,12 +198,8 @@ impl WeftApi {
                 .iter()
                 .any(|area| reason.starts_with(area));
         match response.status() {
-            status if status.is_success() => Ok(Ok(
-                serde_json::from_slice(response.body()).unwrap_or_default()
-            )),
-            StatusCode::NOT_FOUND if matches!(method, Method::GET | Method::DELETE) => {
-                Ok(Ok(Value::Null))
-            }
+            status if status.is_success() => Ok(Ok(Some(response.into_body()))),
+            StatusCode::NOT_FOUND if matches!(method, Method::GET | Method::DELETE) => Ok(Ok(None)),
             StatusCode::BAD_REQUEST | StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE => {
                 Ok(Err(ServerRefusal(text())))
             }
@@ -146,21 +209,70 @@ impl WeftApi {
     }
 }
 
+fn decode<T: DeserializeOwned>(path: &str, body: &[u8]) -> anyhow::Result<T> {
+    serde_json::from_slice(body).with_context(|| format!("{path}: unreadable response"))
+}
+
+/// Turns a refusal into an error.
+fn accepted<T>(path: &str, result: RefusableResult<T>) -> anyhow::Result<T> {
+    result?.map_err(|refusal| anyhow!("{path}: {}", refusal.0))
+}
+
 /// A path with the parameter for a namespace. That of `default` has none, so that older servers accept it.
 pub(crate) fn in_namespace(path: &str, namespace: &str) -> String {
     let separator = if path.contains('?') { '&' } else { '?' };
-    match is_default(namespace) {
-        true => path.to_owned(),
-        false => format!("{path}{separator}ns={}", escape(namespace)),
+    if is_default(namespace) {
+        path.to_owned()
+    } else {
+        format!("{path}{separator}ns={}", escape(namespace))
     }
 }
 
-/// The items of a JSON list; none for anything else.
-pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// A JSON string; empty for anything else.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+    fn responding(status: u16, body: &'static str) -> WeftApi {
+        WeftApi::fake(move |_| (status, body.to_owned()))
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_or_missing_list_is_not_an_empty_one() {
+        for (status, body) in [
+            (200, ""),
+            (200, "<html>"),
+            (200, "[1"),
+            (200, "{}"),
+            (404, ""),
+            (503, "[]"),
+        ] {
+            let list = responding(status, body).list::<u8>("/").await;
+            assert!(list.is_err(), "{status} {body}");
+        }
+        assert!(
+            responding(200, "null")
+                .list::<u8>("/")
+                .await
+                .unwrap()
+                .is_empty()
+        );
+        assert_eq!(responding(404, "").find::<u8>("/").await.unwrap(), None);
+        assert!(responding(200, "").find::<u8>("/").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_refusal_differs_from_a_failure() {
+        let write = async |status| {
+            responding(status, "why")
+                .try_write::<bool>(Method::PUT, "/", &1)
+                .await
+        };
+        assert_eq!(
+            write(400).await.unwrap(),
+            Err(ServerRefusal("why".to_owned()))
+        );
+        for status in [200, 403, 404, 500] {
+            assert!(write(status).await.is_err(), "{status}");
+        }
+    }
 }

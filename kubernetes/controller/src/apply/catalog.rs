@@ -4,19 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::IgnoredAny;
 use weft_outbound::escape;
 use weft_proto::service_name::{ServiceName, key_in};
 
-use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, PlannedInstance, content_hash};
-use crate::weft_api::{ServerRefusal, WeftApi, in_namespace, items, text};
+use super::{is_marked, stored_hash};
+use crate::plan::{
+    CLUSTER_META, ClusterPlan, HASH_META, PlannedInstance, PlannedService, content_hash,
+};
+use crate::weft_api::catalog::{ResponseCheck, ResponseNode, ResponseNodeServices};
+use crate::weft_api::{ServerRefusal, WeftApi, in_namespace};
 
 const REQUESTS_AT_ONCE: usize = 16;
 const PASSING: &str = "Kubernetes health checks passing";
 
 pub(crate) struct StoredCatalog {
     nodes: BTreeSet<String>,
-    /// Those of others, in lower case.
+    /// The nodes that were registered by other means, in lower case.
     other_nodes: BTreeSet<String>,
     /// By node, and id with its namespace.
     instances: BTreeMap<(String, String), StoredInstance>,
@@ -24,10 +29,47 @@ pub(crate) struct StoredCatalog {
 
 #[derive(Clone, Debug, Default)]
 struct StoredInstance {
-    /// The hash of the service, and the output of its check.
-    content: (String, String),
+    content: InstanceContent,
     namespace: String,
     refusal: Option<ServerRefusal>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct InstanceContent {
+    service_hash: String,
+    check_output: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct InstanceRegistration<'a> {
+    node: &'a str,
+    address: &'a str,
+    node_meta: BTreeMap<&'a str, &'a str>,
+    service: PlannedService,
+    check: ReadinessCheck<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ReadinessCheck<'a> {
+    #[serde(rename = "CheckID")]
+    id: String,
+    name: &'a str,
+    r#type: &'a str,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    status: &'a str,
+    output: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct InstanceDeregistration {
+    node: String,
+    /// `None`: the whole node.
+    #[serde(rename = "ServiceID", skip_serializing_if = "Option::is_none")]
+    service_id: Option<String>,
 }
 
 impl StoredCatalog {
@@ -42,13 +84,12 @@ impl StoredCatalog {
             other_nodes: BTreeSet::new(),
             instances: BTreeMap::new(),
         };
-        for node in items(&weft.get("/v1/catalog/nodes").await?) {
-            match node["Meta"][CLUSTER_META] == cluster {
-                true => stored.nodes.insert(text(&node["Node"]).to_owned()),
-                false => stored
-                    .other_nodes
-                    .insert(text(&node["Node"]).to_lowercase()),
-            };
+        for ResponseNode { node, meta, .. } in weft.list("/v1/catalog/nodes").await? {
+            if is_marked(&meta, cluster) {
+                stored.nodes.insert(node);
+            } else {
+                stored.other_nodes.insert(node.to_lowercase());
+            }
         }
         let reads = stored
             .nodes
@@ -71,14 +112,11 @@ impl StoredCatalog {
     ) -> anyhow::Result<()> {
         let mut writes = Vec::new();
         for (key, instance) in &plan.instances {
-            let content = (
-                content_hash(&format!(
-                    "{} {}",
-                    instance.node_address,
-                    serde_json::to_string(&instance.service)?
-                )),
-                instance.illness.unwrap_or(PASSING).to_owned(),
-            );
+            let service = serde_json::to_string(&instance.service)?;
+            let content = InstanceContent {
+                service_hash: content_hash(&format!("{} {service}", instance.node_address)),
+                check_output: instance.illness.unwrap_or(PASSING).to_owned(),
+            };
             let namespace = instance.service.namespace.clone();
             if self.other_nodes.contains(&key.0.to_lowercase()) {
                 self.instances.insert(
@@ -106,7 +144,10 @@ impl StoredCatalog {
                         StoredInstance {
                             content,
                             namespace,
-                            refusal: weft.offer(Method::PUT, &path, &body).await?.err(),
+                            refusal: weft
+                                .try_write::<IgnoredAny>(Method::PUT, &path, &body)
+                                .await?
+                                .err(),
                         },
                     ))
                 });
@@ -127,11 +168,7 @@ impl StoredCatalog {
         let removals = gone
             .map(|((node, id), StoredInstance { namespace, .. })| {
                 let id = ServiceName::from_key(&namespace, &id).name();
-                deregister(
-                    weft,
-                    json!({"Node": node, "ServiceID": id}),
-                    namespace.clone(),
-                )
+                deregister(weft, node, Some(id.to_owned()), namespace.clone())
             })
             .collect::<Vec<_>>();
         stream::iter(removals)
@@ -149,7 +186,7 @@ impl StoredCatalog {
             .extract_if(.., |node| !used.contains(node))
             .collect::<Vec<_>>()
         {
-            deregister(weft, json!({"Node": node}), String::new()).await?;
+            deregister(weft, node, None, String::new()).await?;
         }
         for (key, stored) in &self.instances {
             if let (Some(refusal), Some(origin)) = (
@@ -172,54 +209,59 @@ async fn read_node(
 ) -> anyhow::Result<Vec<((String, String), StoredInstance)>> {
     let [services, checks] = ["/v1/catalog/node-services", "/v1/health/node"]
         .map(|route| in_namespace(&format!("{route}/{}", escape(node)), namespaces));
-    let (services, checks) = (weft.get(&services).await?, weft.get(&checks).await?);
-    let outputs: BTreeMap<_, _> = items(&checks)
-        .map(|check| {
-            let id = key_in(text(&check["Namespace"]), text(&check["CheckID"]));
-            (id, text(&check["Output"]))
-        })
+    // The response is `null` if the node is gone.
+    let services: Option<ResponseNodeServices> = weft.get(&services).await?;
+    let checks: Vec<ResponseCheck> = weft.list(&checks).await?;
+    let mut outputs: BTreeMap<_, _> = checks
+        .into_iter()
+        .map(|check| (key_in(&check.namespace, &check.id), check.output))
         .collect();
-    let stored = items(&services["Services"]).map(|service| {
-        let (namespace, id) = (text(&service["Namespace"]), text(&service["ID"]));
-        let content = (
-            text(&service["Meta"][HASH_META]).to_owned(),
-            outputs
-                .get(&key_in(namespace, &check_id(id)))
-                .copied()
-                .unwrap_or_default()
-                .to_owned(),
-        );
-        (
-            (node.to_owned(), key_in(namespace, id)),
-            StoredInstance {
-                content,
-                namespace: namespace.to_owned(),
-                refusal: None,
+    let services = services.unwrap_or_default().services;
+    let stored = services.into_iter().map(|service| {
+        let key = (node.to_owned(), key_in(&service.namespace, &service.id));
+        let output = outputs.remove(&key_in(&service.namespace, &check_id(&service.id)));
+        let instance = StoredInstance {
+            content: InstanceContent {
+                service_hash: stored_hash(&service.meta),
+                check_output: output.unwrap_or_default(),
             },
-        )
+            namespace: service.namespace,
+            refusal: None,
+        };
+        (key, instance)
     });
     Ok(stored.collect())
 }
 
-async fn deregister(weft: &WeftApi, what: Value, namespace: String) -> anyhow::Result<()> {
+async fn deregister(
+    weft: &WeftApi,
+    node: String,
+    service_id: Option<String>,
+    namespace: String,
+) -> anyhow::Result<()> {
+    let request = InstanceDeregistration { node, service_id };
     let path = in_namespace("/v1/catalog/deregister", &namespace);
     // An instance that was refused may be in a namespace that does not exist.
-    weft.offer(Method::PUT, &path, &what).await.map(drop)
+    weft.try_write::<IgnoredAny>(Method::PUT, &path, &request)
+        .await
+        .map(drop)
 }
 
 fn check_id(instance: &str) -> String {
     format!("kubernetes/{instance}")
 }
 
-fn registration(
-    cluster: &str,
-    node: &str,
-    instance: &PlannedInstance,
-    (hash, output): &(String, String),
-) -> Value {
+fn registration<'a>(
+    cluster: &'a str,
+    node: &'a str,
+    instance: &'a PlannedInstance,
+    content: &InstanceContent,
+) -> InstanceRegistration<'a> {
     let id = &instance.service.id;
     let mut service = instance.service.clone();
-    service.meta.insert(HASH_META.to_owned(), hash.clone());
+    service
+        .meta
+        .insert(HASH_META.to_owned(), content.service_hash.clone());
     service
         .meta
         .insert("managed-by".to_owned(), "weft-controller".to_owned());
@@ -228,8 +270,22 @@ fn registration(
     } else {
         "passing"
     };
-    json!({
-        "Node": node, "Address": if instance.node_address.is_empty() { "127.0.0.1" } else { &instance.node_address }, "NodeMeta": {CLUSTER_META: cluster, "synthetic-node": "true"}, "Service": service,
-        "Check": {"CheckID": check_id(id), "Name": "Kubernetes Readiness Check", "Type": "kubernetes-readiness", "ServiceID": id, "Status": status, "Output": output},
-    })
+    InstanceRegistration {
+        node,
+        address: if instance.node_address.is_empty() {
+            "127.0.0.1"
+        } else {
+            &instance.node_address
+        },
+        node_meta: [(CLUSTER_META, cluster), ("synthetic-node", "true")].into(),
+        service,
+        check: ReadinessCheck {
+            id: check_id(id),
+            name: "Kubernetes Readiness Check",
+            r#type: "kubernetes-readiness",
+            service_id: id,
+            status,
+            output: content.check_output.clone(),
+        },
+    }
 }

@@ -3,23 +3,34 @@
 use std::collections::BTreeMap;
 
 use http::Method;
+use serde::Deserialize as _;
 use serde_json::{Map, Value};
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{ConfigEntryError, ParsedConfigEntry};
 use weft_outbound::escape;
 use weft_proto::service_name::{ServiceName, key_in};
 
+use super::{is_marked, stored_hash};
+use crate::objects::{TextMap, fields};
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, WantedEntry, content_hash};
-use crate::weft_api::{ServerRefusal, WeftApi, in_namespace, items, text};
+use crate::weft_api::{RefusableResult, ServerRefusal, WeftApi, in_namespace};
 
 type EntryKindAndName = (String, String);
 
 pub(super) struct ManagedEntries {
-    /// The hash of each of ours.
+    /// The content hash of each entry that has this cluster's mark.
     own: BTreeMap<EntryKindAndName, String>,
     /// With the hash of what was refused; empty: its deletion.
     refused: BTreeMap<EntryKindAndName, (String, ServerRefusal)>,
 }
+
+fields!("PascalCase" ResponseEntry {
+    kind: String,
+    name: Option<String>,
+    namespace: String,
+    meta: TextMap,
+    modify_index: u64,
+});
 
 impl ManagedEntries {
     /// `namespaces`: those to read, `*` or `default`.
@@ -28,19 +39,12 @@ impl ManagedEntries {
         cluster: &str,
         namespaces: &str,
     ) -> anyhow::Result<Self> {
-        let entries = weft.get(&in_namespace("/v1/config/", namespaces)).await?;
-        let own = items(&entries).filter(|entry| entry["Meta"][CLUSTER_META] == cluster);
-        let own = own.map(|entry| {
-            (
-                (
-                    text(&entry["Kind"]).to_owned(),
-                    key_in(
-                        text(&entry["Namespace"]),
-                        entry["Name"].as_str().unwrap_or("mesh"),
-                    ),
-                ),
-                text(&entry["Meta"][HASH_META]).to_owned(),
-            )
+        let mut entries: Vec<ResponseEntry> =
+            weft.list(&in_namespace("/v1/config/", namespaces)).await?;
+        entries.retain(|entry| is_marked(&entry.meta, cluster));
+        let own = entries.into_iter().map(|entry| {
+            let key = key_in(&entry.namespace, entry.name.as_deref().unwrap_or("mesh"));
+            ((entry.kind, key), stored_hash(&entry.meta))
         });
         Ok(Self {
             own: own.collect(),
@@ -96,6 +100,15 @@ impl ManagedEntries {
                     Ok(()) if planned.is_some() => _ = self.own.insert(name, hash),
                     Ok(()) => _ = self.own.remove(&name),
                     Err(refusal) => {
+                        if planned.is_none() {
+                            // There is no resource left that could show this in its status.
+                            tracing::warn!(
+                                config.kind = name.0,
+                                config.name = name.1,
+                                error = refusal.0,
+                                "cannot delete the entry of a deleted resource yet"
+                            );
+                        }
                         self.refused.insert(name, (hash, refusal));
                         continue;
                     }
@@ -130,29 +143,34 @@ async fn write(
     cluster: &str,
     (kind, name): &EntryKindAndName,
     wanted: Option<(&WantedEntry, &str)>,
-) -> anyhow::Result<Result<(), ServerRefusal>> {
+) -> RefusableResult<()> {
     // The key in the path names the namespace. As a parameter, `*` would ask for a list.
     let path = format!("/v1/config/{kind}/{}", escape(name));
-    let stored = match weft.offer(Method::GET, &path, &Value::Null).await? {
+    let stored: Option<Value> = match weft.try_call(Method::GET, &path).await? {
         Ok(stored) => stored,
         Err(refusal) => return Ok(Err(refusal)),
     };
-    let (is_ours, index) = (
-        stored["Meta"][CLUSTER_META] == cluster,
-        stored["ModifyIndex"].as_u64().unwrap_or_default(),
-    );
+    let header = stored
+        .as_ref()
+        .map(ResponseEntry::deserialize)
+        .transpose()?
+        .unwrap_or_default();
+    let is_ours = is_marked(&header.meta, cluster);
+    let index = header.modify_index;
+    let may_write = |planned: &WantedEntry| {
+        is_ours
+            || planned.takes_over
+            || stored
+                .as_ref()
+                .is_none_or(|stored| has_lost_mark(stored, name, planned))
+    };
     let written = match wanted {
         None if !is_ours => return Ok(Ok(())),
-        None => {
-            weft.offer(Method::DELETE, &format!("{path}?cas={index}"), &Value::Null)
-                .await?
-        }
-        Some((planned, _))
-            if !(stored.is_null()
-                || is_ours
-                || planned.takes_over
-                || has_lost_mark(&stored, name, planned)) =>
-        {
+        None => weft
+            .try_call(Method::DELETE, &format!("{path}?cas={index}"))
+            .await?
+            .map(|deleted| deleted.unwrap_or(true)),
+        Some((planned, _)) if !may_write(planned) => {
             return Ok(Err(ServerRefusal(format!(
                 "{kind}/{name} was written by other means; the annotation consul.hashicorp.com/migrate-entry: \"true\" replaces it"
             ))));
@@ -162,14 +180,11 @@ async fn write(
                 Ok(entry) => entry,
                 Err(error) => return Ok(Err(ServerRefusal(error.to_string()))),
             };
-            weft.offer(Method::PUT, &format!("/v1/config?cas={index}"), &entry)
+            weft.try_write(Method::PUT, &format!("/v1/config?cas={index}"), &entry)
                 .await?
         }
     };
-    anyhow::ensure!(
-        written != Ok(Value::Bool(false)),
-        "{kind}/{name} has changed meanwhile"
-    );
+    anyhow::ensure!(written != Ok(false), "{kind}/{name} has changed meanwhile");
     Ok(written.map(drop))
 }
 

@@ -2,27 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use http::Method;
-use serde_json::{Value, json};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Service;
+use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
+use serde_json::json;
 use tokio::sync::watch;
 
 use crate::controller::ClusterController;
+use crate::kube_api::{KubeApi, delete_if_present, unless_exists, unless_missing};
+use crate::objects::custom::GATEWAY_CLASS;
 use crate::plan::ClusterPlan;
-use crate::plan::gateway_api::{CONTROLLER_NAME, GATEWAY_GROUP, GATEWAY_LABEL};
-
-const APPLY: &str = "fieldManager=weft-controller&force=true";
+use crate::plan::gateway_api::{CONTROLLER_NAME, GATEWAY_LABEL, GatewayWorkload};
 
 /// What fails is tried again with the next plan.
 pub(crate) async fn follow(
     controller: &ClusterController,
     mut plans: watch::Receiver<ClusterPlan>,
 ) {
+    let kube = &controller.kube;
     let mut applied = BTreeMap::new();
     while controller.options.gateway_image.is_some() && plans.changed().await.is_ok() {
-        let (wanted, has_class) = {
-            let plan = plans.borrow_and_update();
-            (plan.gateway_pods.clone(), plan.has_gateway_class)
-        };
+        let wanted = plans.borrow_and_update().gateway_pods.clone();
+        let has_class = plans.borrow().has_gateway_class;
         let existing = controller.services.list().unwrap_or_default();
         let existing: BTreeMap<_, _> = existing
             .iter()
@@ -33,49 +34,61 @@ pub(crate) async fn follow(
                 )
             })
             .collect();
-        let send = async |method: Method, path: String, body: &Value| {
-            controller
-                .kube
-                .call(method, &path, body)
-                .await
-                .inspect_err(|error| {
-                    tracing::warn!(
-                        error = format!("{error:#}"),
-                        "cannot write the objects of a Gateway"
-                    )
-                })
-                .is_ok()
-        };
-        if !has_class {
-            send(Method::POST, format!("/apis/{GATEWAY_GROUP}/v1/gatewayclasses"), &json!({"apiVersion": format!("{GATEWAY_GROUP}/v1"), "kind": "GatewayClass", "metadata": {"name": "weft"}, "spec": {"controllerName": CONTROLLER_NAME}})).await;
+        if !has_class && let Err(error) = create_class(kube).await {
+            tracing::warn!(%error, "cannot create the GatewayClass");
         }
-        applied.retain(|name, was| wanted.get(name) == Some(was) && existing.contains_key(name));
-        for (name, _) in existing
-            .iter()
-            .filter(|(name, is_ours)| **is_ours && !wanted.contains_key(name))
-        {
-            for path in paths(name) {
-                send(Method::DELETE, path, &Value::Null).await;
+        applied.retain(|key, was| wanted.get(key) == Some(was) && existing.contains_key(key));
+        for (key, is_ours) in &existing {
+            if *is_ours && !wanted.contains_key(key) {
+                write(kube, key, None).await;
             }
         }
-        for (name, objects) in wanted
-            .into_iter()
-            .filter(|(name, _)| existing.get(name) != Some(&false))
-        {
-            let [deployment, service] = paths(&name).map(|path| format!("{path}?{APPLY}"));
-            if !applied.contains_key(&name)
-                && send(Method::PATCH, deployment, &objects[0]).await
-                && send(Method::PATCH, service, &objects[1]).await
+        for (key, workload) in wanted {
+            if existing.get(&key) != Some(&false)
+                && !applied.contains_key(&key)
+                && write(kube, &key, Some(&workload)).await
             {
-                applied.insert(name, objects);
+                applied.insert(key, workload);
             }
         }
     }
 }
 
-fn paths((namespace, name): &(String, String)) -> [String; 2] {
-    [
-        format!("/apis/apps/v1/namespaces/{namespace}/deployments/{name}"),
-        format!("/api/v1/namespaces/{namespace}/services/{name}"),
-    ]
+async fn create_class(kube: &KubeApi) -> kube::Result<()> {
+    let resource = GATEWAY_CLASS.resource();
+    let class = DynamicObject::new("weft", &resource)
+        .data(json!({"spec": {"controllerName": CONTROLLER_NAME}}));
+    let classes = Api::all_with(kube.client.clone(), &resource);
+    let created = classes.create(&PostParams::default(), &class).await;
+    // The Gateway API need not be installed.
+    unless_missing(unless_exists(created)).map(drop)
+}
+
+/// Applies the objects of a Gateway, or deletes them. Returns whether that has succeeded.
+async fn write(
+    kube: &KubeApi,
+    (namespace, name): &(String, String),
+    wanted: Option<&GatewayWorkload>,
+) -> bool {
+    let deployments = Api::<Deployment>::namespaced(kube.client.clone(), namespace);
+    let services = Api::<Service>::namespaced(kube.client.clone(), namespace);
+    let writing = async {
+        let Some(wanted) = wanted else {
+            delete_if_present(&deployments, name).await?;
+            return delete_if_present(&services, name).await;
+        };
+        let params = PatchParams::apply("weft-controller").force();
+        deployments
+            .patch(name, &params, &Patch::Apply(&wanted.deployment))
+            .await?;
+        services
+            .patch(name, &params, &Patch::Apply(&wanted.service))
+            .await?;
+        Ok(())
+    };
+    let result = writing.await;
+    if let Err(error) = &result {
+        tracing::warn!(namespace, name, %error, "cannot write the objects of a Gateway");
+    }
+    result.is_ok()
 }

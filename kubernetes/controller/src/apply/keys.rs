@@ -2,36 +2,76 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::Method;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-use crate::weft_api::{WeftApi, items, text};
+use crate::weft_api::WeftApi;
 
 /// Within the limits of a transaction.
 const OPERATIONS_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
 
-/// Each value with its index.
-pub(crate) struct StoredKeys(BTreeMap<String, (String, u64)>);
+pub(crate) struct StoredKeys(BTreeMap<String, IndexedValue>);
+
+struct IndexedValue {
+    value: String,
+    index: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ResponseKey {
+    key: String,
+    /// In base64.
+    value: Option<String>,
+    modify_index: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct KeyOperation {
+    verb: &'static str,
+    key: String,
+    /// In base64.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    value: String,
+    index: u64,
+}
+
+/// An operation of a transaction, or its result.
+#[derive(Serialize, Deserialize)]
+struct KeyTxnItem<T> {
+    #[serde(rename = "KV")]
+    kv: T,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct KeyTxnResponse {
+    results: Option<Vec<KeyTxnItem<ResponseKey>>>,
+}
 
 impl StoredKeys {
     pub(crate) async fn read(weft: &WeftApi, prefix: &str) -> anyhow::Result<Self> {
-        let stored = weft.get(&format!("/v1/kv/{prefix}?recurse")).await?;
-        let value = |one: &Value| {
-            String::from_utf8(STANDARD.decode(text(&one["Value"])).unwrap_or_default())
-                .unwrap_or_default()
-        };
-        Ok(Self(
-            items(&stored)
-                .map(|one| (text(&one["Key"]).to_owned(), (value(one), index(one))))
-                .collect(),
-        ))
+        let listed: Option<Vec<ResponseKey>> =
+            weft.find(&format!("/v1/kv/{prefix}?recurse")).await?;
+        let mut stored = BTreeMap::new();
+        for one in listed.unwrap_or_default() {
+            let bytes = STANDARD
+                .decode(one.value.unwrap_or_default())
+                .with_context(|| format!("the value of {}", one.key))?;
+            // A value that is not text must not stop the controller, which replaces it.
+            let value = String::from_utf8_lossy(&bytes).into_owned();
+            let index = one.modify_index;
+            stored.insert(one.key, IndexedValue { value, index });
+        }
+        Ok(Self(stored))
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.0.iter().map(|(key, (value, _))| (key, value))
+        self.0.iter().map(|(key, stored)| (key, &stored.value))
     }
 
     /// Fails if a key has changed meanwhile: the controller of another cluster may have taken a name.
@@ -44,43 +84,47 @@ impl StoredKeys {
         let changed = wanted
             .iter()
             .rev()
-            .filter(|(key, value)| self.0.get(*key).is_none_or(|(was, _)| was != *value));
-        let sets = changed.map(|(key, value)| json!({"Verb": "cas", "Key": key, "Value": STANDARD.encode(value), "Index": self.0.get(key).map_or(0, |(_, index)| *index)}));
+            .filter(|(key, value)| self.0.get(*key).is_none_or(|was| was.value != **value));
+        let sets = changed.map(|(key, value)| KeyOperation {
+            verb: "cas",
+            key: key.clone(),
+            value: STANDARD.encode(value),
+            index: self.0.get(key).map_or(0, |was| was.index),
+        });
         let deletions = self
             .0
             .iter()
             .filter(|(key, _)| !wanted.contains_key(*key))
-            .map(|(key, (_, index))| json!({"Verb": "delete-cas", "Key": key, "Index": index}));
+            .map(|(key, was)| KeyOperation {
+                verb: "delete-cas",
+                key: key.clone(),
+                value: String::new(),
+                index: was.index,
+            });
         let mut operations = sets
             .chain(deletions)
             .collect::<Vec<_>>()
             .into_iter()
             .peekable();
         while operations.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             while let Some(operation) = operations.next_if(|next| {
                 batch.is_empty()
-                    || (batch.len() < OPERATIONS_MAX
-                        && bytes + text(&next["Value"]).len() < BYTES_MAX)
+                    || (batch.len() < OPERATIONS_MAX && bytes + next.value.len() < BYTES_MAX)
             }) {
-                bytes += text(&operation["Value"]).len();
-                batch.push(json!({"KV": operation}));
+                bytes += operation.value.len();
+                batch.push(KeyTxnItem { kv: operation });
             }
-            for result in items(&weft.call(Method::PUT, "/v1/txn", &batch.into()).await?["Results"])
-            {
-                let key = text(&result["KV"]["Key"]);
-                self.0.extend(
-                    wanted
-                        .get(key)
-                        .map(|value| (key.to_owned(), (value.clone(), index(&result["KV"])))),
-                );
+            let response: KeyTxnResponse = weft.put("/v1/txn", &batch).await?;
+            for KeyTxnItem { kv } in response.results.unwrap_or_default() {
+                if let Some(value) = wanted.get(&kv.key).cloned() {
+                    let index = kv.modify_index;
+                    self.0.insert(kv.key, IndexedValue { value, index });
+                }
             }
         }
         self.0.retain(|key, _| wanted.contains_key(key));
         Ok(())
     }
-}
-
-fn index(stored: &Value) -> u64 {
-    stored["ModifyIndex"].as_u64().unwrap_or_default()
 }

@@ -12,9 +12,10 @@ mod node_access;
 mod peerings;
 mod status;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use weft_outbound::escape;
 use weft_pod_records::{ClusterKeys, PROJECT_META};
 use weft_proto::clock::Clock;
@@ -28,8 +29,8 @@ use self::node_access::NodeAccess;
 use self::peerings::StoredPeerings;
 pub(crate) use self::status::StatusReporter;
 use crate::controller::ClusterController;
-use crate::objects::ClusterObjects;
-use crate::plan::{ClusterPlan, HASH_META, NameOwners, OutsideServices, plan};
+use crate::objects::{ClusterObjects, TextMap};
+use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, NameOwners, OutsideServices, plan};
 use crate::weft_api::WeftApi;
 
 /// Interval at which the services outside Kubernetes are read, while a reference depends on them.
@@ -53,7 +54,8 @@ pub(crate) struct StoredCluster {
 
 impl StoredCluster {
     pub(crate) async fn read(controller: &ClusterController) -> anyhow::Result<Self> {
-        let (weft, cluster) = (&controller.weft, &controller.options.cluster);
+        let weft = &controller.weft;
+        let cluster = &controller.options.cluster;
         let names = StoredKeys::read(weft, ClusterKeys::NAMES).await?;
         // A server that lags behind may report an earlier version; the names must not move back then.
         let is_placed = |(key, _): (&String, _)| key.ends_with(WILDCARD);
@@ -99,8 +101,9 @@ impl StoredCluster {
         controller: &ClusterController,
         objects: &ClusterObjects,
     ) -> anyhow::Result<ClusterPlan> {
-        let (weft, cluster) = (&controller.weft, &controller.options.cluster);
-        let namespaces: std::collections::BTreeMap<_, _> = self
+        let weft = &controller.weft;
+        let cluster = &controller.options.cluster;
+        let namespaces: BTreeMap<_, _> = self
             .names
             .values()
             .map(|(key, owner)| {
@@ -163,6 +166,16 @@ impl StoredCluster {
     }
 }
 
+/// Whether the metadata has the ownership mark of this cluster's controller.
+fn is_marked(meta: &TextMap, cluster: &str) -> bool {
+    meta.get(CLUSTER_META).is_some_and(|owner| owner == cluster)
+}
+
+/// The content hash in the metadata; empty if there is none.
+fn stored_hash(meta: &TextMap) -> String {
+    meta.get(HASH_META).cloned().unwrap_or_default()
+}
+
 /// The namespaces that lists are read from.
 const fn scope(has_namespaces: bool) -> &'static str {
     if has_namespaces {
@@ -194,13 +207,8 @@ async fn outside_services(weft: &WeftApi) -> anyhow::Result<OutsideServices> {
 }
 
 async fn service_names(weft: &WeftApi, filter: &str) -> anyhow::Result<BTreeSet<String>> {
-    let services = weft
+    let services: BTreeMap<String, IgnoredAny> = weft
         .get(&format!("/v1/catalog/services?filter={}", escape(filter)))
         .await?;
-    Ok(services
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.to_lowercase())
-        .collect())
+    Ok(services.keys().map(|name| name.to_lowercase()).collect())
 }

@@ -1,12 +1,15 @@
 //! The weft namespaces of Kubernetes namespaces.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use http::Method;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
+use super::is_marked;
 use crate::plan::CLUSTER_META;
-use crate::weft_api::{WeftApi, items, text};
+use crate::weft_api::WeftApi;
+use crate::weft_api::catalog::ResponseRecord;
 
 /// The first cluster version with namespaces.
 const CLUSTER_VERSION: u64 = 6;
@@ -18,20 +21,33 @@ pub(super) struct StoredNamespaces {
     own: BTreeSet<String>,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServersVersion {
+    cluster_version: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NewNamespace<'a> {
+    name: &'a str,
+    description: String,
+    meta: BTreeMap<&'a str, &'a str>,
+}
+
 /// Whether the servers have namespaces. Older ones do not know the route.
 pub(super) async fn are_available(weft: &WeftApi) -> anyhow::Result<bool> {
-    let status = weft.get("/v1/operator/upgrade").await?;
-    Ok(status["ClusterVersion"].as_u64() >= Some(CLUSTER_VERSION))
+    let status = weft.find::<ServersVersion>("/v1/operator/upgrade").await?;
+    Ok(status.is_some_and(|status| status.cluster_version >= CLUSTER_VERSION))
 }
 
 impl StoredNamespaces {
     pub(super) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
         let mut stored = Self::default();
-        for namespace in items(&weft.get("/v1/namespaces").await?) {
-            let name = text(&namespace["Name"]).to_owned();
-            stored
-                .own
-                .extend((namespace["Meta"][CLUSTER_META] == cluster).then(|| name.clone()));
+        for ResponseRecord { name, meta } in weft.list("/v1/namespaces").await? {
+            if is_marked(&meta, cluster) {
+                stored.own.insert(name.clone());
+            }
             stored.all.insert(name);
         }
         Ok(stored)
@@ -45,10 +61,13 @@ impl StoredNamespaces {
         wanted: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
         for name in wanted - &self.all {
-            let meta = json!({CLUSTER_META: cluster, "external-source": "kubernetes"});
-            let body = json!({"Name": name, "Description": format!("Created for the Kubernetes cluster {cluster}"), "Meta": meta});
-            match weft.offer(Method::PUT, "/v1/namespace", &body).await? {
-                Ok(_) => _ = self.own.insert(name.clone()),
+            let body = NewNamespace {
+                name: &name,
+                description: format!("Created for the Kubernetes cluster {cluster}"),
+                meta: [(CLUSTER_META, cluster), ("external-source", "kubernetes")].into(),
+            };
+            match weft.try_write(Method::PUT, "/v1/namespace", &body).await? {
+                Ok(IgnoredAny) => _ = self.own.insert(name.clone()),
                 Err(refusal) => {
                     tracing::warn!(
                         namespace = name,
@@ -70,7 +89,7 @@ impl StoredNamespaces {
     ) -> anyhow::Result<()> {
         for name in &self.own - wanted {
             let path = format!("/v1/namespace/{name}");
-            if (weft.offer(Method::DELETE, &path, &Value::Null).await?).is_ok() {
+            if weft.try_delete(&path).await?.is_ok() {
                 self.all.remove(&name);
             }
             self.own.remove(&name);

@@ -2,52 +2,96 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use http::Method;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::IgnoredAny;
 use weft_pod_records::ClusterKeys;
 use weft_proto::service_name::ServiceName;
 
 use crate::controller::ClusterController;
+use crate::keys::NodePodsToken;
+use crate::objects::fields;
 use crate::plan::content_hash;
-use crate::weft_api::{WeftApi, items, text};
+use crate::weft_api::WeftApi;
 
 /// An agent gets a new token at each start. The one before stays, in case the new one has not arrived.
 const AGENT_TOKENS_KEPT: usize = 2;
 
 pub(super) struct NodeAccess {
-    /// Id of each node's policy, and the hash of its rules.
-    policies: BTreeMap<String, (String, String)>,
+    /// By node.
+    policies: BTreeMap<String, StoredNodePolicy>,
     /// Accessor ids by description, the oldest first.
     tokens: BTreeMap<String, Vec<String>>,
 }
 
+struct StoredNodePolicy {
+    id: String,
+    rules_hash: String,
+}
+
+fields!("PascalCase" ResponsePolicy {
+    #[serde(rename = "ID")] id: String,
+    description: String,
+});
+fields!("PascalCase" ResponseToken {
+    #[serde(rename = "AccessorID")] accessor: String,
+    description: String,
+    create_index: u64,
+});
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodePolicyRequest<'a> {
+    name: &'a str,
+    description: String,
+    rules: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeTokenRequest<'a> {
+    #[serde(rename = "AccessorID")]
+    accessor: &'a str,
+    #[serde(rename = "SecretID")]
+    secret: &'a str,
+    description: &'a str,
+    policies: [NodePolicyLink; 1],
+    local: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodePolicyLink {
+    name: String,
+}
+
 impl NodeAccess {
     pub(super) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
-        let (policies, tokens) = (
-            weft.get("/v1/acl/policies").await?,
-            weft.get("/v1/acl/tokens").await?,
-        );
-        let policies = items(&policies).filter_map(|policy| {
-            let (node, hash) = text(&policy["Description"])
+        let policies: Vec<ResponsePolicy> = weft.list("/v1/acl/policies").await?;
+        let mut tokens: Vec<ResponseToken> = weft.list("/v1/acl/tokens").await?;
+        let policies = policies.into_iter().filter_map(|policy| {
+            let (node, hash) = policy
+                .description
                 .strip_prefix(&description(cluster, ""))?
                 .split_once(", rules ")?;
             Some((
                 node.to_owned(),
-                (text(&policy["ID"]).to_owned(), hash.to_owned()),
+                StoredNodePolicy {
+                    id: policy.id,
+                    rules_hash: hash.to_owned(),
+                },
             ))
         });
         let mut access = Self {
             policies: policies.collect(),
             tokens: BTreeMap::new(),
         };
-        let mut tokens: Vec<_> = items(&tokens).collect();
-        tokens.sort_by_key(|token| token["CreateIndex"].as_u64());
+        tokens.sort_by_key(|token| token.create_index);
         for token in tokens {
             access
                 .tokens
-                .entry(text(&token["Description"]).to_owned())
+                .entry(token.description)
                 .or_default()
-                .push(text(&token["AccessorID"]).to_owned());
+                .push(token.accessor);
         }
         Ok(access)
     }
@@ -59,41 +103,58 @@ impl NodeAccess {
         nodes: &BTreeMap<String, BTreeSet<String>>,
         has_namespaces: bool,
     ) -> anyhow::Result<()> {
-        let (weft, cluster) = (&controller.weft, &controller.options.cluster);
+        let weft = &controller.weft;
+        let cluster = &controller.options.cluster;
         for (node, names) in nodes {
-            let (rules, description) = (
-                rules(ClusterKeys(cluster), node, names, has_namespaces),
-                description(cluster, node),
-            );
-            let (hash, stored) = (content_hash(&rules), self.policies.get(node));
+            let rules = rules(ClusterKeys(cluster), node, names, has_namespaces);
+            let description = description(cluster, node);
+            let hash = content_hash(&rules);
+            let stored = self.policies.get(node);
             let name = format!("kubernetes-{}", content_hash(&description));
-            if stored.is_none_or(|(_, was)| *was != hash) {
+            if stored.is_none_or(|was| was.rules_hash != hash) {
                 let path = stored.map_or_else(
                     || "/v1/acl/policy".to_owned(),
-                    |(id, _)| format!("/v1/acl/policy/{id}"),
+                    |was| format!("/v1/acl/policy/{}", was.id),
                 );
-                let policy = weft.call(Method::PUT, &path, &json!({"Name": name, "Description": format!("{description}, rules {hash}"), "Rules": rules})).await?;
+                let request = NodePolicyRequest {
+                    name: &name,
+                    description: format!("{description}, rules {hash}"),
+                    rules,
+                };
+                let policy: ResponsePolicy = weft.put(&path, &request).await?;
                 if stored.is_none() {
-                    // They name a policy that was deleted.
+                    // The node's earlier tokens name a policy that was deleted.
                     self.delete_tokens(weft, &description, 0).await?;
                 }
-                self.policies
-                    .insert(node.clone(), (text(&policy["ID"]).to_owned(), hash));
+                self.policies.insert(
+                    node.clone(),
+                    StoredNodePolicy {
+                        id: policy.id,
+                        rules_hash: hash,
+                    },
+                );
             }
-            let [accessor, secret] = controller.key.token(node);
+            let NodePodsToken { accessor, secret } = controller.key.token(node);
             if !self
                 .tokens
                 .get(&description)
                 .is_some_and(|tokens| tokens.contains(&accessor))
             {
                 self.delete_tokens(weft, &description, 0).await?;
-                weft.call(Method::PUT, "/v1/acl/token", &json!({"AccessorID": accessor, "SecretID": secret, "Description": description, "Policies": [{"Name": name}], "Local": true})).await?;
+                let request = NodeTokenRequest {
+                    accessor: &accessor,
+                    secret: &secret,
+                    description: &description,
+                    policies: [NodePolicyLink { name }],
+                    local: true,
+                };
+                weft.put::<IgnoredAny>("/v1/acl/token", &request).await?;
                 self.tokens.insert(description, vec![accessor]);
             }
             self.delete_tokens(weft, &agent_description(node), AGENT_TOKENS_KEPT)
                 .await?;
         }
-        for (node, (id, _)) in self
+        for (node, StoredNodePolicy { id, .. }) in self
             .policies
             .extract_if(.., |node, _| !nodes.contains_key(node))
             .collect::<Vec<_>>()
@@ -102,12 +163,7 @@ impl NodeAccess {
                 .await?;
             self.delete_tokens(weft, &agent_description(&node), 0)
                 .await?;
-            weft.call(
-                Method::DELETE,
-                &format!("/v1/acl/policy/{id}"),
-                &Value::Null,
-            )
-            .await?;
+            weft.delete(&format!("/v1/acl/policy/{id}")).await?;
             tracing::info!(
                 node.name = node,
                 "deleted the tokens of a node that is gone"
@@ -126,12 +182,7 @@ impl NodeAccess {
             return Ok(());
         };
         for accessor in tokens.drain(..tokens.len().saturating_sub(kept)) {
-            weft.call(
-                Method::DELETE,
-                &format!("/v1/acl/token/{accessor}"),
-                &Value::Null,
-            )
-            .await?;
+            weft.delete(&format!("/v1/acl/token/{accessor}")).await?;
         }
         Ok(())
     }
@@ -141,9 +192,37 @@ fn description(cluster: &str, node: &str) -> String {
     format!("Pods of the Kubernetes cluster {cluster} on {node}")
 }
 
-/// As the servers write it.
+/// The description that the servers give an agent's token.
 fn agent_description(node: &str) -> String {
     format!("Agent token of {node}, created by its join token")
+}
+
+/// The rules of an ACL policy, or of a namespace in it.
+#[derive(Default, Serialize)]
+struct NodeRules<'a> {
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    key: BTreeMap<String, NodePermission>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    key_prefix: BTreeMap<String, NodePermission>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mesh: Option<&'a str>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    namespace: BTreeMap<&'a str, Self>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    namespace_prefix: BTreeMap<&'a str, Self>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    node_prefix: BTreeMap<&'a str, NodePermission>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    service: BTreeMap<&'a str, NodePermission>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    service_prefix: BTreeMap<&'a str, NodePermission>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "policy", rename_all = "lowercase")]
+enum NodePermission {
+    Read,
+    Write,
 }
 
 fn rules(
@@ -152,25 +231,40 @@ fn rules(
     names: &BTreeSet<String>,
     has_namespaces: bool,
 ) -> String {
-    let (read, write) = (json!({"policy": "read"}), json!({"policy": "write"}));
-    let mut rules = json!({"key": {keys.late_pods(node): write}, "key_prefix": {keys.shared(): read, keys.pods(node): read}, "mesh": "read", "node_prefix": {"": read}, "service_prefix": {"": read}, "service": {}});
+    use NodePermission::{Read, Write};
+    let read_services = || NodeRules {
+        service_prefix: [("", Read)].into(),
+        ..NodeRules::default()
+    };
+    let mut rules = NodeRules {
+        key: [(keys.late_pods(node), Write)].into(),
+        key_prefix: [(keys.shared(), Read), (keys.pods(node), Read)].into(),
+        mesh: Some("read"),
+        node_prefix: [("", Read)].into(),
+        ..read_services()
+    };
     if has_namespaces {
-        rules["namespace_prefix"] = json!({"": {"service_prefix": {"": read}}});
+        rules.namespace_prefix.insert("", read_services());
     }
     for name in names.iter().map(|key| ServiceName::parse(key)) {
-        let block = match name.is_in_default() {
-            true => &mut rules,
-            false => &mut rules["namespace"][name.namespace()],
+        let block = if name.is_in_default() {
+            &mut rules
+        } else {
+            // The block of a namespace replaces that of the prefix, so it repeats the right to read.
+            rules
+                .namespace
+                .entry(name.namespace())
+                .or_insert_with(read_services)
         };
-        // The block of a namespace comes before that of the prefix.
-        block["service_prefix"][""] = read.clone();
-        block["service"][name.name()] = write.clone();
+        block.service.insert(name.name(), Write);
     }
-    rules.to_string()
+    serde_json::to_string(&rules).expect("all keys are strings")
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]

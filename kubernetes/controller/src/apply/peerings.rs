@@ -2,13 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context as _;
 use http::Method;
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::Secret;
+use serde::Serialize;
 
+use super::{is_marked, stored_hash};
 use crate::controller::ClusterController;
-use crate::objects::CustomObject;
+use crate::kube_api::{create_or_merge, metadata};
+use crate::objects::{CustomObject, fields, null_as_default};
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, ObjectReference, content_hash};
-use crate::weft_api::{ServerRefusal, WeftApi, items, text};
+use crate::weft_api::catalog::ResponseRecord;
+use crate::weft_api::{RefusableResult, ServerRefusal, WeftApi};
 
 pub(super) struct StoredPeerings {
     /// By name: the hash of the token that one was established with; `None`: it was made by other means.
@@ -17,15 +22,33 @@ pub(super) struct StoredPeerings {
     outcomes: BTreeMap<String, Result<(), ServerRefusal>>,
 }
 
+fields!(PeeringSpec { peer: PeerSpec });
+fields!(PeerSpec {
+    secret: PeerSecretSpec,
+});
+fields!(PeerSecretSpec {
+    name: String,
+    key: String,
+});
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct PeeringResourceRequest<'a> {
+    peer_name: &'a str,
+    meta: BTreeMap<&'a str, &'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peering_token: Option<&'a str>,
+}
+
+fields!("PascalCase" PeeringResourceResponse {
+    peering_token: Option<String>,
+});
+
 impl StoredPeerings {
     pub(super) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
-        let peerings = weft.get("/v1/peerings").await?;
-        let hashes = items(&peerings).map(|one| {
-            (
-                text(&one["Name"]).to_owned(),
-                (one["Meta"][CLUSTER_META] == cluster)
-                    .then(|| text(&one["Meta"][HASH_META]).to_owned()),
-            )
+        let peerings = weft.list("/v1/peerings").await?.into_iter();
+        let hashes = peerings.map(|ResponseRecord { name, meta }| {
+            (name, is_marked(&meta, cluster).then(|| stored_hash(&meta)))
         });
         Ok(Self {
             hashes: hashes.collect(),
@@ -47,7 +70,7 @@ impl StoredPeerings {
         {
             controller
                 .weft
-                .call(Method::DELETE, &format!("/v1/peering/{name}"), &Value::Null)
+                .delete(&format!("/v1/peering/{name}"))
                 .await?;
         }
         for (name, resource) in plan.peerings.clone() {
@@ -72,13 +95,16 @@ impl StoredPeerings {
         controller: &ClusterController,
         name: &str,
         resource: &CustomObject,
-    ) -> anyhow::Result<Result<(), ServerRefusal>> {
-        let (kube, wanted) = (&controller.kube, &resource.spec["peer"]["secret"]);
-        let (secret, key, stored) = (
-            text(&wanted["name"]),
-            text(&wanted["key"]),
-            self.hashes.get(name),
-        );
+    ) -> RefusableResult<()> {
+        let ClusterController {
+            kube,
+            weft,
+            options,
+            ..
+        } = controller;
+        let spec: PeeringSpec = null_as_default(&resource.spec).context("spec.peer")?;
+        let PeerSecretSpec { name: secret, key } = &spec.peer.secret;
+        let stored = self.hashes.get(name);
         anyhow::ensure!(
             !secret.is_empty() && !secret.contains('/') && !key.is_empty(),
             "it needs peer.secret.name and peer.secret.key"
@@ -104,36 +130,34 @@ impl StoredPeerings {
         if token.is_some() && stored == Some(&Some(hash.clone())) {
             return Ok(Ok(()));
         }
-        let mut request = json!({"PeerName": name, "Meta": {CLUSTER_META: controller.options.cluster, HASH_META: hash}});
-        if is_dialer {
-            request["PeeringToken"] = json!(token.as_deref().map(str::trim));
-        }
-        let answer = match controller
-            .weft
-            .offer(
-                Method::POST,
-                if is_dialer {
-                    "/v1/peering/establish"
-                } else {
-                    "/v1/peering/token"
-                },
-                &request,
-            )
-            .await?
-        {
-            Ok(answer) => answer,
-            Err(refusal) => return Ok(Err(refusal)),
+        let request = PeeringResourceRequest {
+            peer_name: name,
+            meta: [(CLUSTER_META, options.cluster.as_str()), (HASH_META, &hash)].into(),
+            peering_token: token.as_deref().filter(|_| is_dialer).map(str::trim),
         };
+        let path = if is_dialer {
+            "/v1/peering/establish"
+        } else {
+            "/v1/peering/token"
+        };
+        let answer: PeeringResourceResponse =
+            match weft.try_write(Method::POST, path, &request).await? {
+                Ok(answer) => answer,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
         self.hashes.insert(name.to_owned(), Some(hash));
         if !is_dialer {
-            let (secrets, body) = (
-                kube.own("api/v1", "secrets"),
-                json!({"metadata": {"name": secret}, "stringData": {key: answer["PeeringToken"]}}),
-            );
-            if kube.call(Method::POST, &secrets, &body).await?.is_none() {
-                kube.call(Method::PATCH, &format!("{secrets}/{secret}"), &body)
-                    .await?;
-            }
+            let token = answer
+                .peering_token
+                .context("the servers have sent no peering token")?;
+            let object = Secret {
+                metadata: metadata(secret),
+                string_data: Some([(key.clone(), token)].into()),
+                ..Secret::default()
+            };
+            create_or_merge(&kube.own_api(), &object)
+                .await
+                .with_context(|| format!("cannot write the Secret {secret}"))?;
         }
         Ok(Ok(()))
     }

@@ -10,8 +10,9 @@ mod membership;
 mod names;
 mod pods;
 mod references;
-pub(crate) mod resources;
+mod resources;
 mod services;
+mod status;
 mod synced_services;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -21,18 +22,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings, PodRecord};
 
 pub(crate) use weft_pod_records::CLUSTER_META;
 
 pub(crate) use self::entry::WantedEntry;
-use self::gateway_api::GatewayApi;
+use self::gateway_api::{GatewayApi, GatewayWorkload};
 pub(crate) use self::instance::{PlannedInstance, PlannedService};
 pub(crate) use self::membership::MeshMembership;
 pub(crate) use self::names::{NameOwners, OutsideServices};
+pub(crate) use self::status::PlannedStatus;
 pub(crate) use self::webhooks::ApiExtension;
+use crate::objects::custom::CONSUL_KINDS;
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata};
 use crate::options::ControllerOptions;
 
@@ -65,10 +68,10 @@ pub(crate) struct ClusterPlan {
     /// By name.
     pub(crate) peerings: BTreeMap<String, Arc<CustomObject>>,
     pub(crate) warnings: BTreeSet<ObjectWarning>,
-    /// Each resource with its status, by uid.
-    pub(crate) statuses: BTreeMap<String, (Arc<CustomObject>, Value)>,
+    /// By the uid of the resource.
+    pub(crate) statuses: BTreeMap<String, PlannedStatus>,
     /// The Deployment and the Service of each Gateway, by their namespace and name.
-    pub(crate) gateway_pods: BTreeMap<(String, String), [Value; 2]>,
+    pub(crate) gateway_pods: BTreeMap<(String, String), GatewayWorkload>,
     pub(crate) has_gateway_class: bool,
 }
 
@@ -93,7 +96,7 @@ impl ObjectReference {
 
     /// Whether it is a custom resource of consul-k8s.
     pub(crate) fn is_resource(&self) -> bool {
-        resources::KINDS.iter().any(|(kind, _)| *kind == self.kind)
+        CONSUL_KINDS.iter().any(|kind| kind.name == self.kind)
     }
 }
 
@@ -110,46 +113,16 @@ pub(crate) type ObjectProblem = (&'static str, String);
 
 impl ClusterPlan {
     pub(crate) fn warn(&mut self, object: &ObjectReference, (reason, message): ObjectProblem) {
-        let Some((resource, status)) = self.statuses.get_mut(&object.uid) else {
+        if let Some(status) = self.statuses.get_mut(&object.uid) {
+            status.refuse((reason, message));
+        } else {
             self.warnings.insert(ObjectWarning {
                 object: object.clone(),
                 reason,
                 message,
             });
-            return;
-        };
-        let (kind, reason) = match resource.kind.as_str() {
-            "Gateway" => ("Programmed", "Invalid"),
-            "HTTPRoute" | "GRPCRoute" => ("Accepted", "UnsupportedValue"),
-            _ => ("Synced", reason),
-        };
-        let holders = match status.get("parents").is_some() {
-            true => status["parents"]
-                .as_array_mut()
-                .into_iter()
-                .flatten()
-                .filter(|parent| parent["controllerName"] == gateway_api::CONTROLLER_NAME)
-                .collect(),
-            false => vec![status],
-        };
-        for one in holders
-            .into_iter()
-            .flat_map(|holder| holder["conditions"].as_array_mut().into_iter().flatten())
-            .filter(|one| one["type"] == kind)
-        {
-            *one = condition(resource, kind, Some(&(reason, message.clone())));
         }
     }
-}
-
-/// A condition in the status of a resource. It is true unless there is a `problem`.
-fn condition(resource: &CustomObject, kind: &str, problem: Option<&ObjectProblem>) -> Value {
-    let (status, reason, message) = problem.map_or(("True", kind, ""), |(reason, message)| {
-        ("False", reason, message)
-    });
-    // `kubectl get` shows only the first line.
-    let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
-    json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": resource.metadata.generation})
 }
 
 struct ClusterPlanner<'a> {

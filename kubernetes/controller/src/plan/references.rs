@@ -9,7 +9,6 @@ use serde_json::{Map, Value, json};
 use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default, key_in};
 
 use super::{ClusterPlanner, ObjectReference, ObjectWarning, WantedEntry};
-use crate::weft_api::text;
 
 /// The references in config entries: the kind, the path to the object, and its field with the name. A path passes through lists, and `*`
 /// is any key.
@@ -61,7 +60,8 @@ impl<'a> WrittenName<'a> {
 impl ClusterPlanner<'_> {
     /// The key that a name in the object `origin` means.
     pub(super) fn resolve(&mut self, origin: &ObjectReference, written: WrittenName<'_>) -> String {
-        let (own, (given, name)) = (origin.namespace.as_str(), written.parts());
+        let own = origin.namespace.as_str();
+        let (given, name) = written.parts();
         let is_remote = !written.peer.is_empty()
             || !["", self.options.datacenter.as_str()].contains(&written.datacenter);
         if !given.is_empty() {
@@ -191,7 +191,8 @@ impl ClusterPlanner<'_> {
             return self.all_of(own);
         }
         self.depends_on_outside();
-        let (owner, owners) = (self.owner(own), &self.owners);
+        let owner = self.owner(own);
+        let owners = &self.owners;
         let is_alone = owners.outside.of_projects.is_empty()
             && (owners.namespaces.iter())
                 .all(|(key, other)| *other == owner || !ServiceName::parse(key).is_in_default());
@@ -271,12 +272,15 @@ impl ClusterPlanner<'_> {
         else {
             return;
         };
-        let (mut listed, mut expanded, mut denial) = (BTreeSet::new(), Vec::new(), None);
+        let mut listed = BTreeSet::new();
+        let mut expanded = Vec::new();
+        let mut denial = None;
         items.retain(|item| {
             let Some(object) = item.as_object() else {
                 return true;
             };
-            let (written, action) = (written_name(object, "name"), field_text(object, "action"));
+            let written = written_name(object, "name");
+            let action = field_text(object, "action");
             let keys = match written.parts() {
                 _ if !written.peer.is_empty() => return true,
                 ("", WILDCARD) if origin.namespace != self.options.namespace => {
@@ -346,7 +350,9 @@ pub(super) fn is_field(written: &str, field: &str) -> bool {
 
 pub(super) fn field_text<'a>(object: &'a Map<String, Value>, field: &str) -> &'a str {
     let found = object.iter().find(|(name, _)| is_field(name, field));
-    found.map_or("", |(_, value)| text(value))
+    found
+        .and_then(|(_, value)| value.as_str())
+        .unwrap_or_default()
 }
 
 /// Calls `each` for the objects at `path`.

@@ -1,11 +1,11 @@
 //! The custom resources of consul-k8s. Their fields are those of config entries, whose names the servers read in any case.
 //!
-//! Owns: which namespace may configure what. Never: validates a field; the servers do.
+//! Owns: which namespace may configure what. Never: validates a field of an entry; the servers do.
 
 use std::sync::Arc;
 
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use weft_catalog::config_entry::Kind;
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default, key_in, parse_namespace};
 
@@ -14,25 +14,8 @@ use super::instance::{PlannedService, PlannedWeights};
 use super::names::FINALIZE_HINT;
 use super::references::{WrittenName, field_text, is_field};
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, WantedEntry};
+use crate::objects::custom::CustomKind;
 use crate::objects::{CustomObject, TextMap, fields};
-
-/// Each with the kind of its config entry, if it becomes one.
-pub(crate) const KINDS: [(&str, &str); 14] = [
-    ("ProxyDefaults", "proxy-defaults"),
-    ("Mesh", "mesh"),
-    ("JWTProvider", "jwt-provider"),
-    ("ServiceDefaults", "service-defaults"),
-    ("ServiceResolver", "service-resolver"),
-    ("ServiceSplitter", "service-splitter"),
-    ("ServiceRouter", "service-router"),
-    ("ServiceIntentions", "service-intentions"),
-    ("ExportedServices", "exported-services"),
-    ("TerminatingGateway", "terminating-gateway"),
-    ("IngressGateway", "ingress-gateway"),
-    ("PeeringAcceptor", ""),
-    ("PeeringDialer", ""),
-    ("Registration", ""),
-];
 
 // The service that a resource configures.
 fields!(ResourceSubject {
@@ -58,13 +41,7 @@ impl ClusterPlanner<'_> {
     pub(super) fn add_resources(&mut self, resources: &[Arc<CustomObject>]) {
         for resource in resources {
             let origin = ObjectReference::new(&resource.kind, &resource.metadata);
-            self.plan.statuses.insert(
-                origin.uid.clone(),
-                (
-                    resource.clone(),
-                    json!({"conditions": [super::condition(resource, "Synced", None)]}),
-                ),
-            );
+            self.plan.set_condition(resource, "Synced", None);
             if let Err(problem) = self.add_resource(resource, &origin) {
                 self.plan.warn(&origin, problem);
             }
@@ -76,10 +53,8 @@ impl ClusterPlanner<'_> {
         resource: &Arc<CustomObject>,
         origin: &ObjectReference,
     ) -> Result<(), ObjectProblem> {
-        let kind = KINDS
-            .iter()
-            .find(|(kind, _)| *kind == resource.kind)
-            .map_or("", |(_, entry)| entry);
+        let entry_kind = CustomKind::named(&resource.kind).and_then(|kind| kind.entry);
+        let kind = entry_kind.map_or("", Kind::as_str);
         let mut fields = resource.spec.as_object().cloned().unwrap_or_default();
         let subject = match kind {
             "service-intentions" => read(
@@ -103,30 +78,18 @@ impl ClusterPlanner<'_> {
             namespace: &subject.namespace,
             ..WrittenName::default()
         };
-        let name = match origin.namespace == self.options.namespace {
-            true => self.any_subject(kind, written.parts())?,
-            false => self.own_subject(kind, &origin.namespace, written.parts())?,
+        let name = if origin.namespace == self.options.namespace {
+            self.any_subject(kind, written.parts())?
+        } else {
+            self.own_subject(kind, &origin.namespace, written.parts())?
         };
-        match resource.kind.as_str() {
-            "Registration" => return self.add_registration(&resource.spec, origin),
-            "PeeringAcceptor" | "PeeringDialer" => {
-                let first = self
-                    .plan
-                    .peerings
-                    .entry(name)
-                    .or_insert_with(|| resource.clone());
-                return if Arc::ptr_eq(first, resource) {
-                    Ok(())
-                } else {
-                    Err((
-                        "Duplicate",
-                        format!("the {} with this name has that peering", first.kind),
-                    ))
-                };
+        let kind = match entry_kind {
+            Some(kind) => kind,
+            None if resource.kind == "Registration" => {
+                return self.add_registration(&resource.spec, origin);
             }
-            _ => {}
-        }
-        let kind = Kind::parse(kind).map_err(|why| ("Invalid", why.to_string()))?;
+            None => return self.add_peering(name, resource),
+        };
         let key = entry_key(kind, &name);
         let has_protocol = fields
             .iter()
@@ -173,7 +136,7 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// Has a weft namespace created that a resource in weft's namespace names.
+    /// Validates the name of a weft namespace, and adds it to those that have to exist.
     fn wanted_namespace(&mut self, given: &str) -> Result<String, ObjectProblem> {
         let namespace = parse_namespace(given).map_err(|why| ("Invalid", why.to_string()))?;
         if !namespace.is_empty() {
@@ -234,6 +197,19 @@ impl ClusterPlanner<'_> {
         }
     }
 
+    fn add_peering(
+        &mut self,
+        name: String,
+        resource: &Arc<CustomObject>,
+    ) -> Result<(), ObjectProblem> {
+        if let Some(first) = self.plan.peerings.get(&name) {
+            let why = format!("the {} with this name has that peering", first.kind);
+            return Err(("Duplicate", why));
+        }
+        self.plan.peerings.insert(name, resource.clone());
+        Ok(())
+    }
+
     fn add_registration(
         &mut self,
         spec: &Value,
@@ -291,4 +267,38 @@ impl ClusterPlanner<'_> {
 /// Reads a part of a spec. `path` names it in the error.
 fn read<'a, T: Deserialize<'a> + Default>(path: &str, part: &'a Value) -> Result<T, ObjectProblem> {
     crate::objects::null_as_default(part).map_err(|why| ("Invalid", format!("{path}: {why}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::plan::tests::TestCluster;
+
+    #[test]
+    fn a_bad_registration_replaces_and_removes_no_instance() {
+        let mut cluster = TestCluster::new();
+        for (path, service) in [
+            ("weft/a", json!({"name": "db", "port": 1, "tags": null})),
+            ("weft/b", json!({"name": "db", "port": 2})),
+            ("weft/c", json!({"name": "mail", "port": "smtp"})),
+            ("weft/d", json!("db")),
+        ] {
+            cluster.resource(
+                "Registration",
+                path,
+                json!({"node": "vm", "service": service}),
+            );
+        }
+        let plan = cluster.plan();
+        let conditions = plan
+            .statuses
+            .into_values()
+            .flat_map(|one| one.wanted.conditions.unwrap());
+        let reasons: Vec<_> = conditions.map(|one| one.reason).collect();
+        assert_eq!(reasons, ["Synced", "Duplicate", "NotRegistered", "Invalid"]);
+        let key = |id: &str| ("vm".to_owned(), id.to_owned());
+        assert_eq!(plan.instances[&key("db")].service.port, 1);
+        assert_eq!(plan.kept_instances, [key("mail")].into());
+    }
 }

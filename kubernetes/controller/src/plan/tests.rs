@@ -80,7 +80,18 @@ impl TestCluster {
             .push(object(path, json!({"metadata": metadata, "spec": spec})));
     }
 
-    fn resource(&mut self, kind: &str, path: &str, spec: Value) {
+    pub(super) fn gateway_object(&mut self, kind: &str, path: &str, spec: Value) {
+        let content = json!({"kind": kind, "spec": spec});
+        let objects = &mut self.objects.gateway_api;
+        match kind {
+            "GatewayClass" => objects.classes.push(object(path, content)),
+            "Gateway" => objects.gateways.push(object(path, content)),
+            "ReferenceGrant" => objects.grants.push(object(path, content)),
+            _ => objects.routes.push(object(path, content)),
+        }
+    }
+
+    pub(crate) fn resource(&mut self, kind: &str, path: &str, spec: Value) {
         self.objects
             .resources
             .push(object(path, json!({"kind": kind, "spec": spec})));
@@ -89,6 +100,14 @@ impl TestCluster {
     pub(crate) fn plan(&self) -> ClusterPlan {
         plan(&self.objects, &self.options, self.owners.clone(), None)
     }
+}
+
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }
 
 fn annotated(name: &str, value: &str) -> Value {
@@ -313,8 +332,8 @@ fn a_resource_configures_only_the_names_of_its_namespace() {
     let in_force: Vec<_> = plan
         .statuses
         .values()
-        .filter(|(_, status)| status["conditions"][0]["status"] == "True")
-        .map(|(resource, _)| resource.metadata.path())
+        .filter(|status| json!(status.wanted)["conditions"][0]["status"] == "True")
+        .map(|status| format!("{}/{}", status.object.namespace, status.object.name))
         .collect();
     assert_eq!(
         in_force,

@@ -1,34 +1,35 @@
-//! The config entries, pods and status of a Gateway. Its pods only lend their network: the node's proxy listens in it.
+//! The config entries, instances and status of a Gateway.
 
-use std::collections::BTreeSet;
-
-use serde_json::{Value, json};
+use weft_catalog::config_entry::Kind;
+use weft_catalog::config_entry::api_gateway::{ApiGateway, ApiListener, ConfigEntryReference};
 use weft_pod_records::{MeshPod, POD_META, POD_NODE_SUFFIX, PodService};
 use weft_proto::service_name::ServiceName;
 
 use super::listeners::{PlannedGateway, PlannedListener};
+use super::workload::{GatewayWorkload, object_name, short_name};
 use super::{GATEWAY_GROUP, GATEWAY_LABEL, RouteParent};
-use crate::objects::{ClusterObjects, CustomObject, TextMap, WatchedPod};
+use crate::objects::custom::{GatewayListenerStatus, GatewayStatusAddress, ResourceStatus};
+use crate::objects::gateway_api::{RouteGroupKind, WatchedGateway};
+use crate::objects::{ClusterObjects, TextMap, WatchedPod, WatchedService};
+use crate::plan::status::condition;
 use crate::plan::{
-    ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, PlannedService, WantedEntry,
-    condition, content_hash,
+    ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, PlannedService,
 };
-
-const SERVICE_TYPE_ANNOTATION: &str = "weft/service-type";
-/// Room for a hash within the 63 bytes of a name.
-const NAME_BYTES_KEPT: usize = 40;
 
 impl ClusterPlanner<'_> {
     /// Errors: why the Gateway as a whole is not accepted.
-    pub(super) fn gateway_name(&mut self, gateway: &CustomObject) -> Result<String, ObjectProblem> {
+    pub(super) fn gateway_name(
+        &mut self,
+        gateway: &WatchedGateway,
+    ) -> Result<String, ObjectProblem> {
         let spec = &gateway.spec;
-        if !spec["infrastructure"]["parametersRef"].is_null() {
+        if spec.infrastructure.parameters_ref.is_some() {
             return Err((
                 "InvalidParameters",
                 "weft has no parameters for a Gateway".to_owned(),
             ));
         }
-        if !spec["addresses"][0].is_null() {
+        if !spec.addresses.is_empty() {
             return Err((
                 "UnsupportedAddress",
                 "its address is that of its Service; leave addresses out".to_owned(),
@@ -72,9 +73,7 @@ impl ClusterPlanner<'_> {
         let mut service = PlannedService {
             kind: "api-gateway",
             address: address.cloned().unwrap_or_default(),
-            port: gateway.spec["listeners"][0]["port"]
-                .as_u64()
-                .unwrap_or_default() as u16,
+            port: gateway.spec.listeners.first().map_or(0, |one| one.port),
             meta,
             ..PlannedService::default()
         };
@@ -104,22 +103,17 @@ impl ClusterPlanner<'_> {
     pub(in crate::plan) fn add_gateways(&mut self, objects: &ClusterObjects) {
         self.plan.has_gateway_class = objects
             .gateway_api
+            .classes
             .iter()
-            .any(|object| object.kind == "GatewayClass" && object.metadata.name == "weft");
+            .any(|class| class.metadata.name == "weft");
         for class in &self.gateways.classes {
-            let problem = (!class.spec["parametersRef"].is_null()).then(|| {
+            let problem = class.spec.parameters_ref.is_some().then(|| {
                 (
                     "InvalidParameters",
                     "weft has no parameters for a class".to_owned(),
                 )
             });
-            self.plan.statuses.insert(
-                class.metadata.uid.clone(),
-                (
-                    (*class).clone(),
-                    json!({"conditions": [condition(class, "Accepted", problem.as_ref())]}),
-                ),
-            );
+            self.plan.set_condition(class, "Accepted", problem.as_ref());
         }
         let gateways = std::mem::take(&mut self.gateways.gateways);
         for (at, planned) in gateways.iter().enumerate() {
@@ -130,52 +124,50 @@ impl ClusterPlanner<'_> {
                 .iter()
                 .filter(|listener| name.is_ok() && listener.fault().is_none())
                 .collect();
-            if let (Ok(name), false) = (&name, listening.is_empty()) {
+            if let Ok(name) = &name
+                && !listening.is_empty()
+            {
                 self.add_gateway(gateway, name, &listening);
             }
-            let status = self.gateway_status((at, planned), name.err(), objects);
-            self.plan
-                .statuses
-                .insert(gateway.metadata.uid.clone(), (gateway.clone(), status));
+            let status = self.gateway_status(at, planned, name.err(), objects);
+            self.plan.set_status(gateway, status);
         }
         self.gateways.gateways = gateways;
     }
 
     fn add_gateway(
         &mut self,
-        gateway: &CustomObject,
+        gateway: &WatchedGateway,
         name: &str,
         listeners: &[&PlannedListener<'_>],
     ) {
         let origin = ObjectReference::new("Gateway", &gateway.metadata);
-        let mut add = |kind: &str, name: &str, mut entry: Value| {
-            (entry["Kind"], entry["Name"]) = (json!(kind), json!(name));
-            self.plan
-                .entries
-                .entry((kind.to_owned(), name.to_owned()))
-                .or_insert(WantedEntry {
-                    origin: origin.clone(),
-                    entry,
-                    takes_over: false,
+        let mut entry = ApiGateway::default();
+        for PlannedListener {
+            spec, certificates, ..
+        } in listeners
+        {
+            let mut listener = ApiListener {
+                name: spec.name.clone(),
+                hostname: spec.hostname.clone(),
+                port: spec.port.into(),
+                protocol: "http".to_owned(),
+                ..ApiListener::default()
+            };
+            for (at, certificate) in certificates.iter().flatten().enumerate() {
+                let name = format!("{name}.{}.{at}", spec.name);
+                self.plan.add_entry(&origin, &name, certificate);
+                listener.tls.certificates.push(ConfigEntryReference {
+                    kind: Kind::InlineCertificate.to_string(),
+                    name,
+                    ..ConfigEntryReference::default()
                 });
-        };
-        let mut entries = Vec::new();
-        for listener in listeners {
-            let mut references = Vec::new();
-            for (at, [chain, key]) in listener.certificates.iter().flatten().enumerate() {
-                let name = format!("{name}.{}.{at}", listener.name());
-                add(
-                    "inline-certificate",
-                    &name,
-                    json!({"Certificate": chain, "PrivateKey": key}),
-                );
-                references.push(json!({"Kind": "inline-certificate", "Name": name}));
             }
-            entries.push(json!({"Name": listener.name(), "Port": listener.port(), "Protocol": "http", "Hostname": listener.spec["hostname"], "TLS": {"Certificates": references}}));
+            entry.listeners.push(listener);
         }
-        add("api-gateway", name, json!({"Listeners": entries}));
-        let ports = listeners.iter().map(|listener| listener.port()).collect();
-        let objects = pods_and_service(
+        self.plan.add_entry(&origin, name, &entry);
+        let ports = listeners.iter().map(|one| one.spec.port).collect();
+        let objects = GatewayWorkload::new(
             gateway,
             &ports,
             self.options.gateway_image.as_deref().unwrap_or_default(),
@@ -187,34 +179,17 @@ impl ClusterPlanner<'_> {
 
     fn gateway_status(
         &self,
-        (at, planned): (usize, &PlannedGateway<'_>),
+        at: usize,
+        planned: &PlannedGateway<'_>,
         refusal: Option<ObjectProblem>,
         objects: &ClusterObjects,
-    ) -> Value {
+    ) -> ResourceStatus {
         let gateway = planned.gateway;
         let own = objects.services.iter().filter(|service| {
             service.metadata.labels.get(GATEWAY_LABEL) == Some(&gateway.metadata.uid)
                 && service.metadata.namespace == gateway.metadata.namespace
         });
-        let addresses = own.flat_map(|service| match &service.status.load_balancer.ingress[..] {
-            [] => service
-                .spec
-                .cluster_ips
-                .iter()
-                .map(|ip| json!({"type": "IPAddress", "value": ip}))
-                .collect::<Vec<_>>(),
-            outside => outside
-                .iter()
-                .map(|one| {
-                    if one.ip.is_empty() {
-                        json!({"type": "Hostname", "value": one.hostname})
-                    } else {
-                        json!({"type": "IPAddress", "value": one.ip})
-                    }
-                })
-                .collect(),
-        });
-        let addresses: Vec<_> = addresses.collect();
+        let addresses: Vec<_> = own.flat_map(|service| addresses(service)).collect();
         let faulty = planned
             .listeners
             .iter()
@@ -231,7 +206,7 @@ impl ClusterPlanner<'_> {
             "Accepted",
             refusal.as_ref().or((faulty > 0).then_some(&not_valid)),
         );
-        accepted["status"] = if refusal.is_some() { "False" } else { "True" }.into();
+        accepted.status = if refusal.is_some() { "False" } else { "True" }.into();
         let has_pod = objects.pods.iter().any(|pod| {
             pod.metadata.labels.get(GATEWAY_LABEL) == Some(&gateway.metadata.uid) && is_serving(pod)
         });
@@ -246,83 +221,75 @@ impl ClusterPlanner<'_> {
         });
         let not_programmed = refusal.map(|(_, why)| ("Invalid", why)).or(pending);
         let listeners = planned.listeners.iter().enumerate().map(|(own, listener)| {
-            let is_here = |parent: &Result<RouteParent<'_>, _>| matches!(parent, Ok(RouteParent::Listeners(gateway, listeners)) if *gateway == at && listeners.contains(&own));
             let fault = listener.fault().map(|(_, why)| ("Invalid", why.clone()));
-            json!({
-                "name": listener.name(),
-                "supportedKinds": listener.kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind})).collect::<Vec<_>>(),
-                "attachedRoutes": self.gateways.routes.iter().filter(|route| route.parents.iter().any(|(_, parent)| is_here(parent))).count(),
-                "conditions": [
+            let unresolved = listener
+                .certificates
+                .as_ref()
+                .err()
+                .or(listener.wrong_kind.as_ref());
+            let kinds = listener.kinds.iter().map(|kind| RouteGroupKind {
+                group: Some(GATEWAY_GROUP.to_owned()),
+                kind: (*kind).to_owned(),
+            });
+            GatewayListenerStatus {
+                name: listener.spec.name.clone(),
+                supported_kinds: kinds.collect(),
+                attached_routes: self.attached_routes(at, own),
+                conditions: vec![
                     condition(gateway, "Accepted", listener.refusal.as_ref()),
-                    condition(gateway, "ResolvedRefs", listener.certificates.as_ref().err().or(listener.wrong_kind.as_ref())),
-                    condition(gateway, "Programmed", fault.as_ref().or(not_programmed.as_ref())),
+                    condition(gateway, "ResolvedRefs", unresolved),
+                    condition(
+                        gateway,
+                        "Programmed",
+                        fault.as_ref().or(not_programmed.as_ref()),
+                    ),
                 ],
+            }
+        });
+        let programmed = condition(gateway, "Programmed", not_programmed.as_ref());
+        ResourceStatus {
+            conditions: Some(vec![accepted, programmed]),
+            addresses: Some(addresses),
+            listeners: Some(listeners.collect()),
+            parents: None,
+        }
+    }
+
+    /// Counts the routes of a listener. Both arguments are positions.
+    fn attached_routes(&self, gateway: usize, listener: usize) -> usize {
+        let attached = self.gateways.routes.iter().filter(|route| {
+            route.parents.iter().any(|(_, parent)| match parent {
+                Ok(RouteParent::Listeners(at, chosen)) => {
+                    *at == gateway && chosen.contains(&listener)
+                }
+                _ => false,
             })
         });
-        json!({"addresses": addresses, "conditions": [accepted, condition(gateway, "Programmed", not_programmed.as_ref())], "listeners": listeners.collect::<Vec<_>>()})
+        attached.count()
     }
+}
+
+/// The addresses of a Service's load balancer, or else its cluster IPs.
+fn addresses(service: &WatchedService) -> Vec<GatewayStatusAddress> {
+    let address = |kind: &str, value: &str| GatewayStatusAddress {
+        r#type: kind.to_owned(),
+        value: value.to_owned(),
+    };
+    let ingress = &service.status.load_balancer.ingress;
+    if ingress.is_empty() {
+        let ips = service.spec.cluster_ips.iter();
+        return ips.map(|ip| address("IPAddress", ip)).collect();
+    }
+    let outside = ingress.iter().map(|one| {
+        if one.ip.is_empty() {
+            address("Hostname", &one.hostname)
+        } else {
+            address("IPAddress", &one.ip)
+        }
+    });
+    outside.collect()
 }
 
 fn is_serving(pod: &WatchedPod) -> bool {
     pod.is_ready() && pod.metadata.deletion_timestamp.is_none()
-}
-
-fn short_name(name: &str) -> String {
-    match name
-        .get(..NAME_BYTES_KEPT)
-        .filter(|kept| kept.len() < name.len())
-    {
-        Some(kept) => format!("{kept}-{}", &content_hash(&name)[..8]),
-        None => name.to_owned(),
-    }
-}
-
-/// The name of its Deployment and its Service.
-fn object_name(gateway: &CustomObject) -> String {
-    format!(
-        "weft-{}",
-        short_name(&gateway.metadata.name).replace('.', "-")
-    )
-}
-
-fn pods_and_service(gateway: &CustomObject, ports: &BTreeSet<u16>, image: &str) -> [Value; 2] {
-    let (own, infrastructure) = (&gateway.metadata, &gateway.spec["infrastructure"]);
-    let selector = json!({GATEWAY_LABEL: own.uid});
-    let mut labels = infrastructure["labels"]
-        .as_object()
-        .cloned()
-        .unwrap_or_default();
-    labels.extend([
-        (GATEWAY_LABEL.to_owned(), json!(own.uid)),
-        (
-            format!("{GATEWAY_GROUP}/gateway-name"),
-            json!(short_name(&own.name)),
-        ),
-    ]);
-    let of_pods = json!({"labels": labels, "annotations": infrastructure["annotations"].as_object().cloned().unwrap_or_default()});
-    let mut metadata = of_pods.clone();
-    metadata["name"] = object_name(gateway).into();
-    metadata["ownerReferences"] = json!([{"apiVersion": gateway.api_version, "kind": "Gateway", "name": own.name, "uid": own.uid}]);
-    let container = json!({
-        "name": "gateway", "image": image, "command": ["/weft-kubernetes", "sleep"],
-        "readinessProbe": {"tcpSocket": {"port": ports.first()}, "periodSeconds": 2, "timeoutSeconds": 2},
-        // Until the load balancers have stopped sending requests.
-        "lifecycle": {"preStop": {"sleep": {"seconds": 10}}},
-        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
-    });
-    // The proxy has no capability for low ports.
-    let context = json!({"runAsNonRoot": true, "runAsUser": 65_532, "seccompProfile": {"type": "RuntimeDefault"}, "sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]});
-    let pod = json!({"metadata": of_pods, "spec": {"automountServiceAccountToken": false, "securityContext": context, "containers": [container]}});
-    let ports: Vec<_> = ports
-        .iter()
-        .map(|port| json!({"name": format!("port-{port}"), "port": port}))
-        .collect();
-    let kind = own
-        .annotations
-        .get(SERVICE_TYPE_ANNOTATION)
-        .map_or("LoadBalancer", String::as_str);
-    [
-        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": {"selector": {"matchLabels": selector}, "template": pod}}),
-        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"type": kind, "selector": selector, "ports": ports}}),
-    ]
 }

@@ -1,50 +1,50 @@
 //! The listeners of a Gateway: whether they are valid, and which routes they take.
 
-use std::sync::Arc;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kube::core::{Selector, SelectorExt as _};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use serde_json::Value;
+use weft_catalog::config_entry::gateway_certificate::GatewayCertificate;
 
 use super::{GATEWAY_GROUP, GatewayApi};
-use crate::objects::{ClusterObjects, CustomObject, TextMap};
+use crate::objects::gateway_api::{
+    CoreReference, GatewayListenerSpec, WatchedGateway, WatchedRoute,
+};
+use crate::objects::{ClusterObjects, TextMap};
 use crate::plan::ObjectProblem;
-use crate::weft_api::{items, text};
 
 const ROUTE_KINDS: [&str; 2] = ["HTTPRoute", "GRPCRoute"];
 
 pub(super) struct PlannedGateway<'a> {
-    pub(super) gateway: &'a Arc<CustomObject>,
+    pub(super) gateway: &'a WatchedGateway,
     pub(super) listeners: Vec<PlannedListener<'a>>,
 }
 
 pub(super) struct PlannedListener<'a> {
-    pub(super) spec: &'a Value,
+    pub(super) spec: &'a GatewayListenerSpec,
     /// The kinds of routes that it takes.
     pub(super) kinds: Vec<&'static str>,
     pub(super) refusal: Option<ObjectProblem>,
     /// A kind that it names and cannot take.
     pub(super) wrong_kind: Option<ObjectProblem>,
-    /// The PEM texts of each certificate and its key.
-    pub(super) certificates: Result<Vec<[String; 2]>, ObjectProblem>,
+    pub(super) certificates: Result<Vec<GatewayCertificate>, ObjectProblem>,
 }
 
 impl<'a> PlannedGateway<'a> {
     pub(super) fn read(
-        gateway: &'a Arc<CustomObject>,
+        gateway: &'a WatchedGateway,
         api: &GatewayApi<'a>,
         objects: &ClusterObjects,
     ) -> Self {
         let mut listeners: Vec<PlannedListener<'_>> = Vec::new();
-        for spec in items(&gateway.spec["listeners"]) {
-            let is_supported = matches!(text(&spec["protocol"]), "HTTP" | "HTTPS")
-                && spec["tls"]["mode"] != "Passthrough";
+        for spec in &gateway.spec.listeners {
+            let is_supported = matches!(spec.protocol.as_str(), "HTTP" | "HTTPS")
+                && spec.tls.mode != "Passthrough";
             let rival = listeners.iter().find(|other| {
                 other.refusal.is_none()
-                    && other.spec["port"] == spec["port"]
-                    && other.spec["protocol"] != spec["protocol"]
+                    && other.spec.port == spec.port
+                    && other.spec.protocol != spec.protocol
             });
             let refusal = match rival {
                 _ if !is_supported => Some((
@@ -52,27 +52,28 @@ impl<'a> PlannedGateway<'a> {
                     "weft has listeners for HTTP and HTTPS".to_owned(),
                 )),
                 // Clients would get in without the certificate that it demands.
-                _ if spec["protocol"] == "HTTPS" && !gateway.spec["tls"]["frontend"].is_null() => {
-                    Some((
-                        "UnsupportedValue",
-                        "tls.frontend is not supported".to_owned(),
-                    ))
-                }
+                _ if spec.protocol == "HTTPS" && gateway.spec.tls.frontend.is_some() => Some((
+                    "UnsupportedValue",
+                    "tls.frontend is not supported".to_owned(),
+                )),
                 rival => rival.map(|rival| {
                     (
                         "PortUnavailable",
                         format!(
                             "the listener {} has this port, with another protocol",
-                            rival.name()
+                            rival.spec.name
                         ),
                     )
                 }),
             };
-            let named: Vec<_> = items(&spec["allowedRoutes"]["kinds"])
+            let named: Vec<_> = spec
+                .allowed_routes
+                .kinds
+                .iter()
                 .map(|one| {
                     (
-                        one["group"].as_str().unwrap_or(GATEWAY_GROUP),
-                        text(&one["kind"]),
+                        one.group.as_deref().unwrap_or(GATEWAY_GROUP),
+                        one.kind.as_str(),
                     )
                 })
                 .collect();
@@ -85,14 +86,14 @@ impl<'a> PlannedGateway<'a> {
             let wrong = named
                 .iter()
                 .find(|(group, kind)| *group != GATEWAY_GROUP || !ROUTE_KINDS.contains(kind));
-            let certificates = match items(&spec["tls"]["certificateRefs"]).collect::<Vec<_>>() {
-                _ if spec["protocol"] != "HTTPS" => Ok(Vec::new()),
-                references if references.is_empty() => Err((
+            let certificates = match spec.tls.certificate_refs.as_slice() {
+                _ if spec.protocol != "HTTPS" => Ok(Vec::new()),
+                [] => Err((
                     "InvalidCertificateRef",
                     "HTTPS needs tls.certificateRefs".to_owned(),
                 )),
                 references => references
-                    .into_iter()
+                    .iter()
                     .map(|reference| certificate(gateway, reference, api, objects))
                     .collect(),
             };
@@ -114,15 +115,13 @@ impl<'a> PlannedGateway<'a> {
 }
 
 fn certificate<'a>(
-    gateway: &'a CustomObject,
-    reference: &'a Value,
+    gateway: &'a WatchedGateway,
+    reference: &'a CoreReference,
     api: &GatewayApi<'a>,
     objects: &ClusterObjects,
-) -> Result<[String; 2], ObjectProblem> {
+) -> Result<GatewayCertificate, ObjectProblem> {
     const INVALID: &str = "InvalidCertificateRef";
-    let (namespace, name) = api
-        .resolve(gateway, reference, "Secret")
-        .map_err(|(reason, why)| (reason.unwrap_or(INVALID), why))?;
+    let (namespace, name) = api.resolve(gateway, reference, "Secret", INVALID)?;
     let secret = objects
         .tls_secrets
         .iter()
@@ -140,51 +139,44 @@ fn certificate<'a>(
             .and_then(|data| String::from_utf8(STANDARD.decode(data).ok()?).ok())
             .unwrap_or_default()
     });
-    match CertificateDer::from_pem_slice(chain.as_bytes()).is_ok()
-        && PrivateKeyDer::from_pem_slice(key.as_bytes()).is_ok()
+    if CertificateDer::from_pem_slice(chain.as_bytes()).is_err()
+        || PrivateKeyDer::from_pem_slice(key.as_bytes()).is_err()
     {
-        true => Ok([chain, key]),
-        false => Err((
-            INVALID,
-            format!("the Secret {namespace}/{name} has no certificate with a key in PEM"),
-        )),
+        let why = format!("the Secret {namespace}/{name} has no certificate with a key in PEM");
+        return Err((INVALID, why));
     }
+    Ok(GatewayCertificate {
+        certificate: chain,
+        private_key: key,
+        ..GatewayCertificate::default()
+    })
 }
 
 impl PlannedListener<'_> {
-    pub(super) fn name(&self) -> &str {
-        text(&self.spec["name"])
-    }
-
-    pub(super) fn port(&self) -> u16 {
-        self.spec["port"]
-            .as_u64()
-            .and_then(|port| port.try_into().ok())
-            .unwrap_or_default()
-    }
-
     /// Why it does not listen.
     pub(super) fn fault(&self) -> Option<&ObjectProblem> {
         self.refusal.as_ref().or(self.certificates.as_ref().err())
     }
 
-    /// `own`: the Gateway's namespace. `labels`: those of the route's.
-    pub(super) fn allows(&self, route: &CustomObject, own: &str, labels: &TextMap) -> bool {
-        let namespaces = &self.spec["allowedRoutes"]["namespaces"];
+    /// Whether the route may attach. `own`: the Gateway's namespace. `labels`: the labels of the route's namespace.
+    pub(super) fn allows(&self, route: &WatchedRoute, own: &str, labels: &TextMap) -> bool {
+        let namespaces = &self.spec.allowed_routes.namespaces;
         self.kinds.contains(&route.kind.as_str())
-            && match text(&namespaces["from"]) {
+            && match namespaces.from.as_str() {
                 "All" => true,
-                "Selector" => selects(&namespaces["selector"], labels),
+                "Selector" => namespaces
+                    .selector
+                    .clone()
+                    .and_then(|selector| Selector::try_from(selector).ok())
+                    .is_some_and(|selector| selector.matches(labels)),
                 "" | "Same" => route.metadata.namespace == own,
                 _ => false,
             }
     }
 
-    pub(super) fn shares_host(&self, route: &CustomObject) -> bool {
-        let (own, mut hosts) = (
-            text(&self.spec["hostname"]),
-            items(&route.spec["hostnames"]).map(text).peekable(),
-        );
+    pub(super) fn shares_host(&self, route: &WatchedRoute) -> bool {
+        let own = &self.spec.hostname;
+        let hosts = &route.spec.hostnames;
         let covers = |wide: &str, narrow: &str| {
             wide == narrow
                 || wide
@@ -192,27 +184,9 @@ impl PlannedListener<'_> {
                     .is_some_and(|suffix| narrow.ends_with(suffix))
         };
         own.is_empty()
-            || hosts.peek().is_none()
-            || hosts.any(|host| covers(own, host) || covers(host, own))
+            || hosts.is_empty()
+            || hosts
+                .iter()
+                .any(|host| covers(own, host) || covers(host, own))
     }
-}
-
-/// Source: Kubernetes API, `LabelSelector`.
-fn selects(selector: &Value, labels: &TextMap) -> bool {
-    let holds = |expression: &Value| {
-        let value = labels.get(text(&expression["key"]));
-        let is_listed =
-            value.is_some_and(|value| items(&expression["values"]).any(|listed| listed == value));
-        match text(&expression["operator"]) {
-            "In" => is_listed,
-            "NotIn" => !is_listed,
-            "Exists" => value.is_some(),
-            "DoesNotExist" => value.is_none(),
-            _ => false,
-        }
-    };
-    let mut wanted = selector["matchLabels"].as_object().into_iter().flatten();
-    selector.is_object()
-        && wanted.all(|(key, value)| labels.get(key).is_some_and(|own| value == own))
-        && items(&selector["matchExpressions"]).all(holds)
 }

@@ -5,39 +5,33 @@
 
 mod gateways;
 mod listeners;
+mod router;
 mod routes;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use serde_json::Value;
 
 use self::listeners::PlannedGateway;
+pub(crate) use self::workload::GatewayWorkload;
 use super::ObjectProblem;
+use crate::objects::gateway_api::{
+    CoreReference, GATEWAY_GROUP, ParentReference, WatchedClass, WatchedGrant, WatchedRoute,
+};
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata, WatchedService};
-use crate::weft_api::{items, text};
 
-pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-pub(crate) const GATEWAY_KINDS: [(&str, &str); 5] = [
-    ("v1", "GatewayClass"),
-    ("v1", "Gateway"),
-    ("v1", "HTTPRoute"),
-    ("v1", "GRPCRoute"),
-    ("v1beta1", "ReferenceGrant"),
-];
 pub(crate) const CONTROLLER_NAME: &str = "mesh.weft/gateway-controller";
 /// On the pods and the Service of a Gateway; the value is its uid.
 pub(crate) const GATEWAY_LABEL: &str = "weft/gateway";
 
 #[derive(Default)]
 pub(super) struct GatewayApi<'a> {
-    classes: Vec<&'a Arc<CustomObject>>,
+    classes: Vec<&'a WatchedClass>,
     gateways: Vec<PlannedGateway<'a>>,
     routes: Vec<AttachedRoute<'a>>,
-    grants: Vec<&'a CustomObject>,
+    grants: Vec<&'a WatchedGrant>,
     /// By namespace and name.
     services: BTreeMap<(&'a str, &'a str), &'a WatchedService>,
     /// The ports that routes name, with the protocol that the kind of the route implies.
@@ -45,9 +39,9 @@ pub(super) struct GatewayApi<'a> {
 }
 
 struct AttachedRoute<'a> {
-    route: &'a Arc<CustomObject>,
-    /// Those that concern weft, each with its reference.
-    parents: Vec<(&'a Value, Result<RouteParent<'a>, ObjectProblem>)>,
+    route: &'a WatchedRoute,
+    /// The parentRefs that name a Service or a Gateway of weft, each with what it attaches to.
+    parents: Vec<(&'a ParentReference, Result<RouteParent<'a>, ObjectProblem>)>,
 }
 
 enum RouteParent<'a> {
@@ -58,17 +52,15 @@ enum RouteParent<'a> {
 
 impl<'a> GatewayApi<'a> {
     pub(super) fn read(objects: &'a ClusterObjects) -> Self {
-        let of_kind = |kind: &'static str| {
-            objects
-                .gateway_api
-                .iter()
-                .filter(move |object| object.kind == kind)
-        };
+        let watched = &objects.gateway_api;
         let mut api = Self {
-            classes: of_kind("GatewayClass")
-                .filter(|class| class.spec["controllerName"] == CONTROLLER_NAME)
+            classes: watched
+                .classes
+                .iter()
+                .filter(|class| class.spec.controller_name == CONTROLLER_NAME)
+                .map(AsRef::as_ref)
                 .collect(),
-            grants: of_kind("ReferenceGrant").map(AsRef::as_ref).collect(),
+            grants: watched.grants.iter().map(AsRef::as_ref).collect(),
             services: objects
                 .services
                 .iter()
@@ -84,16 +76,19 @@ impl<'a> GatewayApi<'a> {
                 .collect(),
             ..Self::default()
         };
-        let own = of_kind("Gateway").filter(|gateway| {
+        let own = watched.gateways.iter().filter(|gateway| {
             api.classes
                 .iter()
-                .any(|class| gateway.spec["gatewayClassName"] == class.metadata.name)
+                .any(|class| gateway.spec.gateway_class_name == class.metadata.name)
         });
         api.gateways = own
             .map(|gateway| PlannedGateway::read(gateway, &api, objects))
             .collect();
-        for route in of_kind("HTTPRoute").chain(of_kind("GRPCRoute")) {
-            let parents: Vec<_> = items(&route.spec["parentRefs"])
+        for route in &watched.routes {
+            let parents: Vec<_> = route
+                .spec
+                .parent_refs
+                .iter()
                 .filter_map(|parent| Some((parent, api.attach(route, parent, objects)?)))
                 .collect();
             let accepted = || {
@@ -105,8 +100,9 @@ impl<'a> GatewayApi<'a> {
                 RouteParent::Service(service, port) => Some((*service, *port)),
                 RouteParent::Listeners(..) => None,
             });
-            let backends = items(&route.spec["rules"])
-                .flat_map(rules::backend_references)
+            let backends = route
+                .spec
+                .backends()
                 .filter(|_| accepted().next().is_some());
             for (service, port) in backends
                 .filter_map(|backend| api.backend(route, backend).ok())
@@ -140,23 +136,21 @@ impl<'a> GatewayApi<'a> {
     /// `None`: the parent is none of weft's.
     fn attach(
         &self,
-        route: &'a CustomObject,
-        parent: &'a Value,
+        route: &'a WatchedRoute,
+        parent: &'a ParentReference,
         objects: &ClusterObjects,
     ) -> Option<Result<RouteParent<'a>, ObjectProblem>> {
-        let (namespace, name) = (
-            parent["namespace"]
-                .as_str()
-                .unwrap_or(&route.metadata.namespace),
-            text(&parent["name"]),
-        );
+        let namespace = parent
+            .namespace
+            .as_deref()
+            .unwrap_or(&route.metadata.namespace);
+        let name = parent.name.as_str();
         let is_named = |section: &str, port: u16| {
-            parent["sectionName"]
-                .as_str()
+            parent
+                .section_name
+                .as_ref()
                 .is_none_or(|name| name == section)
-                && parent["port"]
-                    .as_u64()
-                    .is_none_or(|number| number == u64::from(port))
+                && parent.port.is_none_or(|number| number == port)
         };
         let no_match = || {
             (
@@ -165,15 +159,22 @@ impl<'a> GatewayApi<'a> {
             )
         };
         match (
-            parent["group"].as_str().unwrap_or(GATEWAY_GROUP),
-            parent["kind"].as_str().unwrap_or("Gateway"),
+            parent.group.as_deref().unwrap_or(GATEWAY_GROUP),
+            parent.kind.as_deref().unwrap_or("Gateway"),
         ) {
             ("" | "core", "Service") => {
                 let service = *self.services.get(&(namespace, name))?;
-                Some(match service.tcp_ports().find(|port| is_named(&port.name, port.port)) {
-                    _ if namespace != route.metadata.namespace => Err(("UnsupportedValue", "a route applies to all callers, so it must be in the namespace of its Service".to_owned())),
-                    port => port.map(|port| RouteParent::Service(service, port.port)).ok_or_else(no_match),
-                })
+                if namespace != route.metadata.namespace {
+                    let why = "a route applies to all callers, so it must be in the namespace of its Service";
+                    return Some(Err(("UnsupportedValue", why.to_owned())));
+                }
+                let port = service
+                    .tcp_ports()
+                    .find(|port| is_named(&port.name, port.port));
+                Some(
+                    port.map(|port| RouteParent::Service(service, port.port))
+                        .ok_or_else(no_match),
+                )
             }
             (GATEWAY_GROUP, "Gateway") => {
                 let at = self.gateways.iter().position(|one| {
@@ -183,7 +184,7 @@ impl<'a> GatewayApi<'a> {
                     .listeners
                     .iter()
                     .enumerate()
-                    .filter(|(_, listener)| is_named(listener.name(), listener.port()))
+                    .filter(|(_, listener)| is_named(&listener.spec.name, listener.spec.port))
                     .collect();
                 if listeners.is_empty() {
                     return Some(Err(no_match()));
@@ -202,16 +203,14 @@ impl<'a> GatewayApi<'a> {
                     )));
                 }
                 listeners.retain(|(_, listener)| listener.shares_host(route));
-                Some(match listeners.is_empty() {
-                    true => Err((
+                if listeners.is_empty() {
+                    return Some(Err((
                         "NoMatchingListenerHostname",
                         "no listener has one of its hostnames".to_owned(),
-                    )),
-                    false => Ok(RouteParent::Listeners(
-                        at,
-                        listeners.into_iter().map(|(at, _)| at).collect(),
-                    )),
-                })
+                    )));
+                }
+                let positions = listeners.into_iter().map(|(at, _)| at).collect();
+                Some(Ok(RouteParent::Listeners(at, positions)))
             }
             _ => None,
         }
@@ -219,18 +218,16 @@ impl<'a> GatewayApi<'a> {
 
     fn backend(
         &self,
-        route: &'a CustomObject,
-        backend: &'a Value,
+        route: &'a WatchedRoute,
+        backend: &'a CoreReference,
     ) -> Result<(&'a WatchedService, u16), ObjectProblem> {
-        let (namespace, name) = self
-            .resolve(route, backend, "Service")
-            .map_err(|(reason, why)| (reason.unwrap_or("InvalidKind"), why))?;
+        let (namespace, name) = self.resolve(route, backend, "Service", "InvalidKind")?;
         let found = self.services.get(&(namespace, name)).and_then(|service| {
             Some((
                 *service,
                 service
                     .tcp_ports()
-                    .find(|port| backend["port"] == port.port)?
+                    .find(|port| backend.port == port.port)?
                     .port,
             ))
         });
@@ -239,53 +236,44 @@ impl<'a> GatewayApi<'a> {
                 "BackendNotFound",
                 format!(
                     "there is no Service {namespace}/{name} with the port {}",
-                    backend["port"]
+                    backend.port
                 ),
             )
         })
     }
 
-    /// Namespace and name of a reference to a core object. An error has no reason if the kind is wrong.
-    fn resolve(
+    /// Namespace and name of a reference to a core object. `wrong_kind`: the reason if it refers to another kind.
+    fn resolve<S>(
         &self,
-        from: &'a CustomObject,
-        reference: &'a Value,
+        from: &'a CustomObject<S>,
+        reference: &'a CoreReference,
         kind: &str,
-    ) -> Result<(&'a str, &'a str), (Option<&'static str>, String)> {
-        let (namespace, name) = (
-            reference["namespace"]
-                .as_str()
-                .unwrap_or(&from.metadata.namespace),
-            text(&reference["name"]),
-        );
-        if !text(&reference["group"]).is_empty()
-            || reference["kind"]
-                .as_str()
-                .is_some_and(|given| given != kind)
+        wrong_kind: &'static str,
+    ) -> Result<(&'a str, &'a str), ObjectProblem> {
+        let own = from.metadata.namespace.as_str();
+        let namespace = reference.namespace.as_deref().unwrap_or(own);
+        let name = reference.name.as_str();
+        if !reference.group.is_empty() || reference.kind.as_ref().is_some_and(|given| given != kind)
         {
-            return Err((None, format!("{name} is no {kind}")));
+            return Err((wrong_kind, format!("{name} is no {kind}")));
         }
-        let permits = |grant: &&CustomObject| {
+        let permits = |grant: &&WatchedGrant| {
             grant.metadata.namespace == namespace
-                && items(&grant.spec["from"]).any(|one| {
-                    one["group"] == GATEWAY_GROUP
-                        && one["kind"] == from.kind
-                        && one["namespace"] == from.metadata.namespace
+                && grant.spec.from.iter().any(|one| {
+                    one.group == GATEWAY_GROUP && one.kind == from.kind && one.namespace == own
                 })
-                && items(&grant.spec["to"]).any(|one| {
-                    text(&one["group"]).is_empty()
-                        && one["kind"] == kind
-                        && one["name"].as_str().is_none_or(|only| only == name)
+                && grant.spec.to.iter().any(|one| {
+                    one.group.is_empty()
+                        && one.kind == kind
+                        && one.name.as_ref().is_none_or(|only| only == name)
                 })
         };
-        match namespace == from.metadata.namespace || self.grants.iter().any(permits) {
-            true => Ok((namespace, name)),
-            false => Err((
-                Some("RefNotPermitted"),
-                format!(
-                    "no ReferenceGrant in the namespace {namespace} permits the reference to {name}"
-                ),
-            )),
+        if namespace != own && !self.grants.iter().any(permits) {
+            let why = format!(
+                "no ReferenceGrant in the namespace {namespace} permits the reference to {name}"
+            );
+            return Err(("RefNotPermitted", why));
         }
+        Ok((namespace, name))
     }
 }

@@ -2,22 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
-use weft_proto::service_name::{ServiceName, key_in};
+use weft_catalog::config_entry::Kind;
+use weft_catalog::config_entry::api_gateway::{ConfigEntryReference, HttpRoute, HttpRule};
+use weft_proto::service_name::key_in;
 
-use super::rules::{RouteRule, backend_references};
-use super::{AttachedRoute, CONTROLLER_NAME, RouteParent};
-use crate::objects::{CustomObject, WatchedService};
-use crate::plan::{ClusterPlanner, ObjectProblem, ObjectReference, WantedEntry, condition};
-use crate::weft_api::{items, text};
-
-/// Stands for a service without instances, in a rule of a router that serves nothing.
-const NO_BACKEND: &str = "weft-no-backend";
-/// The weights of a splitter are percentages with two decimals.
-const WEIGHT_UNITS: u64 = 10_000;
+use super::{AttachedRoute, CONTROLLER_NAME, RouteParent, rules};
+use crate::objects::WatchedService;
+use crate::objects::custom::{ResourceStatus, RouteParentStatus};
+use crate::objects::gateway_api::{CoreReference, WatchedRoute};
+use crate::plan::status::condition;
+use crate::plan::{ClusterPlanner, ObjectProblem, ObjectReference};
 
 /// The rules of all routes for a service, and the oldest of these routes.
-type ServiceRules = BTreeMap<String, (ObjectReference, Vec<RouteRule>)>;
+type ServiceRules = BTreeMap<String, (ObjectReference, Vec<HttpRule>)>;
 
 impl<'a> ClusterPlanner<'a> {
     pub(in crate::plan) fn add_routes(&mut self) {
@@ -38,32 +35,24 @@ impl<'a> ClusterPlanner<'a> {
         routers: &mut ServiceRules,
     ) {
         let origin = ObjectReference::new(&route.kind, &route.metadata);
-        let unresolved = items(&route.spec["rules"])
-            .flat_map(backend_references)
+        let unresolved = route
+            .spec
+            .backends()
             .find_map(|backend| self.backend_name(route, backend).err());
-        let rules = |planner: &Self| {
-            items(&route.spec["rules"])
-                .map(|rule| {
-                    RouteRule::read(route, rule, &|backend| {
-                        planner.backend_name(route, backend).ok()
-                    })
-                })
-                .collect::<Vec<_>>()
-        };
-        let unsupported = rules(self).into_iter().find_map(|(_, what)| {
-            Some((
-                "UnsupportedValue",
-                format!(
-                    "weft does not support {}; that rule answers with an error",
-                    what?
-                ),
-            ))
-        });
+        let name_of = |backend: &CoreReference| self.backend_name(route, backend).ok();
+        let mut unsupported = None;
+        let mut rules = Vec::new();
+        for spec in &route.spec.rules {
+            rules.push(rules::convert(spec, &name_of).unwrap_or_else(|what| {
+                let why = format!("weft does not support {what}; that rule answers with an error");
+                unsupported.get_or_insert(("UnsupportedValue", why));
+                rules::without_backends(spec)
+            }));
+        }
         let mut listeners = Vec::new();
-        let mut statuses: Vec<_> = items(&route.status["parents"])
-            .filter(|parent| parent["controllerName"] != CONTROLLER_NAME)
-            .cloned()
-            .collect();
+        let stored = route.status.parents.as_deref().unwrap_or_default();
+        let mut statuses = stored.to_vec();
+        statuses.retain(|parent| parent.controller_name != CONTROLLER_NAME);
         for (reference, parent) in parents {
             match parent {
                 Ok(RouteParent::Listeners(gateway, chosen)) => {
@@ -73,7 +62,11 @@ impl<'a> ClusterPlanner<'a> {
                         .map(|at| &self.gateways.gateways[*gateway].listeners[*at])
                         .filter(|listener| listener.fault().is_none());
                     listeners.extend(listening.filter_map(|listener| {
-                        Some(json!({"Name": name.as_ref().ok()?, "SectionName": listener.name()}))
+                        Some(ConfigEntryReference {
+                            kind: Kind::ApiGateway.to_string(),
+                            name: name.clone().ok()?,
+                            section_name: listener.spec.name.clone(),
+                        })
                     }));
                 }
                 Ok(RouteParent::Service(service, port)) => {
@@ -85,11 +78,11 @@ impl<'a> ClusterPlanner<'a> {
                         .entry(name)
                         .or_insert_with(|| (origin.clone(), Vec::new()))
                         .1
-                        .extend(rules(self).into_iter().map(|(rule, _)| rule));
+                        .extend_from_slice(&rules);
                 }
                 Err(_) => {}
             }
-            let conditions = [
+            let conditions = vec![
                 condition(
                     route,
                     "Accepted",
@@ -97,18 +90,24 @@ impl<'a> ClusterPlanner<'a> {
                 ),
                 condition(route, "ResolvedRefs", unresolved.as_ref()),
             ];
-            statuses.push(json!({"parentRef": reference, "controllerName": CONTROLLER_NAME, "conditions": conditions}));
+            statuses.push(RouteParentStatus {
+                parent_ref: (*reference).clone(),
+                controller_name: CONTROLLER_NAME.to_owned(),
+                conditions,
+            });
         }
-        if !parents.is_empty() || statuses.len() != items(&route.status["parents"]).count() {
-            self.plan.statuses.insert(
-                origin.uid.clone(),
-                ((*route).clone(), json!({"parents": statuses})),
-            );
+        if !parents.is_empty() || statuses.len() != stored.len() {
+            let status = ResourceStatus {
+                parents: Some(statuses),
+                ..ResourceStatus::default()
+            };
+            self.plan.set_status(route, status);
         }
         if !listeners.is_empty() {
-            let namespace = match self.is_mirrored(&origin.namespace) {
-                true => self.claim_weft_namespace(&origin.namespace),
-                false => String::new(),
+            let namespace = if self.is_mirrored(&origin.namespace) {
+                self.claim_weft_namespace(&origin.namespace)
+            } else {
+                String::new()
             };
             let name = format!(
                 "{}.{}.{}.{}",
@@ -118,19 +117,13 @@ impl<'a> ClusterPlanner<'a> {
                 self.options.cluster
             );
             let name = key_in(&namespace, &name);
-            let rules: Vec<_> = rules(self)
-                .iter()
-                .map(|(rule, _)| rule.of_gateway())
-                .collect();
-            let entry = json!({"Kind": "http-route", "Name": name, "Parents": listeners, "Hostnames": route.spec["hostnames"], "Rules": rules});
-            self.plan.entries.insert(
-                ("http-route".to_owned(), name),
-                WantedEntry {
-                    origin,
-                    entry,
-                    takes_over: false,
-                },
-            );
+            let entry = HttpRoute {
+                parents: listeners,
+                hostnames: route.spec.hostnames.clone(),
+                rules,
+                ..HttpRoute::default()
+            };
+            self.plan.add_entry(&origin, &name, &entry);
         }
     }
 
@@ -144,7 +137,11 @@ impl<'a> ClusterPlanner<'a> {
             .cloned()
     }
 
-    fn backend_name(&self, route: &CustomObject, backend: &Value) -> Result<String, ObjectProblem> {
+    fn backend_name(
+        &self,
+        route: &WatchedRoute,
+        backend: &CoreReference,
+    ) -> Result<String, ObjectProblem> {
         let gateways: &super::GatewayApi<'_> = &self.gateways;
         let (service, port) = gateways.backend(route, backend)?;
         // A route that is not accepted gives further ports no names.
@@ -154,78 +151,4 @@ impl<'a> ClusterPlanner<'a> {
         });
         name.ok_or_else(|| ("BackendNotInMesh", format!("the Service {} is outside the mesh: give its namespace the label weft/mesh=enabled or permissive", service.metadata.path())))
     }
-
-    fn add_router(
-        &mut self,
-        name: &str,
-        origin: &ObjectReference,
-        rules: &[RouteRule],
-    ) -> Result<(), ObjectProblem> {
-        let key = |kind: &str, name: &str| (kind.to_owned(), name.to_owned());
-        if let Some(other) = self.plan.entries.get(&key("service-router", name)) {
-            return Err((
-                "Duplicate",
-                format!(
-                    "the ServiceRouter {}/{} has the routes of {name}",
-                    other.origin.namespace, other.origin.name
-                ),
-            ));
-        }
-        let defaults = self
-            .plan
-            .entries
-            .get(&key("service-defaults", name))
-            .map(|planned| {
-                [&planned.entry["Protocol"], &planned.entry["protocol"]]
-                    .map(text)
-                    .concat()
-            });
-        let (protocol, mut routes) = (defaults.unwrap_or_default(), Vec::new());
-        let entry = |entry: Value| WantedEntry {
-            origin: origin.clone(),
-            entry,
-            takes_over: false,
-        };
-        for (at, rule) in rules.iter().enumerate() {
-            let service = match &rule.services[..] {
-                [] => None,
-                [(only, _)] => Some(only.clone()),
-                // A router leads to one service, so the weights need one of their own.
-                several => {
-                    let split = format!("{}-rule-{at}", ServiceName::parse(name).name());
-                    let split = self.claim(&origin.namespace, &split)?;
-                    self.add_protocol(origin, &split, &protocol);
-                    self.plan.entries.insert(key("service-splitter", &split), entry(json!({"Kind": "service-splitter", "Name": split, "Splits": splits(several)})));
-                    Some(split)
-                }
-            };
-            let nowhere = format!("{NO_BACKEND}-{protocol}");
-            if service.is_none() && !rule.filters.contains_key("RequestRedirect") {
-                self.add_protocol(origin, &nowhere, &protocol);
-            }
-            routes.extend(rule.of_router(service.as_deref().unwrap_or(&nowhere)));
-        }
-        routes.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let routes: Vec<_> = routes.into_iter().map(|(_, route)| route).collect();
-        self.plan.entries.insert(
-            key("service-router", name),
-            entry(json!({"Kind": "service-router", "Name": name, "Routes": routes})),
-        );
-        Ok(())
-    }
-}
-
-/// Rounds the running sums, so that the shares add up to 100.
-fn splits(services: &[(String, u64)]) -> Vec<Value> {
-    let mut weights = BTreeMap::<_, u64>::new();
-    for (name, weight) in services {
-        *weights.entry(name).or_default() += weight;
-    }
-    let (total, mut sum) = (weights.values().sum::<u64>(), 0);
-    let shares = weights.into_iter().map(|(name, weight)| {
-        let units = (sum + weight) * WEIGHT_UNITS / total - sum * WEIGHT_UNITS / total;
-        sum += weight;
-        json!({"Service": name, "Weight": units as f64 / 100.0})
-    });
-    shares.collect()
 }

@@ -1,241 +1,206 @@
-//! The rules of a route, in the terms of an `http-route`, and in those of a `service-router`.
+//! Converts a rule of an HTTPRoute or a GRPCRoute into a rule of an `http-route`.
 
-use std::cmp::Reverse;
+use weft_catalog::config_entry::api_gateway::{
+    HttpHeaderMatch, HttpQueryMatch, HttpRule, HttpRuleMatch, HttpService, PathMatch,
+    TimeoutFilter, UrlRewrite,
+};
+use weft_catalog::config_entry::filters::{CorsPolicy, RedirectFilter};
+use weft_catalog::config_entry::quantity::{GoDuration, SplitWeight};
+use weft_catalog::config_entry::routing::{HeaderModifiers, RouteMirror};
 
-use serde_json::{Map, Value, json};
+use crate::objects::gateway_api::{
+    CoreReference, FilterSpec, GrpcMethodSpec, HeaderFilterSpec, HeaderSpec, MatchSpec,
+    MethodMatchSpec, MirrorSpec, PathModifierSpec, RuleSpec,
+};
 
-use crate::objects::CustomObject;
-use crate::weft_api::{items, text};
+/// 100 % as a [`SplitWeight`].
+pub(super) const WEIGHT_UNITS: i64 = 10_000;
 
-/// A rule of a route.
-#[derive(Debug, Default)]
-pub(super) struct RouteRule {
-    /// As in an `http-route`, like the filters.
-    pub(super) matches: Vec<Value>,
-    pub(super) filters: Map<String, Value>,
-    pub(super) response_headers: Vec<Value>,
-    /// Names in the mesh, with their weights.
-    pub(super) services: Vec<(String, u64)>,
-}
+/// Returns the name of a backend in the mesh; `None` if the reference is not valid.
+type BackendNames<'a> = &'a dyn Fn(&CoreReference) -> Option<String>;
 
-/// Also those of mirrors.
-pub(super) fn backend_references(rule: &Value) -> impl Iterator<Item = &Value> {
-    items(&rule["backendRefs"]).chain(
-        items(&rule["filters"]).filter_map(|filter| filter["requestMirror"].get("backendRef")),
-    )
-}
-
-impl RouteRule {
-    /// `name_of`: the name of a backend; `None` if it is not valid. With something that is not supported, the rule serves nothing, and the
-    /// second part says what.
-    pub(super) fn read(
-        route: &CustomObject,
-        rule: &Value,
-        name_of: &dyn Fn(&Value) -> Option<String>,
-    ) -> (Self, Option<String>) {
-        let any = [Value::Null];
-        let matches = rule["matches"]
-            .as_array()
-            .filter(|matches| !matches.is_empty())
-            .map_or(&any[..], Vec::as_slice);
-        let matches: Vec<_> = matches
-            .iter()
-            .map(|one| request_match(one, route.kind == "GRPCRoute"))
-            .collect();
-        let mut read = Self {
-            matches: matches.clone(),
-            ..Self::default()
-        };
-        let mut unsupported = items(&rule["backendRefs"])
-            .any(|backend| !backend["filters"][0].is_null())
-            .then(|| "filters of a backend".to_owned());
-        for filter in items(&rule["filters"]) {
-            if !read.add_filter(filter, name_of) {
-                unsupported = Some(format!("the filter {}", text(&filter["type"])));
-            }
-        }
-        if unsupported.is_some() {
-            return (
-                Self {
-                    matches,
-                    ..Self::default()
-                },
-                unsupported,
-            );
-        }
-        if !rule["timeouts"].is_null() {
-            read.filters.insert("TimeoutFilter".to_owned(), json!({"RequestTimeout": rule["timeouts"]["request"], "PerTryTimeout": rule["timeouts"]["backendRequest"]}));
-        }
-        let backends = items(&rule["backendRefs"]).filter_map(|backend| {
-            Some((name_of(backend)?, backend["weight"].as_u64().unwrap_or(1)))
+/// Errors: the part of the rule that weft does not support.
+pub(super) fn convert(spec: &RuleSpec, name_of: BackendNames<'_>) -> Result<HttpRule, String> {
+    let mut rule = without_backends(spec);
+    for filter in &spec.filters {
+        add_filter(&mut rule, filter.clone(), name_of)?;
+    }
+    if spec.backend_refs.iter().any(|one| !one.filters.is_empty()) {
+        return Err("filters of a backend".to_owned());
+    }
+    if let Some(timeouts) = &spec.timeouts {
+        rule.filters.timeout = Some(TimeoutFilter {
+            request: timeout(timeouts.request.as_deref())?,
+            per_try: timeout(timeouts.backend_request.as_deref())?,
+            ..TimeoutFilter::default()
         });
-        read.services = backends
-            .filter(|(_, weight)| *weight > 0 && !read.filters.contains_key("RequestRedirect"))
-            .collect();
-        (read, None)
     }
-
-    /// Whether it is supported.
-    fn add_filter(&mut self, filter: &Value, name_of: &dyn Fn(&Value) -> Option<String>) -> bool {
-        let with_path = |mut changed: Value, path: &Value| {
-            changed["FullPath"] = path["replaceFullPath"].clone();
-            changed["Path"] = json!(
-                path["replacePrefixMatch"]
-                    .as_str()
-                    .map(|prefix| if prefix.is_empty() { "/" } else { prefix })
-            );
-            changed
-        };
-        let (redirect, rewrite) = (&filter["requestRedirect"], &filter["urlRewrite"]);
-        let (key, value) = match text(&filter["type"]) {
-            "RequestHeaderModifier" => (
-                "Headers",
-                json!([header_changes(&filter["requestHeaderModifier"])]),
-            ),
-            "ResponseHeaderModifier" => {
-                self.response_headers
-                    .push(header_changes(&filter["responseHeaderModifier"]));
-                return true;
-            }
-            "RequestRedirect" => (
-                "RequestRedirect",
-                with_path(
-                    json!({"Scheme": redirect["scheme"], "Hostname": redirect["hostname"], "Port": redirect["port"], "StatusCode": redirect["statusCode"]}),
-                    &redirect["path"],
-                ),
-            ),
-            "URLRewrite" => (
-                "URLRewrite",
-                with_path(json!({"Hostname": rewrite["hostname"]}), &rewrite["path"]),
-            ),
-            "CORS" => ("CORS", filter["cors"].clone()),
-            "RequestMirror" => {
-                let (mirror, fraction) = (
-                    &filter["requestMirror"],
-                    &filter["requestMirror"]["fraction"],
-                );
-                let percent = fraction["numerator"]
-                    .as_f64()
-                    .map(|part| 100.0 * part / fraction["denominator"].as_f64().unwrap_or(100.0))
-                    .or(mirror["percent"].as_f64());
-                let added = name_of(&mirror["backendRef"])
-                    .map(|name| json!({"Service": name, "Percent": percent}));
-                (
-                    "RequestMirrors",
-                    items(self.filters.get("RequestMirrors").unwrap_or(&Value::Null))
-                        .cloned()
-                        .chain(added)
-                        .collect(),
-                )
-            }
-            _ => return false,
-        };
-        self.filters.insert(key.to_owned(), value);
-        true
-    }
-
-    pub(super) fn of_gateway(&self) -> Value {
-        let services: Vec<_> = self
-            .services
-            .iter()
-            .map(|(name, weight)| json!({"Name": name, "Weight": weight}))
-            .collect();
-        json!({"Matches": self.matches, "Filters": self.filters, "ResponseFilters": {"Headers": self.response_headers}, "Services": services})
-    }
-
-    /// The routes of a router, each with its rank: lower ones come first. `service`: where requests go.
-    pub(super) fn of_router(&self, service: &str) -> Vec<(impl Ord + use<>, Value)> {
-        let filters = Value::Object(self.filters.clone());
-        let (rewrite, timeouts) = (&filters["URLRewrite"], &filters["TimeoutFilter"]);
-        let destination = match filters.get("RequestRedirect") {
-            Some(redirect) => json!({"Redirect": redirect}),
-            None => json!({
-                "Service": service, "RequestHeaders": filters["Headers"][0], "ResponseHeaders": self.response_headers.first(), "CORS": filters["CORS"], "Mirror": filters["RequestMirrors"][0],
-                "HostRewrite": rewrite["Hostname"], "PathRewrite": rewrite["FullPath"], "RequestTimeout": timeouts["RequestTimeout"], "PerTryTimeout": timeouts["PerTryTimeout"],
-            }),
-        };
-        let mut routes = Vec::new();
-        for one in &self.matches {
-            let (kind, path) = (text(&one["Path"]["Match"]), text(&one["Path"]["Value"]));
-            let conditions = |list: &Value| {
-                items(list)
-                    .map(|one| json!({"Name": one["Name"], text(&one["Match"]): one["Value"]}))
-                    .collect::<Vec<_>>()
-            };
-            let methods: Vec<_> = one["Method"].as_str().into_iter().collect();
-            let (headers, query) = (conditions(&one["Headers"]), conditions(&one["Query"]));
-            let rank = Reverse((
-                kind == "exact",
-                kind == "regex",
-                path.len(),
-                methods.len(),
-                headers.len(),
-                query.len(),
-            ));
-            let stem = path.trim_end_matches('/');
-            // A router's prefix does not end at a segment.
-            let paths = match kind {
-                "exact" => vec![("PathExact", path.to_owned())],
-                "regex" => vec![("PathRegex", path.to_owned())],
-                _ => [
-                    ("PathExact", stem.to_owned()),
-                    ("PathPrefix", format!("{stem}/")),
-                ]
-                .into_iter()
-                .filter(|(_, path)| !path.is_empty())
-                .collect(),
-            };
-            for (key, path) in paths {
-                let mut destination = destination.clone();
-                let replaced = |new: &Value| {
-                    new.as_str().map(|new| {
-                        if path.ends_with('/') {
-                            format!("{}/", new.trim_end_matches('/'))
-                        } else {
-                            new.to_owned()
-                        }
-                    })
-                };
-                if let Some(new) = replaced(&rewrite["Path"]) {
-                    destination["PrefixRewrite"] = new.into();
-                }
-                if let Some(new) = replaced(&destination["Redirect"]["Path"]) {
-                    destination["Redirect"]["Path"] = new.into();
-                }
-                routes.push((rank, json!({"Match": {"HTTP": {key: path, "Methods": methods, "Header": headers, "QueryParam": query}}, "Destination": destination})));
-            }
+    for backend in &spec.backend_refs {
+        let weight = backend.weight.unwrap_or(1);
+        if weight > 0
+            && rule.filters.redirect.is_none()
+            && let Some(name) = name_of(backend)
+        {
+            rule.services.push(HttpService {
+                name,
+                weight: Some(weight),
+                ..HttpService::default()
+            });
         }
-        routes
+    }
+    Ok(rule)
+}
+
+/// A rule that answers the matching requests with an error, so that they do not reach another rule.
+pub(super) fn without_backends(spec: &RuleSpec) -> HttpRule {
+    let mut matches: Vec<_> = spec.matches.iter().map(request_match).collect();
+    if matches.is_empty() {
+        matches.push(request_match(&MatchSpec::default()));
+    }
+    HttpRule {
+        matches,
+        ..HttpRule::default()
     }
 }
 
-fn request_match(given: &Value, is_grpc: bool) -> Value {
-    let conditions = |list: &Value| {
-        items(list).map(|one| json!({"Name": one["name"], "Value": one["value"], "Match": if one["type"] == "RegularExpression" { "regex" } else { "exact" }})).collect::<Vec<_>>()
-    };
-    let (kind, path) = match text(&given["path"]["type"]) {
-        _ if is_grpc => grpc_path(&given["method"]),
-        kind => {
-            let path = given["path"]["value"].as_str().unwrap_or("/").to_owned();
-            (
-                if kind == "Exact" {
-                    "exact"
-                } else if kind == "RegularExpression" {
-                    "regex"
-                } else {
-                    "segments"
-                },
-                path,
-            )
+fn add_filter(
+    rule: &mut HttpRule,
+    filter: FilterSpec,
+    name_of: BackendNames<'_>,
+) -> Result<(), String> {
+    let filters = &mut rule.filters;
+    match filter.r#type.as_str() {
+        "RequestHeaderModifier" => {
+            filters.headers = vec![header_changes(filter.request_header_modifier)]
         }
-    };
-    json!({"Path": {"Match": kind, "Value": path}, "Method": given["method"].as_str(), "Headers": conditions(&given["headers"]), "Query": conditions(&given["queryParams"])})
+        "ResponseHeaderModifier" => {
+            let changes = header_changes(filter.response_header_modifier);
+            rule.response_filters.headers.push(changes);
+        }
+        "RequestRedirect" => {
+            let spec = filter.request_redirect;
+            filters.redirect = Some(RedirectFilter {
+                scheme: spec.scheme,
+                hostname: spec.hostname,
+                port: spec.port,
+                path: new_prefix(&spec.path),
+                full_path: spec.path.replace_full_path,
+                status_code: spec.status_code,
+            });
+        }
+        "URLRewrite" => {
+            let spec = filter.url_rewrite;
+            filters.url_rewrite = Some(UrlRewrite {
+                path: new_prefix(&spec.path),
+                full_path: spec.path.replace_full_path,
+                hostname: spec.hostname,
+            });
+        }
+        "CORS" => {
+            let spec = filter.cors;
+            filters.cors = Some(CorsPolicy {
+                allow_origins: spec.allow_origins,
+                allow_methods: spec.allow_methods,
+                allow_headers: spec.allow_headers,
+                expose_headers: spec.expose_headers,
+                allow_credentials: spec.allow_credentials,
+                max_age: spec.max_age,
+            });
+        }
+        "RequestMirror" => {
+            if let Some(spec) = &filter.request_mirror
+                && let Some(service) = name_of(&spec.backend_ref)
+            {
+                filters.mirrors.push(RouteMirror {
+                    service,
+                    percent: mirrored_share(spec),
+                    ..RouteMirror::default()
+                });
+            }
+        }
+        other => return Err(format!("the filter {other}")),
+    }
+    Ok(())
 }
 
-fn grpc_path(method: &Value) -> (&'static str, String) {
+/// In a config entry, an empty prefix means no change.
+fn new_prefix(path: &PathModifierSpec) -> String {
+    match path.replace_prefix_match.as_deref() {
+        Some("") => "/".to_owned(),
+        prefix => prefix.unwrap_or_default().to_owned(),
+    }
+}
+
+/// `None`: all requests.
+fn mirrored_share(mirror: &MirrorSpec) -> Option<SplitWeight> {
+    let hundredths = match &mirror.fraction {
+        Some(fraction) => {
+            let whole = i64::from(fraction.denominator.unwrap_or(100).max(1));
+            (i64::from(fraction.numerator) * WEIGHT_UNITS + whole / 2) / whole
+        }
+        None => i64::from(mirror.percent?) * 100,
+    };
+    Some(SplitWeight { hundredths })
+}
+
+fn timeout(text: Option<&str>) -> Result<GoDuration, String> {
+    let text = text.unwrap_or("0s");
+    let nanos =
+        weft_proto::duration::parse_nanos(text).map_err(|_| format!("the timeout {text:?}"))?;
+    Ok(GoDuration { nanos })
+}
+
+fn header_changes(spec: HeaderFilterSpec) -> HeaderModifiers {
+    let pair = |header: HeaderSpec| (header.name, header.value);
+    HeaderModifiers {
+        add: spec.add.into_iter().map(pair).collect(),
+        set: spec.set.into_iter().map(pair).collect(),
+        remove: spec.remove,
+    }
+}
+
+fn request_match(spec: &MatchSpec) -> HttpRuleMatch {
+    let matching = |kind: &str, default: &str| match kind {
+        "Exact" => "exact".to_owned(),
+        "RegularExpression" => "regex".to_owned(),
+        _ => default.to_owned(),
+    };
+    let headers = spec.headers.iter().map(|one| HttpHeaderMatch {
+        matching: matching(&one.r#type, "exact"),
+        name: one.name.clone(),
+        value: one.value.clone(),
+        invert: false,
+    });
+    let query = spec.query_params.iter().map(|one| HttpQueryMatch {
+        matching: matching(&one.r#type, "exact"),
+        name: one.name.clone(),
+        value: one.value.clone(),
+    });
+    let mut converted = HttpRuleMatch {
+        headers: headers.collect(),
+        query: query.collect(),
+        method: String::new(),
+        path: PathMatch {
+            matching: matching(&spec.path.r#type, "segments"),
+            value: spec.path.value.as_deref().unwrap_or("/").to_owned(),
+        },
+    };
+    match &spec.method {
+        Some(MethodMatchSpec::Http(method)) => converted.method.clone_from(method),
+        Some(MethodMatchSpec::Grpc(method)) => converted.path = grpc_path(method),
+        None => {}
+    }
+    converted
+}
+
+fn grpc_path(spec: &GrpcMethodSpec) -> PathMatch {
     const ANY: &str = "[^/]+";
-    match (method["service"].as_str(), method["method"].as_str()) {
-        (service, name) if method["type"] == "RegularExpression" => (
+    let path = |matching: &str, value| PathMatch {
+        matching: matching.to_owned(),
+        value,
+    };
+    match (spec.service.as_deref(), spec.method.as_deref()) {
+        (service, name) if spec.r#type == "RegularExpression" => path(
             "regex",
             format!(
                 "/(?:{})/(?:{})",
@@ -243,17 +208,8 @@ fn grpc_path(method: &Value) -> (&'static str, String) {
                 name.unwrap_or(ANY)
             ),
         ),
-        (Some(service), Some(name)) => ("exact", format!("/{service}/{name}")),
-        (None, Some(name)) => ("regex", format!("/{ANY}/{name}")),
-        (service, None) => ("segments", format!("/{}", service.unwrap_or_default())),
+        (Some(service), Some(name)) => path("exact", format!("/{service}/{name}")),
+        (None, Some(name)) => path("regex", format!("/{ANY}/{name}")),
+        (service, None) => path("segments", format!("/{}", service.unwrap_or_default())),
     }
-}
-
-fn header_changes(given: &Value) -> Value {
-    let pairs = |list: &Value| {
-        items(list)
-            .map(|header| (text(&header["name"]).to_owned(), header["value"].clone()))
-            .collect::<Map<_, _>>()
-    };
-    json!({"Add": pairs(&given["add"]), "Set": pairs(&given["set"]), "Remove": given["remove"]})
 }

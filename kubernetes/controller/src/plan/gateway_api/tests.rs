@@ -1,8 +1,8 @@
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::plan::ClusterPlan;
-use crate::plan::tests::{TestCluster, object};
+use crate::plan::tests::{TestCluster, items, text};
 
 /// With the Gateway `shop/edge`, and the Services `shop/web`, `shop/next`, `mail/inbox` and, outside the mesh, `plain/old`.
 fn cluster(listener: Value) -> TestCluster {
@@ -16,26 +16,17 @@ fn cluster(listener: Value) -> TestCluster {
         cluster.pod(path, app, json!({}));
         cluster.service(path, app, json!({}));
     }
-    add(
-        &mut cluster,
+    cluster.gateway_object(
         "GatewayClass",
         "weft",
         json!({"controllerName": CONTROLLER_NAME}),
     );
-    add(
-        &mut cluster,
+    cluster.gateway_object(
         "Gateway",
         "shop/edge",
         json!({"gatewayClassName": "weft", "listeners": [listener]}),
     );
     cluster
-}
-
-fn add(cluster: &mut TestCluster, kind: &str, path: &str, spec: Value) {
-    cluster
-        .objects
-        .gateway_api
-        .push(object(path, json!({"kind": kind, "spec": spec})));
 }
 
 fn http() -> Value {
@@ -122,21 +113,19 @@ fn a_route_says_why_it_is_not_accepted_or_resolved() {
     ];
     for (namespace, parent, host, backend, expected) in cases {
         let mut cluster = cluster(http());
-        add(
-            &mut cluster,
+        cluster.gateway_object(
             "ReferenceGrant",
             "plain/grant",
             json!({"from": [{"group": GATEWAY_GROUP, "kind": "HTTPRoute", "namespace": "shop"}], "to": [{"kind": "Service"}]}),
         );
-        add(
-            &mut cluster,
+        cluster.gateway_object(
             "HTTPRoute",
             &format!("{namespace}/r"),
             json!({"parentRefs": [parent], "hostnames": [host], "rules": [{"backendRefs": [backend]}]}),
         );
         let plan = cluster.plan();
         assert_eq!(
-            reasons(&plan.statuses[&format!("{namespace}-rHTTPRoute")].1["parents"][0]),
+            reasons(&json!(plan.statuses[&format!("{namespace}-rHTTPRoute")].wanted)["parents"][0]),
             expected
         );
         assert_eq!(
@@ -166,7 +155,7 @@ fn a_listener_that_is_not_valid_gets_no_port() {
     for (listener, expected) in cases {
         let plan = cluster(listener).plan();
         assert_eq!(
-            reasons(&plan.statuses["shop-edgeGateway"].1["listeners"][0]),
+            reasons(&json!(plan.statuses["shop-edgeGateway"].wanted)["listeners"][0]),
             expected
         );
         assert!(plan.gateway_pods.is_empty() && entry(&plan, "api-gateway").is_null());
@@ -177,19 +166,16 @@ fn a_listener_that_is_not_valid_gets_no_port() {
 fn a_filter_that_is_not_supported_is_not_skipped() {
     let mut cluster = cluster(http());
     let rule = json!({"filters": [{"type": "ExternalAuth"}], "backendRefs": [{"name": "web", "port": 80}]});
-    add(
-        &mut cluster,
+    cluster.gateway_object(
         "HTTPRoute",
         "shop/r",
         json!({"parentRefs": [{"name": "edge"}], "rules": [rule]}),
     );
     let plan = cluster.plan();
+    let rule = &entry(&plan, "http-route")["Rules"][0];
+    assert!(rule.is_object() && items(&rule["Services"]).next().is_none());
     assert_eq!(
-        entry(&plan, "http-route")["Rules"][0]["Services"],
-        json!([])
-    );
-    assert_eq!(
-        reasons(&plan.statuses["shop-rHTTPRoute"].1["parents"][0]),
+        reasons(&json!(plan.statuses["shop-rHTTPRoute"].wanted)["parents"][0]),
         "UnsupportedValue ResolvedRefs"
     );
 }
@@ -199,8 +185,7 @@ fn the_route_of_a_service_becomes_a_router_with_the_most_specific_rule_first() {
     let mut cluster = cluster(http());
     let both = json!([{"name": "web", "port": 80, "weight": 2}, {"name": "next", "port": 80}]);
     let rules = json!([{"backendRefs": both}, {"matches": [{"path": {"value": "/v2"}}], "backendRefs": [{"name": "next", "port": 80}]}]);
-    add(
-        &mut cluster,
+    cluster.gateway_object(
         "HTTPRoute",
         "shop/r",
         json!({"parentRefs": [{"group": "", "kind": "Service", "name": "web"}], "rules": rules}),
@@ -239,7 +224,7 @@ fn a_gateway_and_its_route_are_in_their_namespaces() {
     cluster.pod("shop/gateway", "default", labels);
     let rules = json!([{"backendRefs": [{"name": "inbox", "port": 80}]}]);
     let spec = json!({"parentRefs": [{"name": "edge", "namespace": "shop"}], "rules": rules});
-    add(&mut cluster, "HTTPRoute", "mail/r", spec);
+    cluster.gateway_object("HTTPRoute", "mail/r", spec);
     let plan = cluster.plan();
     assert_eq!(entry(&plan, "api-gateway")["Name"], "shop/edge");
     let route = entry(&plan, "http-route");

@@ -3,7 +3,6 @@
 use weft_proto::service_name::ServiceName;
 
 use super::*;
-use crate::weft_api::{items, text};
 
 /// `shop` and `mail` have the same Service `db` and account `web`. `shop` was first.
 fn twins(is_mirrored: bool) -> TestCluster {
@@ -48,7 +47,7 @@ fn allow(name: &str) -> Value {
 }
 
 fn refusal(plan: &ClusterPlan, uid: &str) -> String {
-    text(&plan.statuses[uid].1["conditions"][0]["reason"]).to_owned()
+    text(&json!(plan.statuses[uid].wanted)["conditions"][0]["reason"]).to_owned()
 }
 
 fn entry_keys(plan: &ClusterPlan, kind: &str) -> Vec<String> {

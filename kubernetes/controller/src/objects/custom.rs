@@ -1,0 +1,168 @@
+//! Custom resources: their kinds, and the status that the controller writes.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::api::{ApiResource, GroupVersionKind};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+use weft_catalog::config_entry::Kind;
+
+use super::gateway_api::{GATEWAY_GROUP, ParentReference, RouteGroupKind};
+use super::{CONSUL_GROUP, ObjectMetadata};
+
+/// The resources of consul-k8s.
+pub(crate) const CONSUL_KINDS: [CustomKind; 14] = [
+    consul("ProxyDefaults", "proxydefaults", Some(Kind::ProxyDefaults)),
+    consul("Mesh", "meshes", Some(Kind::Mesh)),
+    consul("JWTProvider", "jwtproviders", Some(Kind::JwtProvider)),
+    consul(
+        "ServiceDefaults",
+        "servicedefaults",
+        Some(Kind::ServiceDefaults),
+    ),
+    consul(
+        "ServiceResolver",
+        "serviceresolvers",
+        Some(Kind::ServiceResolver),
+    ),
+    consul(
+        "ServiceSplitter",
+        "servicesplitters",
+        Some(Kind::ServiceSplitter),
+    ),
+    consul("ServiceRouter", "servicerouters", Some(Kind::ServiceRouter)),
+    consul(
+        "ServiceIntentions",
+        "serviceintentions",
+        Some(Kind::ServiceIntentions),
+    ),
+    consul(
+        "ExportedServices",
+        "exportedservices",
+        Some(Kind::ExportedServices),
+    ),
+    consul(
+        "TerminatingGateway",
+        "terminatinggateways",
+        Some(Kind::TerminatingGateway),
+    ),
+    consul(
+        "IngressGateway",
+        "ingressgateways",
+        Some(Kind::IngressGateway),
+    ),
+    consul("PeeringAcceptor", "peeringacceptors", None),
+    consul("PeeringDialer", "peeringdialers", None),
+    consul("Registration", "registrations", None),
+];
+pub(crate) const GATEWAY_CLASS: CustomKind = gateway("v1", "GatewayClass", "gatewayclasses");
+pub(crate) const GATEWAY: CustomKind = gateway("v1", "Gateway", "gateways");
+pub(crate) const HTTP_ROUTE: CustomKind = gateway("v1", "HTTPRoute", "httproutes");
+pub(crate) const GRPC_ROUTE: CustomKind = gateway("v1", "GRPCRoute", "grpcroutes");
+pub(crate) const REFERENCE_GRANT: CustomKind =
+    gateway("v1beta1", "ReferenceGrant", "referencegrants");
+
+/// The names from a CustomResourceDefinition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CustomKind {
+    group: &'static str,
+    version: &'static str,
+    pub(crate) name: &'static str,
+    plural: &'static str,
+    /// The kind of config entry that its spec describes.
+    pub(crate) entry: Option<Kind>,
+}
+
+impl CustomKind {
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let others = [
+            GATEWAY_CLASS,
+            GATEWAY,
+            HTTP_ROUTE,
+            GRPC_ROUTE,
+            REFERENCE_GRANT,
+        ];
+        CONSUL_KINDS
+            .into_iter()
+            .chain(others)
+            .find(|kind| kind.name == name)
+    }
+
+    pub(crate) fn resource(self) -> ApiResource {
+        let kind = GroupVersionKind::gvk(self.group, self.version, self.name);
+        ApiResource::from_gvk_with_plural(&kind, self.plural)
+    }
+}
+
+const fn consul(name: &'static str, plural: &'static str, entry: Option<Kind>) -> CustomKind {
+    CustomKind {
+        group: CONSUL_GROUP,
+        version: "v1alpha1",
+        name,
+        plural,
+        entry,
+    }
+}
+
+const fn gateway(version: &'static str, name: &'static str, plural: &'static str) -> CustomKind {
+    CustomKind {
+        group: GATEWAY_GROUP,
+        version,
+        name,
+        plural,
+        entry: None,
+    }
+}
+
+/// A custom resource. Those of consul-k8s have no schema, so their spec is any JSON.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct CustomObject<S = Value> {
+    pub(crate) api_version: String,
+    pub(crate) kind: String,
+    pub(crate) metadata: ObjectMetadata,
+    pub(crate) spec: S,
+    #[serde(deserialize_with = "status_or_default")]
+    pub(crate) status: ResourceStatus,
+}
+
+/// A status that another program has written must not hide the spec. The controller replaces it.
+fn status_or_default<'de, D: Deserializer<'de>>(input: D) -> Result<ResourceStatus, D::Error> {
+    Ok(ResourceStatus::deserialize(&Value::deserialize(input)?).unwrap_or_default())
+}
+
+/// The status of any custom resource. A field that its kind does not have is `None`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ResourceStatus {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) conditions: Option<Vec<Condition>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) addresses: Option<Vec<GatewayStatusAddress>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) listeners: Option<Vec<GatewayListenerStatus>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) parents: Option<Vec<RouteParentStatus>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct GatewayStatusAddress {
+    pub(crate) r#type: String,
+    pub(crate) value: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct GatewayListenerStatus {
+    pub(crate) name: String,
+    pub(crate) supported_kinds: Vec<RouteGroupKind>,
+    pub(crate) attached_routes: usize,
+    pub(crate) conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct RouteParentStatus {
+    pub(crate) parent_ref: ParentReference,
+    pub(crate) controller_name: String,
+    pub(crate) conditions: Vec<Condition>,
+}

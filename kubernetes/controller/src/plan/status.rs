@@ -1,0 +1,207 @@
+//! The status that a custom resource should have.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
+
+use super::gateway_api::CONTROLLER_NAME;
+use super::{ClusterPlan, ObjectProblem, ObjectReference};
+use crate::objects::CustomObject;
+use crate::objects::custom::{ResourceStatus, RouteParentStatus};
+
+#[derive(Clone, Debug)]
+pub(crate) struct PlannedStatus {
+    pub(crate) object: ObjectReference,
+    stored: ResourceStatus,
+    /// Its conditions have no times yet.
+    pub(super) wanted: ResourceStatus,
+}
+
+impl PlannedStatus {
+    /// Sets the condition that shows whether the resource is in force to false.
+    pub(super) fn refuse(&mut self, (reason, message): ObjectProblem) {
+        let (kind, reason) = match self.object.kind.as_str() {
+            "Gateway" => ("Programmed", "Invalid"),
+            "HTTPRoute" | "GRPCRoute" => ("Accepted", "UnsupportedValue"),
+            _ => ("Synced", reason),
+        };
+        let of_parents = own_parents(&mut self.wanted.parents).flat_map(|one| &mut one.conditions);
+        for condition in self
+            .wanted
+            .conditions
+            .iter_mut()
+            .flatten()
+            .chain(of_parents)
+        {
+            if condition.type_ == kind {
+                set_false(condition, reason, &message);
+            }
+        }
+    }
+
+    /// The status to write; `None`: it is stored already.
+    pub(crate) fn change(self, now: &Time) -> Option<ResourceStatus> {
+        let Self {
+            stored, mut wanted, ..
+        } = self;
+        if let Some(conditions) = &mut wanted.conditions {
+            set_times(conditions, stored.conditions.as_ref(), now);
+        }
+        for listener in wanted.listeners.iter_mut().flatten() {
+            let mut before = stored.listeners.iter().flatten();
+            let before = before.find(|one| one.name == listener.name);
+            set_times(
+                &mut listener.conditions,
+                before.map(|one| &one.conditions),
+                now,
+            );
+        }
+        for parent in own_parents(&mut wanted.parents) {
+            let before = stored.parents.iter().flatten().find(|one| {
+                one.controller_name == CONTROLLER_NAME && one.parent_ref == parent.parent_ref
+            });
+            set_times(
+                &mut parent.conditions,
+                before.map(|one| &one.conditions),
+                now,
+            );
+        }
+        let is_stored = is_stored(&wanted.conditions, &stored.conditions)
+            && is_stored(&wanted.addresses, &stored.addresses)
+            && is_stored(&wanted.listeners, &stored.listeners)
+            && is_stored(&wanted.parents, &stored.parents);
+        (!is_stored).then_some(wanted)
+    }
+}
+
+impl ClusterPlan {
+    pub(super) fn set_status<S>(&mut self, resource: &CustomObject<S>, wanted: ResourceStatus) {
+        let status = PlannedStatus {
+            object: ObjectReference::new(&resource.kind, &resource.metadata),
+            stored: resource.status.clone(),
+            wanted,
+        };
+        self.statuses.insert(resource.metadata.uid.clone(), status);
+    }
+
+    /// Gives a resource a status with only this condition.
+    pub(super) fn set_condition<S>(
+        &mut self,
+        resource: &CustomObject<S>,
+        kind: &str,
+        problem: Option<&ObjectProblem>,
+    ) {
+        let status = ResourceStatus {
+            conditions: Some(vec![condition(resource, kind, problem)]),
+            ..ResourceStatus::default()
+        };
+        self.set_status(resource, status);
+    }
+}
+
+/// A condition in the status of a resource. It is true unless there is a `problem`.
+pub(super) fn condition<S>(
+    resource: &CustomObject<S>,
+    kind: &str,
+    problem: Option<&ObjectProblem>,
+) -> Condition {
+    let mut condition = Condition {
+        type_: kind.to_owned(),
+        status: "True".to_owned(),
+        reason: kind.to_owned(),
+        message: String::new(),
+        observed_generation: Some(resource.metadata.generation.cast_signed()),
+        last_transition_time: Time(Timestamp::UNIX_EPOCH),
+    };
+    if let Some((reason, message)) = problem {
+        set_false(&mut condition, reason, message);
+    }
+    condition
+}
+
+fn set_false(condition: &mut Condition, reason: &str, message: &str) {
+    condition.status = "False".to_owned();
+    condition.reason = reason.to_owned();
+    // `kubectl get` shows only the first line.
+    condition.message = message.split_whitespace().collect::<Vec<_>>().join(" ");
+}
+
+fn own_parents(
+    parents: &mut Option<Vec<RouteParentStatus>>,
+) -> impl Iterator<Item = &mut RouteParentStatus> {
+    let parents = parents.iter_mut().flatten();
+    parents.filter(|parent| parent.controller_name == CONTROLLER_NAME)
+}
+
+/// A condition keeps its time until it changes between true and false.
+fn set_times(conditions: &mut [Condition], stored: Option<&Vec<Condition>>, now: &Time) {
+    for condition in conditions {
+        let same = stored
+            .into_iter()
+            .flatten()
+            .find(|one| one.type_ == condition.type_ && one.status == condition.status);
+        condition.last_transition_time = same.map_or(now, |one| &one.last_transition_time).clone();
+    }
+}
+
+/// Kubernetes may leave out an empty list.
+fn is_stored<T: PartialEq>(wanted: &Option<Vec<T>>, stored: &Option<Vec<T>>) -> bool {
+    wanted
+        .as_deref()
+        .is_none_or(|wanted| wanted == stored.as_deref().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn conditions(status: &str, message: &str) -> Value {
+        json!([{"type": "Accepted", "status": status, "reason": "R", "message": message, "lastTransitionTime": time(0)}])
+    }
+
+    fn time(second: i64) -> Time {
+        Time(Timestamp::from_second(second).unwrap())
+    }
+
+    fn planned(stored: &ResourceStatus, wanted: Value) -> PlannedStatus {
+        PlannedStatus {
+            object: ObjectReference::new("HTTPRoute", &Default::default()),
+            stored: stored.clone(),
+            wanted: serde_json::from_value(wanted).unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_status_is_written_once_and_keeps_the_time_of_its_last_change() {
+        let wanted = |status, message| json!({"addresses": [], "listeners": [{"conditions": conditions(status, message)}]});
+        let mut stored = planned(&ResourceStatus::default(), wanted("True", ""))
+            .change(&time(1))
+            .unwrap();
+        stored.addresses = None;
+        let written_time = |status, message| {
+            let written = planned(&stored, wanted(status, message)).change(&time(2))?;
+            Some(
+                written.listeners?[0].conditions[0]
+                    .last_transition_time
+                    .clone(),
+            )
+        };
+        assert_eq!(written_time("True", ""), None);
+        assert_eq!(written_time("True", "other"), Some(time(1)));
+        assert_eq!(written_time("False", ""), Some(time(2)));
+    }
+
+    #[test]
+    fn the_parents_of_other_controllers_stay_as_they_are() {
+        let parent = |controller| json!({"parentRef": {"name": "edge"}, "controllerName": controller, "conditions": conditions("True", "")});
+        let mut status = planned(
+            &ResourceStatus::default(),
+            json!({"parents": [parent("other"), parent(CONTROLLER_NAME)]}),
+        );
+        status.refuse(("Refused", "why".to_owned()));
+        let parents = status.change(&time(1)).unwrap().parents.unwrap();
+        assert_eq!(json!(parents[0]), parent("other"));
+        assert_eq!(parents[1].conditions[0].status, "False");
+    }
+}
