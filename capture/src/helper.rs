@@ -1,6 +1,6 @@
 //! The helper: opens sockets in the network namespaces of containers, and writes packet filter rules.
 //!
-//! Owns: what each request does, and the host's gate. Never: accepts a connection from a network, or takes rules as text. It can be
+//! Owns: what each request does, and the host's gate and probe rules. Never: accepts a connection from a network, or takes rules as text. It can be
 //! restarted at any time: rules and sockets outlive it.
 
 mod kernel;
@@ -25,6 +25,7 @@ use socket2::{Domain, Socket, Type};
 use weft_base::durable_file;
 
 use self::kernel::{HelperKernel, LinuxKernel};
+use crate::client::CaptureClient;
 use crate::packet::HeldPacket;
 use crate::packet_log::LoggedPacket;
 use crate::protocol::{
@@ -41,6 +42,8 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 const HELD_NETWORKS: &str = "held-networks.json";
 /// Two of these fit into the gate's lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the helper checks that the probe rules exist. A kubelet restarts a container after a few failed probes.
+const PROBE_RULES_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of packets that wait at the gate; the oldest are dropped.
 const HELD_PACKETS_MAX: usize = 1_024;
 
@@ -63,6 +66,8 @@ struct CaptureHelper<K> {
     file: Option<PathBuf>,
     gate: Mutex<GateState>,
     held_packets: Mutex<VecDeque<LoggedPacket>>,
+    /// The probe rules that were last written, as commands for `nft`; `None`: the node needs none, or no agent has set them.
+    probe_rules: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
@@ -85,11 +90,11 @@ pub fn is_privileged() -> bool {
     })
 }
 
-/// Serves requests on other threads, and returns once it listens.
+/// Serves requests on other threads, and returns once it listens. `log` gets a line for each repair.
 ///
 /// # Errors
 /// A capability or `nft` is missing, or the socket cannot be opened.
-pub fn serve(config: HelperConfig) -> io::Result<()> {
+pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
     if !is_privileged() {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
@@ -113,6 +118,13 @@ pub fn serve(config: HelperConfig) -> io::Result<()> {
         true => replace_socket(&config.socket)?,
         false => listen_privately(&config.socket)?,
     };
+    if config.is_for_pods {
+        let helper = helper.clone();
+        let socket = CaptureClient(config.socket);
+        let own = socket.generation();
+        std::thread::Builder::new()
+            .spawn(move || helper.keep_probe_rules(|| socket.generation() == own, log))?;
+    }
     for _ in 0..THREADS {
         let (helper, listener) = (helper.clone(), listener.try_clone()?);
         std::thread::Builder::new().spawn(move || {
@@ -192,6 +204,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
                 ..GateState::default()
             }),
             held_packets: Mutex::default(),
+            probe_rules: Mutex::default(),
         }
     }
 
@@ -246,13 +259,57 @@ impl<K: HelperKernel> CaptureHelper<K> {
             HelperRequest::Namespaces => {
                 return kernel.namespaces().map(HelperResponse::Namespaces);
             }
-            HelperRequest::Probes(targets) => kernel.nft(None, &rules::probes(&targets))?,
+            HelperRequest::Probes(targets) => {
+                self.set_probe_rules(rules::probes(&targets), !targets.is_empty())?
+            }
             HelperRequest::Senders {
                 namespace,
                 addresses,
             } => kernel.nft(Some(&namespace), &rules::senders(&addresses))?,
         }
         Ok(HelperResponse::Done)
+    }
+
+    /// Agents repeat this request, to learn whether the rules are in place.
+    fn set_probe_rules(&self, commands: String, has_targets: bool) -> io::Result<()> {
+        let mut written = self.probe_rules.lock();
+        if written.as_ref() != Some(&commands) || !self.kernel.has_probe_rules()? {
+            self.kernel.nft(None, &commands)?;
+            *written = has_targets.then_some(commands);
+        }
+        Ok(())
+    }
+
+    /// Restores the probe rules whenever they are missing, for as long as this helper has its socket.
+    fn keep_probe_rules(&self, has_socket: impl Fn() -> bool, log: fn(&str)) {
+        let mut has_failed = false;
+        while has_socket() {
+            let restored = self.restore_probe_rules(&has_socket);
+            match &restored {
+                Ok(true) => log(
+                    "restored the rules for the probes of pods, which another program had deleted",
+                ),
+                Err(error) if !has_failed => log(&format!(
+                    "cannot restore the rules for the probes of pods: {error}"
+                )),
+                _ => {}
+            }
+            has_failed = restored.is_err();
+            std::thread::sleep(PROBE_RULES_INTERVAL);
+        }
+    }
+
+    /// Returns whether the rules had to be written again, as after the reload of a firewall.
+    fn restore_probe_rules(&self, has_socket: impl Fn() -> bool) -> io::Result<bool> {
+        let written = self.probe_rules.lock();
+        let Some(commands) = written.as_ref() else {
+            return Ok(false);
+        };
+        // In this order: `release_all` and the next helper take the socket before they delete rules.
+        if self.kernel.has_probe_rules()? || !has_socket() {
+            return Ok(false);
+        }
+        self.kernel.nft(None, commands).map(|()| true)
     }
 
     fn capture(&self, namespace: &Path, rules: &CaptureRules) -> io::Result<HelperResponse> {

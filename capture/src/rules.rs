@@ -16,7 +16,7 @@ use crate::protocol::{
 const CONTAINER_TABLE: &str = "inet weft_container";
 const SENDERS_TABLE: &str = "inet weft_senders";
 pub(crate) const GATE_TABLE: &str = "bridge weft_gate";
-const PROBES_TABLE: &str = "ip weft_probes";
+pub(crate) const PROBES_TABLE: &str = "ip weft_probes";
 /// Source address of probes: the IPv4 dummy address (RFC 7600). The node's own would not do, because callers at a node port have it too.
 const PROBE_SOURCE: &str = "192.0.0.8";
 /// How long the gate holds networks after the last renewal.

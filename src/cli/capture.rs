@@ -45,7 +45,7 @@ pub(crate) fn run(args: CaptureArgs) -> CliResult {
     if args.release {
         return helper::release_all(config).map_err(failed);
     }
-    helper::serve(config).map_err(failed)?;
+    helper::serve(config, |line| note!("{line}")).map_err(failed)?;
     note!("listening at {}", args.socket.display());
     // Has no effect without a service manager.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);

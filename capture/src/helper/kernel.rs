@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,11 +24,18 @@ use crate::{links, netlink, waiting_calls};
 
 /// Daemons often lack these directories in their `PATH`.
 const PROGRAM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+// From linux/netfilter/nf_tables.h and netlink(7). The high byte of a message type is the subsystem.
+const NFT_MSG_NEWRULE: u16 = 0x0a06;
+const NFT_MSG_GETRULE: u16 = 0x0a07;
+const NFTA_RULE_TABLE: u16 = 1;
+const NLM_F_DUMP: u16 = 0x300;
 
 /// The operations that need capabilities. Tests have their own.
 pub(super) trait HelperKernel {
     /// Runs `nft` in a container's namespace, or in the host's.
     fn nft(&self, namespace: Option<&Path>, commands: &str) -> io::Result<()>;
+    /// Whether the host's table for probes has a rule. It starts no program, because it runs every second.
+    fn has_probe_rules(&self) -> io::Result<bool>;
     fn sockets(&self, namespace: &Path, kind: SocketKind, count: usize)
     -> io::Result<Vec<OwnedFd>>;
     /// From when the proxy in a container decides about calls; `None`: no proxy listens.
@@ -59,6 +66,27 @@ impl HelperKernel for LinuxKernel {
         match namespace {
             Some(namespace) => self.inside(namespace, || nft(commands)),
             None => nft(commands),
+        }
+    }
+
+    fn has_probe_rules(&self) -> io::Result<bool> {
+        let name = rules::PROBES_TABLE.rsplit(' ').next().unwrap_or_default();
+        // A header of zeros selects all address families.
+        let mut body = vec![0; 4];
+        body.extend(netlink::attribute(
+            NFTA_RULE_TABLE,
+            format!("{name}\0").as_bytes(),
+        ));
+        let mut socket = netlink::open(netlink::NETLINK_NETFILTER)?;
+        socket.send(&netlink::request(NFT_MSG_GETRULE, NLM_F_DUMP, &body))?;
+        let mut received = [0; 8_192];
+        let length = socket.read(&mut received)?;
+        match netlink::messages(&received[..length]).next() {
+            Some((NFT_MSG_NEWRULE, _)) => Ok(true),
+            Some((netlink::NLMSG_DONE, _)) => Ok(false),
+            _ => Err(io::Error::other(
+                "the kernel does not list its nftables rules",
+            )),
         }
     }
 

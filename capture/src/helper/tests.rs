@@ -12,6 +12,9 @@ struct FakeKernel(Mutex<FakeHost>);
 struct FakeHost {
     gate: Option<String>,
     renewals: usize,
+    has_probe_rules: bool,
+    probe_writes: usize,
+    lacks_nat: bool,
     rules: BTreeMap<PathBuf, String>,
     proxy: Option<CallHold>,
     lacks_log: bool,
@@ -34,9 +37,17 @@ impl HelperKernel for FakeKernel {
             None if commands == rules::renewed_gate() => host.renewals += 1,
             None if commands == rules::without_table(rules::GATE_TABLE) => host.gate = None,
             None if commands.contains("set admitted") => host.gate = Some(commands.to_owned()),
-            None => {}
+            None if host.lacks_nat => return Err(io::ErrorKind::Unsupported.into()),
+            None => {
+                host.has_probe_rules = commands.contains("snat");
+                host.probe_writes += 1;
+            }
         }
         Ok(())
+    }
+
+    fn has_probe_rules(&self) -> io::Result<bool> {
+        Ok(self.0.lock().has_probe_rules)
     }
 
     fn sockets(&self, _: &Path, _: SocketKind, count: usize) -> io::Result<Vec<OwnedFd>> {
@@ -243,4 +254,38 @@ fn requests_of_earlier_agents_are_served_and_others_get_an_error() {
         let received = io::read_to_string(client).unwrap();
         assert!(received.starts_with(response), "{request}: {received}");
     }
+}
+
+fn set_probes(helper: &CaptureHelper<FakeKernel>, targets: &[&str]) -> io::Result<HelperResponse> {
+    let targets = targets.iter().map(|one| one.parse().unwrap()).collect();
+    helper.execute(HelperRequest::Probes(targets), &mut Vec::new())
+}
+
+#[test]
+fn probe_rules_are_written_again_only_when_they_are_missing() {
+    let helper = helper(None);
+    for _ in 0..2 {
+        assert!(!helper.restore_probe_rules(|| true).unwrap());
+        set_probes(&helper, &["10.244.1.7:80"]).unwrap();
+    }
+    assert_eq!(helper.kernel.0.lock().probe_writes, 1);
+    helper.kernel.0.lock().has_probe_rules = false;
+    assert!(
+        !helper.restore_probe_rules(|| false).unwrap(),
+        "weft was removed"
+    );
+    assert!(helper.restore_probe_rules(|| true).unwrap());
+    assert!(helper.kernel.0.lock().has_probe_rules);
+    set_probes(&helper, &[]).unwrap();
+    assert!(!helper.restore_probe_rules(|| true).unwrap());
+}
+
+#[test]
+fn the_agent_learns_that_probe_rules_cannot_be_restored() {
+    let helper = helper(None);
+    set_probes(&helper, &["10.244.1.7:80"]).unwrap();
+    helper.kernel.0.lock().has_probe_rules = false;
+    helper.kernel.0.lock().lacks_nat = true;
+    assert!(helper.restore_probe_rules(|| true).is_err());
+    assert!(set_probes(&helper, &["10.244.1.7:80"]).is_err());
 }
