@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::StatusCode;
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::Full;
 use prometheus_client::registry::Registry;
 use weft_config::RuntimeConfig;
 use weft_containers::ContainerStatuses;
 use weft_http::InProcessApi;
 use weft_local::LocalState;
 use weft_pod_records::node_files::{RUN_DIR, STATE_DIR};
-use weft_pods::{KeyReader, PodWatcher, PodWatcherConfig};
+use weft_pods::{KeyStore, ListedKeys, PodWatcher, PodWatcherConfig};
 use weft_proto::clock::Clock;
 
 use crate::in_process_request::{get_request, send_request};
@@ -77,32 +79,58 @@ struct PodRequests {
     token: String,
 }
 
+impl PodRequests {
+    async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
+        let sending = send_request(&self.api, request, RESPONSE_BYTES_MAX);
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
+        response.map_err(|_| format!("no answer within {REQUEST_TIMEOUT:?}"))?
+    }
+}
+
 #[async_trait]
-impl KeyReader for PodRequests {
-    async fn list(&self, prefix: &str, index: u64) -> Result<(u64, Vec<u8>), String> {
-        let (index, wait) = (
-            index.to_string(),
-            format!("{}s", REQUEST_TIMEOUT.as_secs() / 2),
-        );
+impl KeyStore for PodRequests {
+    async fn list(&self, prefix: &str, index: u64) -> Result<ListedKeys, String> {
+        let index = index.to_string();
+        let wait = format!("{}s", REQUEST_TIMEOUT.as_secs() / 2);
         let request = get_request(
             &format!("/v1/kv/{prefix}"),
             [("recurse", "true"), ("index", &index), ("wait", &wait)].into_iter(),
             &self.token,
         )?;
-        let response = tokio::time::timeout(
-            REQUEST_TIMEOUT,
-            send_request(&self.api, request, RESPONSE_BYTES_MAX),
-        )
-        .await;
-        let response = response.map_err(|_| format!("no answer within {REQUEST_TIMEOUT:?}"))??;
+        let response = self.send(request).await?;
         let index = response
             .headers()
             .get("x-consul-index")
             .and_then(|index| index.to_str().ok()?.parse().ok());
         match (response.status(), index) {
-            (StatusCode::OK, Some(index)) => Ok((index, response.body().to_vec())),
-            (StatusCode::NOT_FOUND, Some(index)) => Ok((index, Vec::new())),
-            _ => Err(String::from_utf8_lossy(response.body()).trim().to_owned()),
+            (StatusCode::OK, Some(index)) => Ok(ListedKeys {
+                index,
+                body: response.body().to_vec(),
+            }),
+            (StatusCode::NOT_FOUND, Some(index)) => Ok(ListedKeys {
+                index,
+                body: Vec::new(),
+            }),
+            _ => Err(error_text(&response)),
         }
     }
+
+    async fn write(&self, key: &str, value: Option<String>) -> Result<(), String> {
+        let mut request = get_request(&format!("/v1/kv/{key}"), std::iter::empty(), &self.token)?;
+        *request.method_mut() = if value.is_some() {
+            Method::PUT
+        } else {
+            Method::DELETE
+        };
+        *request.body_mut() = value.unwrap_or_default().into();
+        let response = self.send(request).await?;
+        match response.status() {
+            StatusCode::OK => Ok(()),
+            _ => Err(error_text(&response)),
+        }
+    }
+}
+
+fn error_text(response: &Response<Bytes>) -> String {
+    String::from_utf8_lossy(response.body()).trim().to_owned()
 }

@@ -14,16 +14,22 @@ const REQUEST_BYTES_MAX: u64 = 256;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The uid of a pod that waits, and where the answer goes.
-pub(crate) type PluginRequest = (String, oneshot::Sender<String>);
+/// The plugin's question whether a pod may start.
+pub(crate) struct PluginRequest {
+    /// Empty: the plugin only reports that a sandbox is gone.
+    pub(crate) uid: String,
+    /// Closed when the plugin stops waiting.
+    pub(crate) answer: oneshot::Sender<String>,
+}
 
+/// Passes on the requests at the agent's socket in `dir`. Returns only if it cannot listen.
 pub(crate) async fn serve(dir: &Path, requests: mpsc::Sender<PluginRequest>) -> io::Result<()> {
     let listener = weft_capture::listen_privately(&dir.join(AGENT_SOCKET))?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     loop {
         match listener.accept().await {
-            // A plugin without an answer knows what to do.
+            // Without an answer, the plugin decides by the pod's namespace.
             Ok((stream, _)) => _ = tokio::spawn(answer(stream, requests.clone())),
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
@@ -40,11 +46,16 @@ async fn answer(mut stream: UnixStream, requests: mpsc::Sender<PluginRequest>) -
     .ok()?
     .ok()?;
     let (answer, answered) = oneshot::channel();
-    requests.send((uid.trim().to_owned(), answer)).await.ok()?;
-    stream.write_all(answered.await.ok()?.as_bytes()).await.ok()
+    let uid = uid.trim().to_owned();
+    requests.send(PluginRequest { uid, answer }).await.ok()?;
+    tokio::select! {
+        answer = answered => stream.write_all(answer.ok()?.as_bytes()).await.ok(),
+        // The plugin sends nothing more, so it has closed the connection.
+        _ = stream.read_u8() => None,
+    }
 }
 
-/// By the uid of the pod.
+/// The sandboxes that the plugin has noted, by the uid of the pod.
 pub(crate) fn sandboxes(dir: &Path) -> BTreeMap<String, PodSandbox> {
     let files = std::fs::read_dir(dir.join(SANDBOXES))
         .into_iter()
@@ -58,4 +69,22 @@ pub(crate) fn sandboxes(dir: &Path) -> BTreeMap<String, PodSandbox> {
             ))
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_is_closed_when_the_plugin_gives_up() {
+        let (mut plugin, agent) = UnixStream::pair().unwrap();
+        let (requested, mut requests) = mpsc::channel(1);
+        let answering = tokio::spawn(answer(agent, requested));
+        plugin.write_all(b"u-1\n").await.unwrap();
+        let request = requests.recv().await.unwrap();
+        assert!(request.uid == "u-1" && !request.answer.is_closed());
+        drop(plugin);
+        answering.await.unwrap();
+        assert!(request.answer.is_closed());
+    }
 }

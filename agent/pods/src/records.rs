@@ -1,4 +1,4 @@
-//! Follows the controller's keys.
+//! Follows the controller's keys, and reports to it the pods that were captured late.
 //!
 //! Never: takes keys that are missing or cannot be read for an empty cluster.
 
@@ -10,25 +10,42 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use weft_base::Backoff;
 use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings, PodRecord};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Changes of addresses reach all agents, so each reads them at most this often.
 const SHARED_PAUSE: Duration = Duration::from_millis(50);
+const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
-/// Reads the key/value store through the agent's HTTP API.
+/// The key/value store, through the agent's HTTP API.
 #[async_trait]
-pub trait KeyReader: Send + Sync {
-    /// The index and the body of a blocking query for the keys below a prefix; the body is empty if there are none.
-    async fn list(&self, prefix: &str, index: u64) -> Result<(u64, Vec<u8>), String>;
+pub trait KeyStore: Send + Sync {
+    /// A blocking query for the keys below a prefix.
+    async fn list(&self, prefix: &str, index: u64) -> Result<ListedKeys, String>;
+    /// Sets a key; `None` deletes it.
+    async fn write(&self, key: &str, value: Option<String>) -> Result<(), String>;
 }
 
+/// The response to [`KeyStore::list`].
+pub struct ListedKeys {
+    pub index: u64,
+    /// Empty if there are no keys.
+    pub body: Vec<u8>,
+}
+
+/// The new content of a prefix, or why it cannot be read.
 pub(crate) enum PodRecordChange {
     /// By uid.
-    Pods(BTreeMap<String, PodRecord>),
-    Shared(ClusterSettings, ClusterAddresses),
-    Failed(String),
+    Pods(Result<BTreeMap<String, PodRecord>, String>),
+    Shared(Result<SharedRecords, String>),
+}
+
+/// The records that all nodes read.
+pub(crate) struct SharedRecords {
+    pub(crate) settings: ClusterSettings,
+    pub(crate) addresses: ClusterAddresses,
 }
 
 #[derive(Deserialize)]
@@ -47,74 +64,95 @@ impl StoredKey {
     }
 }
 
+/// Sends each change of the node's pods and of the shared records, until `changes` is closed.
 pub(crate) async fn follow(
-    reader: &dyn KeyReader,
-    (keys, node): (ClusterKeys<'_>, &str),
+    store: &dyn KeyStore,
+    keys: ClusterKeys<'_>,
+    node: &str,
     changes: &mpsc::Sender<PodRecordChange>,
 ) {
     let of_node = keys.pods(node);
-    let pods = |stored: &[StoredKey]| {
-        let pods = stored.iter().map(|one| {
-            Ok((
-                one.key.trim_start_matches(&of_node).to_owned(),
-                one.parse()?,
-            ))
-        });
-        pods.collect::<Result<_, String>>()
-            .map(PodRecordChange::Pods)
-    };
-    let shared = |stored: &[StoredKey]| {
-        let settings = stored
-            .iter()
-            .find(|one| one.key == keys.settings())
-            .ok_or("the controller has not written the settings yet")?
-            .parse()?;
-        let mut addresses = ClusterAddresses::new();
-        for part in stored
-            .iter()
-            .filter(|one| one.key.starts_with(&keys.addresses("")))
-        {
-            addresses.append(&mut part.parse()?);
-        }
-        Ok(PodRecordChange::Shared(settings, addresses))
-    };
     let of_all = keys.shared();
+    let pods = |stored: ReadKeys| {
+        PodRecordChange::Pods(stored.and_then(|stored| parse_pods(&stored, &of_node)))
+    };
+    let shared = |stored: ReadKeys| {
+        PodRecordChange::Shared(stored.and_then(|stored| parse_shared(&stored, keys)))
+    };
     tokio::join!(
-        follow_prefix(reader, (&of_node, Duration::ZERO), &pods, changes),
-        follow_prefix(reader, (&of_all, SHARED_PAUSE), &shared, changes)
+        follow_prefix(store, &of_node, Duration::ZERO, &pods, changes),
+        follow_prefix(store, &of_all, SHARED_PAUSE, &shared, changes)
     );
 }
 
-type KeyParser<'a> = dyn Fn(&[StoredKey]) -> Result<PodRecordChange, String> + Sync + 'a;
+fn parse_pods(stored: &[StoredKey], prefix: &str) -> Result<BTreeMap<String, PodRecord>, String> {
+    stored
+        .iter()
+        .map(|one| Ok((one.key.trim_start_matches(prefix).to_owned(), one.parse()?)))
+        .collect()
+}
+
+fn parse_shared(stored: &[StoredKey], keys: ClusterKeys<'_>) -> Result<SharedRecords, String> {
+    let settings = stored
+        .iter()
+        .find(|one| one.key == keys.settings())
+        .ok_or("the controller has not written the settings yet")?
+        .parse()?;
+    let mut addresses = ClusterAddresses::new();
+    for part in stored
+        .iter()
+        .filter(|one| one.key.starts_with(&keys.addresses("")))
+    {
+        addresses.append(&mut part.parse()?);
+    }
+    Ok(SharedRecords {
+        settings,
+        addresses,
+    })
+}
+
+type ReadKeys = Result<Vec<StoredKey>, String>;
 
 async fn follow_prefix(
-    reader: &dyn KeyReader,
-    (prefix, pause): (&str, Duration),
-    parse: &KeyParser<'_>,
+    store: &dyn KeyStore,
+    prefix: &str,
+    pause: Duration,
+    parse: &(dyn Fn(ReadKeys) -> PodRecordChange + Sync),
     changes: &mpsc::Sender<PodRecordChange>,
 ) {
     let mut index = 0;
     loop {
-        let (change, pause) = match reader.list(prefix, index).await {
-            Ok((next, body)) => {
-                index = next;
-                // The agent's own pod is always there.
-                let stored = serde_json::from_slice::<Vec<StoredKey>>(&body)
-                    .map_err(|_| format!("the controller has not written {prefix} yet"));
-                (stored.and_then(|stored| parse(&stored)), pause)
-            }
-            Err(why) => {
-                index = 0;
-                (Err(why), RETRY_PAUSE)
-            }
-        };
-        if changes
-            .send(change.unwrap_or_else(PodRecordChange::Failed))
-            .await
-            .is_err()
-        {
+        let listed = store.list(prefix, index).await;
+        index = listed.as_ref().map_or(0, |listed| listed.index);
+        let pause = if listed.is_ok() { pause } else { RETRY_PAUSE };
+        // No node is without pods: the agent's own is always there.
+        let stored = listed.and_then(|listed| {
+            serde_json::from_slice(&listed.body)
+                .map_err(|_| format!("the controller has not written {prefix} yet"))
+        });
+        if changes.send(parse(stored)).await.is_err() {
             return;
         }
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Writes each new list of the pods that were captured late to `key`.
+pub(crate) async fn report_late_pods(
+    store: &dyn KeyStore,
+    key: &str,
+    mut late: watch::Receiver<Vec<String>>,
+) {
+    let mut backoff = REPORT_BACKOFF;
+    while late.changed().await.is_ok() {
+        let uids = late.borrow_and_update().clone();
+        let value = (!uids.is_empty()).then(|| serde_json::Value::from(uids).to_string());
+        if let Err(error) = store.write(key, value).await {
+            tracing::warn!(reason = "container.host", %error, "cannot report late captures to weft-controller");
+            tokio::time::sleep(backoff.fail()).await;
+            late.mark_changed();
+        } else {
+            backoff.reset();
+        }
     }
 }

@@ -3,7 +3,10 @@
 //! Owns: the order: a pod gets its proxies, then its probes pass, then it is captured, and only then may it start.
 //! Never: forgets a pod because the servers do not answer.
 
-use std::collections::BTreeSet;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddrV4};
 use std::path::PathBuf;
@@ -11,8 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::mpsc;
-use weft_capture::NamespaceAddresses;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, watch};
+use weft_base::durable_file;
+use weft_capture::{CaptureClient, NamespaceAddresses};
 use weft_containers::{ContainerStatus, ContainerStatuses};
 use weft_local::LocalState;
 use weft_pod_records::node_files::{MAY_START, MESH_NAMESPACES};
@@ -21,10 +26,11 @@ use weft_proto::clock::Clock;
 
 use crate::plugin::{self, PluginRequest};
 use crate::pods::{KnownPods, capture_rules};
-use crate::protection::{NodeProtection, PodProtection, WantedProtection};
-use crate::records::{self, KeyReader, PodRecordChange};
+use crate::protection::{NodeProtection, PodProtection, PodRuleWriter, WantedProtection};
+use crate::records::{self, KeyStore, PodRecordChange};
+use crate::starts::PodStarts;
 
-/// Name of the file with the [`KnownPods`].
+/// Name of the file with the [`SavedPods`].
 const KNOWN_PODS: &str = "known.json";
 /// Name of the socket of `weft capture`.
 const HELPER_SOCKET: &str = "helper.sock";
@@ -36,6 +42,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The plugin gets a reason before it gives up.
 const WAITING_MAX: Duration = Duration::from_secs(9);
 const QUEUE_LENGTH: usize = 64;
+const CAPTURED_LATE: &str = "it was captured late: the CNI plugin did not hold it. Restart it to end the connections from before";
 
 /// Settings and dependencies of the watcher.
 pub struct PodWatcherConfig {
@@ -55,93 +62,157 @@ pub struct PodWatcherConfig {
 pub struct PodWatcher {
     config: PodWatcherConfig,
     known: KnownPods,
+    starts: PodStarts,
     /// What the files and the proxies were made from.
-    published: Option<KnownPods>,
+    published: Option<SavedPods>,
+    /// The uids of the pods that were captured late, for the controller.
+    late: watch::Sender<Vec<String>>,
     /// Whether the pods have been read since the start: an earlier agent's may lack a label.
     is_current: bool,
-    read_error: Option<String>,
+    /// Why the pods of this node cannot be read.
+    pods_error: Option<String>,
+    /// Why the settings and addresses cannot be read.
+    shared_error: Option<String>,
     protection: NodeProtection,
-    /// With the time of the listing.
-    namespaces: Option<(NamespaceAddresses, Duration)>,
-    /// Pods of the mesh that were seen before they had a network.
-    new_pods: BTreeSet<String>,
+    /// `None`: the helper has not listed them.
+    namespaces: Option<NamespaceAddresses>,
+    namespaces_listed_at: Duration,
     /// Pods that have had a network. One that has lost it has ended, before the API says so.
     started: BTreeSet<String>,
-    waiting: Vec<(PluginRequest, Duration)>,
+    waiting: Vec<WaitingPod>,
+}
+
+/// What an agent leaves for the next one.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SavedPods {
+    #[serde(flatten)]
+    known: KnownPods,
+    starts: PodStarts,
+}
+
+/// The part of [`SavedPods`] that agents of version 0.2 do not write.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SavedStarts {
+    starts: PodStarts,
+}
+
+/// A pod that the plugin holds.
+struct WaitingPod {
+    request: PluginRequest,
+    since: Duration,
+}
+
+/// Whether a pod that the plugin holds may start, or the reason why not.
+enum StartVerdict {
+    Start,
+    Wait(String),
+    Refuse(String),
 }
 
 impl PodWatcher {
     /// Declares the proxies that an earlier agent had. That must precede the first snapshot for the proxy process.
     #[must_use]
     pub fn restore(config: PodWatcherConfig) -> Self {
+        let helper = CaptureClient(config.run_dir.join(HELPER_SOCKET));
+        Self::with_helper(config, Arc::new(helper))
+    }
+
+    fn with_helper(config: PodWatcherConfig, helper: Arc<dyn PodRuleWriter>) -> Self {
         let saved = std::fs::read(config.run_dir.join(KNOWN_PODS)).unwrap_or_default();
-        let known: KnownPods = serde_json::from_slice(&saved).unwrap_or_default();
-        let protection = NodeProtection::new(config.run_dir.join(HELPER_SOCKET));
-        config
-            .local
-            .set_pods(known.proxies(&protection.helper.0, &config.token));
-        Self {
+        let known = serde_json::from_slice(&saved).unwrap_or_default();
+        let starts = serde_json::from_slice::<SavedStarts>(&saved);
+        let watcher = Self {
             config,
+            starts: starts.map_or_else(|_| PodStarts::assume_held(&known), |saved| saved.starts),
             known,
             published: None,
+            late: watch::Sender::default(),
             is_current: false,
-            read_error: None,
-            protection,
+            pods_error: None,
+            shared_error: None,
+            protection: NodeProtection::new(helper),
             namespaces: None,
-            new_pods: BTreeSet::new(),
+            namespaces_listed_at: Duration::ZERO,
             started: BTreeSet::new(),
             waiting: Vec::new(),
-        }
+        };
+        watcher.declare_proxies();
+        watcher
     }
 
     /// Runs until it is dropped. The rules stay, for the next agent.
-    pub fn run(mut self, reader: Box<dyn KeyReader>) -> BoxFuture<'static, ()> {
+    pub fn run(self, store: Box<dyn KeyStore>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let ((changed, mut changes), (requested, mut requests)) =
-                (mpsc::channel(QUEUE_LENGTH), mpsc::channel(QUEUE_LENGTH));
-            let (cluster, node, dir) = (
-                self.config.cluster.clone(),
-                self.config.node.clone(),
-                self.config.run_dir.clone(),
-            );
+            let (requested, requests) = mpsc::channel(QUEUE_LENGTH);
+            let dir = self.config.run_dir.clone();
             let serving = async {
                 if let Err(error) = plugin::serve(&dir, requested).await {
                     tracing::error!(reason = "container.host", %error, "cannot listen for the CNI plugin: new pods of the mesh will not start");
                 }
             };
-            tokio::join!(
-                records::follow(&*reader, (ClusterKeys(&cluster), &node), &changed),
-                serving,
-                async {
-                    loop {
-                        let pause = self.apply().await;
-                        tokio::select! {
-                            Some(change) = changes.recv() => self.note(change),
-                            Some(request) = requests.recv() => self.waiting.push((request, self.config.clock.monotonic())),
-                            () = tokio::time::sleep(pause) => {}
-                        }
-                        while let Ok(change) = changes.try_recv() {
-                            self.note(change);
-                        }
-                    }
-                }
-            );
+            tokio::join!(serving, self.follow(&*store, requests));
         })
     }
 
-    fn note(&mut self, change: PodRecordChange) {
-        self.read_error = None;
+    async fn follow(mut self, store: &dyn KeyStore, mut requests: mpsc::Receiver<PluginRequest>) {
+        let (changed, mut changes) = mpsc::channel(QUEUE_LENGTH);
+        let cluster = self.config.cluster.clone();
+        let node = self.config.node.clone();
+        let keys = ClusterKeys(&cluster);
+        let late_key = keys.late_pods(&node);
+        let reporting = records::report_late_pods(store, &late_key, self.late.subscribe());
+        let applying = async {
+            loop {
+                let pause = self.apply().await;
+                tokio::select! {
+                    Some(change) = changes.recv() => self.note_change(change),
+                    Some(request) = requests.recv() => self.note_request(request),
+                    () = tokio::time::sleep(pause) => {}
+                }
+                while let Ok(change) = changes.try_recv() {
+                    self.note_change(change);
+                }
+                while let Ok(request) = requests.try_recv() {
+                    self.note_request(request);
+                }
+            }
+        };
+        tokio::join!(
+            records::follow(store, keys, &node, &changed),
+            reporting,
+            applying
+        );
+    }
+
+    fn note_change(&mut self, change: PodRecordChange) {
         match change {
-            PodRecordChange::Pods(records) => {
-                (self.known.records, self.is_current) = (records, true)
+            PodRecordChange::Pods(Ok(records)) => {
+                self.known.records = records;
+                self.is_current = true;
+                self.pods_error = None;
             }
-            PodRecordChange::Shared(settings, addresses) => {
-                (self.known.settings, self.known.addresses) = (Some(settings), Arc::new(addresses))
+            PodRecordChange::Shared(Ok(shared)) => {
+                self.known.settings = Some(shared.settings);
+                self.known.addresses = Arc::new(shared.addresses);
+                self.shared_error = None;
             }
-            PodRecordChange::Failed(why) => {
-                self.read_error = Some(format!("the pods of this node cannot be read: {why}"))
-            }
+            PodRecordChange::Pods(Err(why)) => self.pods_error = Some(why),
+            PodRecordChange::Shared(Err(why)) => self.shared_error = Some(why),
         }
+    }
+
+    fn note_request(&mut self, request: PluginRequest) {
+        if !request.uid.is_empty() {
+            let since = self.config.clock.monotonic();
+            self.waiting.push(WaitingPod { request, since });
+        }
+    }
+
+    fn read_error(&self) -> Option<String> {
+        let why = self.pods_error.as_ref().or(self.shared_error.as_ref())?;
+        Some(format!("the pods of this node cannot be read: {why}"))
     }
 
     /// Brings everything in line with the known pods. Returns when to do that again.
@@ -150,65 +221,69 @@ impl PodWatcher {
         let sandboxes = plugin::sandboxes(&self.config.run_dir);
         let listed = self.list_namespaces(now).await;
         self.known
-            .assign_networks(&sandboxes, self.namespaces.as_ref().map(|(found, _)| found));
-        self.new_pods
-            .retain(|uid| self.known.records.contains_key(uid) && !sandboxes.contains_key(uid));
+            .assign_networks(&sandboxes, self.namespaces.as_ref());
         self.started
             .retain(|uid| self.known.records.contains_key(uid));
         self.started.extend(self.known.networks.keys().cloned());
-        let unborn = self.known.records.iter().filter(|(uid, pod)| {
-            pod.mesh.is_some() && pod.address.is_none() && !sandboxes.contains_key(*uid)
-        });
-        self.new_pods.extend(unborn.map(|(uid, _)| uid.clone()));
-        let (published, protected) = (self.publish(), self.protect(now).await);
-        for ((uid, answer), since) in std::mem::take(&mut self.waiting) {
-            match self.may_start(&uid) {
-                _ if uid.is_empty() => {}
-                Ok(()) => _ = answer.send(MAY_START.to_owned()),
-                Err((why, is_final)) if is_final || now >= since + WAITING_MAX => {
-                    _ = answer.send(why)
-                }
-                Err(_) => self.waiting.push(((uid, answer), since)),
-            }
-        }
+        self.waiting.retain(|pod| !pod.request.answer.is_closed());
+        let waiting = self.waiting.iter().map(|pod| pod.request.uid.as_str());
+        self.starts
+            .update(&self.known, &sandboxes, &waiting.collect(), now);
+        let published = self.publish();
+        let protected = self.protect(now).await;
+        self.answer_plugin(now);
+        // Again, so that the next agent knows which pods were held.
+        let published = published.and_then(|()| self.publish());
         let errors = [listed, published, protected]
             .into_iter()
             .filter_map(|result| Some(result.err()?.to_string()));
-        let problems: Vec<_> = errors
-            .chain(self.read_error.clone())
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect();
-        let statuses: Vec<_> = self
-            .known
-            .records
-            .iter()
-            .filter_map(|(uid, pod)| self.status(uid, pod))
-            .collect();
-        let has_failed = self
-            .protection
-            .states
-            .values()
-            .any(|state| matches!(state, PodProtection::Unknown(_) | PodProtection::Closed(_)));
-        let pause = match self
-            .protection
-            .states
-            .values()
-            .any(|state| matches!(state, PodProtection::Starting(_)))
-        {
-            true => STARTING_PAUSE,
-            false
-                if has_failed
-                    || !problems.is_empty()
-                    || !self.waiting.is_empty()
-                    || self.lacks_network() =>
-            {
-                RETRY_PAUSE
-            }
-            false => LIST_INTERVAL,
-        };
-        self.config.statuses.set(statuses, problems);
+        let problems: BTreeSet<_> = errors.chain(self.read_error()).collect();
+        let pause = self.pause(!problems.is_empty());
+        let pods = self.known.records.iter();
+        let statuses = pods.filter_map(|(uid, pod)| self.status(uid, pod));
+        self.config
+            .statuses
+            .set(statuses.collect(), Vec::from_iter(problems));
         pause
+    }
+
+    fn answer_plugin(&mut self, now: Duration) {
+        for pod in std::mem::take(&mut self.waiting) {
+            match self.start_verdict(&pod.request.uid) {
+                StartVerdict::Start => {
+                    let PluginRequest { uid, answer } = pod.request;
+                    let is_captured =
+                        matches!(self.protection_of(&uid), Some(PodProtection::Captured(_)));
+                    if answer.send(MAY_START.to_owned()).is_ok() && is_captured {
+                        self.starts.note_held(&uid);
+                    }
+                }
+                StartVerdict::Wait(_) if now < pod.since + WAITING_MAX => self.waiting.push(pod),
+                // The plugin may have given up.
+                StartVerdict::Wait(why) | StartVerdict::Refuse(why) => {
+                    _ = pod.request.answer.send(why)
+                }
+            }
+        }
+    }
+
+    /// The time until the next round, unless something changes.
+    fn pause(&self, has_problems: bool) -> Duration {
+        let states = || self.protection.states.values();
+        let has_failed = states()
+            .any(|state| matches!(state, PodProtection::Unknown(_) | PodProtection::Closed(_)));
+        if states().any(|state| matches!(state, PodProtection::Starting(_))) {
+            STARTING_PAUSE
+        } else if has_failed
+            || has_problems
+            || !self.waiting.is_empty()
+            || self.lacks_network()
+            || self.starts.has_suspects()
+        {
+            RETRY_PAUSE
+        } else {
+            LIST_INTERVAL
+        }
     }
 
     /// Whether a pod of the mesh runs in a network that was not found.
@@ -227,46 +302,56 @@ impl PodWatcher {
         } else {
             LIST_INTERVAL
         };
-        if self
-            .namespaces
-            .as_ref()
-            .is_none_or(|(_, at)| now >= *at + interval)
-        {
+        if self.namespaces.is_none() || now >= self.namespaces_listed_at + interval {
+            // An old list must not be used if this fails.
             self.namespaces = None;
-            self.namespaces = Some((self.protection.helper.namespaces().await?, now));
+            self.namespaces = Some(self.protection.helper.namespaces().await?);
+            self.namespaces_listed_at = now;
         }
         Ok(())
     }
 
-    /// Gives what is known to the proxies, the next agent and the plugin.
+    fn declare_proxies(&self) {
+        let helper = self.config.run_dir.join(HELPER_SOCKET);
+        self.config
+            .local
+            .set_pods(self.known.proxies(&helper, &self.config.token));
+    }
+
+    /// Passes changes on to the proxies, the controller, the next agent and the plugin.
     fn publish(&mut self) -> io::Result<()> {
-        if self.published.as_ref() == Some(&self.known) {
+        let before = self.published.as_ref();
+        if before.is_none_or(|was| was.known != self.known) {
+            self.declare_proxies();
+        } else if before.is_some_and(|was| was.starts == self.starts) {
             return Ok(());
         }
-        self.config.local.set_pods(
-            self.known
-                .proxies(&self.protection.helper.0, &self.config.token),
-        );
-        weft_base::durable_file::write_unsynced(
+        let late = self.starts.late_uids();
+        if *self.late.borrow() != late {
+            self.late.send_replace(late);
+        }
+        let saved = SavedPods {
+            known: self.known.clone(),
+            starts: self.starts.clone(),
+        };
+        durable_file::write_unsynced(
             &self.config.run_dir.join(KNOWN_PODS),
-            &serde_json::to_vec(&self.known)?,
+            &serde_json::to_vec(&saved)?,
         )?;
-        if let Some(settings) = self.known.settings.as_ref().filter(|_| {
-            self.published
-                .as_ref()
-                .is_none_or(|was| was.settings != self.known.settings)
-        }) {
+        if let Some(settings) = &self.known.settings
+            && before.is_none_or(|was| was.known.settings != self.known.settings)
+        {
             let lines: String = settings
                 .mesh_namespaces
                 .iter()
                 .flat_map(|name| [name, "\n"])
                 .collect();
-            weft_base::durable_file::write(
+            durable_file::write(
                 &self.config.state_dir.join(MESH_NAMESPACES),
                 lines.as_bytes(),
             )?;
         }
-        self.published = Some(self.known.clone());
+        self.published = Some(saved);
         Ok(())
     }
 
@@ -274,7 +359,8 @@ impl PodWatcher {
         let Some(settings) = &self.known.settings else {
             return Ok(());
         };
-        let (mut wanted, mut probes) = (Vec::new(), Vec::new());
+        let mut wanted = BTreeMap::new();
+        let mut probes = Vec::new();
         for (uid, (namespace, address)) in &self.known.networks {
             let mesh = self
                 .known
@@ -290,7 +376,7 @@ impl PodWatcher {
                         .map(|port| SocketAddrV4::new(*address, *port)),
                 );
             }
-            wanted.push((
+            wanted.insert(
                 namespace.clone(),
                 match mesh {
                     None => WantedProtection::Release,
@@ -299,9 +385,10 @@ impl PodWatcher {
                     }
                     Some(mesh) => WantedProtection::Capture(capture_rules(mesh, settings)),
                 },
-            ));
+            );
         }
-        let probed = self.protection.set_probes(probes).await;
+        self.protection.notice_new_helper();
+        let probed = self.protection.set_probes(probes, now).await;
         self.protection.protect(wanted, now).await;
         probed
     }
@@ -310,25 +397,23 @@ impl PodWatcher {
         self.protection.states.get(&self.known.networks.get(uid)?.0)
     }
 
-    /// Errors: why not, and whether waiting is of no use.
-    fn may_start(&self, uid: &str) -> Result<(), (String, bool)> {
-        let later = |why: &str| Err((why.to_owned(), false));
+    fn start_verdict(&self, uid: &str) -> StartVerdict {
         let Some(pod) = self.known.records.get(uid).filter(|_| self.is_current) else {
-            return later(
-                self.read_error
-                    .as_deref()
-                    .unwrap_or("weft-controller has not reported this pod; see its log"),
-            );
+            let unreported = || "weft-controller has not reported this pod; see its log".to_owned();
+            return StartVerdict::Wait(self.read_error().unwrap_or_else(unreported));
         };
-        match (&pod.mesh, self.protection_of(uid)) {
-            (None, _) | (_, Some(PodProtection::Captured(_))) => Ok(()),
-            (Some(mesh), _) if mesh.is_gateway => Ok(()),
-            (Some(mesh), _) if mesh.refusal.is_some() => {
-                Err((mesh.refusal.clone().unwrap_or_default(), true))
-            }
-            (_, Some(PodProtection::Unknown(why))) => later(why),
-            _ => later(
-                "its proxy does not listen; weft proxy status in this node's weft-agent shows why",
+        let Some(mesh) = pod.mesh.as_ref().filter(|mesh| !mesh.is_gateway) else {
+            return StartVerdict::Start;
+        };
+        if let Some(refusal) = &mesh.refusal {
+            return StartVerdict::Refuse(refusal.clone());
+        }
+        match self.protection_of(uid) {
+            Some(PodProtection::Captured(_)) => StartVerdict::Start,
+            Some(PodProtection::Unknown(why)) => StartVerdict::Wait(why.clone()),
+            _ => StartVerdict::Wait(
+                "its proxy does not listen; weft proxy status in this node's weft-agent shows why"
+                    .to_owned(),
             ),
         }
     }
@@ -346,10 +431,9 @@ impl PodWatcher {
                 Some("its network namespace is not in /run/netns"),
             ),
             Some(PodProtection::Starting(_)) => ("starting", None),
-            Some(PodProtection::Captured(_)) if self.new_pods.contains(uid) => (
-                "captured",
-                Some("it was captured late: the CNI plugin did not hold it"),
-            ),
+            Some(PodProtection::Captured(_)) if self.starts.is_late(uid) => {
+                ("captured", Some(CAPTURED_LATE))
+            }
             Some(PodProtection::Captured(_)) => ("captured", None),
             Some(PodProtection::Closed(_)) => (
                 "closed",

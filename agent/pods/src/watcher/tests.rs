@@ -1,0 +1,489 @@
+//! The watcher's loop in paused time, with a real local state, and stand-ins for the helper, the key/value store and the plugin.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use weft_capture::{CaptureRules, HelperGeneration};
+use weft_local::LocalConfig;
+use weft_pod_records::node_files::SANDBOXES;
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+
+use super::*;
+use crate::records::ListedKeys;
+
+const KEYS: ClusterKeys<'static> = ClusterKeys("k");
+const NODE: &str = "n1";
+const UID: &str = "u-1";
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 7);
+const MOMENT: Duration = Duration::from_secs(1);
+
+struct FakeNode {
+    began: Instant,
+    facts: Mutex<NodeFacts>,
+    index: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct NodeFacts {
+    keys: BTreeMap<String, String>,
+    /// The pod's network namespace.
+    namespace: Option<&'static str>,
+    generation: Option<HelperGeneration>,
+    lacks_servers: bool,
+    lacks_helper: bool,
+    lacks_proxy: bool,
+    lacks_nat: bool,
+    probes: Vec<SocketAddrV4>,
+    /// What the helper has changed.
+    changes: Vec<String>,
+}
+
+impl FakeNode {
+    fn change_rules(&self, what: &str, namespace: &Path) -> io::Result<()> {
+        let mut facts = self.facts.lock();
+        if facts.lacks_helper {
+            return Err(io::Error::other("no helper"));
+        }
+        facts
+            .changes
+            .push(format!("{what} {}", namespace.display()));
+        Ok(())
+    }
+}
+
+impl Clock for FakeNode {
+    fn monotonic(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn wall(&self) -> UnixMillis {
+        UnixMillis(1)
+    }
+}
+
+#[async_trait]
+impl PodRuleWriter for FakeNode {
+    fn generation(&self) -> Option<HelperGeneration> {
+        self.facts.lock().generation
+    }
+
+    async fn namespaces(&self) -> io::Result<NamespaceAddresses> {
+        let namespace = self.facts.lock().namespace;
+        Ok(Vec::from_iter(
+            namespace.map(|path| (path.into(), vec![ADDRESS])),
+        ))
+    }
+
+    async fn set_probes(&self, targets: Vec<SocketAddrV4>) -> io::Result<()> {
+        let mut facts = self.facts.lock();
+        if facts.lacks_nat {
+            return Err(io::Error::other("no NAT"));
+        }
+        if facts.probes != targets {
+            facts.changes.push(format!("probes {targets:?}"));
+            facts.probes = targets;
+        }
+        Ok(())
+    }
+
+    async fn capture(&self, namespace: &Path, _: &CaptureRules) -> io::Result<bool> {
+        if self.facts.lock().lacks_proxy {
+            return Ok(false);
+        }
+        self.change_rules("capture", namespace).map(|()| true)
+    }
+
+    async fn capture_without_proxy(&self, namespace: &Path, _: &CaptureRules) -> io::Result<()> {
+        self.change_rules("close", namespace)
+    }
+
+    async fn release(&self, namespace: &Path) -> io::Result<()> {
+        self.change_rules("release", namespace)
+    }
+}
+
+#[async_trait]
+impl KeyStore for FakeNode {
+    async fn list(&self, prefix: &str, index: u64) -> Result<ListedKeys, String> {
+        let index = *self
+            .index
+            .subscribe()
+            .wait_for(|now| *now > index)
+            .await
+            .unwrap();
+        let facts = self.facts.lock();
+        if facts.lacks_servers {
+            return Err("no servers".to_owned());
+        }
+        let keys = facts.keys.iter().filter(|(key, _)| key.starts_with(prefix));
+        let keys: Value = keys
+            .map(|(key, value)| json!({"Key": key, "Value": STANDARD.encode(value)}))
+            .collect();
+        Ok(ListedKeys {
+            index,
+            body: keys.to_string().into(),
+        })
+    }
+
+    async fn write(&self, key: &str, value: Option<String>) -> Result<(), String> {
+        let mut facts = self.facts.lock();
+        if facts.lacks_servers {
+            return Err("no servers".to_owned());
+        }
+        facts.keys.remove(key);
+        facts
+            .keys
+            .extend(value.map(|value| (key.to_owned(), value)));
+        Ok(())
+    }
+}
+
+/// A node with an agent and at most one pod.
+struct WatchedNode {
+    fake: Arc<FakeNode>,
+    dir: tempfile::TempDir,
+    local: LocalState,
+    statuses: ContainerStatuses,
+    plugin: mpsc::Sender<PluginRequest>,
+    agent: JoinHandle<()>,
+}
+
+impl WatchedNode {
+    fn new() -> Self {
+        let facts = NodeFacts {
+            keys: [(KEYS.settings(), "{}".to_owned())].into(),
+            ..NodeFacts::default()
+        };
+        let fake = FakeNode {
+            began: Instant::now(),
+            facts: Mutex::new(facts),
+            index: watch::Sender::new(1),
+        };
+        Self::start(Arc::new(fake), tempfile::tempdir().unwrap())
+    }
+
+    fn start(fake: Arc<FakeNode>, dir: tempfile::TempDir) -> Self {
+        let local =
+            LocalState::open(LocalConfig::in_memory(v1::Node::default()), fake.clone()).unwrap();
+        let statuses = ContainerStatuses::default();
+        let config = PodWatcherConfig {
+            cluster: KEYS.0.to_owned(),
+            node: NODE.to_owned(),
+            token: String::new(),
+            run_dir: dir.path().to_owned(),
+            state_dir: dir.path().to_owned(),
+            local: local.clone(),
+            statuses: statuses.clone(),
+            clock: fake.clone(),
+        };
+        let watcher = PodWatcher::with_helper(config, fake.clone());
+        let (plugin, requests) = mpsc::channel(QUEUE_LENGTH);
+        let store = fake.clone();
+        let agent = tokio::spawn(async move { watcher.follow(&*store, requests).await });
+        Self {
+            fake,
+            dir,
+            local,
+            statuses,
+            plugin,
+            agent,
+        }
+    }
+
+    /// With a pod that the plugin has held, and that runs now.
+    async fn with_held_pod() -> Self {
+        let node = Self::new();
+        node.set_pod(Some(pending())).await;
+        assert_eq!(node.add_sandbox("a").await.unwrap(), MAY_START);
+        node.set_pod(Some(running())).await;
+        assert_eq!(node.changes(), "probes [10.244.1.7:81], capture a");
+        node
+    }
+
+    fn restart(self) -> Self {
+        self.agent.abort();
+        Self::start(self.fake, self.dir)
+    }
+
+    async fn change(&self, change: impl FnOnce(&mut NodeFacts)) {
+        change(&mut self.fake.facts.lock());
+        self.fake.index.send_modify(|index| *index += 1);
+        sleep(MOMENT).await;
+    }
+
+    async fn set_pod(&self, record: Option<PodRecord>) {
+        let key = KEYS.pods(NODE) + UID;
+        self.change(|facts| {
+            facts.keys.remove(&key);
+            facts
+                .keys
+                .extend(record.map(|record| (key, json!(record).to_string())));
+        })
+        .await;
+    }
+
+    fn note_sandbox(&self, namespace: &str) {
+        let dir = self.dir.path().join(SANDBOXES);
+        std::fs::create_dir_all(&dir).unwrap();
+        let sandbox = json!({"Namespace": namespace, "Address": ADDRESS});
+        std::fs::write(dir.join(UID), sandbox.to_string()).unwrap();
+    }
+
+    /// Does what the plugin does for `ADD`.
+    fn add_sandbox(&self, namespace: &str) -> oneshot::Receiver<String> {
+        self.note_sandbox(namespace);
+        let (answer, answered) = oneshot::channel();
+        let uid = UID.to_owned();
+        self.plugin.try_send(PluginRequest { uid, answer }).unwrap();
+        answered
+    }
+
+    /// What the helper has changed since the last call.
+    fn changes(&self) -> String {
+        std::mem::take(&mut self.fake.facts.lock().changes).join(", ")
+    }
+
+    fn state(&self) -> Value {
+        self.statuses.to_json()["Containers"][0]["State"].clone()
+    }
+
+    fn problems(&self) -> String {
+        self.statuses.to_json()["Problems"].to_string()
+    }
+
+    fn has_proxies(&self) -> bool {
+        !self.local.pods().services.is_empty()
+    }
+
+    /// Whether the pod is reported as captured late. The finding and the key for the controller must agree.
+    async fn is_late(&self) -> bool {
+        sleep(LIST_INTERVAL).await;
+        let is_late = self.statuses.to_json().to_string().contains(CAPTURED_LATE);
+        let reported = self
+            .fake
+            .facts
+            .lock()
+            .keys
+            .get(&KEYS.late_pods(NODE))
+            .cloned();
+        assert_eq!(reported, is_late.then(|| json!([UID]).to_string()));
+        is_late
+    }
+}
+
+fn pending() -> PodRecord {
+    let mesh =
+        json!({"Services": [{"Id": "web-1", "Name": "web"}], "Exceptions": {"ProbePorts": [81]}});
+    PodRecord {
+        is_labelled_from_start: true,
+        mesh: serde_json::from_value(mesh).unwrap(),
+        ..PodRecord::default()
+    }
+}
+
+fn running() -> PodRecord {
+    PodRecord {
+        address: Some(ADDRESS.into()),
+        ..pending()
+    }
+}
+
+fn labelled_later() -> PodRecord {
+    PodRecord {
+        is_labelled_from_start: false,
+        ..running()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_its_record_and_its_proxy() {
+    let node = WatchedNode::new();
+    let mut answer = node.add_sandbox("a");
+    node.change(|facts| facts.lacks_proxy = true).await;
+    node.set_pod(Some(pending())).await;
+    assert!(answer.try_recv().is_err() && node.has_proxies());
+    node.change(|facts| facts.lacks_proxy = false).await;
+    assert_eq!(answer.try_recv().unwrap(), MAY_START);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_added_twice_is_captured_once_in_each_namespace() {
+    let node = WatchedNode::with_held_pod().await;
+    for (namespace, changes) in [("a", ""), ("b", "capture b")] {
+        for answer in [node.add_sandbox(namespace), node.add_sandbox(namespace)] {
+            assert_eq!(answer.await.unwrap(), MAY_START);
+        }
+        assert_eq!(node.changes(), changes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_deleted_while_it_waits_leaves_nothing() {
+    let node = WatchedNode::new();
+    node.change(|facts| facts.lacks_proxy = true).await;
+    let answer = node.add_sandbox("a");
+    node.set_pod(Some(pending())).await;
+    node.set_pod(None).await;
+    assert!(answer.await.unwrap().contains("has not reported this pod"));
+    assert_eq!(node.changes(), "probes [10.244.1.7:81], probes []");
+    assert!(!node.has_proxies() && node.state().is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_pod_is_closed_and_gets_the_reason_at_once() {
+    let node = WatchedNode::new();
+    let mut pod = pending();
+    pod.mesh.as_mut().unwrap().refusal = Some("the name is taken".to_owned());
+    let mut answer = node.add_sandbox("a");
+    node.set_pod(Some(pod)).await;
+    assert_eq!(answer.try_recv().unwrap(), "the name is taken");
+    assert!(node.changes().ends_with("close a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_pods_outside_the_mesh_start_without_the_helper() {
+    let node = WatchedNode::new();
+    node.change(|facts| facts.lacks_helper = true).await;
+    node.set_pod(Some(PodRecord::default())).await;
+    assert_eq!(node.add_sandbox("a").await.unwrap(), MAY_START);
+    node.set_pod(Some(pending())).await;
+    assert_eq!(node.add_sandbox("a").await.unwrap(), "no helper");
+    assert_eq!(node.state(), "unprotected");
+    node.fake.facts.lock().lacks_helper = false;
+    sleep(MOMENT).await;
+    assert_eq!(node.state(), "captured");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_pod_is_closed_until_its_proxy_listens_and_released_without_the_label() {
+    let node = WatchedNode::new();
+    node.change(|facts| facts.lacks_proxy = true).await;
+    node.change(|facts| facts.namespace = Some("a")).await;
+    node.set_pod(Some(labelled_later())).await;
+    assert_eq!(node.state(), "starting");
+    sleep(LIST_INTERVAL).await;
+    assert_eq!(node.state(), "closed");
+    node.change(|facts| facts.lacks_proxy = false).await;
+    assert!(!node.is_late().await);
+    node.set_pod(Some(PodRecord {
+        mesh: None,
+        ..labelled_later()
+    }))
+    .await;
+    assert_eq!(
+        node.changes(),
+        "probes [10.244.1.7:81], close a, capture a, probes [], release a"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_agent_that_restarts_without_servers_keeps_pods_and_starts_none() {
+    let node = WatchedNode::with_held_pod().await;
+    node.change(|facts| facts.lacks_servers = true).await;
+    let node = node.restart();
+    assert!(node.has_proxies() && !node.is_late().await);
+    assert_eq!(node.changes(), "capture a");
+    assert!(node.add_sandbox("b").await.unwrap().contains("no servers"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_cannot_be_read_is_a_problem_and_releases_no_pod() {
+    for key in [KEYS.pods(NODE) + UID, KEYS.settings()] {
+        let node = WatchedNode::with_held_pod().await;
+        node.change(|facts| _ = facts.keys.insert(key.clone(), "?".to_owned()))
+            .await;
+        assert!(node.problems().contains(&key) && node.has_proxies());
+        assert_eq!(node.changes(), "");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_helper_writes_all_rules_again() {
+    let node = WatchedNode::with_held_pod().await;
+    node.change(|facts| {
+        facts.generation = Some(HelperGeneration::default());
+        facts.probes.clear();
+    })
+    .await;
+    assert_eq!(node.changes(), "probes [10.244.1.7:81], capture a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn probe_rules_that_cannot_be_restored_are_a_problem() {
+    let node = WatchedNode::with_held_pod().await;
+    node.fake.facts.lock().lacks_nat = true;
+    sleep(LIST_INTERVAL).await;
+    assert!(node.problems().contains("probes"));
+    node.change(|facts| facts.lacks_nat = false).await;
+    assert_eq!(node.problems(), "[]");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_started_before_the_first_agent_is_late_until_it_ends() {
+    for has_plugin in [false, true] {
+        let node = WatchedNode::new();
+        node.fake.facts.lock().namespace = Some("a");
+        if has_plugin {
+            node.note_sandbox("a");
+        }
+        node.set_pod(Some(running())).await;
+        assert!(node.is_late().await);
+        node.set_pod(None).await;
+        assert!(!node.is_late().await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_passes_no_plugin_is_late_also_after_an_outage_and_a_restart() {
+    let node = WatchedNode::new();
+    node.set_pod(Some(PodRecord {
+        address: None,
+        ..labelled_later()
+    }))
+    .await;
+    node.change(|facts| facts.namespace = Some("a")).await;
+    node.set_pod(Some(labelled_later())).await;
+    node.change(|facts| facts.lacks_servers = true).await;
+    sleep(LIST_INTERVAL).await;
+    node.change(|facts| facts.lacks_servers = false).await;
+    assert!(node.is_late().await);
+    assert!(node.restart().is_late().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_late_if_the_plugin_has_stopped_waiting() {
+    let node = WatchedNode::new();
+    drop(node.add_sandbox("a"));
+    node.set_pod(Some(running())).await;
+    assert!(node.is_late().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_held_after_a_reboot_is_never_late() {
+    let node = WatchedNode::new();
+    node.note_sandbox("a");
+    node.set_pod(Some(running())).await;
+    assert!(!node.statuses.to_json().to_string().contains(CAPTURED_LATE));
+    assert_eq!(node.add_sandbox("a").await.unwrap(), MAY_START);
+    assert!(!node.is_late().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pods_of_an_earlier_version_are_not_late() {
+    let node = WatchedNode::with_held_pod().await;
+    let file = node.dir.path().join(KNOWN_PODS);
+    let mut known: KnownPods = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    known.addresses = Arc::new([(ADDRESS.into(), Vec::new())].into());
+    std::fs::write(file, json!(known).to_string()).unwrap();
+    let node = node.restart();
+    assert!(node.has_proxies() && !node.is_late().await);
+}
