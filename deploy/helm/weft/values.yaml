@@ -1,6 +1,13 @@
 # Built from deploy/image/Dockerfile. Required.
 image: ""
 imagePullSecrets: []
+# Empty: Kubernetes decides by the tag.
+imagePullPolicy: ""
+# k3s, k3d, gke, microk8s or talos. Others need none; see docs/src/how-to/kubernetes-platforms.md.
+platform: ""
+# For all pods of this chart. server, agent, proxy and controller may each have these two as well.
+podLabels: {}
+podAnnotations: {}
 # These two cannot be changed later.
 datacenter: dc1
 # Tells this Kubernetes cluster from others with the same servers.
@@ -19,6 +26,10 @@ server:
   resources: {requests: {cpu: 100m, memory: 128Mi}}
   nodeSelector: {}
   tolerations: []
+  # Empty: on different nodes and in different zones, where possible.
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
   # Further settings, with the keys of a configuration file.
   config: {}
 
@@ -29,6 +40,20 @@ externalServers:
   # A Secret with ca.crt and token; also tls.crt and tls.key if the servers demand a client certificate.
   secretName: ""
 
+# The pods that run on every node: weft-agent, weft-proxy, and those of the uninstallation.
+nodes:
+  # An admission policy keeps new pods of the mesh off a node until weft is ready there. For that the controller may label namespaces.
+  holdPods: true
+  nodeSelector: {}
+  # Empty: all nodes except those of Fargate and of virtual kubelets.
+  affinity: {}
+  tolerations: [{operator: Exists}]
+  priorityClassName: system-node-critical
+  # Such as {type: spc_t}.
+  seLinuxOptions: {}
+  # For the containers that enter the networks of pods or write to the CNI directories.
+  privileged: false
+
 agent:
   resources: {requests: {cpu: 50m, memory: 64Mi}}
   config: {}
@@ -38,12 +63,39 @@ proxy:
   drain: 1h
   resources: {requests: {cpu: 100m, memory: 32Mi}}
 
+capture:
+  resources: {requests: {cpu: 10m, memory: 16Mi}}
+
 controller:
   resources: {requests: {cpu: 50m, memory: 64Mi}}
+  nodeSelector: {}
+  tolerations: []
+  # Empty: on different nodes and in different zones, where possible.
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: system-cluster-critical
 
 cni:
+  # The container runtime's directories. `platform` replaces those that are left as they are here.
   binDir: /opt/cni/bin
   confDir: /etc/cni/net.d
+  netnsDir: /var/run/netns
+  resources: {requests: {cpu: 10m, memory: 16Mi}}
+
+# Servers and agents serve /metrics at a port of its own, without a token. The metrics name services.
+metrics:
+  enabled: false
+  port: 20200
+  # For the Prometheus Operator, in place of the annotations prometheus.io/*.
+  podMonitor: {enabled: false, labels: {}}
+
+snapshots:
+  # As in a CronJob, such as "0 3 * * *". Empty: none.
+  schedule: ""
+  # A PersistentVolumeClaim of yours in weft's namespace.
+  claimName: ""
+  keep: 14
+  resources: {}
 
 # Serve the Gateways of the class `weft`. For that the controller may read all Secrets, and create Deployments and Services.
 gatewayApi: true
@@ -52,5 +104,7 @@ sync:
   toWeft: false
   toKubernetes: false
 
+# For Argo CD, which renders without a cluster: always render the hook that cleans the nodes after a deletion.
+uninstallHook: false
 # Only for `helm template`: renders the DaemonSet that `helm uninstall` runs on its own.
 cleanNodes: false

@@ -6,7 +6,7 @@
   "retry_interval" "2s"
   "leave_on_terminate" false
   "proxy" (dict "socket" "/run/weft-pods/proxy.sock")
-  ) .Values.agent.config }}
+  ) (include "weft.metricsConfig" . | fromYaml) .Values.agent.config }}
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "weft.metadata" (list . "weft-agent") | nindent 2 }}
@@ -23,26 +23,27 @@ metadata: {{- include "weft.metadata" (list . "weft-agent") | nindent 2 }}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: weft-agent}}
   template:
-    metadata:
-      labels: {app.kubernetes.io/name: weft-agent, app.kubernetes.io/part-of: weft}
-      annotations: {weft/records-version: "2", weft/config: {{ toJson $config | sha256sum | quote }}}
+    metadata: {{- include "weft.podMetadata" (list . "agent" (dict "weft/records-version" "2" "weft/config" (toJson $config | sha256sum))) | nindent 6 }}
     spec:
       {{- include "weft.nodePod" . | nindent 6 }}
       serviceAccountName: weft-agent
       enableServiceLinks: false
       initContainers:
         - name: join
-          image: {{ include "weft.image" . }}
+          {{- include "weft.image" . | nindent 10 }}
           command: [/weft-kubernetes, join, --controller=weft-controller.{{ .Release.Namespace }}.svc, --credentials=/etc/weft/login, --output=/var/lib/weft-pods/joined.json]
+          resources: {{ toJson .Values.agent.resources }}
           securityContext: {{ include "weft.confined" list }}
           volumeMounts: [{name: state, mountPath: /var/lib/weft-pods}, {name: login, mountPath: /etc/weft/login}]
       containers:
         - name: agent
-          image: {{ include "weft.image" . }}
+          {{- include "weft.image" . | nindent 10 }}
           command: [/weft, agent, -node=$(NODE_NAME), -bind=$(POD_IP), -config-file=/etc/weft/config/agent.json, -config-file=/var/lib/weft-pods/joined.json]
-          env:
-            {{- include "weft.env" . | nindent 12 }}
-            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          env: {{- include "weft.env" . | nindent 12 }}
+          {{- if (.Values.metrics).enabled }}
+          args: ['-hcl=addresses { metrics = "$(POD_IP)" }']
+          ports: [{name: metrics, containerPort: {{ include "weft.metricsPort" . }}}]
+          {{- end }}
           # It has an answer only from a server.
           readinessProbe: {httpGet: {host: 127.0.0.1, port: 8500, path: /v1/status/leader}, periodSeconds: 2, timeoutSeconds: 2}
           resources: {{ toJson .Values.agent.resources }}

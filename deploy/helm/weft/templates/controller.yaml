@@ -1,3 +1,4 @@
+{{- $holdsPods := dig "nodes" "holdPods" true .Values.AsMap }}
 {{- with lookup "apps/v1" "Deployment" .Release.Namespace "weft-controller" }}
   {{- $command := (first .spec.template.spec.containers).command }}
   {{- if not (and (has (print "--cluster=" $.Values.clusterName) $command) (has (print "--datacenter=" $.Values.datacenter) $command)) }}
@@ -13,6 +14,10 @@ kind: ClusterRole
 metadata: {name: weft-controller}
 rules:
   - {apiGroups: [""], resources: [pods, namespaces, nodes, services], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [nodes{{ if $holdsPods }}, namespaces{{ end }}], verbs: [patch]}
+  - {apiGroups: [admissionregistration.k8s.io], resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations], verbs: [list, watch]}
+  - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [list, watch]}
+  - {apiGroups: [apiregistration.k8s.io], resources: [apiservices], verbs: [list, watch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
   - {apiGroups: [consul.hashicorp.com], resources: ["*"], verbs: [list, watch]}
@@ -37,7 +42,7 @@ kind: Role
 metadata: {{- include "weft.metadata" (list . "weft-controller") | nindent 2 }}
 rules:
   - {apiGroups: [""], resources: [secrets, configmaps], verbs: [get, create, patch]}
-  - {apiGroups: [""], resources: [pods], verbs: [patch]}
+  - {apiGroups: [""], resources: [pods], verbs: [patch, delete]}
   - {apiGroups: [""], resources: [services], verbs: [get, create, delete]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, create, patch, delete]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
@@ -63,19 +68,19 @@ spec:
   replicas: 2
   selector: {matchLabels: {app.kubernetes.io/name: weft-controller}}
   template:
-    metadata:
-      labels: {app.kubernetes.io/name: weft-controller, app.kubernetes.io/part-of: weft}
+    metadata: {{- include "weft.podMetadata" (list . "controller" dict) | nindent 6 }}
     spec:
       serviceAccountName: weft-controller
       enableServiceLinks: false
-      priorityClassName: system-cluster-critical
+      priorityClassName: {{ dig "priorityClassName" "system-cluster-critical" .Values.controller | quote }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       securityContext: {runAsUser: 65532, runAsGroup: 65532, runAsNonRoot: true}
-      topologySpreadConstraints:
-        - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app.kubernetes.io/name: weft-controller}}}
+      {{- include "weft.placement" .Values.controller | nindent 6 }}
+      affinity: {{ .Values.controller.affinity | default (include "weft.antiAffinity" "weft-controller" | fromYaml) | toJson }}
+      topologySpreadConstraints: {{ .Values.controller.topologySpreadConstraints | default list | toJson }}
       containers:
         - name: controller
-          image: {{ include "weft.image" . }}
+          {{- include "weft.image" . | nindent 10 }}
           command:
             - /weft-kubernetes
             - controller
@@ -98,6 +103,7 @@ spec:
           env:
             {{- include "weft.env" . | nindent 12 }}
             - {name: WEFT_LOG, value: {{ .Values.logLevel }}}
+            - {name: WEFT_HOLD_PODS, value: {{ quote $holdsPods }}}
           readinessProbe: {tcpSocket: {port: 8443}, periodSeconds: 2}
           resources: {{ toJson .Values.controller.resources }}
           securityContext: {{ include "weft.confined" list }}

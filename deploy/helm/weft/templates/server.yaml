@@ -14,7 +14,7 @@
   "tls" (dict "defaults" $tls "internal_rpc" (dict "verify_server_hostname" true) "https" (dict "verify_incoming" false))
   "join_tokens" (dict "cert_file" "/etc/weft/keys/signer.crt" "key_file" "/etc/weft/keys/signer.key")
   "acl" (dict "enabled" true "default_policy" "deny" "enable_token_persistence" true "readable_secrets" false)
-  ) .Values.server.config }}
+  ) (include "weft.metricsConfig" . | fromYaml) .Values.server.config }}
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "weft.metadata" (list . "weft-server") | nindent 2 }}
@@ -59,28 +59,27 @@ spec:
   minReadySeconds: 3
   selector: {matchLabels: {app.kubernetes.io/name: weft-server}}
   template:
-    metadata:
-      labels: {app.kubernetes.io/name: weft-server, app.kubernetes.io/part-of: weft}
-      annotations: {weft/config: {{ toJson $config | sha256sum | quote }}}
+    metadata: {{- include "weft.podMetadata" (list . "server" (dict "weft/config" (toJson $config | sha256sum))) | nindent 6 }}
     spec:
       serviceAccountName: weft-server
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.server.nodeSelector }}
-      tolerations: {{ toJson .Values.server.tolerations }}
+      priorityClassName: {{ .Values.server.priorityClassName | default "" | quote }}
       securityContext: {runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch, runAsNonRoot: true}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: weft-server}}}
+      {{- include "weft.placement" .Values.server | nindent 6 }}
+      affinity: {{ .Values.server.affinity | default (include "weft.antiAffinity" "weft-server" | fromYaml) | toJson }}
+      topologySpreadConstraints: {{ .Values.server.topologySpreadConstraints | default list | toJson }}
       containers:
         - name: server
-          image: {{ include "weft.image" . }}
+          {{- include "weft.image" . | nindent 10 }}
           command: [/weft, agent, -node=$(POD_NAME), -advertise=$(POD_IP), -config-file=/etc/weft/config/server.json, -config-file=/etc/weft/keys/secrets.json]
           env:
             {{- include "weft.env" . | nindent 12 }}
             - {name: WEFT_HTTP_TOKEN_FILE, value: /etc/weft/keys/admin.token}
+          {{- if (.Values.metrics).enabled }}
+          args: ['-hcl=addresses { metrics = "$(POD_IP)" }']
+          ports: [{name: metrics, containerPort: {{ include "weft.metricsPort" . }}}]
+          {{- end }}
           # It has an answer only with a leader.
           readinessProbe: {httpGet: {scheme: HTTPS, port: 8501, path: /v1/catalog/services}, periodSeconds: 2, timeoutSeconds: 2}
           resources: {{ toJson .Values.server.resources }}

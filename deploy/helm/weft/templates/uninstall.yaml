@@ -4,7 +4,25 @@
 annotations: {helm.sh/hook: post-delete, helm.sh/hook-weight: "{{ index . 1 }}", helm.sh/hook-delete-policy: "before-hook-creation,hook-succeeded"}
 {{- end -}}
 {{- /* Manifests from `helm template` are applied as a whole, and must not have these. It renders without a cluster, in which nothing is found. */}}
-{{- if lookup "v1" "Namespace" "" "kube-system" }}
+{{- if or .Values.uninstallHook (lookup "v1" "Namespace" "" "kube-system") }}
+{{- if eq (.Values.platform | default "") "gke" }}
+apiVersion: v1
+kind: ResourceQuota
+metadata: {{- include "weft.hook" (list . 0) | nindent 2 }}
+spec: {{- include "weft.criticalQuota" . | nindent 2 }}
+---
+{{- end }}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {{ omit (include "weft.hook" (list . 0) | fromYaml) "namespace" | toJson }}
+rules: [{apiGroups: [""], resources: [nodes, namespaces], verbs: [list, patch]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {{ omit (include "weft.hook" (list . 1) | fromYaml) "namespace" | toJson }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-uninstall}
+subjects: [{kind: ServiceAccount, name: weft-uninstall, namespace: {{ .Release.Namespace }}}]
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "weft.hook" (list . 0) | nindent 2 }}
@@ -35,21 +53,31 @@ metadata: {{- include "weft.hook" (list . 3) | nindent 2 }}
 spec:
   backoffLimit: 0
   template:
+    metadata: {{- include "weft.podMetadata" (list . "uninstall-wait" dict) | nindent 6 }}
     spec:
+      {{- include "weft.placement" .Values.controller | nindent 6 }}
       serviceAccountName: weft-uninstall
       restartPolicy: Never
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      securityContext: {runAsUser: 65532, runAsGroup: 65532}
+      securityContext: {runAsUser: 65532, runAsGroup: 65532, runAsNonRoot: true}
       containers:
         - name: wait
-          image: {{ include "weft.image" . }}
+          {{- include "weft.image" . | nindent 10 }}
           command:
             - /weft-kubernetes
             - uninstall
             {{- include "weft.controllerFlags" . | nindent 12 }}
           env: {{- include "weft.env" . | nindent 12 }}
+          resources: {{ toJson .Values.controller.resources }}
           securityContext: {{ include "weft.confined" list }}
 {{- else if .Values.cleanNodes }}
+{{- if eq (.Values.platform | default "") "gke" }}
+apiVersion: v1
+kind: ResourceQuota
+metadata: {{- include "weft.metadata" (list . "weft-uninstall") | nindent 2 }}
+spec: {{- include "weft.criticalQuota" . | nindent 2 }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "weft.metadata" (list . "weft-uninstall") | nindent 2 }}
@@ -59,32 +87,35 @@ spec: {{- include "weft.cleanNodes" . | nindent 2 }}
 {{- define "weft.cleanNodes" -}}
 selector: {matchLabels: {app.kubernetes.io/name: weft-uninstall}}
 template:
-  metadata:
-    labels: {app.kubernetes.io/name: weft-uninstall}
+  metadata: {{- include "weft.podMetadata" (list . "uninstall" dict) | nindent 4 }}
   spec:
     {{- include "weft.nodePod" . | nindent 4 }}
     initContainers:
       - name: cni
-        image: {{ include "weft.image" . }}
+        {{- include "weft.image" . | nindent 8 }}
         command: [/weft-kubernetes, remove-cni]
         env: {{- include "weft.env" . | nindent 10 }}
-        securityContext: {{ include "weft.confined" list }}
+        resources: {{ .Values.cni.resources | default dict | toJson }}
+        securityContext: {{ include "weft.elevated" (list . "DAC_OVERRIDE" "CHOWN") }}
         volumeMounts:
           - {name: run, mountPath: /run/weft-pods}
           - {name: state, mountPath: /var/lib/weft-pods}
           - {name: cni-bin, mountPath: /host/cni/bin}
           - {name: cni-conf, mountPath: /host/cni/net.d}
       - name: rules
-        image: {{ include "weft.image" . }}
-        command: [/weft, capture, -release, -namespaces=/run/netns]
-        securityContext: {{ include "weft.confined" (list "SYS_ADMIN" "NET_ADMIN") }}
-        volumeMounts: [{name: netns, mountPath: /run/netns, mountPropagation: HostToContainer}]
+        {{- include "weft.image" . | nindent 8 }}
+        command: [/weft, capture, -release, -namespaces={{ include "weft.netnsMount" . }}]
+        resources: {{ (.Values.capture).resources | default dict | toJson }}
+        securityContext: {{ include "weft.elevated" (list . "SYS_ADMIN" "NET_ADMIN") }}
+        volumeMounts: [{name: netns, mountPath: {{ include "weft.netnsMount" . }}, mountPropagation: HostToContainer}]
     containers:
       - name: done
-        image: {{ include "weft.image" . }}
+        {{- include "weft.image" . | nindent 8 }}
         command: [/weft-kubernetes, sleep]
+        resources: {{ .Values.cni.resources | default dict | toJson }}
         securityContext: {{ include "weft.confined" list }}
     volumes:
       {{- include "weft.nodeVolumes" . | nindent 6 }}
-      {{- include "weft.captureVolumes" . | nindent 6 }}
+      {{- /* An installation whose directories do not exist must be removable too. */}}
+      {{- include "weft.captureVolumes" (list . "DirectoryOrCreate") | nindent 6 }}
 {{- end -}}

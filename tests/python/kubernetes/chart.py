@@ -1,0 +1,83 @@
+"""What the chart renders, without a cluster. Needs the helm of `tools/kube-cluster.sh install`.
+
+    python3 -B -m tests.python.kubernetes.chart
+
+One line per check; exit 1 when any fails."""
+
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+import tempfile
+
+from ..harness import Report
+
+CHART = pathlib.Path(__file__).resolve().parents[3] / "deploy/helm/weft"
+HELM = pathlib.Path(os.environ.get("PEERS") or pathlib.Path.home() / ".cache/weft-peers") / "kube/conda/bin/helm"
+USUAL = ['"/opt/cni/bin"', '"/etc/cni/net.d"']
+K3S = ['"/var/lib/rancher/k3s/data/cni"', '"/var/lib/rancher/k3s/agent/etc/cni/net.d"']
+ALL_PODS = "uninstallHook=true,snapshots.schedule=@daily,snapshots.claimName=backups"
+# Values, the texts that they must produce, and those that they must not.
+CASES = [
+    ("platform=", [*USUAL, "ValidatingAdmissionPolicy"], ["ResourceQuota", "weft-uninstall", "metrics", "CronJob", "privileged"]),
+    ("platform=k3s", K3S, USUAL),
+    ("platform=k3d,cni.binDir=/bin", ['"/bin"', K3S[1]], [K3S[0]]),
+    ("platform=gke", ['"/home/kubernetes/bin"', USUAL[1], "ResourceQuota"], [USUAL[0]]),
+    ("platform=microk8s,cleanNodes=true", ["microk8s/current/opt/cni/bin", "microk8s/current/args/cni-network", "remove-cni"], [*USUAL, "post-delete"]),
+    ("platform=talos", USUAL, []),
+    ("cni.netnsDir=/var/run/pods,uninstallHook=true", ["-namespaces=/run/pods", "post-delete"], ["/run/netns"]),
+    ("nodes.holdPods=false", ["[nodes], verbs: [patch]"], ["ValidatingAdmissionPolicy"]),
+    ("nodes.privileged=true,nodes.seLinuxOptions.type=spc_t", ["privileged: true", "spc_t"], []),
+    ("nodes.priorityClassName=,controller.priorityClassName=high", ['"high"'], ["-critical"]),
+    ("metrics.enabled=true", ['"prometheus.io/port":"20200"'], ["PodMonitor"]),
+    ("metrics.enabled=true,metrics.podMonitor.enabled=true", ["PodMonitor"], ["prometheus.io"]),
+]
+REFUSED = {"platform=k4s": "microk8s", "snapshots.schedule=@daily": "needs snapshots.claimName", "metrics.podMonitor.enabled=true": "needs metrics.enabled"}
+# `helm upgrade --reuse-values` puts these in place of values.yaml.
+VALUES_OF_0_2 = {
+    "imagePullSecrets": [],
+    "datacenter": "dc1",
+    "clusterName": "kubernetes",
+    "logLevel": "info",
+    "server": {"replicas": 3, "storage": "10Gi", "resources": {}, "nodeSelector": {}, "tolerations": [], "config": {}},
+    "externalServers": {"join": []},
+    "agent": {"resources": {}, "config": {}},
+    "proxy": {"drain": "1h", "resources": {}},
+    "controller": {"resources": {}},
+    "cni": {"binDir": "/opt/cni/bin", "confDir": "/etc/cni/net.d"},
+    "gatewayApi": True,
+    "sync": {},
+}
+
+
+def render(values, chart=CHART, check=True):
+    done = subprocess.run([HELM, "template", "weft", chart, "-n", "weft", "--set", f"image=weft:local,{values}"], text=True, capture_output=True, check=False)
+    if check and done.returncode:
+        raise RuntimeError(f"{values}: {done.stderr}")
+    return done.stdout if check else done.stderr
+
+
+def main():
+    report = Report("chart")
+    for values, wanted, unwanted in CASES:
+        text = render(values)
+        report.check(values, [part for part in wanted + unwanted if part in text], wanted)
+    for values, reason in REFUSED.items():
+        report.check(f"{values} is refused", reason in render(values, check=False), True)
+    text = render(f"{ALL_PODS},imagePullPolicy=Never,podLabels.team=a,podAnnotations.note=b,agent.podLabels.team=c")
+    containers, pods = text.count(" image: "), text.count(" containers:")
+    report.check("all containers have the pull policy", text.count("imagePullPolicy: Never"), containers)
+    report.check("all pods have the labels and annotations", [text.count(part) for part in ('"note":"b"', '"team":"a"', '"team":"c"')], [pods, pods - 1, 1])
+    with tempfile.TemporaryDirectory() as folder:
+        earlier = shutil.copytree(CHART, pathlib.Path(folder, "weft"))
+        (earlier / "values.yaml").write_text(json.dumps(VALUES_OF_0_2))
+        for values in ("logLevel=info", f"{ALL_PODS},platform=gke,metrics.enabled=true"):
+            differences = set(render(values).splitlines()) ^ set(render(values, earlier).splitlines())
+            report.check(f"the values of 0.2 get the new defaults, with {values}", [line for line in differences if "resources: {" not in line], [])
+    sys.exit(bool(report.failed))
+
+
+if __name__ == "__main__":
+    main()
