@@ -4,7 +4,7 @@
 //! Source: CNI specification 1.1.
 #![forbid(unsafe_code)]
 
-mod network_config;
+mod input;
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -18,7 +18,7 @@ use weft_pod_records::node_files::{
     SANDBOXES, STATE_DIR,
 };
 
-use crate::network_config::NetworkConfig;
+use crate::input::PluginInput;
 
 /// The error code on which the runtime tries again.
 const TRY_AGAIN: u32 = 11;
@@ -30,7 +30,7 @@ const CONNECT_PAUSES: (u32, Duration) = (100, Duration::from_millis(100));
 
 /// One call of the plugin.
 struct PluginCall {
-    config: NetworkConfig,
+    config: PluginInput,
     /// `CNI_ARGS`.
     arguments: String,
     sandbox: String,

@@ -7,9 +7,9 @@ use serde_json::Value;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct NetworkConfig {
+pub(crate) struct PluginInput {
     pub(crate) cni_version: String,
-    /// Their pods never wait for the agent.
+    /// Pods in these namespaces never wait for the agent.
     pub(crate) excluded_namespaces: Vec<String>,
     /// The result of the earlier plugins, which must be passed on with all its fields.
     pub(crate) prev_result: Option<Value>,
@@ -26,7 +26,7 @@ struct AssignedAddress {
     address: String,
 }
 
-impl NetworkConfig {
+impl PluginInput {
     /// The addresses that the earlier plugins have given to the pod.
     pub(crate) fn addresses(&self) -> Vec<IpAddr> {
         self.prev_result
