@@ -15,8 +15,8 @@ CALLERS = ["client-1", "client-2", "scraper", "operator", "stranger", "outsider"
 # What each account may call. `client` has an intention for every name, and `stranger` has none.
 INTENTIONS = {
     "scraper": {"web-metrics", "worker-metrics"},
-    "operator": {"web-account", "worker-account", "peers", "front"},
-    "store": {"store", "store-headless"},
+    "operator": {"web-account", "worker-account", "peers", "front", "store"},
+    "store": {"store-headless", "store-all"},
     "redis": {"redis"},
 }
 NEVER_READY = {"tcpSocket": {"port": CLOSED_PORT}, "periodSeconds": 5}

@@ -35,8 +35,15 @@ def is_allowed(live, caller, target, endpoint):
         return True
     if caller.mesh == "disabled":
         return pod.mesh == "permissive"
-    names = {target.service} if target.service else live.services_of(endpoint) or {pod.account, *live.services_of(Endpoint(pod.name, None))}
+    names = {target.service} if target.service else guarding_names(live, endpoint)
     return any(has_intention(caller.account, name) for name in names)
+
+
+def guarding_names(live, endpoint):
+    """An intention for any of these opens a port at the pod's own address."""
+    services, without_ports = live.services_of(endpoint), live.services_of(Endpoint(endpoint.pod, None))
+    has_cluster_ip = any(live.services[name]["spec"]["clusterIP"] != "None" for name in services)
+    return services | without_ports | (set() if has_cluster_ip else {live.workloads[endpoint.pod].account})
 
 
 def accepted_results(live, caller, target, plain):
