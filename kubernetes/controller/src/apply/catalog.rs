@@ -189,12 +189,10 @@ impl StoredCatalog {
             deregister(weft, node, None, String::new()).await?;
         }
         for (key, stored) in &self.instances {
-            if let (Some(refusal), Some(origin)) = (
-                &stored.refusal,
-                plan.instances
-                    .get(key)
-                    .map(|instance| instance.origin.clone()),
-            ) {
+            if let Some(refusal) = &stored.refusal
+                && let Some(instance) = plan.instances.get(key)
+            {
+                let origin = instance.origin.clone();
                 plan.warn(&origin, ("NotRegistered", refusal.0.clone()));
             }
         }

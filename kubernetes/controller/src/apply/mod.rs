@@ -59,11 +59,12 @@ impl StoredCluster {
         let names = StoredKeys::read(weft, ClusterKeys::NAMES).await?;
         // A server that lags behind may report an earlier version; the names must not move back then.
         let is_placed = |(key, _): (&String, _)| key.ends_with(WILDCARD);
-        let namespaces =
-            match names.values().any(is_placed) || namespaces::are_available(weft).await? {
-                true => Some(StoredNamespaces::read(weft, cluster).await?),
-                false => None,
-            };
+        let namespaces = if names.values().any(is_placed) || namespaces::are_available(weft).await?
+        {
+            Some(StoredNamespaces::read(weft, cluster).await?)
+        } else {
+            None
+        };
         let scope = scope(namespaces.is_some());
         Ok(Self {
             keys: StoredKeys::read(weft, &ClusterKeys(cluster).all()).await?,

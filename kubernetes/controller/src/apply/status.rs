@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use serde::Serialize;
 use tokio::sync::watch;
@@ -13,6 +14,7 @@ use crate::kube_api::{KubeApi, unless_missing};
 use crate::objects::custom::{CustomKind, ResourceStatus};
 use crate::plan::{ClusterPlan, ObjectWarning, PlannedStatus};
 
+const WRITES_AT_ONCE: usize = 4;
 /// The watch needs a moment to show a status that was written.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -35,7 +37,6 @@ impl<'a> StatusReporter<'a> {
     pub(crate) async fn follow(mut self, mut plans: watch::Receiver<ClusterPlan>) {
         while plans.changed().await.is_ok() {
             let warnings = plans.borrow_and_update().warnings.clone();
-            let statuses = plans.borrow().statuses.clone();
             self.reported.retain(|warning| warnings.contains(warning));
             for warning in &warnings - &self.reported {
                 match events::emit(self.kube, &warning, self.clock.wall()).await {
@@ -43,9 +44,14 @@ impl<'a> StatusReporter<'a> {
                     Err(error) => tracing::warn!(%error, "cannot create an Event"),
                 }
             }
-            for status in statuses.into_values() {
-                self.write(status).await;
-            }
+            // Many writes take a while, so each uses the newest plan.
+            let uids: Vec<_> = plans.borrow().statuses.keys().cloned().collect();
+            let statuses = uids
+                .iter()
+                .filter_map(|uid| plans.borrow().statuses.get(uid).cloned());
+            stream::iter(statuses)
+                .for_each_concurrent(WRITES_AT_ONCE, |status| self.write(status))
+                .await;
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -77,4 +83,47 @@ impl<'a> StatusReporter<'a> {
 #[derive(Debug, Serialize)]
 struct StatusPatch {
     status: ResourceStatus,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::fake_api::{FakeKube, PausedTestClock};
+    use crate::plan::gateway_api::CONTROLLER_NAME;
+    use crate::plan::tests::TestCluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_status_is_written_until_it_is_stored() {
+        let (kube, mut api) = FakeKube::start();
+        let clock = PausedTestClock(tokio::time::Instant::now());
+        let (planned, plans) = watch::channel(ClusterPlan::default());
+        let mut cluster = TestCluster::new();
+        cluster.gateway_object(
+            "GatewayClass",
+            "weft",
+            json!({"controllerName": CONTROLLER_NAME}),
+        );
+        let class = "PATCH /apis/gateway.networking.k8s.io/v1/gatewayclasses/weft/status";
+        tokio::join!(
+            StatusReporter::new(&kube, &clock).follow(plans),
+            async move {
+                planned.send_replace(cluster.plan());
+                api.expect(class).await.fail(500, "InternalError");
+                planned.send_replace(cluster.plan());
+                let mut request = api.expect(class).await;
+                Arc::make_mut(&mut cluster.objects.gateway_api.classes[0]).status =
+                    serde_json::from_value(request.body["status"].take()).unwrap();
+                request.reply(&json!({}));
+                cluster.resource("Mesh", "weft/mesh", json!({}));
+                planned.send_replace(cluster.plan());
+                api.expect("/namespaces/weft/meshes/mesh/status")
+                    .await
+                    .reply(&json!({}));
+            }
+        );
+    }
 }

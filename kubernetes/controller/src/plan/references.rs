@@ -50,9 +50,10 @@ impl<'a> WrittenName<'a> {
     /// The namespace, which is empty if it is not given, and the name.
     pub(super) fn parts(self) -> (&'a str, &'a str) {
         let parsed = ServiceName::parse(self.name);
-        match parsed.name() == self.name {
-            true => (self.namespace, self.name),
-            false => (parsed.namespace(), parsed.name()),
+        if parsed.name() == self.name {
+            (self.namespace, self.name)
+        } else {
+            (parsed.namespace(), parsed.name())
         }
     }
 }
@@ -77,9 +78,10 @@ impl ClusterPlanner<'_> {
             // The owners of names elsewhere are not known. A datacenter is expected to have the same placement.
             let is_placed =
                 || written.peer.is_empty() && self.placed(own, name).is_some_and(|key| key != name);
-            return match self.is_mirrored(own) || is_placed() {
-                true => key_in(&self.claim_weft_namespace(own), name),
-                false => name.to_owned(),
+            return if self.is_mirrored(own) || is_placed() {
+                key_in(&self.claim_weft_namespace(own), name)
+            } else {
+                name.to_owned()
             };
         }
         self.resolve_in_own(origin, &name.to_lowercase())
@@ -106,9 +108,10 @@ impl ClusterPlanner<'_> {
             return name.to_owned();
         }
         if let Some(holder) = self.holder(name).filter(|_| !self.is_mirrored(own)) {
-            let means = match self.owners.has_namespaces {
-                true => "means",
-                false => "will, from cluster version 6 on, mean",
+            let means = if self.owners.has_namespaces {
+                "means"
+            } else {
+                "will, from cluster version 6 on, mean"
             };
             self.plan.warnings.insert(ObjectWarning {
                 object: origin.clone(),
@@ -127,9 +130,10 @@ impl ClusterPlanner<'_> {
 
     /// The Kubernetes namespace that a reference names. `default` is weft's.
     pub(super) fn kubernetes_namespace(&self, given: &str) -> Option<String> {
-        let name = match self.weft_namespace(DEFAULT_NAMESPACE) == given {
-            true => DEFAULT_NAMESPACE,
-            false => given,
+        let name = if self.weft_namespace(DEFAULT_NAMESPACE) == given {
+            DEFAULT_NAMESPACE
+        } else {
+            given
         };
         (self.owners.has_namespaces && !is_default(given) && self.namespaces.contains_key(name))
             .then(|| name.to_owned())
@@ -140,9 +144,10 @@ impl ClusterPlanner<'_> {
         let as_written = self.placed(namespace, name);
         let used = self.used_names.get(namespace);
         let is_used = |key: &String| used.is_some_and(|used| used.contains(key));
-        match !self.owners.has_namespaces || as_written.as_ref().is_some_and(is_used) {
-            true => as_written,
-            false => (self.placed(namespace, &self.with_suffix(namespace, name))).or(as_written),
+        if !self.owners.has_namespaces || as_written.as_ref().is_some_and(is_used) {
+            as_written
+        } else {
+            (self.placed(namespace, &self.with_suffix(namespace, name))).or(as_written)
         }
     }
 
@@ -224,9 +229,10 @@ impl ClusterPlanner<'_> {
                 }
                 let origin = &wanted.origin;
                 visit(&mut wanted.entry, &path, &mut |object| {
-                    let key = match is_written {
-                        true => self.resolve_object(origin, entry, object, field),
-                        false => Some(field_text(object, field).to_owned()),
+                    let key = if is_written {
+                        self.resolve_object(origin, entry, object, field)
+                    } else {
+                        Some(field_text(object, field).to_owned())
                     };
                     if let Some(key) =
                         key.filter(|key| !key.is_empty() && self.owners.has_namespaces)
@@ -320,9 +326,10 @@ impl ClusterPlanner<'_> {
 
 /// How an entry names the service with this key.
 fn reference(entry: ServiceName<'_>, key: &str) -> String {
-    match ServiceName::parse(key).is_in_default() && !entry.is_in_default() {
-        true => format!("{DEFAULT_NAMESPACE}/{key}"),
-        false => key.to_owned(),
+    if ServiceName::parse(key).is_in_default() && !entry.is_in_default() {
+        format!("{DEFAULT_NAMESPACE}/{key}")
+    } else {
+        key.to_owned()
     }
 }
 

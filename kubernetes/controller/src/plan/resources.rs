@@ -173,14 +173,15 @@ impl ClusterPlanner<'_> {
 
     fn subject_in(&mut self, namespace: &str, name: &str) -> Result<String, ObjectProblem> {
         if name == WILDCARD {
-            return match self.is_mirrored(namespace) {
-                true => Ok(key_in(&self.claim_weft_namespace(namespace), name)),
-                false => Err((
+            return if self.is_mirrored(namespace) {
+                Ok(key_in(&self.claim_weft_namespace(namespace), name))
+            } else {
+                Err((
                     "Invalid",
                     format!(
                         "services of {namespace} may be in default, where {namespace}/* does not apply: name each one, or set the chart's namespaces=true"
                     ),
-                )),
+                ))
             };
         }
         match self.own_key(namespace, name) {

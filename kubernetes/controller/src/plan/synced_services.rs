@@ -29,9 +29,12 @@ impl ClusterPlanner<'_> {
     ) -> Result<(), ObjectProblem> {
         let metadata = &service.metadata;
         let name = metadata.annotation("service-name").map_or_else(
-            || match self.is_mirrored(&metadata.namespace) {
-                true => metadata.name.clone(),
-                false => format!("{}-{}", metadata.name, metadata.namespace),
+            || {
+                if self.is_mirrored(&metadata.namespace) {
+                    metadata.name.clone()
+                } else {
+                    format!("{}-{}", metadata.name, metadata.namespace)
+                }
             },
             str::to_owned,
         );

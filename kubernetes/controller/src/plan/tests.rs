@@ -80,7 +80,7 @@ impl TestCluster {
             .push(object(path, json!({"metadata": metadata, "spec": spec})));
     }
 
-    pub(super) fn gateway_object(&mut self, kind: &str, path: &str, spec: Value) {
+    pub(crate) fn gateway_object(&mut self, kind: &str, path: &str, spec: Value) {
         let content = json!({"kind": kind, "spec": spec});
         let objects = &mut self.objects.gateway_api;
         match kind {

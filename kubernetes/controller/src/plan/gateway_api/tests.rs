@@ -245,3 +245,37 @@ fn a_gateway_and_its_route_are_in_their_namespaces() {
         (plan.instances).contains_key(&("n1-virtual".to_owned(), "shop/gateway-edge".to_owned()))
     );
 }
+
+#[test]
+fn a_router_replaces_a_prefix_by_whole_segments_and_keeps_the_other_filters() {
+    let mut cluster = cluster(http());
+    let next = json!({"name": "next", "port": 80});
+    let rule = json!({
+        "matches": [{"path": {"value": "/old/"}, "method": "PUT", "headers": [{"type": "RegularExpression", "name": "v", "value": "2.*"}]}],
+        "filters": [
+            {"type": "URLRewrite", "urlRewrite": {"path": {"replacePrefixMatch": "/new"}}},
+            {"type": "RequestMirror", "requestMirror": {"backendRef": next, "fraction": {"numerator": 2, "denominator": 3}}},
+        ],
+        "timeouts": {"request": "500ms"},
+        "backendRefs": [next],
+    });
+    let parent = json!({"group": "", "kind": "Service", "name": "web"});
+    cluster.gateway_object(
+        "HTTPRoute",
+        "shop/r",
+        json!({"parentRefs": [parent], "rules": [rule]}),
+    );
+    let route = |kind: &str, old: &str, new: &str| {
+        let http =
+            json!({kind: old, "Methods": ["PUT"], "Header": [{"Name": "v", "Regex": "2.*"}]});
+        let destination = json!({"Service": "next", "PrefixRewrite": new, "RequestTimeout": "500ms", "Mirror": {"Service": "next", "Percent": 66.67}});
+        json!({"Match": {"HTTP": http}, "Destination": destination})
+    };
+    assert_eq!(
+        entry(&cluster.plan(), "service-router")["Routes"],
+        json!([
+            route("PathExact", "/old", "/new"),
+            route("PathPrefix", "/old/", "/new/")
+        ])
+    );
+}
