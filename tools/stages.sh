@@ -376,6 +376,7 @@ stage_compose() {
 }
 
 stage_kubernetes() {
+  as_root python3 -B -m tests.python.kubernetes.chart
   as_root python3 -B -m tests.python.kubernetes "$WEFT"
 }
 
@@ -459,6 +460,7 @@ stage_jobs() {
 stage_pods() {
   local mode
   as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/kubernetes.md
+  as_root python3 -B -m tests.python.kubernetes.nodes "$WEFT"
   for mode in iptables nftables; do
     as_root env PROXY_MODE=$mode WEFT_LONG_SCALE="$SCALE" python3 -B -m tests.python.kubernetes "$WEFT" long
   done
