@@ -92,9 +92,9 @@ function NodeParts({ node, member, tab }: { node: NodeSummary; member: PoolMembe
   );
 }
 
-function instancesOf({ Node, Address, Services, Checks }: NodeSummary, proxies: ProxyReport["Proxies"]) {
+function instancesOf({ Node, Address, Meta, Services, Checks }: NodeSummary, proxies: ProxyReport["Proxies"]) {
   const health = Services.map((service) => ({
-    Node: { Node, Address },
+    Node: { Node, Address, Meta },
     Service: service,
     Checks: Checks.filter((check) => check.ServiceID === "" || check.ServiceID === service.ID),
   }));

@@ -207,7 +207,7 @@ fn proxies_and_gateways(reader: StateReader<'_>) -> Vec<LinkedProxy> {
     let gateways = instances
         .filter(|row| weft_mesh::is_served_gateway(&row.service.kind))
         .map(|row| LinkedProxy {
-            node: row.node.name.clone(),
+            node: weft_mesh::agent_node(row.node).to_owned(),
             id: row.service.id.clone(),
             service: row.service.name.clone(),
             upstreams: Vec::new(),

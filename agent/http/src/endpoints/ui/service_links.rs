@@ -86,6 +86,7 @@ pub(crate) fn all_services(reader: StateReader<'_>) -> BTreeSet<String> {
 /// A sidecar proxy in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LinkedProxy {
+    /// The node whose agent runs it and reports about it. For a pod, that is not its node in the catalog.
     pub(crate) node: String,
     pub(crate) id: String,
     /// The service that it belongs to.
@@ -103,7 +104,7 @@ pub(crate) fn registered_proxies(reader: StateReader<'_>) -> Vec<LinkedProxy> {
             matches!(upstream.destination_type.as_str(), "" | "service") && upstream.peer.is_empty()
         });
         Some(LinkedProxy {
-            node: row.node.name.clone(),
+            node: weft_mesh::agent_node(row.node).to_owned(),
             id: row.service.id.clone(),
             service: proxy.destination_name,
             upstreams: upstreams.map(|upstream| upstream.name).collect(),

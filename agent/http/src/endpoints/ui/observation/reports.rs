@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The nodes whose reports make a response complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExpectedNodes {
-    /// Those with a registered sidecar.
+    /// Those whose agent runs a registered sidecar.
     WithProxies,
     /// Those with an agent that is alive.
     WithAgents,
@@ -106,7 +106,9 @@ fn expected_nodes(call: &ApiCall, expected: ExpectedNodes) -> BTreeMap<String, S
             let proxies = instances
                 .iter()
                 .filter(|row| row.service.kind == CONNECT_PROXY);
-            proxies.map(|row| by_name(&row.node.name)).collect()
+            proxies
+                .map(|row| by_name(weft_mesh::agent_node(row.node)))
+                .collect()
         }
         ExpectedNodes::WithAgents => {
             let members = deps.membership.members();
