@@ -79,7 +79,7 @@ pub use read_index_rounds::LeaderContactInfo;
 pub use server::Server;
 pub use snapshot::{
     ArchiveError, ArchiveMeta, KEY_GROUPS_MAX, KeyGrouping, OTHER_KEYS, RecordStats, SnapshotStats,
-    collect_snapshot_stats, inspect as inspect_archive, verify_restorable,
+    collect_snapshot_stats, inspect as inspect_archive, scratch_file, verify_restorable,
 };
 pub use state_machine::published::PublishedState;
 pub use token_permissions::DefaultPermission;

@@ -1,5 +1,8 @@
 //! `weft snapshot save|restore|inspect|verify`.
 
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Seek as _};
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -15,7 +18,7 @@ use weft_cli::output::{self, FormatArgs, OutputFormat, row};
 use weft_cli::progress::TransferProgress;
 use weft_proto::clock::{Clock, SystemClock, rfc3339};
 use weft_server::{
-    ArchiveMeta, KeyGrouping, RecordStats, collect_snapshot_stats, inspect_archive,
+    ArchiveMeta, KeyGrouping, RecordStats, collect_snapshot_stats, inspect_archive, scratch_file,
     verify_restorable,
 };
 
@@ -23,6 +26,10 @@ use weft_server::{
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Default number of slash-separated parts that group keys (`-kvdepth`).
 const KEY_DEPTH: usize = 2;
+/// Stands for standard input or output in place of a path.
+const STANDARD_STREAM: &str = "-";
+/// Maximum size of an archive on standard input.
+const INPUT_BYTES_MAX: u64 = 16 << 30;
 
 /// Save and restore the state of the servers
 #[derive(clap::Args)]
@@ -60,7 +67,7 @@ enum SnapshotSubcommand {
 
 #[derive(clap::Args)]
 struct SnapshotSaveArgs {
-    /// Path of the archive; in an existing directory its name contains the time
+    /// Path of the archive, or - for standard output; in an existing directory its name contains the time
     file: PathBuf,
     /// Also test that the archive can be restored
     #[arg(long)]
@@ -74,7 +81,7 @@ struct SnapshotSaveArgs {
 
 #[derive(clap::Args)]
 struct SnapshotVerifyArgs {
-    /// Path of the archive
+    /// Path of the archive, or - for standard input
     file: PathBuf,
     #[command(flatten)]
     format: FormatArgs,
@@ -85,7 +92,7 @@ struct SnapshotRestoreArgs {
     /// Restore although the servers lack the recovery key; the mesh then gets a new root
     #[arg(long)]
     without_keys: bool,
-    /// Path of the archive
+    /// Path of the archive, or - for standard input
     file: PathBuf,
     #[command(flatten)]
     client: ClientArgs,
@@ -93,7 +100,7 @@ struct SnapshotRestoreArgs {
 
 #[derive(clap::Args)]
 struct SnapshotInspectArgs {
-    /// Path of the archive
+    /// Path of the archive, or - for standard input
     file: PathBuf,
     /// Show the number and size of keys
     #[arg(long)]
@@ -128,17 +135,75 @@ fn failed(what: &str, path: &Path, error: &dyn std::fmt::Display) -> CliFailure 
     )
 }
 
+/// An archive that can be read several times, unlike a pipe.
+struct ArchiveFile {
+    path: PathBuf,
+    /// Its name in messages.
+    shown: PathBuf,
+    /// Keeps a temporary copy in existence.
+    _copy: Option<File>,
+}
+
+impl ArchiveFile {
+    fn at(path: &Path) -> Self {
+        Self {
+            path: path.to_owned(),
+            shown: path.to_owned(),
+            _copy: None,
+        }
+    }
+
+    /// The file has no name, so an interrupted command leaves no secrets behind.
+    fn temporary(copy: File, shown: &str) -> Self {
+        Self {
+            path: format!("/proc/self/fd/{}", copy.as_raw_fd()).into(),
+            shown: shown.into(),
+            _copy: Some(copy),
+        }
+    }
+
+    /// The file that an argument names, or a copy of standard input.
+    fn of_argument(file: &Path) -> Result<Self, CliFailure> {
+        if file.as_os_str() != STANDARD_STREAM {
+            return Ok(Self::at(file));
+        }
+        if io::stdin().is_terminal() {
+            return Err(CliFailure::usage(
+                "standard input is a terminal: redirect it from the archive, and run kubectl exec with -i and without -t",
+            ));
+        }
+        let shown = "standard input";
+        let uncopied = |error: io::Error| failed("copying", Path::new(shown), &error);
+        let mut copy = scratch_file().map_err(uncopied)?;
+        let mut input = io::Read::take(io::stdin(), INPUT_BYTES_MAX);
+        match io::copy(&mut input, &mut copy).map_err(uncopied)? {
+            0 => Err(CliFailure::usage(
+                "standard input is empty; kubectl exec and docker exec need -i",
+            )),
+            INPUT_BYTES_MAX => Err(CliFailure::usage(format!(
+                "standard input has {} or more: name a file instead",
+                HumanBytes(INPUT_BYTES_MAX)
+            ))),
+            _ => Ok(Self::temporary(copy, shown)),
+        }
+    }
+}
+
 /// Prefix and suffix of file names that `save` chooses.
 const GENERATED_NAME_PARTS: (&str, &str) = ("weft-", ".snap");
 
 /// Writes the archive to `<file>.unverified`, verifies it, and then renames it.
 async fn save(client: AgentHttpClient, args: &SnapshotSaveArgs) -> CliResult {
-    let folder = args.file.is_dir();
+    let is_stream = args.file.as_os_str() == STANDARD_STREAM;
+    let folder = !is_stream && args.file.is_dir();
     if args.keep.is_some() && !folder {
         return Err(CliFailure::usage(format!(
             "-keep needs a directory, and {} is not one",
             args.file.display()
         )));
+    }
+    if is_stream {
+        return save_to_output(&client, args.verify).await;
     }
     let file = if folder {
         // Without colons, which cause problems in file names. The names sort by time.
@@ -148,21 +213,13 @@ async fn save(client: AgentHttpClient, args: &SnapshotSaveArgs) -> CliResult {
     } else {
         args.file.clone()
     };
-    let nothing = client::complete_body(Bytes::new());
-    let mut body = client
-        .open(Method::GET, "/v1/snapshot", &[], nothing)
-        .await?;
     // All downloads to a directory use the same temporary name, so interrupted ones are overwritten and do not pile up.
     let aside = match folder {
         true => args.file.join("weft.unverified"),
         false => file.with_extension("unverified"),
     };
-    let result = receive(&aside, &mut body).await.and_then(|()| {
-        let meta = if args.verify {
-            verify_restorable_archive(&aside)?.0
-        } else {
-            verify_archive(&aside)?
-        };
+    let downloaded = download(&client, &ArchiveFile::at(&aside), args.verify).await;
+    let result = downloaded.and_then(|meta| {
         std::fs::rename(&aside, &file).map_err(|error| failed("naming", &file, &error))?;
         Ok(meta)
     });
@@ -178,6 +235,46 @@ async fn save(client: AgentHttpClient, args: &SnapshotSaveArgs) -> CliResult {
         format!("Saved and verified snapshot to index {}", meta.index),
         json!({"file": file, "index": meta.index, "removed": removed, "done": "saved"}),
     )
+}
+
+/// Writes nothing before the whole archive is verified.
+async fn save_to_output(client: &AgentHttpClient, must_restore: bool) -> CliResult {
+    if io::stdout().is_terminal() {
+        return Err(CliFailure::usage(
+            "standard output is a terminal: redirect it to a file, and run kubectl exec without -t",
+        ));
+    }
+    let shown = "a temporary file";
+    let uncreated = |error: io::Error| failed("creating", Path::new(shown), &error);
+    let mut copy = scratch_file().map_err(uncreated)?;
+    let archive = ArchiveFile::temporary(copy.try_clone().map_err(uncreated)?, shown);
+    let meta = download(client, &archive, must_restore).await?;
+    let mut out = io::stdout().lock();
+    // Unlike for other output, a closed pipe is an error: the backup is incomplete.
+    copy.rewind()
+        .and_then(|()| io::copy(&mut copy, &mut out))
+        .and_then(|_| io::Write::flush(&mut out))
+        .map_err(|error| failed("writing", Path::new("standard output"), &error))?;
+    weft_config::stderr::note!("Saved and verified snapshot to index {}", meta.index);
+    Ok(())
+}
+
+/// Writes a snapshot to `archive`, and verifies it. `must_restore`: also tests that it can be restored.
+async fn download(
+    client: &AgentHttpClient,
+    archive: &ArchiveFile,
+    must_restore: bool,
+) -> Result<ArchiveMeta, CliFailure> {
+    let nothing = client::complete_body(Bytes::new());
+    let mut body = client
+        .open(Method::GET, "/v1/snapshot", &[], nothing)
+        .await?;
+    receive(archive, &mut body).await?;
+    if must_restore {
+        Ok(verify_restorable_archive(archive)?.0)
+    } else {
+        verify_archive(archive)
+    }
 }
 
 /// Keeps the `keep` newest archives with names chosen by `save`, and removes the others.
@@ -203,7 +300,8 @@ fn remove_older(folder: &Path, keep: usize) -> Result<Vec<PathBuf>, CliFailure> 
 }
 
 fn verify(args: &SnapshotVerifyArgs) -> CliResult {
-    let (meta, counts) = verify_restorable_archive(&args.file)?;
+    let archive = ArchiveFile::of_argument(&args.file)?;
+    let (meta, counts) = verify_restorable_archive(&archive)?;
     let rows = [
         ("nodes", counts.nodes),
         ("instances of services", counts.instances),
@@ -227,7 +325,7 @@ fn verify(args: &SnapshotVerifyArgs) -> CliResult {
     }
     output::line(format!(
         "{} can be restored: the state at index {} has",
-        args.file.display(),
+        archive.shown.display(),
         meta.index
     ))?;
     let rows: Vec<_> = rows
@@ -239,13 +337,15 @@ fn verify(args: &SnapshotVerifyArgs) -> CliResult {
 
 /// Like [`verify_archive`], and also builds the whole state as a server would.
 fn verify_restorable_archive(
-    file: &Path,
+    archive: &ArchiveFile,
 ) -> Result<(ArchiveMeta, weft_catalog::RowCounts), CliFailure> {
-    verify_restorable(file).map_err(|error| failed("restoring snapshot:", file, &error))
+    verify_restorable(&archive.path)
+        .map_err(|error| failed("restoring snapshot:", &archive.shown, &error))
 }
 
-async fn receive(aside: &Path, body: &mut hyper::body::Incoming) -> CliResult {
+async fn receive(archive: &ArchiveFile, body: &mut hyper::body::Incoming) -> CliResult {
     use tokio::io::AsyncWriteExt;
+    let aside = &archive.shown;
     // The archive contains secrets of the cluster and its users.
     let options = tokio::fs::OpenOptions::new()
         .write(true)
@@ -254,7 +354,7 @@ async fn receive(aside: &Path, body: &mut hyper::body::Incoming) -> CliResult {
         .mode(0o600)
         .clone();
     let mut out = options
-        .open(aside)
+        .open(&archive.path)
         .await
         .map_err(|error| failed("creating", aside, &error))?;
     let mut progress = TransferProgress::new("snapshot save", None);
@@ -279,12 +379,13 @@ async fn receive(aside: &Path, body: &mut hyper::body::Incoming) -> CliResult {
 }
 
 async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> CliResult {
+    let archive = ArchiveFile::of_argument(file)?;
     // Finds a damaged archive before anything is sent.
-    verify_archive(file)?;
-    let size = std::fs::metadata(file)
+    verify_archive(&archive)?;
+    let size = std::fs::metadata(&archive.path)
         .map_err(|error| failed("reading", file, &error))?
         .len();
-    let input = tokio::fs::File::open(file)
+    let input = tokio::fs::File::open(&archive.path)
         .await
         .map_err(|error| failed("opening", file, &error))?;
     let progress = TransferProgress::new("snapshot restore", Some(size));
@@ -336,8 +437,9 @@ async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> Cl
 }
 
 /// Reads the whole archive, verifies its checksums, and returns its metadata.
-fn verify_archive(file: &Path) -> Result<ArchiveMeta, CliFailure> {
-    inspect_archive(file).map_err(|error| failed("verifying snapshot:", file, &error))
+fn verify_archive(archive: &ArchiveFile) -> Result<ArchiveMeta, CliFailure> {
+    inspect_archive(&archive.path)
+        .map_err(|error| failed("verifying snapshot:", &archive.shown, &error))
 }
 
 impl SnapshotInspectArgs {
@@ -354,8 +456,9 @@ impl SnapshotInspectArgs {
 
 fn inspect(args: &SnapshotInspectArgs) -> CliResult {
     let grouping = args.grouping()?;
-    let census = collect_snapshot_stats(&args.file, grouping.as_ref())
-        .map_err(|error| failed("verifying snapshot:", &args.file, &error))?;
+    let archive = ArchiveFile::of_argument(&args.file)?;
+    let census = collect_snapshot_stats(&archive.path, grouping.as_ref())
+        .map_err(|error| failed("verifying snapshot:", &archive.shown, &error))?;
     let meta = &census.meta;
     let kinds = by_size(census.kinds.iter().map(|(name, share)| (*name, *share)));
     let keys = by_size(

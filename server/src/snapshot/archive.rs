@@ -169,6 +169,18 @@ pub(crate) fn read(
     from: impl Read,
     scratch: &Path,
 ) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
+    read_with(from, &|| unnamed_file(scratch))
+}
+
+/// Like [`read`], for a command that was given a file.
+pub(crate) fn read_file(path: &Path) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
+    read_with(File::open(path)?, &scratch_file)
+}
+
+fn read_with(
+    from: impl Read,
+    new_file: &dyn Fn() -> io::Result<File>,
+) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
     let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(from));
     let (mut meta, mut sums) = (None, None);
     let mut state = None;
@@ -178,7 +190,7 @@ pub(crate) fn read(
         match path.trim_start_matches("./") {
             META => meta = Some(read_small_member(META, &mut entry)?),
             SUMS => sums = Some(read_small_member(SUMS, &mut entry)?),
-            STATE => state = Some(copy_state_to_file(&mut entry, scratch)?),
+            STATE => state = Some(copy_state_to_file(&mut entry, new_file()?)?),
             other => tracing::debug!(
                 member = other,
                 "unknown member of a snapshot archive, ignored"
@@ -202,10 +214,19 @@ pub(crate) fn read(
 ///
 /// Errors: [`ArchiveError`]; no temporary file is left behind.
 pub fn inspect(path: &Path) -> Result<ArchiveMeta, ArchiveError> {
-    let scratch = std::env::temp_dir();
-    let (mut meta, verified) = read(File::open(path)?, &scratch)?;
+    let (mut meta, verified) = read_file(path)?;
     meta.size = verified.state_bytes;
     Ok(meta)
+}
+
+/// Creates a temporary file for a command. It is in memory if there is no writable temporary directory, as in many containers.
+///
+/// Errors: neither kind of file can be created.
+pub fn scratch_file() -> io::Result<File> {
+    unnamed_file(&std::env::temp_dir()).or_else(|_| {
+        let memory = rustix::fs::memfd_create("weft-snapshot", rustix::fs::MemfdFlags::CLOEXEC)?;
+        Ok(File::from(memory))
+    })
 }
 
 fn read_small_member(member: &'static str, entry: &mut impl Read) -> Result<Vec<u8>, ArchiveError> {
@@ -223,9 +244,8 @@ fn read_small_member(member: &'static str, entry: &mut impl Read) -> Result<Vec<
 
 fn copy_state_to_file(
     entry: &mut impl Read,
-    scratch: &Path,
+    mut file: File,
 ) -> Result<VerifiedArchive, ArchiveError> {
-    let mut file = unnamed_file(scratch)?;
     let mut hash = Sha256::new();
     let mut buffer = vec![0; 128 << 10];
     let mut total = 0;

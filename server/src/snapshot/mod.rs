@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::server_core::ServerCore;
-pub use archive::{ArchiveError, ArchiveMeta, inspect};
+pub use archive::{ArchiveError, ArchiveMeta, inspect, scratch_file};
 pub(crate) use restore::restore;
 pub(crate) use save::save;
 pub use stats::{

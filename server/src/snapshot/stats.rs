@@ -5,7 +5,6 @@
 //! Source: Consul docs, "Commands: Snapshot Inspect".
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
@@ -73,7 +72,7 @@ pub fn collect_snapshot_stats(
     path: &Path,
     grouping: Option<&KeyGrouping>,
 ) -> Result<SnapshotStats, ArchiveError> {
-    let (mut meta, mut verified) = archive::read(File::open(path)?, &std::env::temp_dir())?;
+    let (mut meta, mut verified) = archive::read_file(path)?;
     meta.size = verified.state_bytes;
     let mut census = SnapshotStats {
         meta,

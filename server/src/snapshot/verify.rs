@@ -3,7 +3,6 @@
 //! Owns: using the same code as a server's restore.
 //! Never: touches a running server, or keeps the state.
 
-use std::fs::File;
 use std::path::Path;
 
 use weft_catalog::RowCounts;
@@ -16,7 +15,7 @@ use crate::state_machine::fsm;
 ///
 /// Errors: [`ArchiveError`]; no temporary file is left behind.
 pub fn verify_restorable(path: &Path) -> Result<(ArchiveMeta, RowCounts), ArchiveError> {
-    let (mut meta, mut verified) = archive::read(File::open(path)?, &std::env::temp_dir())?;
+    let (mut meta, mut verified) = archive::read_file(path)?;
     meta.size = verified.state_bytes;
     let catalog =
         fsm::catalog_from_snapshot(&mut verified.state, &weft_catalog::CatalogState::default())

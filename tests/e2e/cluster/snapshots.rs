@@ -343,6 +343,36 @@ fn a_folder_keeps_the_youngest_archives_and_each_was_restored_once() {
     );
 }
 
+#[test]
+fn an_archive_passes_through_standard_streams_without_a_writable_directory() {
+    let w = World::servers(1).start();
+    let run = |verb: &str, input: &[u8]| {
+        std::fs::write(w.path("input"), input).unwrap();
+        let mut command = w.cli_command(1, w.token(), &["snapshot", verb, "-"]);
+        command.stdin(std::fs::File::open(w.path("input")).unwrap());
+        command.env("TMPDIR", w.path("missing")).output().unwrap()
+    };
+    w.at(1).kv_put("color", "red");
+    let saved = run("save", b"");
+    assert!(String::from_utf8_lossy(&saved.stderr).contains("Saved and verified"));
+    assert!(saved.status.success() && !w.path("-").exists());
+    w.at(1).kv_put("color", "blue");
+    for verb in ["inspect", "verify", "restore"] {
+        for length in [0, 100] {
+            let torn = run(verb, &saved.stdout[..length]);
+            assert!(!torn.status.success() && output_text(&torn).contains("standard input"));
+        }
+        let whole = run(verb, &saved.stdout);
+        assert!(whole.status.success(), "{}", output_text(&whole));
+    }
+    assert_eq!(w.cli(1, &["kv", "get", "color"]).stdout, b"red\n");
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut unread = w.cli_command(1, w.token(), &["snapshot", "save", "-"]);
+    assert!(!unread.stdout(writer).output().unwrap().status.success());
+}
+
 fn save(w: &World, n: usize, file: &Path) {
     let saved = w.cli(n, &["snapshot", "save", file.to_str().unwrap()]);
     assert!(saved.status.success(), "{}", output_text(&saved));
