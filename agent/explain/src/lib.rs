@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod call;
+mod called_port;
 mod counted_noun;
 mod dns;
 mod dns_probe;
@@ -25,6 +26,7 @@ mod step_kind;
 mod tests;
 
 pub use call::{CallFacts, explain_call, upstream_name};
+pub use called_port::{CalledPort, KubernetesTarget, explain_without_proxy};
 pub use dns::{DnsFacts, DnsSubject, explain_dns};
 pub use explanation::{DecidingEntry, ExplainStep, ExplainVerdict, Explanation, StepVerdict};
 pub use facts::{ClusterFacts, clock_fault, is_current, similar_services};

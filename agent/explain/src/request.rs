@@ -53,6 +53,7 @@ pub fn explain_request(cluster: &ClusterFacts<'_>, id: &str) -> Option<Explanati
         path => (request.method.as_str(), path),
     };
     let facts = CallFacts {
+        port: None,
         cluster: *cluster,
         caller,
         destination,

@@ -75,7 +75,7 @@ enum ExplainSubcommand {
 struct ExplainCallArgs {
     /// Calling service or pod, also as NAMESPACE/NAME
     source: String,
-    /// Called service or pod, or a host outside the mesh, such as api.example.com:443
+    /// Called service; a pod or Service of Kubernetes, such as shop/db-0:5432 or db.shop:80; or a host outside the mesh, such as api.example.com:443
     destination: String,
     #[command(flatten)]
     request: RequestLineArgs,

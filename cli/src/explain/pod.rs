@@ -10,13 +10,14 @@ use crate::failure::{CliExit, CliFailure};
 use crate::output::field_text;
 use crate::service_names::KnownNamespaces;
 
-/// The name that `NAMESPACE/POD` calls as, or is called as. If there is no such pod, the key of the service.
+/// The name that `NAMESPACE/POD` calls as. A called pod stays as it is: the servers find the names of its port. If there is no such pod,
+/// the key of the service.
 pub(super) async fn service(
     client: &AgentHttpClient,
     text: &str,
     is_caller: bool,
 ) -> Result<String, CliFailure> {
-    // Hosts outside the mesh have no namespace.
+    // The servers read ports, addresses and DNS names.
     if text.contains(':')
         || (!is_caller && text.contains('.') && !text.contains('/') && !text.ends_with(".peer"))
     {
@@ -66,11 +67,8 @@ pub(super) async fn service(
         )
         .hint("give its namespace the label weft/mesh=enabled"));
     };
-    let called = mesh
-        .services
-        .iter()
-        .find(|service| !is_caller && !service.ports.is_empty());
-    match called.or(mesh.services.first()) {
+    match mesh.services.first() {
+        Some(_) if !is_caller => Ok(text.to_owned()),
         Some(service) => Ok(service.name.clone()),
         None => Err(CliFailure::new(
             CliExit::Negative,

@@ -28,7 +28,9 @@ pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
     let mut services: Vec<&str> = targets.map(|target| target.service.as_str()).collect();
     services.sort_unstable();
     services.dedup();
-    if services.is_empty() {
+    if let Some(name) = deciding_pod_name(case) {
+        services = vec![name];
+    } else if services.is_empty() {
         services.push(&case.destination.name);
     }
     let steps = services.into_iter().map(|service| {
@@ -49,8 +51,24 @@ pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
     combined(steps.collect()).unwrap_or_else(|| INTENTION.skipped("there is no service to call"))
 }
 
+/// Among the names of a pod's port, the one whose intention has the highest precedence. At equal precedence, a denial wins.
+fn deciding_pod_name<'a>(case: &CallCase<'a>) -> Option<&'a str> {
+    // In reverse, so that the first name wins a tie.
+    let names = case.pod_names().iter().rev().map(String::as_str);
+    names.max_by_key(|name| {
+        let decision = decision(case, name, None);
+        let precedence = decision.matched.map(|rule| rule.precedence);
+        (
+            precedence,
+            !decision.allowed,
+            decision.reason == "intention.deny",
+        )
+    })
+}
+
 fn is_http(case: &CallCase<'_>) -> bool {
-    matches!(case.chain.protocol.as_str(), "http" | "http2" | "grpc")
+    case.facts.port.is_none_or(|port| !port.is_tcp)
+        && matches!(case.chain.protocol.as_str(), "http" | "http2" | "grpc")
 }
 
 /// `request`: `None` for a connection, or for all requests.
@@ -376,6 +394,7 @@ pub(super) fn observed_denial(
         true => case.destination.name.as_str(),
         false => request.destination.as_str(),
     };
+    let service = deciding_pod_name(case).unwrap_or(service);
     let is_hidden = request.path == crate::HIDDEN_PATH;
     if is_hidden && decision(case, service, None).reason == "intention.l7" {
         let text = format!(

@@ -25,6 +25,7 @@ use std::collections::BTreeSet;
 use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher};
 use weft_mesh::{ChainRoute, ChainShare, ChainSummary, summarize_chain};
 
+use crate::called_port::CalledPort;
 use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::observed::{CalledPair, ObservedFailure, ObservedTraffic};
@@ -40,6 +41,8 @@ pub struct CallFacts<'a> {
     pub cluster: ClusterFacts<'a>,
     pub caller: &'a str,
     pub destination: &'a str,
+    /// The port in Kubernetes that leads to `destination`; `None`: the question is about the name.
+    pub port: Option<&'a CalledPort>,
     /// Method of the request; empty: any.
     pub method: &'a str,
     /// Path of the request, perhaps with a query; empty: any.
@@ -73,7 +76,8 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
         step.is_partial |= is_proven && step.verdict == StepVerdict::Failed && !is_bypassed;
     }
     let (caller, destination) = (&case.caller.name, &case.destination.name);
-    let question = format!("{caller} calls {destination}");
+    let called = facts.port.map_or(destination, |port| &port.label);
+    let question = format!("{caller} calls {called}");
     let success = success(&question, &case.traffic);
     let silent = case
         .caller
@@ -81,7 +85,14 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
         .iter()
         .find(|proxy| facts.cluster.report(proxy.node()).is_none());
     let silent = silent.map(|proxy| facts.cluster.node_name(proxy.node()));
-    let unseen = || probe::unseen(&question, &case.traffic, silent.as_deref());
+    let unseen = || {
+        if facts.port.is_some() && silent.is_none() && case.traffic.requests == 0 {
+            return format!(
+                "it is not known whether {question}: no fault was found, but no call to this port was seen to succeed"
+            );
+        }
+        probe::unseen(&question, &case.traffic, silent.as_deref())
+    };
     Explanation::conclude(question.clone(), steps, true, success)
         .require_success(case.traffic.has_success(), unseen)
 }
@@ -189,6 +200,14 @@ impl<'a> CallCase<'a> {
         };
         case.traffic = ObservedTraffic::read(&facts.cluster, &pair);
         case
+    }
+
+    /// The names whose intentions decide at a pod's own address; empty for other calls.
+    fn pod_names(&self) -> &'a [String] {
+        self.facts
+            .port
+            .map(|port| port.guards.as_slice())
+            .unwrap_or_default()
     }
 
     /// The path in question without its query.

@@ -259,6 +259,9 @@ fn described(case: &CallCase<'_>, shares: &[&ChainShare]) -> String {
 }
 
 pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
+    if !case.pod_names().is_empty() {
+        return INSTANCES.ok("a pod's address leads to that pod, ready or not");
+    }
     if let Some(step) = terminating::instances(case) {
         return step;
     }

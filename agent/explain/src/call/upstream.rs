@@ -222,6 +222,16 @@ pub(super) fn listen_fault<'a>(
 
 fn virtual_address(case: &CallCase<'_>) -> ExplainStep {
     let (caller, destination) = (&case.caller.name, &case.destination.name);
+    if let Some(port) = case.facts.port {
+        return UPSTREAM.ok(match port.guards.as_slice() {
+            [] | [_] => format!("{} has the name {destination} in the mesh", port.label),
+            names => format!(
+                "{} has the names {} in the mesh; the most specific of their intentions decides",
+                port.label,
+                names.join(", ")
+            ),
+        });
+    }
     let address = case.facts.cluster.reader.virtual_address(destination).rows;
     match address {
         Some(address) => UPSTREAM.ok(format!(

@@ -1,9 +1,10 @@
 //! Faults that the catalog does not have: only calls and probes show them.
 
+use serde_json::json;
 use weft_proto::v1;
 
 use super::world::{NOW_MILLIS, TestWorld};
-use crate::ExplainVerdict;
+use crate::{CalledPort, ExplainVerdict};
 
 /// A probe from `web` that has ended with this reason; empty: at the application.
 fn probed(reason: &str, uses_http: bool) -> TestWorld {
@@ -120,4 +121,20 @@ fn a_success_in_the_future_proves_nothing() {
     let counts = world.observations.calls[0].steps[0].counts.as_mut();
     counts.unwrap().last_success_millis += 3_600_000;
     assert_eq!(world.explain_call().verdict, ExplainVerdict::Fails);
+}
+
+#[test]
+fn at_a_pod_the_most_specific_intention_of_its_names_decides_and_health_does_not() {
+    for (source, verdict) in [("*", ExplainVerdict::Works), ("web", ExplainVerdict::Fails)] {
+        let mut world = probed("", false);
+        world.port = Some(CalledPort {
+            guards: vec!["spare".to_owned(), "db".to_owned()],
+            ..CalledPort::default()
+        });
+        world.check("db", "critical", "the pod is not ready");
+        world.entry(json!({"Kind": "service-intentions", "Name": "spare", "Sources": [{"Name": "web", "Action": "allow"}]}));
+        world.entry(json!({"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": source, "Action": "deny"}]}));
+        let explanation = world.explain_call();
+        assert_eq!(explanation.verdict, verdict, "{explanation:#?}");
+    }
 }

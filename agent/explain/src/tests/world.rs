@@ -8,7 +8,7 @@ use weft_proto::ids::{LogIndex, UnixMillis};
 use weft_proto::service_name::{ServiceName, key_in, parse_namespace};
 use weft_proto::v1::{self, peering_command::Change, stamped::Command};
 
-use crate::{CallFacts, ClusterFacts, Explanation, explain_call};
+use crate::{CallFacts, CalledPort, ClusterFacts, Explanation, explain_call};
 
 pub(super) const NOW_MILLIS: u64 = 1_800_000_007_000;
 const STEP_MILLIS: u64 = 15_000;
@@ -28,6 +28,7 @@ pub(super) struct TestWorld {
     pub(super) changed_millis: u64,
     pub(super) caller: &'static str,
     pub(super) destination: &'static str,
+    pub(super) port: Option<CalledPort>,
     pub(super) method: &'static str,
     pub(super) path: &'static str,
 }
@@ -52,6 +53,7 @@ impl TestWorld {
             changed_millis: 0,
             caller: "web",
             destination: "db",
+            port: None,
             method: "",
             path: "",
         };
@@ -402,6 +404,7 @@ impl TestWorld {
                 cluster: *cluster,
                 caller: self.caller,
                 destination: self.destination,
+                port: self.port.as_ref(),
                 method: self.method,
                 path: self.path,
                 headers: &[],

@@ -11,10 +11,11 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use weft_cluster::{ChangeQuery, ChangedKind, ReadConsistency, ReadError};
 use weft_explain::is_current;
 use weft_explain::{
-    CallFacts, ClusterFacts, DnsFacts, DnsSubject, Explanation, LockFacts, OutsideTarget,
-    explain_call, explain_dns, explain_health, explain_lock, explain_outside, explain_request,
-    services_of_request,
+    CallFacts, ClusterFacts, DnsFacts, DnsSubject, Explanation, KubernetesTarget, LockFacts,
+    OutsideTarget, explain_call, explain_dns, explain_health, explain_lock, explain_outside,
+    explain_request, explain_without_proxy, services_of_request,
 };
+use weft_pod_records::ClusterKeys;
 use weft_proto::ids::UnixMillis;
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
@@ -52,11 +53,24 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     let source = &key(source);
     require_service(&call, source)?;
-    if let Some(target) = outside_target(&call, destination) {
-        return outside_call(&call, source, &target).await;
-    }
-    let destination = &key(destination);
+    let port = match kubernetes_target(&call, source, destination)? {
+        Some(KubernetesTarget::Port(port)) => Some(port),
+        Some(KubernetesTarget::NoProxy(step)) => {
+            let question = format!("{source} calls {destination}");
+            return Ok(reply(&explain_without_proxy(question, step)));
+        }
+        None => match outside_target(&call, destination) {
+            Some(target) => return outside_call(&call, source, &target).await,
+            None => None,
+        },
+    };
+    let destination = &port
+        .as_ref()
+        .map_or_else(|| key(destination), |port| port.service.clone());
     require_service(&call, destination)?;
+    for name in port.iter().flat_map(|port| &port.guards) {
+        require_service(&call, name)?;
+    }
     let headers = headers(&call)?;
     let has_leader = catch_up(&call).await?;
     let nodes = nodes_of(&call, &[source, destination]);
@@ -79,9 +93,12 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
         destination: probed_name(&call, source, destination),
         ..v1::ProbeRequest::default()
     };
-    let observations = observe_probe(&call, source, probe, &nodes)
+    let mut observations = observe_probe(&call, source, probe, &nodes)
         .await
         .unwrap_or(observations);
+    if let Some(port) = &port {
+        port.narrow(source, &mut observations);
+    }
     let changed_millis = last_change(&call, &[source, destination, ALL_PROXIES]);
     let explanation = with_facts(&call, has_leader, &observations, |cluster| {
         explain_call(&CallFacts {
@@ -91,12 +108,31 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
             },
             caller: source,
             destination,
+            port: port.as_ref(),
             method: call.query.get("method").unwrap_or_default(),
             path: call.query.get("path").unwrap_or_default(),
             headers: &headers,
         })
     });
     Ok(reply(&explanation))
+}
+
+/// `text` as a Service or pod in Kubernetes. The result shows the controller's keys, so the token must read them.
+fn kubernetes_target(
+    call: &ApiCall,
+    source: &str,
+    text: &str,
+) -> Result<Option<KubernetesTarget>, ApiError> {
+    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let target = KubernetesTarget::read(state.read(&trace), source, text);
+    if target.is_some() {
+        call.guard.require(
+            AclResource::Key,
+            ClusterKeys::ALL.as_bytes(),
+            AclAccess::Read,
+        )?;
+    }
+    Ok(target)
 }
 
 /// `text` as a host outside the mesh; `None`: it is the name of a service.
