@@ -200,7 +200,7 @@ raw! {
     }
 }
 raw! {
-    RawAddresses { dns: String, grpc: String, grpc_tls: String, http: String, https: String }
+    RawAddresses { dns: String, grpc: String, grpc_tls: String, http: String, https: String, metrics: String }
 }
 raw! {
     RawAutopilot {
@@ -305,7 +305,7 @@ raw! {
 raw! {
     /// Port numbers; −1 and 0 disable a listener.
     RawPorts {
-        dns: i64, grpc: i64, grpc_tls: i64, http: i64, https: i64, serf_lan: i64, serf_wan: i64, server: i64,
+        dns: i64, grpc: i64, grpc_tls: i64, http: i64, https: i64, metrics: i64, serf_lan: i64, serf_wan: i64, server: i64,
         sidecar_max_port: i64, sidecar_min_port: i64,
     }
 }

@@ -200,6 +200,8 @@ pub struct NetworkConfig {
     pub https: Vec<ListenAddr>,
     /// DNS over UDP and TCP.
     pub dns: Vec<SocketAddr>,
+    /// Metrics for Prometheus, without TLS or a token.
+    pub metrics: Vec<SocketAddr>,
     /// gRPC without TLS.
     pub grpc: Vec<ListenAddr>,
     /// gRPC with TLS, for Envoys.

@@ -163,6 +163,8 @@ impl RunningAgent {
         let settings = http_config(&base.config, &base.tls, &sockets, seed)?;
         let http = HttpServer::start(settings, deps, base.stop.clone()).await?;
         crate::socket_owner::apply(&base.config)?;
+        crate::metrics_port::start(&base.config.network.metrics, http.in_process(), &base.stop)
+            .await?;
         parts.role.attach_api(http.in_process());
         start_reporter(&base, &parts, &mesh, http.in_process());
         let containers = crate::containers::follow(

@@ -1,26 +1,20 @@
 //! The HTTP ports of a sidecar task: whether it is ready, and its metrics.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
+use futures::FutureExt as _;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use weft_mesh::TrafficCollector;
 use weft_proxy::observe::telemetry::ProxyMetrics;
 
-const CONNECTIONS_MAX: usize = 32;
-/// Time for the one request of a connection.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+use crate::status_port;
+
 const OPEN_METRICS: HeaderValue =
     HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 /// Labels of the metrics themselves, which no tag may repeat.
@@ -73,27 +67,8 @@ impl SidecarStatus {
         listener: TcpListener,
         paths: &'static [&'static str],
     ) {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(permit) = permits.clone().acquire_owned().await {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let status = self.clone();
-            let service = hyper::service::service_fn(move |request| {
-                std::future::ready(Ok::<_, Infallible>(
-                    status.respond(request.uri().path(), paths),
-                ))
-            });
-            let serving = http1::Builder::new()
-                .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), service);
-            tokio::spawn(async move {
-                // A failure concerns only this client.
-                let _ = tokio::time::timeout(REQUEST_TIMEOUT, serving).await;
-                drop(permit);
-            });
-        }
+        let respond = move |path: String| std::future::ready(self.respond(&path, paths)).boxed();
+        status_port::serve(listener, Arc::new(respond)).await;
     }
 
     fn respond(&self, path: &str, paths: &[&str]) -> Response<String> {

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;
 
-use weft_harness::{World, output_text};
+use weft_harness::{Api, World, output_text};
 
 /// Waits for a line that begins and ends so.
 fn hear(w: &World, socket: &UdpSocket, begins: &str, ends: &str) -> Vec<String> {
@@ -265,5 +265,21 @@ fn zabbix_finds_every_field_that_its_templates_read() {
         "/Checks/0/Output",
     ] {
         assert!(local.pointer(field).is_some(), "no {field}: {local}");
+    }
+}
+
+#[test]
+fn the_metrics_port_needs_no_token_and_has_no_api() {
+    let w = World::servers(1)
+        .with("-hcl=ports { metrics = 9102 }")
+        .start();
+    let refused = w.at(1).with_token("").get("/v1/agent/metrics").unwrap();
+    assert_eq!(refused.status, 403);
+    let port = Api::new(&format!("{}:9102", w.address(1)));
+    let scraped = port.get("/metrics").unwrap();
+    assert_eq!(scraped.status, 200);
+    assert!(String::from_utf8_lossy(&scraped.body).contains("\nweft_raft_is_leader 1\n"));
+    for path in ["/v1/status/leader", "/metrics/../v1/status/leader", "/ui/"] {
+        assert_eq!(port.get(path).unwrap().status, 404, "{path}");
     }
 }

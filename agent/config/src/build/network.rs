@@ -76,7 +76,7 @@ impl ConfigBuilder<'_> {
                 "client_addr".into()
             }
         };
-        let keys = ["http", "https", "dns", "grpc", "grpc_tls"].map(key);
+        let keys = ["http", "https", "dns", "grpc", "grpc_tls", "metrics"].map(key);
         let addresses = &settings.addresses;
         let rpc = self.required_port("ports.server", ports.server, 8300);
         let serf_lan = self.required_port("ports.serf_lan", ports.serf_lan, 8301);
@@ -84,6 +84,11 @@ impl ConfigBuilder<'_> {
             &keys[2],
             &of(&addresses.dns),
             ("ports.dns", ports.dns, 8600),
+        );
+        let metrics = self.listeners(
+            &keys[5],
+            &of(&addresses.metrics),
+            ("ports.metrics", ports.metrics, -1),
         );
         let grpc_tls_default = if settings.server { PEERING_PORT } else { -1 };
         let grpc_tls = self.listeners(
@@ -118,7 +123,8 @@ impl ConfigBuilder<'_> {
                 &of(&addresses.https),
                 ("ports.https", ports.https, -1),
             ),
-            dns: self.only_ip(&keys[2], dns),
+            dns: self.only_ip(&keys[2], "DNS", dns),
+            metrics: self.only_ip(&keys[5], "the metrics port", metrics),
             grpc: self.listeners(
                 &keys[3],
                 &of(&addresses.grpc),
@@ -399,7 +405,7 @@ impl ConfigBuilder<'_> {
         out
     }
 
-    fn only_ip(&mut self, key: &str, listeners: Vec<ListenAddr>) -> Vec<SocketAddr> {
+    fn only_ip(&mut self, key: &str, what: &str, listeners: Vec<ListenAddr>) -> Vec<SocketAddr> {
         let mut out = Vec::new();
         for listener in listeners {
             match listener {
@@ -408,7 +414,7 @@ impl ConfigBuilder<'_> {
                 ListenAddr::Unix(_) => self.problem(
                     ProblemCode::BadValue,
                     key,
-                    "DNS cannot listen on a Unix socket",
+                    format!("{what} cannot listen on a Unix socket"),
                     None,
                 ),
             }
@@ -428,6 +434,7 @@ impl ConfigBuilder<'_> {
             taken.push(("server", network.rpc));
         }
         taken.extend(network.dns.iter().map(|address| ("dns", *address)));
+        taken.extend(network.metrics.iter().map(|address| ("metrics", *address)));
         let envoys = Some(&network.grpc_tls).filter(|_| !server);
         let more = [
             ("http", &network.http),

@@ -293,6 +293,7 @@ const ADDRESSES: &[SchemaKey] = &[
     key("grpc_tls", Text),
     key("http", Text),
     key("https", Text),
+    key("metrics", Text),
 ];
 
 const ACL: &[SchemaKey] = &[
@@ -493,6 +494,7 @@ const PORTS: &[SchemaKey] = &[
     key("grpc_tls", Int),
     key("http", Int),
     key("https", Int),
+    key("metrics", Int),
     silent("proxy_max_port", Int),
     silent("proxy_min_port", Int),
     key("serf_lan", Int),

@@ -257,3 +257,16 @@ fn bridges_of_containers_are_not_advertised() {
         );
     }
 }
+
+#[test]
+fn the_metrics_port_is_off_by_default_and_has_its_own_address() {
+    assert!(ok("").network.metrics.is_empty());
+    let network = ok(r#"ports { metrics = 9102 } addresses { metrics = "0.0.0.0" }"#).network;
+    assert_eq!(network.metrics[0].to_string(), "0.0.0.0:9102");
+    assert_eq!(network.http[0].to_string(), "127.0.0.1:8500");
+    assert!(errors("ports { metrics = 8500 }").contains("ports.metrics"));
+    assert!(
+        errors(r#"ports { metrics = 9102 } addresses { metrics = "unix:///m" }"#)
+            .contains("Unix socket")
+    );
+}

@@ -95,6 +95,11 @@ impl InProcessApi {
         self.0.api.containers.get_or_init(|| report);
     }
 
+    /// The metrics in Prometheus' text format. It checks no token.
+    pub async fn scrape_metrics(&self) -> hyper::Response<String> {
+        crate::endpoints::agent::telemetry::scrape(&self.0.api).await
+    }
+
     /// Replaces the limits and rates, for new connections and requests.
     pub fn set_limits(&self, limits: crate::HttpLimits, rates: crate::HttpRateLimits) {
         self.0.api.set_limits(limits, rates);

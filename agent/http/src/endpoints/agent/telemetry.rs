@@ -6,8 +6,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use http::StatusCode;
-use http::header::ACCEPT;
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use http::{Response, StatusCode};
 use weft_proto::json::JsonWriter;
 
 use crate::api::HttpApi;
@@ -27,7 +27,6 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 const END: &str = "# EOF\n";
 
 pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
-    call.api.deps.mesh.refresh_telemetry().await;
     let accept = call
         .head
         .headers
@@ -38,44 +37,17 @@ pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
     let prometheus = call.query.get("format") == Some("prometheus")
         || open_metrics
         || accept.contains("text/plain");
-    if prometheus && !call.api.config.prometheus {
-        let text = "Prometheus is not enabled: telemetry.prometheus_retention_time is 0s";
-        let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-        return Err(ApiError::new(status, "metrics.prometheus_off", text));
-    }
-    // The diagnostics themselves read the metrics as JSON.
-    if prometheus && let Some(diagnostics) = call.api.diagnostics() {
-        diagnostics.passive_findings().await;
-    }
-    let figures = MetricsSnapshot::read(&call.api).await.map_err(|error| {
-        ApiError::internal(
-            "metrics.encode",
-            format!("cannot print the metrics: {error}"),
-        )
-    })?;
-    let points = figures.points(&call.api);
-    // Prometheus prefers OpenMetrics, so Consul's names are in both formats.
     if prometheus {
-        let (mut body, form, kind) = if open_metrics {
-            let body = figures.text.trim_end_matches(END).to_owned();
-            (body, TextForm::OpenMetrics, OPEN_METRICS)
+        let kind = if open_metrics {
+            OPEN_METRICS
         } else {
-            (
-                to_prometheus_text(&figures.text),
-                TextForm::Prometheus,
-                PROMETHEUS,
-            )
+            PROMETHEUS
         };
-        let mut before = None;
-        for point in &points {
-            point.print(&mut body, before, form);
-            before = Some(point);
-        }
-        if open_metrics {
-            body.push_str(END);
-        }
+        let body = text_for_prometheus(&call.api, open_metrics).await?;
         return Ok(ApiReply::bytes(kind, body.into()));
     }
+    let figures = fresh_snapshot(&call.api).await?;
+    let points = figures.points(&call.api);
     let clock = &call.api.deps.clock;
     let uptime = clock.monotonic().saturating_sub(call.api.started_at);
     Ok(ApiReply::json_from(|json| {
@@ -86,6 +58,63 @@ pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
             uptime,
         )
     }))
+}
+
+/// The response at `ports.metrics`.
+pub(crate) async fn scrape(api: &HttpApi) -> Response<String> {
+    let mut response = Response::new(String::new());
+    match text_for_prometheus(api, false).await {
+        Ok(text) => *response.body_mut() = text,
+        Err(error) => {
+            *response.status_mut() = error.status;
+            *response.body_mut() = error.text.into_owned();
+        }
+    }
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(PROMETHEUS));
+    response
+}
+
+async fn text_for_prometheus(api: &HttpApi, open_metrics: bool) -> Result<String, ApiError> {
+    if !api.config.prometheus {
+        let text = "Prometheus is not enabled: telemetry.prometheus_retention_time is 0s";
+        let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        return Err(ApiError::new(status, "metrics.prometheus_off", text));
+    }
+    // Only for this format: the diagnostics themselves read the metrics as JSON.
+    if let Some(diagnostics) = api.diagnostics() {
+        diagnostics.passive_findings().await;
+    }
+    let figures = fresh_snapshot(api).await?;
+    let (mut body, form) = if open_metrics {
+        let body = figures.text.trim_end_matches(END).to_owned();
+        (body, TextForm::OpenMetrics)
+    } else {
+        (to_prometheus_text(&figures.text), TextForm::Prometheus)
+    };
+    // Prometheus prefers OpenMetrics, so Consul's names are in both formats.
+    let points = figures.points(api);
+    let mut before = None;
+    for point in &points {
+        point.print(&mut body, before, form);
+        before = Some(point);
+    }
+    if open_metrics {
+        body.push_str(END);
+    }
+    Ok(body)
+}
+
+/// Reads the metrics after the proxies have reported theirs.
+async fn fresh_snapshot(api: &HttpApi) -> Result<MetricsSnapshot, ApiError> {
+    api.deps.mesh.refresh_telemetry().await;
+    MetricsSnapshot::read(api).await.map_err(|error| {
+        ApiError::internal(
+            "metrics.encode",
+            format!("cannot print the metrics: {error}"),
+        )
+    })
 }
 
 /// All metrics with Consul's names, with their current values.

@@ -1,0 +1,50 @@
+//! `ports.metrics`: the metrics for Prometheus, without a token.
+//!
+//! Never: passes a request on to the HTTP API.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use futures::FutureExt as _;
+use http::{Response, StatusCode};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use weft_http::InProcessApi;
+
+use crate::status_port;
+
+const PATH: &str = "/metrics";
+
+/// Listens at `addresses` until `stop`.
+///
+/// Errors: an address cannot be used.
+pub(crate) async fn start(
+    addresses: &[SocketAddr],
+    api: InProcessApi,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    for address in addresses {
+        let listener = TcpListener::bind(address).await.with_context(|| {
+            format!(
+                "cannot listen on {address} for metrics; choose another port with ports.metrics"
+            )
+        })?;
+        let api = api.clone();
+        let serving = status_port::serve(
+            listener,
+            Arc::new(move |path| respond(api.clone(), path).boxed()),
+        );
+        tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
+    }
+    Ok(())
+}
+
+async fn respond(api: InProcessApi, path: String) -> Response<String> {
+    if path == PATH {
+        return api.scrape_metrics().await;
+    }
+    let mut response = Response::new(format!("this port of weft has only {PATH}\n"));
+    *response.status_mut() = StatusCode::NOT_FOUND;
+    response
+}

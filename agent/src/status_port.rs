@@ -1,0 +1,48 @@
+//! A small HTTP server for ports that only show a status or metrics.
+//!
+//! Owns: the limits on connections and their time. Never: reads a request's body or token.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+const CONNECTIONS_MAX: usize = 32;
+/// Time for the one request of a connection.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Makes the response for a path.
+pub(crate) type StatusResponder =
+    Arc<dyn Fn(String) -> BoxFuture<'static, Response<String>> + Send + Sync>;
+
+/// Never returns.
+pub(crate) async fn serve(listener: TcpListener, respond: StatusResponder) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(permit) = permits.clone().acquire_owned().await {
+        match listener.accept().await {
+            Ok((stream, _)) => answer(stream, respond.clone(), permit),
+            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+        }
+    }
+}
+
+fn answer(stream: TcpStream, respond: StatusResponder, permit: OwnedSemaphorePermit) {
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let responding = respond(request.uri().path().to_owned());
+        async move { Ok::<_, Infallible>(responding.await) }
+    });
+    let serving = http1::Builder::new()
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    // A failure concerns only this client.
+    tokio::spawn(tokio::time::timeout(REQUEST_TIMEOUT, serving).map(move |_| drop(permit)));
+}
