@@ -58,7 +58,7 @@ use crate::settings::server::server_config;
 use crate::settings::views::views_config;
 use crate::tls::ConfiguredTls;
 use crate::watch::{WatchManager, WatchMetrics};
-use crate::{coordinate_reporter, envoy_ports, gossip_metrics, health_thread, join, proxy_process};
+use crate::{coordinate_reporter, gossip_metrics, health_thread, join, ports, proxy_process};
 
 use super::{RunningAgent, join_errors_text};
 use crate::reboot::NewBoot;
@@ -163,8 +163,7 @@ impl RunningAgent {
         let settings = http_config(&base.config, &base.tls, &sockets, seed)?;
         let http = HttpServer::start(settings, deps, base.stop.clone()).await?;
         crate::socket_owner::apply(&base.config)?;
-        crate::metrics_port::start(&base.config.network.metrics, http.in_process(), &base.stop)
-            .await?;
+        ports::metrics::start(&base.config.network.metrics, http.in_process(), &base.stop).await?;
         parts.role.attach_api(http.in_process());
         start_reporter(&base, &parts, &mesh, http.in_process());
         let containers = crate::containers::follow(
@@ -452,7 +451,7 @@ async fn start_mesh(
         access: access.clone(),
     };
     let server = role.server();
-    envoy_ports::start(config, tls, server, envoys, registry, stop.clone()).await?;
+    ports::envoy::start(config, tls, server, envoys, registry, stop.clone()).await?;
     Ok((mesh, task))
 }
 

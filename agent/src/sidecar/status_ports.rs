@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use weft_mesh::TrafficCollector;
 use weft_proxy::observe::telemetry::ProxyMetrics;
 
-use crate::status_port;
+use crate::ports::status_server;
 
 const OPEN_METRICS: HeaderValue =
     HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
@@ -68,7 +68,7 @@ impl SidecarStatus {
         paths: &'static [&'static str],
     ) {
         let respond = move |path: String| std::future::ready(self.respond(&path, paths)).boxed();
-        status_port::serve(listener, Arc::new(respond)).await;
+        status_server::serve(listener, Arc::new(respond)).await;
     }
 
     fn respond(&self, path: &str, paths: &[&str]) -> Response<String> {

@@ -10,8 +10,8 @@ use weft_config::RuntimeConfig;
 use weft_server::{EnvoyConnections, Server};
 use weft_xds::{XdsDependencies, XdsServer};
 
-use super::settings::xds::{grpc_addresses, peering_port_envoys};
-use super::tls::ConfiguredTls;
+use crate::settings::xds::{grpc_addresses, peering_port_envoys};
+use crate::tls::ConfiguredTls;
 
 /// Connections from the peering port that wait for their first request.
 const CONNECTIONS_WAITING_MAX: usize = 64;

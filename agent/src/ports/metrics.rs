@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use weft_http::InProcessApi;
 
-use crate::status_port;
+use crate::ports::status_server;
 
 const PATH: &str = "/metrics";
 
@@ -31,7 +31,7 @@ pub(crate) async fn start(
             )
         })?;
         let api = api.clone();
-        let serving = status_port::serve(
+        let serving = status_server::serve(
             listener,
             Arc::new(move |path| respond(api.clone(), path).boxed()),
         );
