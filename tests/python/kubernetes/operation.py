@@ -61,7 +61,8 @@ class Operation(Journey):
         self.report.check("and misses no node", [line for line in printed.splitlines() if "not reported" in line], [])
 
     def explained(self, destination):
-        self.call(f"{destination.replace(f'{NAMESPACE}/archive', self.cluster.address('archive', NAMESPACE))}/")
+        address = self.cluster.address("archive", NAMESPACE)
+        self.call(destination.replace(f"{NAMESPACE}/archive", address))
         return self.cluster.weft("explain", "call", f"{NAMESPACE}/clerk", destination, check=False)
 
     def explain(self):

@@ -123,3 +123,37 @@ async fn a_wait_that_is_refused_prevents_the_write() {
     assert_eq!(world.get("/v1/config/").await.text(), "[]");
     world.stop().await;
 }
+
+#[tokio::test]
+async fn the_agent_of_a_node_reports_for_the_proxies_of_its_pods() {
+    let world = World::start().await;
+    for service in [
+        json!({"Service": "db-proxy", "Kind": "connect-proxy", "Port": 80, "Proxy": {"DestinationServiceName": "db"}}),
+        json!({"Service": "edge", "Kind": "api-gateway", "Port": 80}),
+    ] {
+        let body = json!({"Node": "n2-virtual", "Address": "10.0.0.2", "NodeMeta": {"weft-cluster": "k"}, "Service": service});
+        let written = world
+            .ask("PUT /v1/catalog/register", &body.to_string())
+            .await;
+        assert_eq!(written.text(), "true");
+    }
+    world.observer.report(vec![settled("n2", u64::MAX)]);
+    let request = "PUT /v1/connect/intentions/exact?source=web&destination=*&wait-for-proxies=50ms";
+    let answer = world.ask(request, r#"{"Action":"allow"}"#).await.json();
+    assert_eq!(
+        answer["Proxies"],
+        json!({"Concerned": 2, "Current": 2, "Behind": []})
+    );
+    for path in ["traffic", "proxies", "refusals", "calls"] {
+        let answer = world
+            .ask(&format!("GET /v1/internal/ui/{path}"), "")
+            .await
+            .json();
+        assert_eq!(
+            answer["Nodes"],
+            json!({"Expected": 1, "Reported": 1, "Missing": []}),
+            "{path}"
+        );
+    }
+    world.stop().await;
+}
