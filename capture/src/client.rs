@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
-use std::net::{IpAddr, Shutdown, SocketAddrV4};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
@@ -86,7 +86,12 @@ impl CaptureClient {
 
     /// The namespaces that the helper may enter.
     pub async fn namespaces(&self) -> io::Result<NamespaceAddresses> {
-        match self.send(HelperRequest::Namespaces).await?.0 {
+        let (response, _) = match self.send(HelperRequest::DualStackNamespaces).await {
+            Ok(answered) => answered,
+            // An earlier helper.
+            Err(_) => self.send(HelperRequest::Namespaces).await?,
+        };
+        match response {
             HelperResponse::Namespaces(found) => Ok(found),
             _ => Err(io::Error::other(
                 "weft capture does not list the namespaces",
@@ -95,8 +100,14 @@ impl CaptureClient {
     }
 
     /// Replaces the ports at which pods are probed.
-    pub async fn set_probes(&self, targets: Vec<SocketAddrV4>) -> io::Result<()> {
-        self.send(HelperRequest::Probes(targets)).await.map(drop)
+    pub async fn set_probes(&self, mut targets: Vec<SocketAddr>) -> io::Result<()> {
+        let result = self.send(HelperRequest::Probes(targets.clone())).await;
+        // An earlier helper, or a kernel without NAT for IPv6, still lets the other probes pass.
+        if result.is_err() && targets.iter().any(SocketAddr::is_ipv6) {
+            targets.retain(SocketAddr::is_ipv4);
+            self.send(HelperRequest::Probes(targets)).await?;
+        }
+        result.map(drop)
     }
 
     /// Replaces the addresses from which a container accepts datagrams.
@@ -175,7 +186,10 @@ impl CaptureClient {
             }
         }
         let mut response = response[..length].to_vec();
-        if matches!(request, HelperRequest::Namespaces) {
+        if matches!(
+            request,
+            HelperRequest::Namespaces | HelperRequest::DualStackNamespaces
+        ) {
             // The only response that can be longer.
             helper.read_to_end(&mut response)?;
         }

@@ -257,6 +257,13 @@ impl<K: HelperKernel> CaptureHelper<K> {
             }
             HelperRequest::Release { namespace } => kernel.release(&namespace)?,
             HelperRequest::Namespaces => {
+                let mut found = kernel.namespaces()?;
+                for (_, addresses) in &mut found {
+                    addresses.retain(std::net::IpAddr::is_ipv4);
+                }
+                return Ok(HelperResponse::Namespaces(found));
+            }
+            HelperRequest::DualStackNamespaces => {
                 return kernel.namespaces().map(HelperResponse::Namespaces);
             }
             HelperRequest::Probes(targets) => {

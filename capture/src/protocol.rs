@@ -1,6 +1,6 @@
 //! Requests to the helper, and its responses: one JSON text each way on a Unix socket. Sockets come as ancillary data.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use ipnet::IpNet;
@@ -44,9 +44,11 @@ pub(crate) enum HelperRequest {
     Release {
         namespace: PathBuf,
     },
+    /// With only the IPv4 addresses, for earlier agents.
     Namespaces,
+    DualStackNamespaces,
     /// The addresses and ports of all probes on this node.
-    Probes(Vec<SocketAddrV4>),
+    Probes(Vec<SocketAddr>),
     /// Replaces the addresses from which a captured container accepts datagrams.
     Senders {
         namespace: PathBuf,
@@ -63,8 +65,8 @@ pub(crate) enum HelperResponse {
     Failed(String),
 }
 
-/// Network namespaces with their own IPv4 addresses.
-pub type NamespaceAddresses = Vec<(PathBuf, Vec<Ipv4Addr>)>;
+/// Network namespaces with their own addresses.
+pub type NamespaceAddresses = Vec<(PathBuf, Vec<IpAddr>)>;
 
 /// Protocol and IP version of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 //! Source: nft(8).
 
 use std::fmt::Write as _;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 
@@ -17,8 +17,11 @@ const CONTAINER_TABLE: &str = "inet weft_container";
 const SENDERS_TABLE: &str = "inet weft_senders";
 pub(crate) const GATE_TABLE: &str = "bridge weft_gate";
 pub(crate) const PROBES_TABLE: &str = "ip weft_probes";
+const PROBES_TABLE_IPV6: &str = "ip6 weft_probes";
 /// Source address of probes: the IPv4 dummy address (RFC 7600). The node's own would not do, because callers at a node port have it too.
 const PROBE_SOURCE: &str = "192.0.0.8";
+/// A unique local address (RFC 4193).
+const PROBE_SOURCE_IPV6: &str = "fd77:6566:7400::8";
 /// How long the gate holds networks after the last renewal.
 const LEASE: &str = "30s";
 /// How long calls are held after the proxy's last heartbeat. A proxy of an earlier version sends none, and would release no call.
@@ -201,10 +204,12 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
     let public = public_ports
         .iter()
         .map(|port| format!("tcp dport {port} return"));
-    let probes = pod
-        .probe_ports
-        .iter()
-        .map(|port| format!("ip saddr {PROBE_SOURCE} tcp dport {port} return"));
+    let probes = pod.probe_ports.iter().flat_map(|port| {
+        [
+            format!("ip saddr {PROBE_SOURCE} tcp dport {port} return"),
+            format!("ip6 saddr {PROBE_SOURCE_IPV6} tcp dport {port} return"),
+        ]
+    });
     let exceptions: Vec<_> = ["iif lo return".to_owned()]
         .into_iter()
         .chain(public)
@@ -233,21 +238,27 @@ pub(crate) fn released() -> String {
 }
 
 /// Marks the connections of the node's own root to these ports by their source address. The proxy runs with another group.
-pub(crate) fn probes(targets: &[SocketAddrV4]) -> String {
+pub(crate) fn probes(targets: &[SocketAddr]) -> String {
+    let (ipv4, ipv6): (Vec<_>, Vec<_>) = targets.iter().partition(|to| to.is_ipv4());
+    probes_table(PROBES_TABLE, "ip", PROBE_SOURCE, &ipv4)
+        + &probes_table(PROBES_TABLE_IPV6, "ip6", PROBE_SOURCE_IPV6, &ipv6)
+}
+
+fn probes_table(name: &str, family: &str, source: &str, targets: &[SocketAddr]) -> String {
     if targets.is_empty() {
-        return without_table(PROBES_TABLE);
+        return without_table(name);
     }
     let targets: Vec<_> = targets
         .iter()
         .map(|to| format!("{} . {}", to.ip(), to.port()))
         .collect();
     let rule = format!(
-        "meta skuid 0 meta skgid 0 ip daddr . tcp dport {{ {} }} snat to {PROBE_SOURCE}",
+        "meta skuid 0 meta skgid 0 {family} daddr . tcp dport {{ {} }} snat to {source}",
         targets.join(", ")
     );
     // Before the rules of kube-proxy.
     table(
-        PROBES_TABLE,
+        name,
         &chain("probes", "nat hook postrouting priority 90", &[rule]),
     )
 }

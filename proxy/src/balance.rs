@@ -131,6 +131,8 @@ pub struct Endpoint {
     pub state: Arc<EndpointState>,
     /// The mesh gateway that has the address; `None`: the instance's proxy has it.
     pub behind: Option<GatewayHop>,
+    /// Whether it is called without TLS.
+    pub is_plaintext: bool,
 }
 
 impl Endpoint {

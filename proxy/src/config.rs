@@ -14,7 +14,7 @@ use std::fmt;
 use std::io;
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use weft_catalog::intention::{
 };
 use weft_catalog::mesh::server_name::MeshServerName;
 use weft_catalog::request_conditions::RequestAttributes;
+use weft_pod_records::PortProtocol;
 
 use crate::balance::{Endpoint, EndpointBalancer};
 pub use crate::concurrency::{ConcurrencyLimit, ConcurrencyPermit};
@@ -86,6 +87,18 @@ impl RunningConfig {
         })
     }
 
+    /// The proxies of all names of the pod in this network namespace.
+    pub(crate) fn names_of_pod<'a>(
+        &'a self,
+        namespace: &'a Path,
+    ) -> impl Iterator<Item = &'a Arc<MeshService>> {
+        self.services.iter().filter(move |service| {
+            service
+                .container()
+                .is_some_and(|pod| pod.plan.namespace == namespace)
+        })
+    }
+
     pub(crate) fn containers(&self) -> impl Iterator<Item = &ContainerPlan> {
         self.services
             .iter()
@@ -138,8 +151,38 @@ impl MeshService {
         self.captured.as_ref()?.container.as_ref()
     }
 
-    pub(crate) fn pod(&self) -> Option<PodPlan> {
-        self.container()?.plan.pod
+    pub(crate) fn pod(&self) -> Option<&PodPlan> {
+        self.container()?.plan.pod.as_ref()
+    }
+
+    /// Whether calls to `port` are HTTP.
+    pub(crate) fn is_http_at(&self, port: Option<&str>) -> bool {
+        let Some(inbound) = self
+            .inbound
+            .as_ref()
+            .filter(|inbound| inbound.http.is_some())
+        else {
+            return false;
+        };
+        match port.and_then(NumberedPort::parse) {
+            None => true,
+            Some(port) if self.pod().is_some() => {
+                self.protocol_at(port.number) != PortProtocol::Tcp
+            }
+            // The protocol of a container belongs to one of its ports.
+            Some(port) => inbound.is_default_port(port.number),
+        }
+    }
+
+    /// Only the ports of a pod have protocols of their own.
+    pub(crate) fn protocol_at(&self, port: u16) -> PortProtocol {
+        match self.pod().filter(|pod| !pod.name.id.is_empty()) {
+            Some(pod) => pod
+                .name
+                .port(port)
+                .map_or(PortProtocol::Tcp, |port| port.protocol),
+            None => PortProtocol::OfService,
+        }
     }
 
     /// Address of a named or numbered port of the application, or of its default port. `None`: there is no such port.
@@ -151,9 +194,16 @@ impl MeshService {
         let Some(numbered) = NumberedPort::parse(name) else {
             return inbound.ports.get(name).map(Cow::Borrowed);
         };
-        // The other ports of a machine, and those of a pod, may belong to other services.
-        let mut own = self.container()?.plan.addresses.iter();
-        let address = own.find(|own| numbered.address.is_none_or(|called| called == **own))?;
+        // The other ports of a machine may belong to other services.
+        let plan = &self.container()?.plan;
+        let address = match plan.pod {
+            // The pod's own proxy has numbered it.
+            Some(_) => numbered.address.as_ref()?,
+            None => plan
+                .addresses
+                .iter()
+                .find(|own| numbered.address.is_none_or(|called| called == **own))?,
+        };
         Some(Cow::Owned(TcpOrUnixAddress::Tcp(SocketAddr::new(
             *address,
             numbered.number,
@@ -181,7 +231,7 @@ impl MeshService {
     ) -> io::Result<tokio::net::TcpStream> {
         match self.pod() {
             // Connections within a pod are not redirected.
-            Some(pod) if pod.address == to.ip() => {
+            Some(pod) if pod.has_address(to.ip()) => {
                 self.connect(SocketAddr::new(to.ip(), ContainerPlan::CALLERS.port()))
                     .await
             }
@@ -279,14 +329,6 @@ impl InboundListener {
     /// Whether this is the number of the service's own port.
     pub(crate) fn is_default_port(&self, number: u16) -> bool {
         matches!(self.application, TcpOrUnixAddress::Tcp(own) if own.port() == number)
-    }
-
-    /// Whether calls to `port` are HTTP. The protocol of a container belongs to one of its numbered ports.
-    pub(crate) fn is_http_at(&self, port: Option<&str>) -> bool {
-        self.http.is_some()
-            && port
-                .and_then(NumberedPort::parse)
-                .is_none_or(|port| self.is_default_port(port.number))
     }
 
     /// Whether services of `peer` may call at all. Which ones may, the intentions say.

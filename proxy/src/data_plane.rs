@@ -727,6 +727,7 @@ mod tests {
             };
             let egress = EgressPlan {
                 mesh_addresses: Vec::new(),
+                mesh_ports: Default::default(),
                 denies_others,
                 ..EgressPlan::default()
             };

@@ -18,6 +18,7 @@ use weft_proto::service_name::ServiceName;
 
 use crate::control::{self, invalid_value};
 use crate::gateway::host_table::normalized_host;
+use crate::plan::MeshPorts;
 
 /// Distance between the port for captured connections and the port for those that are only observed. Proxies have up to
 /// 256 consecutive ports for captured connections.
@@ -39,6 +40,16 @@ pub struct EgressPlan {
     pub destinations: Vec<EgressDestination>,
     /// The addresses of Kubernetes Services and pods in the mesh, sorted. Pods call them like virtual addresses.
     pub mesh_addresses: Vec<IpAddr>,
+    pub mesh_ports: MeshPorts,
+}
+
+impl EgressPlan {
+    /// Whether a pod's call leads to a Service or a pod in the mesh.
+    #[must_use]
+    pub fn leads_to_pods(&self, to: SocketAddr) -> bool {
+        let is_listed = self.mesh_addresses.binary_search(&to.ip()).is_ok();
+        (is_listed && !self.mesh_ports.excluded.contains(&to)) || self.mesh_ports.includes(to)
+    }
 }
 
 /// A service that stands for hosts outside the mesh.
@@ -313,6 +324,8 @@ impl From<&EgressPlan> for control::EgressMessage {
         Self {
             denies_others: plan.denies_others,
             destinations: destinations.collect(),
+            mesh_ports: (plan.mesh_ports != MeshPorts::default())
+                .then(|| (&plan.mesh_ports).into()),
             mesh_addresses: plan
                 .mesh_addresses
                 .iter()
@@ -343,6 +356,7 @@ impl TryFrom<control::EgressMessage> for EgressPlan {
         Ok(Self {
             denies_others: message.denies_others,
             destinations: destinations.collect::<io::Result<_>>()?,
+            mesh_ports: message.mesh_ports.unwrap_or_default().try_into()?,
             mesh_addresses: message
                 .mesh_addresses
                 .iter()
@@ -355,7 +369,7 @@ impl TryFrom<control::EgressMessage> for EgressPlan {
     }
 }
 
-fn port(port: u32) -> io::Result<u16> {
+pub(crate) fn port(port: u32) -> io::Result<u16> {
     u16::try_from(port).map_err(|why| invalid_value("port", &why))
 }
 
@@ -405,6 +419,7 @@ mod tests {
     fn a_host_belongs_to_the_destination_with_its_port() {
         let policy = EgressPolicy::new(Arc::new(EgressPlan {
             mesh_addresses: Vec::new(),
+            mesh_ports: Default::default(),
             denies_others: true,
             destinations: vec![
                 destination("unlinked", "api.bank.example", 443, None),

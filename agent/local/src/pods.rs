@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weft_pod_records::ClusterAddresses;
+use weft_pod_records::routing::ClusterRouting;
 
 use crate::registration::LocalService;
 
@@ -14,4 +15,5 @@ pub struct NodePods {
     /// Services and their proxies, by id.
     pub services: BTreeMap<String, Arc<LocalService>>,
     pub addresses: Arc<ClusterAddresses>,
+    pub routing: Arc<ClusterRouting>,
 }

@@ -6,6 +6,7 @@
 
 mod gateways;
 mod other_clusters;
+pub(crate) mod pod_calls;
 mod problem_log;
 mod sidecar;
 mod terminating;
@@ -43,7 +44,7 @@ use crate::compile::settings;
 use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
 use crate::inputs::hostnames::HostnameFollower;
 use crate::inputs::pending_data::PendingData;
-use crate::inputs::pod_addresses::{self, CallerPlace};
+use crate::inputs::pod_addresses::{CallerPlace, PodRoutes};
 use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
 use crate::observe::{access_log, history, status};
 use crate::runtime::proxy_process::SnapshotMetadata;
@@ -220,6 +221,7 @@ impl MeshReconciler {
             leaf_follower: LeafFollower::new(deps.leaf_certificates, woken),
             inputs: CatalogInputReader {
                 catalog: CatalogReader::new(deps.backend, deps.views, deps.datacenters),
+                pods: PodRoutes::default(),
                 config,
             },
             key_fetcher: KeyFetcher {
@@ -444,6 +446,7 @@ impl MeshReconciler {
     ) -> CompiledMesh {
         let mut made = CompiledMesh::default();
         made.snapshot.taps = requests.taps.lock().clone();
+        self.inputs.pods.follow(&self.local.pods());
         let (read, doubtful) = self.read_registrations(&mut proxies, requests, &mut made);
         let proxies = &proxies;
         let has_entry = |kind: &str| gateway::entry_kind(kind).is_some();
@@ -485,7 +488,7 @@ impl MeshReconciler {
             .snapshot
             .egress
             .take()
-            .map(|plan| pod_addresses::with_mesh_addresses(plan, &self.local.pods().addresses));
+            .map(|plan| self.inputs.pods.with_mesh_addresses(plan));
         for (service, registration) in &read {
             let registered = proxies.get(service.id.as_str()).copied().unwrap_or(service);
             // `destination_id` is optional: find the application by its service name then.
@@ -554,7 +557,7 @@ impl MeshReconciler {
                 service,
                 (!requests.claims.needs_all_addresses(id)).then_some(&*requests.virtual_addresses),
                 match pods.services.contains_key(*id) {
-                    true => CallerPlace::Pod(&pods.addresses),
+                    true => CallerPlace::Pod,
                     false
                         if self
                             .local

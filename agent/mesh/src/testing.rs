@@ -45,6 +45,7 @@ pub(crate) fn input_reader(catalog: &mut Catalog, node: &str) -> CatalogInputRea
     let backend = Arc::new(FixedState(state, WatchHub::new()));
     CatalogInputReader {
         catalog: CatalogReader::new(backend, None, None),
+        pods: Default::default(),
         config: MeshConfig {
             dns: None,
             domain: "consul".to_owned(),

@@ -16,6 +16,7 @@ use weft_config::definition::{
 };
 use weft_local::{LocalService, NodePods};
 use weft_pod_records::node_files::PodSandbox;
+use weft_pod_records::routing::ClusterRouting;
 use weft_pod_records::{
     ClusterAddresses, ClusterSettings, MeshPod, POD_META, PodRecord, PodService,
 };
@@ -31,9 +32,12 @@ pub(crate) struct KnownPods {
     /// `None`: not read yet.
     pub(crate) settings: Option<ClusterSettings>,
     pub(crate) addresses: Arc<ClusterAddresses>,
+    pub(crate) routing: Arc<ClusterRouting>,
     /// By uid, like the networks.
     pub(crate) records: BTreeMap<String, PodRecord>,
     pub(crate) networks: BTreeMap<String, (PathBuf, IpAddr)>,
+    /// The IPv6 addresses of the pods that have both versions.
+    pub(crate) second_addresses: BTreeMap<String, IpAddr>,
 }
 
 impl KnownPods {
@@ -49,6 +53,7 @@ impl KnownPods {
             .map(|sandbox| sandbox.namespace.clone())
             .collect();
         let before = std::mem::take(&mut self.networks);
+        self.second_addresses.clear();
         for (uid, pod) in &self.records {
             let by_address = || {
                 let address = pod.address?;
@@ -61,7 +66,7 @@ impl KnownPods {
                 };
                 let with_address = namespaces
                     .iter()
-                    .filter(|(_, own)| own.iter().any(|own| address == *own))
+                    .filter(|(_, own)| own.contains(&address))
                     .map(|(namespace, _)| namespace);
                 let is_claimed = |namespace: &PathBuf| {
                     before
@@ -78,10 +83,21 @@ impl KnownPods {
             let network = match sandboxes.get(uid) {
                 Some(sandbox) => sandbox
                     .address
+                    .or(sandbox.addresses.first().copied())
                     .or(pod.address)
                     .map(|address| (sandbox.namespace.clone(), address)),
                 None => by_address().filter(|(namespace, _)| taken.insert(namespace.clone())),
             };
+            let of_sandbox = sandboxes
+                .get(uid)
+                .filter(|sandbox| sandbox.address.is_some());
+            let second = of_sandbox
+                .and_then(|sandbox| sandbox.addresses.iter().copied().find(IpAddr::is_ipv6));
+            self.second_addresses.extend(
+                second
+                    .or(pod.second_address)
+                    .map(|address| (uid.clone(), address)),
+            );
             self.networks
                 .extend(network.map(|network| (uid.clone(), network)));
         }
@@ -91,6 +107,7 @@ impl KnownPods {
     pub(crate) fn proxies(&self, helper: &Path, token: &str) -> NodePods {
         let mut pods = NodePods {
             addresses: self.addresses.clone(),
+            routing: self.routing.clone(),
             ..NodePods::default()
         };
         let Some(settings) = &self.settings else {
@@ -108,6 +125,8 @@ impl KnownPods {
             for (at, service) in mesh.services.iter().enumerate() {
                 let pod = PodOrigin {
                     address: *address,
+                    second_address: self.second_addresses.get(uid).copied(),
+                    name: service.clone(),
                     is_caller: at == 0,
                     is_permissive: mesh.is_permissive,
                 };
@@ -120,7 +139,7 @@ impl KnownPods {
                         namespace: mesh.namespace.clone(),
                         ..ContainerProject::default()
                     }),
-                    pod: Some(pod),
+                    pod: Some(pod.clone()),
                     ..ContainerNetwork::default()
                 };
                 let container = Some(Arc::new(ContainerOrigin {
@@ -128,7 +147,7 @@ impl KnownPods {
                     network: Some(network),
                     is_one_off: false,
                 }));
-                for body in registrations((&record.name, mesh), service, pod) {
+                for body in registrations((&record.name, mesh), service, &pod) {
                     match ServiceDefinition::parse(&body, UnknownKeys::Ignore) {
                         Ok(ServiceDefinition { service, .. }) => {
                             let local = LocalService {
@@ -181,7 +200,7 @@ pub(crate) fn capture_rules(mesh: &MeshPod, settings: &ClusterSettings) -> Captu
 fn registrations(
     (name, mesh): (&str, &MeshPod),
     service: &PodService,
-    pod: PodOrigin,
+    pod: &PodOrigin,
 ) -> Vec<Value> {
     let key = ServiceName::parse(&service.name);
     let (namespace, own) = (key.namespace(), key.name());
@@ -261,9 +280,33 @@ mod tests {
         };
         known.assign_networks(
             &[("now".to_owned(), sandbox)].into(),
-            Some(&vec![("a".into(), vec![ADDRESS])]),
+            Some(&vec![("a".into(), vec![ADDRESS.into()])]),
         );
         assert_eq!(owners(&known), ["now"]);
+    }
+
+    #[test]
+    fn a_new_pod_has_its_ipv6_address_before_the_api_reports_it() {
+        let ipv6: IpAddr = "fd00::7".parse().unwrap();
+        let mut known = known(&["both", "only"]);
+        let sandbox = |ipv4: Option<IpAddr>| PodSandbox {
+            address: ipv4,
+            addresses: [ipv6].into_iter().chain(ipv4).collect(),
+            ..PodSandbox::default()
+        };
+        known.assign_networks(
+            &[
+                ("both".to_owned(), sandbox(Some(ADDRESS.into()))),
+                ("only".to_owned(), sandbox(None)),
+            ]
+            .into(),
+            None,
+        );
+        assert_eq!(
+            [known.networks["both"].1, known.networks["only"].1],
+            [ADDRESS.into(), ipv6]
+        );
+        assert_eq!(known.second_addresses, [("both".to_owned(), ipv6)].into());
     }
 
     #[test]
@@ -273,7 +316,7 @@ mod tests {
             known.assign_networks(
                 &BTreeMap::new(),
                 namespace
-                    .map(|path| vec![(path.into(), vec![ADDRESS])])
+                    .map(|path| vec![(path.into(), vec![ADDRESS.into()])])
                     .as_ref(),
             );
             known

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const PROBES_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) trait PodRuleWriter: Send + Sync {
     fn generation(&self) -> Option<HelperGeneration>;
     async fn namespaces(&self) -> io::Result<NamespaceAddresses>;
-    async fn set_probes(&self, targets: Vec<SocketAddrV4>) -> io::Result<()>;
+    async fn set_probes(&self, targets: Vec<SocketAddr>) -> io::Result<()>;
     async fn capture(&self, namespace: &Path, rules: &CaptureRules) -> io::Result<bool>;
     async fn capture_without_proxy(&self, namespace: &Path, rules: &CaptureRules)
     -> io::Result<()>;
@@ -39,7 +39,7 @@ impl PodRuleWriter for CaptureClient {
         self.namespaces().await
     }
 
-    async fn set_probes(&self, targets: Vec<SocketAddrV4>) -> io::Result<()> {
+    async fn set_probes(&self, targets: Vec<SocketAddr>) -> io::Result<()> {
         self.set_probes(targets).await
     }
 
@@ -91,7 +91,7 @@ pub(crate) struct NodeProtection {
 
 /// The probe targets for which the helper has confirmed that the node has rules.
 struct ConfirmedProbes {
-    targets: Vec<SocketAddrV4>,
+    targets: Vec<SocketAddr>,
     at: Duration,
 }
 
@@ -119,7 +119,7 @@ impl NodeProtection {
     /// Lets the kubelet reach these addresses without the proxy.
     pub(crate) async fn set_probes(
         &mut self,
-        targets: Vec<SocketAddrV4>,
+        targets: Vec<SocketAddr>,
         now: Duration,
     ) -> io::Result<()> {
         let is_confirmed = self.probes.as_ref().is_some_and(|known| {

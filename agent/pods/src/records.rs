@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 use weft_base::Backoff;
+use weft_pod_records::routing::ClusterRouting;
 use weft_pod_records::{ClusterAddresses, ClusterKeys, ClusterSettings, PodRecord};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -46,6 +47,7 @@ pub(crate) enum PodRecordChange {
 pub(crate) struct SharedRecords {
     pub(crate) settings: ClusterSettings,
     pub(crate) addresses: ClusterAddresses,
+    pub(crate) routing: ClusterRouting,
 }
 
 #[derive(Deserialize)]
@@ -105,9 +107,20 @@ fn parse_shared(stored: &[StoredKey], keys: ClusterKeys<'_>) -> Result<SharedRec
     {
         addresses.append(&mut part.parse()?);
     }
+    let mut routing = ClusterRouting {
+        cluster: keys.0.to_owned(),
+        ..ClusterRouting::default()
+    };
+    for part in stored
+        .iter()
+        .filter(|one| one.key.starts_with(&keys.routing("")))
+    {
+        routing.append(part.parse()?);
+    }
     Ok(SharedRecords {
         settings,
         addresses,
+        routing,
     })
 }
 

@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -196,6 +196,7 @@ impl PodWatcher {
             PodRecordChange::Shared(Ok(shared)) => {
                 self.known.settings = Some(shared.settings);
                 self.known.addresses = Arc::new(shared.addresses);
+                self.known.routing = Arc::new(shared.routing);
                 self.shared_error = None;
             }
             PodRecordChange::Pods(Err(why)) => self.pods_error = Some(why),
@@ -368,13 +369,11 @@ impl PodWatcher {
                 .get(uid)
                 .and_then(|pod| pod.mesh.as_ref())
                 .filter(|mesh| !mesh.is_gateway);
-            if let (Some(mesh), IpAddr::V4(address)) = (mesh, address) {
-                probes.extend(
-                    mesh.exceptions
-                        .probe_ports
-                        .iter()
-                        .map(|port| SocketAddrV4::new(*address, *port)),
-                );
+            for port in mesh.iter().flat_map(|mesh| &mesh.exceptions.probe_ports) {
+                let addresses = [address]
+                    .into_iter()
+                    .chain(self.known.second_addresses.get(uid));
+                probes.extend(addresses.map(|address| SocketAddr::new(*address, *port)));
             }
             wanted.insert(
                 namespace.clone(),

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -157,10 +157,18 @@ impl HelperKernel for LinuxKernel {
         for dir in self.namespace_dirs.iter().filter(|dir| dir.exists()) {
             for entry in std::fs::read_dir(dir)? {
                 let path = entry?.path();
-                let routes = self.inside(&path, || {
-                    std::fs::read_to_string("/proc/thread-self/net/fib_trie")
+                let addresses = self.inside(&path, || {
+                    let routes = std::fs::read_to_string("/proc/thread-self/net/fib_trie")?;
+                    // A kernel without IPv6 has no such file.
+                    let of_ipv6 = std::fs::read_to_string("/proc/thread-self/net/if_inet6")
+                        .unwrap_or_default();
+                    Ok(own_addresses(&routes)
+                        .into_iter()
+                        .map(IpAddr::from)
+                        .chain(ipv6_addresses(&of_ipv6))
+                        .collect())
                 });
-                found.extend(routes.ok().map(|routes| (path, own_addresses(&routes))));
+                found.extend(addresses.ok().map(|addresses| (path, addresses)));
             }
         }
         Ok(found)
@@ -235,6 +243,17 @@ fn own_addresses(routes: &str) -> Vec<Ipv4Addr> {
         .collect::<BTreeSet<_>>()
         .into_iter()
         .collect()
+}
+
+/// Each line of `if_inet6` begins with an address in hexadecimal.
+fn ipv6_addresses(table: &str) -> impl Iterator<Item = IpAddr> {
+    let numbers = table
+        .lines()
+        .filter_map(|line| u128::from_str_radix(line.split(' ').next()?, 16).ok());
+    numbers
+        .map(Ipv6Addr::from_bits)
+        .filter(|address| !address.is_loopback() && !address.is_unicast_link_local())
+        .map(IpAddr::from)
 }
 
 fn marked_socket(kind: SocketKind) -> io::Result<OwnedFd> {
@@ -319,6 +338,16 @@ mod tests {
         assert_eq!(
             own_addresses(&format!("Main:\n{table}Local:\n{table}")),
             [Ipv4Addr::new(10, 244, 1, 7)]
+        );
+    }
+
+    #[test]
+    fn only_the_routed_ipv6_addresses_of_a_namespace_are_listed() {
+        let table = "00000000000000000000000000000001 01 80 10 80 lo\nfd000002000000000000000000000007 02 40 00 80 eth0\nfe800000000000000000000000000007 02 40 20 80 eth0\n";
+        assert!(
+            ipv6_addresses(table)
+                .map(|address| address.to_string())
+                .eq(["fd00:2::7"])
         );
     }
 

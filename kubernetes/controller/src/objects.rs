@@ -3,7 +3,7 @@
 pub(crate) mod custom;
 pub(crate) mod gateway_api;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Taint;
@@ -81,6 +81,9 @@ fields!(WatchedContainer { ports: Vec<DeclaredPort>, liveness_probe: ProbeAction
 fields!(DeclaredPort {
     name: String,
     container_port: u16,
+    host_port: u16,
+    #[serde(rename = "hostIP")]
+    host_ip: String,
     protocol: String
 });
 fields!(LifecycleHooks {
@@ -92,6 +95,7 @@ fields!(ProbeTarget { port: IntOrString });
 fields!(WatchedPodStatus { phase: String, #[serde(rename = "hostIP")] host_ip: String, #[serde(rename = "podIPs")] pod_ips: Vec<ListedAddress>, conditions: Vec<StatusCondition> });
 fields!(ListedAddress {
     ip: String,
+    ip_mode: String,
     hostname: String
 });
 fields!(StatusCondition {
@@ -149,7 +153,22 @@ fields!(WatchedService {
     spec: WatchedServiceSpec,
     status: WatchedServiceStatus
 });
-fields!(WatchedServiceSpec { r#type: String, selector: TextMap, #[serde(rename = "clusterIPs")] cluster_ips: Vec<String>, ports: Vec<OfferedPort>, publish_not_ready_addresses: bool, #[serde(skip)] listed_addresses: BTreeSet<String> });
+fields!(WatchedServiceSpec {
+    r#type: String,
+    selector: TextMap,
+    #[serde(rename = "clusterIPs")]
+    cluster_ips: Vec<String>,
+    #[serde(rename = "externalIPs")]
+    external_ips: Vec<String>,
+    ports: Vec<OfferedPort>,
+    publish_not_ready_addresses: bool,
+    session_affinity: String,
+    internal_traffic_policy: String,
+    traffic_distribution: String,
+    /// The addresses in its owner's EndpointSlices, and whether each is ready.
+    #[serde(skip)]
+    listed_addresses: BTreeMap<String, bool>
+});
 fields!(OfferedPort {
     name: String,
     protocol: String,
@@ -177,7 +196,7 @@ impl WatchedService {
                         .status
                         .pod_ips
                         .iter()
-                        .any(|address| self.spec.listed_addresses.contains(&address.ip))
+                        .any(|address| self.spec.listed_addresses.contains_key(&address.ip))
             }
         }
     }
@@ -196,8 +215,15 @@ impl WatchedService {
             .filter(is_own)
         {
             let spec = &mut Arc::make_mut(&mut service).spec;
-            let addresses = slice.endpoints.iter().flat_map(|one| &one.addresses);
-            spec.listed_addresses.extend(addresses.cloned());
+            for endpoint in &slice.endpoints {
+                let is_ready = endpoint.conditions.ready != Some(false);
+                spec.listed_addresses.extend(
+                    endpoint
+                        .addresses
+                        .iter()
+                        .map(|address| (address.clone(), is_ready)),
+                );
+            }
             for port in &mut spec.ports {
                 if let Some(listed) = slice.ports.iter().find(|listed| listed.name == port.name) {
                     port.target_port = IntOrString::Int(listed.port);
@@ -205,6 +231,13 @@ impl WatchedService {
             }
         }
         service
+    }
+
+    pub(crate) fn is_headless(&self) -> bool {
+        self.spec
+            .cluster_ips
+            .iter()
+            .any(|address| address == "None")
     }
 
     pub(crate) fn has_selector(&self) -> bool {
@@ -221,7 +254,8 @@ fields!(WatchedSlice {
     endpoints: Vec<SliceEndpoint>,
     ports: Vec<SlicePort>
 });
-fields!(SliceEndpoint { addresses: Vec<String> });
+fields!(SliceEndpoint { addresses: Vec<String>, conditions: SliceConditions });
+fields!(SliceConditions { ready: Option<bool> });
 fields!(SlicePort {
     name: String,
     port: i32

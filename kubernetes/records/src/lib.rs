@@ -19,6 +19,8 @@ pub use pod::{
 pub const CALLERS_PORT: u16 = 15_006;
 /// Key in the metadata of an instance that has the name of its pod.
 pub const POD_META: &str = "pod-name";
+/// Key in the metadata of an instance that has the Kubernetes namespace of its pod.
+pub const NAMESPACE_META: &str = "k8s-namespace";
 /// Key in the metadata of what a controller has written; the value is the name of its cluster.
 pub const CLUSTER_META: &str = "weft-cluster";
 /// Key in the metadata of a pod's instance for its owner, `CLUSTER/NAMESPACE`. Containers have their Compose project in it.

@@ -13,6 +13,8 @@ pub struct PodRecord {
     pub name: String,
     /// `None`: it has none yet, or that of its node.
     pub address: Option<IpAddr>,
+    /// The IPv6 address of a pod that has both versions.
+    pub second_address: Option<IpAddr>,
     pub is_terminating: bool,
     /// It asked for the mesh before it started, so the CNI plugin should have held it.
     pub is_labelled_from_start: bool,
@@ -26,6 +28,8 @@ pub struct PodRecord {
 struct StoredPodRecord {
     name: String,
     address: Option<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    second_address: Option<IpAddr>,
     is_terminating: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_labelled_from_start: bool,
@@ -41,6 +45,7 @@ impl From<PodRecord> for StoredPodRecord {
         Self {
             name: record.name,
             address: record.address,
+            second_address: record.second_address,
             is_terminating: record.is_terminating,
             is_labelled_from_start: record.is_labelled_from_start,
             namespaced_mesh: record.mesh.filter(|all| Some(all) != mesh.as_ref()),
@@ -54,6 +59,7 @@ impl From<StoredPodRecord> for PodRecord {
         Self {
             name: stored.name,
             address: stored.address,
+            second_address: stored.second_address,
             is_terminating: stored.is_terminating,
             is_labelled_from_start: stored.is_labelled_from_start,
             mesh: stored.namespaced_mesh.or(stored.mesh),

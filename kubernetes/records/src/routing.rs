@@ -12,6 +12,9 @@ use crate::{PortProtocol, is_default};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ClusterRouting {
+    /// The name of the cluster. It is part of the keys, not of their values.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster: String,
     /// By name.
     pub nodes: BTreeMap<String, RoutedNode>,
     /// The Services in the mesh, by `NAMESPACE/NAME`.

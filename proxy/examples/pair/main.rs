@@ -146,6 +146,7 @@ fn endpoint_branch(service: &str, endpoint: SocketAddr) -> BranchPlan {
                 weight: 1,
                 local_proxy_id: None,
                 instance: None,
+                is_plaintext: false,
             }],
             policy: BalancingPolicy::LeastLoad,
             outlier: OutlierDetection::default(),
@@ -274,6 +275,7 @@ impl Material {
             local_proxy_id: here.map(Arc::from),
             state: Arc::default(),
             behind: None,
+            is_plaintext: false,
         };
         let target = UpstreamTarget {
             service: "db".into(),

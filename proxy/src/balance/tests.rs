@@ -16,6 +16,7 @@ fn balancer(weights: &[u32], policy: BalancingPolicy) -> EndpointBalancer {
         local_proxy_id: None,
         state: Arc::default(),
         behind: None,
+        is_plaintext: false,
     });
     EndpointBalancer::new(endpoints.collect(), policy, OutlierDetection::default())
 }
@@ -392,6 +393,7 @@ fn instances_behind_gateways_are_balanced_separately_and_a_dead_gateway_is_avoid
             gateway: gateways[gateway].clone(),
             path: Arc::default(),
         }),
+        is_plaintext: false,
     });
     let policy = BalancingPolicy::Random;
     let balancer = EndpointBalancer::new(endpoints.into(), policy, OutlierDetection::default());

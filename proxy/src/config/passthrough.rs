@@ -119,6 +119,7 @@ impl PassthroughRoute {
                 local_proxy_id: None,
                 state: known.map(|known| known.state.clone()).unwrap_or_default(),
                 behind: None,
+                is_plaintext: false,
             }
         });
         let (policy, outlier) = (BalancingPolicy::default(), OutlierDetection::default());

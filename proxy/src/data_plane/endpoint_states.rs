@@ -78,6 +78,7 @@ impl EndpointStates {
             local_proxy_id: plan.local_proxy_id.clone(),
             state,
             behind,
+            is_plaintext: plan.is_plaintext,
         }
     }
 

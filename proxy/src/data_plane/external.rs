@@ -39,6 +39,7 @@ impl DataPlane {
             local_proxy_id: None,
             state: self.endpoints.at(&service.name, None, instance.address),
             behind: None,
+            is_plaintext: false,
         });
         let instances = instances.collect();
 

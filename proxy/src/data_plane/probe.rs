@@ -13,7 +13,8 @@ use weft_proto::v1;
 
 use super::{ready, trust};
 use crate::config::TcpOrUnixAddress;
-use crate::plan::{BranchPlan, ProxySnapshot, ServicePlan, TargetPlan, UpstreamPlan};
+use crate::numbered_port::CALLED_PORT;
+use crate::plan::{BranchPlan, PodPlan, ProxySnapshot, ServicePlan, TargetPlan, UpstreamPlan};
 use crate::shard::probe::ProbedEndpoint;
 use crate::tls::ProxyTls;
 
@@ -51,7 +52,11 @@ pub fn probe_upstream(
             .targets
             .iter()
             .find(|target| !target.endpoints.is_empty())
-            .filter(|target| target.port.as_deref() != Some(crate::numbered_port::CALLED_PORT))
+            // A container's port is known only with a call. That of a pod is in its endpoint.
+            .filter(|target| {
+                target.port.as_deref() != Some(CALLED_PORT)
+                    || target.server_name.starts_with(PodPlan::ADDRESS_LABEL)
+            })
     });
     let endpoints = endpoints(snapshot, service, targets).unwrap_or_default();
     // Without HTTP, a connection to the local port would be a call. The ports of a pod are on its own loopback address.
@@ -136,8 +141,11 @@ fn endpoints<'p>(
             .iter()
             .map(move |endpoint| (target, endpoint))
     });
-    let used = all.filter(|(_, endpoint)| {
-        endpoint.weight > 0 && seen.insert((endpoint.address, &endpoint.instance))
+    let used = all.filter(|(target, endpoint)| {
+        endpoint.weight > 0
+            && !endpoint.is_plaintext
+            && endpoint.address.port() != 0
+            && seen.insert((endpoint.address, &endpoint.instance, &target.server_name))
     });
     let probed = used.take(ENDPOINTS_MAX).map(|(target, endpoint)| {
         let named = endpoint.instance.as_ref().and_then(|label| {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use weft_pod_records::PodService;
 
 use crate::control::{self, invalid_value};
 
@@ -63,11 +64,25 @@ pub struct ProjectPlan {
 }
 
 /// A pod has a proxy for each of its names. They accept callers in its network, at its own ports (ADR 56).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodPlan {
     pub address: IpAddr,
+    /// That of the other IP version.
+    pub second_address: Option<IpAddr>,
+    /// The ports of this name.
+    pub name: PodService,
     /// Whether the pod makes its calls under this name. The sockets in the pod belong to that proxy.
     pub is_caller: bool,
+}
+
+impl PodPlan {
+    /// As the instance in a server name, it marks a call to a pod's own address and port, not to one of its Services.
+    pub const ADDRESS_LABEL: &str = "0000000000000000";
+
+    #[must_use]
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        self.address == address || self.second_address == Some(address)
+    }
 }
 
 impl ContainerPlan {
@@ -88,15 +103,24 @@ impl ContainerPlan {
         self.subnets.is_empty() || self.subnets.iter().any(|subnet| subnet.contains(&address))
     }
 
-    pub(crate) fn has_subnet_with(&self, one: IpAddr, other: IpAddr) -> bool {
-        self.subnets
-            .iter()
-            .any(|subnet| subnet.contains(&one) && subnet.contains(&other))
+    /// Whether the route to `caller` has `own` as its source, so that the rules can swap the two.
+    pub(crate) fn can_show_caller(&self, caller: IpAddr, own: IpAddr) -> bool {
+        match &self.pod {
+            Some(pod) => {
+                pod.has_address(own)
+                    && !matches!(caller, IpAddr::V6(caller) if caller.is_unicast_link_local())
+            }
+            None => self
+                .subnets
+                .iter()
+                .any(|subnet| subnet.contains(&caller) && subnet.contains(&own)),
+        }
     }
 }
 
 impl From<&ContainerPlan> for control::ContainerMessage {
     fn from(plan: &ContainerPlan) -> Self {
+        let pod = plan.pod.as_ref();
         Self {
             helper: plan.helper.to_string_lossy().into_owned(),
             namespace: plan.namespace.to_string_lossy().into_owned(),
@@ -124,8 +148,10 @@ impl From<&ContainerPlan> for control::ContainerMessage {
                 services: project.services.into_iter().collect(),
                 is_shared: project.is_shared,
             }),
-            pod_address: text_or_empty(plan.pod.map(|pod| pod.address)),
-            is_pod_caller: plan.pod.is_some_and(|pod| pod.is_caller),
+            pod_address: text_or_empty(pod.map(|pod| pod.address)),
+            pod_second_address: text_or_empty(pod.and_then(|pod| pod.second_address)),
+            pod_name_json: text_or_empty(pod.map(|pod| serde_json::json!(pod.name))),
+            is_pod_caller: pod.is_some_and(|pod| pod.is_caller),
         }
     }
 }
@@ -134,6 +160,13 @@ impl TryFrom<control::ContainerMessage> for ContainerPlan {
     type Error = io::Error;
 
     fn try_from(message: control::ContainerMessage) -> io::Result<Self> {
+        let second_address = address(&message.pod_second_address)?;
+        let name = match message.pod_name_json.as_str() {
+            "" => PodService::default(),
+            json => {
+                serde_json::from_str(json).map_err(|why| invalid_value("name of a pod", &why))?
+            }
+        };
         Ok(Self {
             addresses: message
                 .addresses
@@ -164,6 +197,8 @@ impl TryFrom<control::ContainerMessage> for ContainerPlan {
             agent_dns: address(&message.agent_dns)?,
             pod: address(&message.pod_address)?.map(|address| PodPlan {
                 address,
+                second_address,
+                name,
                 is_caller: message.is_pod_caller,
             }),
             helper: message.helper.into(),
@@ -226,6 +261,11 @@ mod tests {
             }),
             pod: Some(PodPlan {
                 address: [10, 244, 1, 7].into(),
+                second_address: "fd00::7".parse().ok(),
+                name: PodService {
+                    all_ports_except: Some(vec![80]),
+                    ..PodService::default()
+                },
                 is_caller: true,
             }),
         };

@@ -7,6 +7,7 @@ mod container;
 mod exposed;
 pub mod external;
 pub mod gateway;
+mod mesh_ports;
 pub mod passthrough;
 mod upstream;
 
@@ -42,6 +43,7 @@ use crate::plan::passthrough::PassthroughPlan;
 
 pub use self::container::{ContainerPlan, FormerAddress, PodPlan, ProjectPlan};
 pub use self::exposed::ExposedPathPlan;
+pub use self::mesh_ports::MeshPorts;
 pub use self::upstream::{
     BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,
 };
@@ -140,7 +142,10 @@ impl ServicePlan {
     /// Where the node reaches a port of this gateway: that of a pod is not in the node's network.
     #[must_use]
     pub fn gateway_address(&self, port: &GatewayPortPlan) -> SocketAddr {
-        let pod = self.container.as_ref().and_then(|container| container.pod);
+        let pod = self
+            .container
+            .as_ref()
+            .and_then(|container| container.pod.as_ref());
         pod.map_or(port.bind, |pod| {
             SocketAddr::new(pod.address, port.bind.port())
         })

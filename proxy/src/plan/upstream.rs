@@ -110,7 +110,7 @@ pub fn is_server_name(name: &str) -> bool {
 /// An instance of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointPlan {
-    /// Address of the instance's proxy, or of the instance itself if it needs none.
+    /// Address of the instance's proxy, or of the instance itself if it needs none. Port 0: the one that the application has called.
     pub address: SocketAddr,
     /// Relative weight, usually 1; endpoints with 0 are never chosen.
     pub weight: u32,
@@ -119,6 +119,8 @@ pub struct EndpointPlan {
     /// For an instance behind a mesh gateway, whose address this is then: its label, by which the gateway is asked for
     /// it. `None`: the endpoint is the instance itself.
     pub instance: Option<Arc<str>>,
+    /// Whether the address is that of a pod's application, which has no proxy at this port.
+    pub is_plaintext: bool,
 }
 
 pub(super) const POLICIES: [(&str, BalancingPolicy); 5] = [
@@ -240,6 +242,7 @@ impl From<&TargetPlan> for control::TargetMessage {
                 weight: endpoint.weight,
                 local_proxy_id: endpoint.local_proxy_id.as_deref().map(str::to_owned),
                 instance: endpoint.instance.as_deref().map(str::to_owned),
+                is_plaintext: endpoint.is_plaintext,
             });
         let endpoints: Vec<_> = endpoints.collect();
         let (endpoints, named_port) = match plan.port.clone() {
@@ -290,6 +293,7 @@ impl TryFrom<control::TargetMessage> for TargetPlan {
                 weight: endpoint.weight,
                 local_proxy_id: endpoint.local_proxy_id.map(Arc::from),
                 instance: endpoint.instance.map(Arc::from),
+                is_plaintext: endpoint.is_plaintext,
             })
         });
         Ok(Self {

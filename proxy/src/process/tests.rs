@@ -168,6 +168,7 @@ fn snapshot() -> ProxySnapshot {
 fn egress() -> EgressPlan {
     EgressPlan {
         mesh_addresses: Vec::new(),
+        mesh_ports: Default::default(),
         denies_others: true,
         destinations: [None, Some([240, 0, 0, 1].into())]
             .map(|address| EgressDestination {
@@ -192,6 +193,7 @@ fn target(policy: BalancingPolicy, here: Option<&str>) -> TargetPlan {
             weight: 0,
             local_proxy_id: here.map(Arc::from),
             instance: here.map(|_| "0123456789abcdef".into()),
+            is_plaintext: false,
         }],
         policy,
         outlier: OutlierDetection {

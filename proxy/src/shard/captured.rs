@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 use std::io::Write as _;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio_util::io::InspectReader;
 
 use super::container_call::{CalledAddress, ContainerCall};
 use super::context::ShardContext;
-use super::inbound::dial;
+use super::inbound::dial_from;
 use super::open_connections::OutgoingHandle;
 use super::outbound::outbound_pair;
 use super::recorder::ConnectionAddresses;
@@ -61,7 +61,9 @@ pub(super) fn destination(stream: &TcpStream) -> Option<SocketAddr> {
     let here = stream.local_addr().ok()?;
     let wanted = match here {
         SocketAddr::V4(_) => ip_original_dst(stream).map(SocketAddr::V4),
-        SocketAddr::V6(_) => ipv6_original_dst(stream).map(SocketAddr::V6),
+        // Without the flow label, which would make equal addresses differ.
+        SocketAddr::V6(_) => ipv6_original_dst(stream)
+            .map(|to| SocketAddrV6::new(*to.ip(), to.port(), 0, to.scope_id()).into()),
     };
     // The system only knows the destination if a rule has matched.
     wanted.ok().filter(|wanted| *wanted != here)
@@ -105,14 +107,10 @@ impl ProxyShard {
     }
 
     /// Whether an address that `caller` calls stands for a service.
-    pub(super) fn is_in_mesh(&self, caller: &MeshService, address: IpAddr) -> bool {
-        let is_listed =
-            || {
-                self.context.config().egress.as_ref().is_some_and(|policy| {
-                    policy.plan.mesh_addresses.binary_search(&address).is_ok()
-                })
-            };
-        is_virtual(address) || (caller.pod().is_some() && is_listed())
+    pub(super) fn is_in_mesh(&self, caller: &MeshService, to: SocketAddr) -> bool {
+        let config = self.context.config();
+        let of_pods = caller.pod().and(config.egress.as_ref());
+        is_virtual(to.ip()) || of_pods.is_some_and(|policy| policy.plan.leads_to_pods(to))
     }
 
     /// `None`: `to` is outside the mesh.
@@ -128,7 +126,7 @@ impl ProxyShard {
                 return Some(self.find_instance(service, captured, called, to).await);
             }
             Some(CalledAddress::Service(address)) => address.into(),
-            None if self.is_in_mesh(service, to.ip()) => to.ip(),
+            None if self.is_in_mesh(service, to) => to.ip(),
             None => return None,
         };
         Some(
@@ -266,7 +264,9 @@ impl ProxyShard {
                 .gate
                 .try_acquire()
                 .ok_or(RefusalCause::new("proxy.limit"))?;
-            let application = dial(Some(service), application, inbound.connect_timeout).await?;
+            let source = service.pod().and(address).map(|address| address.ip());
+            let application =
+                dial_from(source, Some(service), application, inbound.connect_timeout).await?;
             Ok((permit, application))
         };
         let (_permit, application) = match admitted.await {

@@ -71,7 +71,34 @@ impl ContainerCall {
         tried: &[EndpointKey],
     ) -> InstanceChoice<'a> {
         self.called_instance(config, branch, tried)
+            .or_else(|| self.called_pod(branch, tried))
             .unwrap_or(InstanceChoice::Balanced)
+    }
+
+    /// One endpoint without a port stands for the ports that a pod does not declare.
+    fn called_pod<'a>(
+        &self,
+        branch: &'a UpstreamBranch,
+        tried: &[EndpointKey],
+    ) -> Option<InstanceChoice<'a>> {
+        let target = branch.targets.first()?;
+        let pod = target
+            .balancer
+            .endpoints()
+            .first()
+            .filter(|pod| pod.address.port() == 0)?;
+        Some(if tried.is_empty() {
+            InstanceChoice::Called(
+                target,
+                Endpoint {
+                    address: self.to,
+                    state: Arc::default(),
+                    ..pod.clone()
+                },
+            )
+        } else {
+            InstanceChoice::Failed
+        })
     }
 
     fn called_instance<'a>(
@@ -109,6 +136,7 @@ impl ContainerCall {
                 local_proxy_id: self.instance.clone(),
                 state: Arc::default(),
                 behind: None,
+                is_plaintext: false,
             },
             None => return None,
         };

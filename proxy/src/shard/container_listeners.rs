@@ -199,7 +199,11 @@ fn wanted_ports(service: &MeshService) -> ContainerPorts {
             .collect();
     }
     if service.pod().is_some() {
-        ports.push((ContainerPlan::CALLERS, ListenerRole::Pod(id.clone())));
+        let callers = [
+            ContainerPlan::CALLERS,
+            SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), ContainerPlan::CALLERS.port()),
+        ];
+        ports.extend(callers.map(|address| (address, ListenerRole::Pod(id.clone()))));
         ports.extend(
             service
                 .outbounds
@@ -229,6 +233,9 @@ fn bound(
     let socket = namespace.socket_now(kind)?;
     // Each shard has a socket of its own.
     socket.set_reuse_port(true)?;
+    if address.is_ipv6() && address.port() == ContainerPlan::CALLERS.port() {
+        socket.set_only_v6(true)?;
+    }
     socket.bind(&address.into())?;
     if kind != SocketKind::Udp4 {
         socket.listen(ports::BACKLOG)?;

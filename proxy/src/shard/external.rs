@@ -104,6 +104,7 @@ impl ProxyShard {
 pub(super) fn tls_key(external: &ExternalService, instance: SocketAddr) -> Option<TunnelKey> {
     let tls = external.tls.as_ref()?;
     Some(TunnelKey {
+        is_plaintext: false,
         client: tls.client.clone(),
         endpoint: instance.into(),
         port: None,

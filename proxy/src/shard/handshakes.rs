@@ -119,6 +119,7 @@ impl CallerHandshakes {
             not_after: peer.not_after,
             address: None,
             is_routed: false,
+            at_pod: None,
         };
         Ok((caller, stream))
     }

@@ -180,7 +180,7 @@ impl CallHolder {
                 self.check_upstream(&service, &outbound, &call).await,
             ),
             None => {
-                let is_in_mesh = || meaning().is_some() || self.shard.is_in_mesh(service, to.ip());
+                let is_in_mesh = || meaning().is_some() || self.shard.is_in_mesh(service, to);
                 let connected = tokio::select! {
                     biased;
                     // The address is that of a container that has just started.

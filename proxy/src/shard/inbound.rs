@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::handshakes::{AuthenticatedConnection, CLOSED_WITHOUT_HELLO};
 use super::http::authorize_connection;
 use super::open_connections::OutgoingHandle;
+use super::pod_ports::PodCall;
 use super::recorder::ConnectionAddresses;
 use super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause, captured};
 use crate::app_socket::AppSocket;
@@ -111,12 +112,26 @@ impl ProxyShard {
         let Some(inbound) = &service.inbound else {
             return;
         };
-        if inbound.http.is_some() {
-            return self.serve_direct_http(service, caller, stream).await;
+        // Only weft's proxies call a pod's address, and they use tunnels.
+        if matches!(caller.at_pod, Some(PodCall::Address(_))) {
+            return self
+                .recorder
+                .turn_away(service, &RefusalCause::no_port(None), caller.address);
+        }
+        let port = caller.port_of(service, None);
+        if service.is_http_at(port.as_deref()) {
+            return self.serve_direct_http(service, port, caller, stream).await;
         }
         let pair = pair(service, caller);
         let began = self.context.clock.monotonic();
-        let (_permit, application) = match self.admit((service, inbound), None, caller, None).await
+        let (_permit, application) = match self
+            .admit(
+                (service, inbound),
+                port.as_deref(),
+                caller,
+                caller.source_in_pod(),
+            )
+            .await
         {
             Ok(admitted) => admitted,
             Err(cause) => {
@@ -158,6 +173,9 @@ impl ProxyShard {
             let now = shard.context.config().service(&last.borrow().id).cloned();
             let service = now.unwrap_or_else(|| last.borrow().clone());
             last.replace(service.clone());
+            let Some(service) = caller.guard(&shard.context.config(), &service).cloned() else {
+                return tunnel.refuse(stream, ResetReason::NoPort);
+            };
             let (tunnel, caller) = (tunnel.clone(), caller.clone());
             let open = shard.connections.count_connection();
             spawn_boxed(async move {
@@ -168,7 +186,7 @@ impl ProxyShard {
     }
 
     async fn serve_stream(
-        &self,
+        self: &Rc<Self>,
         service: &Arc<MeshService>,
         caller: &Rc<AuthenticatedCaller>,
         tunnel: Tunnel,
@@ -188,15 +206,22 @@ impl ProxyShard {
             ))
             .await;
         }
-        if inbound.is_http_at(port) {
+        let own_port = caller.port_of(service, port);
+        let port = own_port.as_deref();
+        if service.is_http_at(port) {
             let pipe = tunnel.pipe(stream);
+            if matches!(caller.at_pod, Some(PodCall::Address(_))) {
+                return Box::pin(self.serve_direct_http(service, own_port, caller, pipe)).await;
+            }
             return self
                 .answer_requests((service, port), caller, HttpConnection::new(pipe))
                 .await;
         }
         let pair = pair(service, caller);
         let began = self.context.clock.monotonic();
-        let (_permit, application) = match self.admit((service, inbound), port, caller, None).await
+        let (_permit, application) = match self
+            .admit((service, inbound), port, caller, caller.source_in_pod())
+            .await
         {
             Ok(admitted) => admitted,
             Err(cause) => {
@@ -353,8 +378,8 @@ pub(super) async fn dial(
     dial_from(None, service, address, limit).await
 }
 
-/// Like [`dial`]. `source`: the address of a calling container, which the application sees if both are in one subnet.
-async fn dial_from(
+/// Like [`dial`]. `source`: the caller's address, which the application of a container or pod sees if possible.
+pub(super) async fn dial_from(
     source: Option<IpAddr>,
     service: Option<&MeshService>,
     address: &TcpOrUnixAddress,
@@ -363,7 +388,7 @@ async fn dial_from(
     let dialing = async {
         if let (Some(source), Some(container), TcpOrUnixAddress::Tcp(to)) =
             (source, service.and_then(MeshService::container), address)
-            && container.plan.has_subnet_with(source, to.ip())
+            && container.plan.can_show_caller(source, to.ip())
         {
             return Ok(Box::pin(container.namespace.connect_as(source, *to))
                 .await?

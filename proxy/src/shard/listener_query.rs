@@ -58,6 +58,7 @@ impl ProxyShard {
         let name = format!("{PROBE_PORT}{LISTENER_QUERY}{}", port.unwrap_or_default());
         // Other proxies would take the connection for a call.
         if target.is_outside_mesh
+            || endpoint.is_plaintext
             || self.pools.lacks_tunnels(target, endpoint)
             || name.len() > PORT_BYTES_MAX
         {

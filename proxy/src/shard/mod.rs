@@ -25,6 +25,7 @@ mod outbound;
 mod passthrough;
 mod picker;
 mod pod_callers;
+mod pod_ports;
 mod pools;
 mod ports;
 pub(crate) mod probe;
@@ -196,6 +197,8 @@ struct AuthenticatedCaller {
     address: Option<SocketAddr>,
     /// Whether a mesh gateway has authenticated it, and has checked that it called an exported service.
     is_routed: bool,
+    /// `None`: it does not call a pod.
+    at_pod: Option<pod_ports::PodCall>,
 }
 
 impl AuthenticatedCaller {
@@ -209,6 +212,7 @@ impl AuthenticatedCaller {
             forwarded: None,
             address: None,
             is_routed: false,
+            at_pod: None,
         }
     }
 

@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::cell::RefCell;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,16 +146,19 @@ struct IncomingConnection {
     what: IncomingHandle,
     /// How long the called service has been missing from the configuration.
     absence: DrainPeriod,
+    /// The network namespace of a called pod.
+    pod: Option<PathBuf>,
 }
 
-/// Zero: none. The default does not apply to a container's callers on this host: subscriptions and pools may be silent for days.
+/// Zero: none. The default does not apply to a pod's callers, or a container's on this host: subscriptions and pools may be
+/// silent for days.
 pub(super) fn idle_timeout(service: &MeshService, caller: &AuthenticatedCaller) -> Duration {
     let idle_max = service
         .inbound
         .as_ref()
         .map_or(Duration::ZERO, |inbound| inbound.idle_timeout);
     let is_local_container_call = service.container().is_some() && caller.chain.is_empty();
-    if is_local_container_call && idle_max == IDLE_TIMEOUT {
+    if (is_local_container_call || service.pod().is_some()) && idle_max == IDLE_TIMEOUT {
         Duration::ZERO
     } else {
         idle_max
@@ -296,6 +300,10 @@ impl OpenConnections {
         let entry = IncomingConnection {
             service: service.id.clone(),
             caller: caller.clone(),
+            pod: service
+                .pod()
+                .and(service.container())
+                .map(|pod| pod.plan.namespace.clone()),
             what,
             absence: DrainPeriod::default(),
         };
@@ -326,9 +334,15 @@ impl OpenConnections {
         let config = self.context.config();
         let service = config.service(&entry.service);
         let service = service.filter(|service| service.inbound.is_some());
-        entry
-            .absence
-            .note(service.is_some(), self.context.tick.get());
+        // As under kube-proxy, a connection stays when the Service no longer selects its pod.
+        let has_pod = || {
+            entry
+                .pod
+                .as_ref()
+                .is_some_and(|pod| config.names_of_pod(pod).next().is_some())
+        };
+        let stays = service.is_some() || (has_pod() && !self.is_cut_off(&entry.caller));
+        entry.absence.note(stays, self.context.tick.get());
         let Some(service) = service else {
             // Connections to a removed service may continue for the drain period.
             if let IncomingHandle::Tunnel(tunnel) = &entry.what {
@@ -336,7 +350,14 @@ impl OpenConnections {
             }
             return;
         };
-        match (self.denial_reason(service, &entry.caller), &entry.what) {
+        let guard = entry.caller.guard(&config, service).unwrap_or(service);
+        // Further requests would be judged by the intentions of a name that no longer decides.
+        let is_replaced =
+            guard.id != service.id && matches!(entry.what, IncomingHandle::Requests(_));
+        let reason = self
+            .denial_reason(guard, &entry.caller)
+            .or(is_replaced.then_some(ResetReason::Drained));
+        match (reason, &entry.what) {
             (None, _) => {}
             (Some(ResetReason::Identity), IncomingHandle::Tunnel(tunnel)) => {
                 tunnel.end(ResetReason::Identity)
@@ -437,8 +458,13 @@ impl OpenConnections {
         outbound: Option<&OutboundListener>,
         what: OutgoingHandle,
     ) {
-        // Upstreams for virtual addresses have no listener, and are removed whenever the agent forgets the address.
-        let has_listener = |outbound: &&OutboundListener| !matches!(&outbound.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
+        // Upstreams for the addresses that an application has called have no listener, and are removed whenever the agent forgets the address.
+        let has_listener = |outbound: &&OutboundListener| match outbound.bind {
+            TcpOrUnixAddress::Tcp(at) => {
+                at.port() != 0 && (service.pod().is_none() || at.ip().is_loopback())
+            }
+            TcpOrUnixAddress::Unix(..) => true,
+        };
         let is_gateway = !service.gateway_ports.is_empty();
         let needs = outbound.filter(|outbound| is_gateway || has_listener(outbound));
         let needs = needs.map_or(ConfiguredPart::Service, |outbound| {

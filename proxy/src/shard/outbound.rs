@@ -193,6 +193,17 @@ impl ProxyShard {
                     None,
                 )
             }
+            UpstreamConnection::Plaintext(stream) => {
+                let relay_handle = RelayHandle::new(self.context.tick.clone());
+                let relay = OutgoingHandle::Relay(
+                    Rc::downgrade(&relay_handle),
+                    outbound.stated_idle_timeout(),
+                );
+                self.connections.watch_call(service, Some(outbound), relay);
+                let relaying =
+                    ConnectionRelay::new(local, AppSocket::from(stream), relay_handle, counter);
+                (relaying.await, None)
+            }
             UpstreamConnection::SameNode(target) => {
                 self.call_local_service(
                     service,
@@ -232,7 +243,10 @@ impl ProxyShard {
             match reaching.await {
                 Ok(connection) => {
                     let now_after = self.context.clock.monotonic();
-                    if matches!(connection, UpstreamConnection::Direct(_)) {
+                    if matches!(
+                        connection,
+                        UpstreamConnection::Direct(_) | UpstreamConnection::Plaintext(_)
+                    ) {
                         let took = now_after.saturating_sub(now);
                         endpoint.state.record_connection(took, now_after);
                     }

@@ -12,9 +12,12 @@ use tokio::net::TcpStream;
 use weft_catalog::mesh::server_name::MeshServerName;
 
 use super::egress::read_host;
+use super::pod_ports::PodCall;
 use super::{ProxyShard, RefusalCause, captured};
 use crate::app_socket::AppSocket;
 use crate::config::{MeshService, PlaintextPolicy, TcpOrUnixAddress};
+use crate::http::client_cert;
+use crate::plan::PodPlan;
 use crate::plan::passthrough::split_instance;
 use crate::tls::handshake;
 
@@ -50,6 +53,12 @@ impl ProxyShard {
             Err(cause) => return self.recorder.turn_away(&own, &cause, address),
         };
         let is_tls = received.first() == Some(&HANDSHAKE_RECORD);
+        let means_address = name
+            .as_deref()
+            .is_some_and(|name| split_instance(name).0 == Some(PodPlan::ADDRESS_LABEL));
+        let Ok(reached) = wanted.map_or_else(|| stream.local_addr(), Ok) else {
+            return;
+        };
         let named = name.filter(|_| is_tls).and_then(|name| {
             self.service_in_pod(&own, |service| is_server_name_of(&name, &service.name))
         });
@@ -96,6 +105,21 @@ impl ProxyShard {
             .handshakes
             .in_time(inbound.handshake_timeout, proving)
             .await;
+        let proven = proven.map(|(mut caller, stream)| {
+            // A peer may call only the name that is exported to it.
+            if let Some(to) = wanted.filter(|_| means_address && caller.peer.is_none()) {
+                caller.at_pod = Some(PodCall::Address(to));
+                // The name that guards the port may use HTTP although this one does not.
+                caller.forwarded = Some(client_cert::element(
+                    &service.identity.spiffe,
+                    &caller.chain,
+                    &caller.id,
+                ));
+            } else {
+                caller.at_pod = Some(PodCall::Name(reached.ip()));
+            }
+            (caller, stream)
+        });
         self.serve_proven(&service, proven, address).await;
     }
 
@@ -105,16 +129,10 @@ impl ProxyShard {
         is_meant: impl Fn(&MeshService) -> bool,
     ) -> Option<Arc<MeshService>> {
         let namespace = &own.container()?.plan.namespace;
-        let is_here = |service: &MeshService| {
-            service
-                .container()
-                .is_some_and(|pod| pod.plan.namespace == *namespace)
-        };
         self.context
             .config()
-            .services
-            .iter()
-            .find(|service| is_here(service) && is_meant(service))
+            .names_of_pod(namespace)
+            .find(|service| is_meant(service))
             .cloned()
     }
 }

@@ -187,10 +187,11 @@ impl ProxyShard {
             ));
         }
         if let Some(port) = port.and_then(|port| port.strip_prefix(LISTENER_QUERY)) {
-            return check_listener(service, Some(port).filter(|port| !port.is_empty())).await;
+            let port = caller.port_of(service, Some(port).filter(|port| !port.is_empty()));
+            return check_listener(service, port.as_deref()).await;
         }
         let application = service
-            .application_at(port)
+            .application_at(caller.port_of(service, port).as_deref())
             .ok_or_else(|| RefusalCause::no_port(port))?;
         let _permit = inbound
             .gate

@@ -5,6 +5,7 @@ mod containers;
 mod mesh_gateway;
 mod node;
 mod peers;
+mod pods;
 mod terminating;
 
 use std::net::SocketAddr;
@@ -604,6 +605,7 @@ fn an_upstream_at_a_path_follows_its_mode() {
                 local_proxy_id: None,
                 state: Arc::default(),
                 behind: None,
+                is_plaintext: false,
             };
             let target = UpstreamTarget {
                 service: "db".into(),

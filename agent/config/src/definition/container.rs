@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use weft_pod_records::PodService;
 
 /// Key in the metadata of an instance; the value is [`ContainerProject::name`].
 pub const PROJECT_META: &str = "weft-project";
@@ -80,9 +81,12 @@ pub struct ContainerProject {
 }
 
 /// A proxy of a pod, which has one for each of its names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodOrigin {
     pub address: IpAddr,
+    /// That of the other IP version.
+    pub second_address: Option<IpAddr>,
+    pub name: PodService,
     /// Whether the pod makes its calls under this name.
     pub is_caller: bool,
     /// Whether it also accepts callers without a certificate.

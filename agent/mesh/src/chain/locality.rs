@@ -138,6 +138,7 @@ mod tests {
                         weight: 1,
                         local_proxy_id: None,
                         instance: None,
+                        is_plaintext: false,
                     },
                     locality: locality(place),
                 });

@@ -9,6 +9,7 @@ mod filters;
 mod gateway;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_catalog::config_entry::resolver::{HashPolicy, LoadBalancer, ServiceResolver};
@@ -17,6 +18,7 @@ use weft_catalog::config_entry::routing::{
 };
 use weft_catalog::config_entry::service::PrioritizeByLocality;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_pod_records::PortProtocol;
 use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::filter::retry::{RetryCondition, RouteRetryPolicy};
@@ -53,6 +55,10 @@ pub(crate) struct DiscoveryTarget {
     pub(crate) place: ClusterPlace,
     /// Service id or node of the only instance to call; empty: any.
     pub(crate) instance: String,
+    /// The named port to call; empty: the default port.
+    pub(crate) port: String,
+    /// The Kubernetes address that a pod has called, if that selects the endpoints.
+    pub(crate) called: Option<SocketAddr>,
 }
 
 /// The discovery chain of a service.
@@ -68,6 +74,8 @@ pub(crate) struct DiscoveryChain {
     pub(crate) origins: BTreeMap<usize, Vec<String>>,
     /// The upstream names the default port, so the port's name need not be sent to the proxy that is called.
     pub(crate) is_of_default_port: bool,
+    /// That of the named port that is called.
+    pub(crate) protocol: PortProtocol,
     /// Why the service can never be called; `None`: it can.
     pub(crate) unreachable: Option<ProxyProblem>,
 }
@@ -147,7 +155,13 @@ pub(crate) fn resolve_at(
 
 /// A chain to all instances of `service`, without its router, splitter and resolver.
 pub(crate) fn direct_chain(service: &str) -> DiscoveryChain {
+    port_chain(service, "")
+}
+
+/// Like [`direct_chain`], to a named port.
+pub(crate) fn port_chain(service: &str, port: &str) -> DiscoveryChain {
     let target = DiscoveryTarget {
+        port: port.to_owned(),
         service: service.to_owned(),
         ..DiscoveryTarget::default()
     };
@@ -170,7 +184,7 @@ pub(crate) fn named_port_chain(
     if ports.get(port) == Some(&true) {
         return None;
     }
-    let mut chain = direct_chain(service);
+    let mut chain = port_chain(service, port);
     if !ports.is_empty() && !ports.contains_key(port) && port != CALLED_PORT {
         let names: Vec<&str> = ports.keys().map(String::as_str).collect();
         let what = format!(
@@ -604,7 +618,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             filter: subset.filter,
             only_passing: subset.only_passing,
             place: ClusterPlace::new(&at.peer, &at.datacenter, self.datacenter),
-            instance: String::new(),
+            ..DiscoveryTarget::default()
         };
         let texts =
             chain_target.service.len() + chain_target.subset.len() + chain_target.filter.len();

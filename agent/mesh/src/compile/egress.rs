@@ -28,6 +28,7 @@ impl CatalogInputReader {
             let plan = EgressPlan {
                 denies_others,
                 mesh_addresses: Vec::new(),
+                mesh_ports: Default::default(),
                 destinations: answer.rows.iter().map(destination).collect(),
             };
             (answer.index.get(), Arc::new(plan))

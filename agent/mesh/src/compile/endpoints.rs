@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use weft_catalog::{InstanceHealth, filter};
 use weft_config::definition::CONTAINER_META;
+use weft_pod_records::PortProtocol;
 use weft_proxy::plan::EndpointPlan;
 
 use crate::chain::locality::{LocatedEndpoint, of_instance};
@@ -46,7 +47,7 @@ pub(crate) fn endpoints(
     };
     let mut found: Vec<_> = rows
         .into_iter()
-        .filter_map(|row| endpoint(row, node, is_ours))
+        .filter_map(|row| endpoint(row, &target.port, node, is_ours))
         .collect();
     found.sort_by_key(|endpoint| endpoint.plan.address);
     found.dedup_by_key(|endpoint| endpoint.plan.address);
@@ -100,6 +101,7 @@ pub(crate) fn no_gateway_problem(service: &str) -> (&'static str, String) {
 
 fn endpoint(
     row: &InstanceHealth<'_>,
+    named_port: &str,
     node: &str,
     is_ours: &dyn Fn(&str) -> bool,
 ) -> Option<LocatedEndpoint> {
@@ -109,7 +111,16 @@ fn endpoint(
         "" => row.node.address.as_str(),
         own => own,
     };
-    let port = u16::try_from(service.port).ok().filter(|port| *port != 0)?;
+    // A pod's proxy is reached at the called port, which network policies name.
+    let tags = [PortProtocol::OfService, PortProtocol::Tcp]
+        .into_iter()
+        .filter(|_| !named_port.is_empty());
+    let tagged = tags
+        .map(|protocol| protocol.address_tag(named_port))
+        .find_map(|tag| service.tagged_addresses.get(&tag));
+    let port = u16::try_from(tagged.map_or(service.port, |tagged| tagged.port))
+        .ok()
+        .filter(|port| *port != 0)?;
     // Skip host names: endpoints need an IP address, and there is no resolver here.
     let ip = address.parse().ok()?;
     let weights = service.weights.as_ref();
@@ -123,6 +134,7 @@ fn endpoint(
         weight,
         local_proxy_id: is_here.then(|| Arc::from(service.id.as_str())),
         instance: None,
+        is_plaintext: false,
     };
     Some(LocatedEndpoint {
         plan,

@@ -37,6 +37,7 @@ use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
 use crate::chain::locality::{KnownEndpoints, by_distance, in_one_group};
 use crate::chain::remote_cluster::{TargetIdentity, routed, upstream_label};
 use crate::chain::resolver::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget, NamedPorts};
+use crate::inputs::pod_addresses::ROUTED_SETTING;
 use crate::observe::{access_log, traces};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
@@ -74,6 +75,8 @@ pub(crate) struct ChainKey {
     /// Service id or node of the only instance to call; empty: any.
     pub(crate) instance: String,
     pub(crate) place: ClusterPlace,
+    /// The Kubernetes address that the upstream stands for.
+    pub(crate) called: Option<SocketAddr>,
 }
 
 /// Inputs for the plan of one proxy.
@@ -364,6 +367,15 @@ pub(crate) fn chain_key(upstream: &RegisteredUpstream, datacenter: &str) -> Chai
             Some(other) => other.to_string(),
         },
         place: ClusterPlace::of_upstream(upstream, datacenter),
+        called: match &upstream.local_bind {
+            LocalSocket::Tcp { address, port } if upstream.config.contains_key(ROUTED_SETTING) => {
+                address
+                    .parse()
+                    .ok()
+                    .map(|address| SocketAddr::new(address, *port))
+            }
+            _ => None,
+        },
     }
 }
 
@@ -459,7 +471,13 @@ fn upstream(
     if is_virtual && let Some(at) = problems[before..].iter().position(is_unknown) {
         return Err(problems.remove(before + at));
     }
-    let http = http(settings, place).map(|http| HttpSettings {
+    let http = http(settings, place).and_then(|http| {
+        Some(HttpSettings {
+            uses_http2: chain.protocol.uses_http2(http.uses_http2)?,
+            ..http
+        })
+    });
+    let http = http.map(|http| HttpSettings {
         // A setting of the calling proxy, not of the upstream.
         head_bytes_max: head_bytes_max(OpaqueSettings(&known.registration.config)),
         streams_max: streams_max(OpaqueSettings(&known.registration.config)),

@@ -179,6 +179,25 @@ impl CatalogReader {
         known.then_some(found)
     }
 
+    /// Like [`Self::read`], for data that no proxy waits for.
+    pub(crate) fn read_if_known<T>(
+        &self,
+        topic: &ViewTopic,
+        read: impl FnOnce(StateReader<'_>) -> T,
+    ) -> Option<T> {
+        let pending = self.pending_reads.load(Relaxed);
+        let found = self.optionally(|catalog| catalog.read(topic, read));
+        self.pending_reads.store(pending, Relaxed);
+        found
+    }
+
+    /// Whether the data of a topic is known. Its view is opened and kept, but its changes cause no reconciliation.
+    pub(crate) fn has_view(&self, topic: &ViewTopic) -> bool {
+        self.views
+            .as_ref()
+            .is_none_or(|views| views.look(topic).is_some())
+    }
+
     /// Why the servers refuse the view of a topic, if they do.
     pub(crate) fn refusal(&self, topic: &ViewTopic) -> Option<String> {
         Some(self.views.as_ref()?.refusal(topic)?.to_string())

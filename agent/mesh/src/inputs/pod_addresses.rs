@@ -1,44 +1,352 @@
-//! The addresses of Kubernetes Services and pods, as upstreams of the pods that call them.
+//! What the addresses of a Kubernetes cluster stand for when a pod calls them, and which pods kube-proxy would choose (ADR 66).
+//!
+//! Never: reads the catalog.
+//! Source: Kubernetes docs, "Virtual IPs and Service Proxies".
 
-use std::net::IpAddr;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use weft_pod_records::{AddressPort, ClusterAddresses};
+use weft_local::NodePods;
+use weft_pod_records::routing::{
+    ClusterRouting, PodReadiness, RoutedPod, RoutedPort, RoutedService, TrafficDistribution,
+};
+use weft_pod_records::{AddressPort, CLUSTER_META, ClusterAddresses, NAMESPACE_META};
+use weft_proto::v1;
 use weft_proxy::egress::EgressPlan;
+use weft_proxy::numbered_port::CALLED_PORT;
+use weft_proxy::plan::{EndpointPlan, MeshPorts};
+
+/// Setting of an upstream whose local address has an [`AddressRoute`].
+pub(crate) const ROUTED_SETTING: &str = "weft_kubernetes_address";
 
 /// Where the application of a proxy runs.
 #[derive(Clone, Copy)]
-pub(crate) enum CallerPlace<'a> {
+pub(crate) enum CallerPlace {
     Host,
     Container,
-    Pod(&'a ClusterAddresses),
+    Pod,
 }
 
-/// An upstream for each port of an address.
-pub(crate) fn upstreams(address: IpAddr, ports: &[AddressPort]) -> impl Iterator<Item = Value> {
-    ports.iter().map(move |port| {
-        let mut upstream = json!({"DestinationName": port.service, "LocalBindAddress": address, "LocalBindPort": port.port});
-        if !port.named_port.is_empty() {
-            upstream["DestinationPort"] = port.named_port.as_str().into();
-        }
-        if port.is_instance {
-            upstream["Config"] = json!({"instance": address});
-        }
-        upstream
-    })
+/// The controller's records, indexed by what pods call.
+#[derive(Default)]
+pub(crate) struct PodRoutes {
+    addresses: Arc<ClusterAddresses>,
+    routing: Arc<ClusterRouting>,
+    /// Port 0 stands for the other ports of an address.
+    routes: BTreeMap<SocketAddr, AddressRoute>,
+    node_ports: BTreeMap<u16, AddressRoute>,
+    mesh_ports: MeshPorts,
 }
 
-/// Tells the proxies which addresses they must not call in clear text.
-pub(crate) fn with_mesh_addresses(
-    plan: Arc<EgressPlan>,
-    addresses: &ClusterAddresses,
-) -> Arc<EgressPlan> {
-    match plan.mesh_addresses.iter().eq(addresses.keys()) {
-        true => plan,
-        false => Arc::new(EgressPlan {
-            mesh_addresses: addresses.keys().copied().collect(),
+pub(crate) enum AddressRoute {
+    /// `name`: the key of the name with which the pod proves its identity.
+    Pod {
+        name: String,
+        to: SocketAddr,
+    },
+    Service(ServiceRoute),
+}
+
+pub(crate) struct ServiceRoute {
+    pub(crate) service: Arc<IndexedService>,
+    pub(crate) port: RoutedPort,
+    /// Whether only the pods of the caller's node are called.
+    pub(crate) is_node_local: bool,
+}
+
+pub(crate) struct IndexedService {
+    /// `NAMESPACE/NAME`.
+    pub(crate) path: String,
+    pub(crate) has_affinity: bool,
+    distribution: TrafficDistribution,
+    /// Indexes in [`ClusterRouting::pods`].
+    pods: Vec<usize>,
+}
+
+/// What the choice of a Service's pods depends on.
+pub(crate) struct ServiceCaller<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) uses_ipv4: bool,
+    /// Whether it may call pods outside the mesh.
+    pub(crate) may_leave_mesh: bool,
+}
+
+impl PodRoutes {
+    pub(crate) fn follow(&mut self, pods: &NodePods) {
+        if Arc::ptr_eq(&self.addresses, &pods.addresses)
+            && Arc::ptr_eq(&self.routing, &pods.routing)
+        {
+            return;
+        }
+        *self = Self {
+            addresses: pods.addresses.clone(),
+            routing: pods.routing.clone(),
+            ..Self::default()
+        };
+        let mut selected: BTreeMap<&String, Vec<usize>> = BTreeMap::new();
+        for (index, pod) in pods.routing.pods.iter().enumerate() {
+            self.add_pod(pod);
+            for path in pod.services.keys() {
+                selected.entry(path).or_default().push(index);
+            }
+        }
+        for (path, service) in &pods.routing.services {
+            self.add_service(path, service, selected.remove(path).unwrap_or_default());
+        }
+        if !self.node_ports.is_empty() {
+            let nodes = pods.routing.nodes.values();
+            self.mesh_ports.node_addresses =
+                nodes.flat_map(|node| &node.addresses).copied().collect();
+            self.mesh_ports.node_ports = self.node_ports.keys().copied().collect();
+        }
+    }
+
+    fn add_pod(&mut self, pod: &RoutedPod) {
+        let Some(of_others) = &pod.name else {
+            return;
+        };
+        let of_node = self
+            .routing
+            .nodes
+            .get(&pod.node)
+            .map_or(&[][..], |node| &node.addresses);
+        for address in &pod.addresses {
+            let at = |port: u16| SocketAddr::new(*address, port);
+            let listed = self.addresses.get(address).map_or(&[][..], Vec::as_slice);
+            let route = |port: u16| AddressRoute::Pod {
+                name: listed
+                    .iter()
+                    .find(|one| one.port == port)
+                    .map_or(of_others, |one| &one.service)
+                    .clone(),
+                to: at(port),
+            };
+            let ports = listed.iter().map(|one| one.port).chain([0]);
+            self.routes
+                .extend(ports.map(|port| (at(port), route(port))));
+            self.mesh_ports
+                .excluded
+                .extend(pod.open_ports.iter().copied().map(at));
+            for mapped in pod
+                .host_ports
+                .iter()
+                .filter(|mapped| !pod.open_ports.contains(&mapped.container_port))
+            {
+                let hosts = mapped
+                    .address
+                    .as_ref()
+                    .map_or(of_node, std::slice::from_ref);
+                for host in hosts
+                    .iter()
+                    .filter(|host| host.is_ipv4() == address.is_ipv4())
+                {
+                    let called = SocketAddr::new(*host, mapped.port);
+                    self.routes.insert(called, route(mapped.container_port));
+                    self.mesh_ports.included.insert(called);
+                }
+            }
+        }
+    }
+
+    fn add_service(&mut self, path: &str, service: &RoutedService, pods: Vec<usize>) {
+        let indexed = Arc::new(IndexedService {
+            path: path.to_owned(),
+            has_affinity: service.has_affinity,
+            distribution: service.distribution,
+            pods,
+        });
+        for port in &service.ports {
+            let route = |is_node_local| {
+                AddressRoute::Service(ServiceRoute {
+                    service: indexed.clone(),
+                    port: port.clone(),
+                    is_node_local,
+                })
+            };
+            for address in &service.cluster_addresses {
+                self.routes.insert(
+                    SocketAddr::new(*address, port.port),
+                    route(service.is_node_local),
+                );
+            }
+            // Neither traffic policy applies to a pod that calls these. They must not take over the address of another Service or a pod.
+            for address in service
+                .external_addresses
+                .iter()
+                .filter(|address| !self.addresses.contains_key(address))
+            {
+                let called = SocketAddr::new(*address, port.port);
+                self.routes.insert(called, route(false));
+                self.mesh_ports.included.insert(called);
+            }
+            self.node_ports
+                .extend(port.node_port.map(|number| (number, route(false))));
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.routes.is_empty()
+    }
+
+    pub(crate) fn route(&self, called: SocketAddr) -> Option<&AddressRoute> {
+        let at_node = || {
+            self.node_ports
+                .get(&called.port())
+                .filter(|_| self.mesh_ports.node_addresses.contains(&called.ip()))
+        };
+        self.routes.get(&called).or_else(at_node)
+    }
+
+    /// An upstream for each port of an address. `None`: it does not lead into the mesh.
+    pub(crate) fn upstreams(&self, address: IpAddr) -> Option<Vec<Value>> {
+        let at = |port| SocketAddr::new(address, port);
+        let own = self
+            .routes
+            .range(at(0)..=at(u16::MAX))
+            .map(|(called, _)| called.port());
+        let ports: BTreeSet<u16> = own.chain(self.node_ports.keys().copied()).collect();
+        let routed: Vec<_> = ports
+            .into_iter()
+            .filter_map(|port| Some(self.route(at(port))?.upstream(at(port))))
+            .collect();
+        if routed.is_empty() {
+            return Some(
+                self.addresses
+                    .get(&address)?
+                    .iter()
+                    .map(|port| upstream_by_catalog(address, port))
+                    .collect(),
+            );
+        }
+        Some(routed)
+    }
+
+    /// The pods in this state to which a Service leads the caller.
+    pub(crate) fn endpoints(
+        &self,
+        route: &ServiceRoute,
+        caller: &ServiceCaller<'_>,
+        wanted: PodReadiness,
+    ) -> Vec<EndpointPlan> {
+        let pods = route
+            .service
+            .pods
+            .iter()
+            .filter_map(|index| self.routing.pods.get(*index));
+        let reachable = pods.filter(|pod| {
+            (pod.name.is_some() || caller.may_leave_mesh)
+                && (!route.is_node_local || pod.node == caller.node)
+        });
+        let found: Vec<_> = reachable
+            .filter_map(|pod| {
+                let selected = pod.services.get(&route.service.path)?;
+                let port = *selected.ports.get(&route.port.port)?;
+                let address = *pod
+                    .addresses
+                    .iter()
+                    .find(|address| address.is_ipv4() == caller.uses_ipv4)?;
+                let readiness = if selected.is_always_ready {
+                    PodReadiness::Ready
+                } else {
+                    pod.readiness
+                };
+                let is_plaintext = pod.name.is_none() || pod.open_ports.contains(&port);
+                let distance = self.distance(route.service.distribution, caller.node, &pod.node);
+                (readiness == wanted).then(|| {
+                    (
+                        distance,
+                        endpoint(SocketAddr::new(address, port), is_plaintext),
+                    )
+                })
+            })
+            .collect();
+        let nearest = found.iter().map(|(distance, _)| *distance).min();
+        found
+            .into_iter()
+            .filter(|(distance, _)| Some(*distance) == nearest)
+            .map(|(_, endpoint)| endpoint)
+            .collect()
+    }
+
+    /// Whether an instance in the catalog is a pod in the Kubernetes namespace of a Service.
+    pub(crate) fn is_of_namespace(&self, instance: &v1::Service, route: &ServiceRoute) -> bool {
+        let namespace = route.service.path.split('/').next();
+        instance.meta.get(CLUSTER_META) == Some(&self.routing.cluster)
+            && instance.meta.get(NAMESPACE_META).map(String::as_str) == namespace
+    }
+
+    /// How far apart two nodes are, as far as the Service cares.
+    fn distance(&self, distribution: TrafficDistribution, own: &str, other: &str) -> u8 {
+        let zone = |node| {
+            self.routing
+                .nodes
+                .get(node)
+                .map(|node| &node.zone)
+                .filter(|zone| !zone.is_empty())
+        };
+        match distribution {
+            TrafficDistribution::Anywhere => 0,
+            TrafficDistribution::PreferSameNode if own == other => 0,
+            _ if zone(own).is_some() && zone(own) == zone(other) => 1,
+            _ => 2,
+        }
+    }
+
+    /// Adds the addresses and ports that pods must not call past the mesh.
+    pub(crate) fn with_mesh_addresses(&self, plan: Arc<EgressPlan>) -> Arc<EgressPlan> {
+        if plan.mesh_addresses.iter().eq(self.addresses.keys())
+            && plan.mesh_ports == self.mesh_ports
+        {
+            return plan;
+        }
+        Arc::new(EgressPlan {
+            mesh_addresses: self.addresses.keys().copied().collect(),
+            mesh_ports: self.mesh_ports.clone(),
             ..EgressPlan::clone(&plan)
-        }),
+        })
+    }
+}
+
+impl AddressRoute {
+    fn upstream(&self, called: SocketAddr) -> Value {
+        let (name, port, config) = match self {
+            // The called proxy chooses the name that guards the port, and with it the protocol.
+            Self::Pod { name, .. } => (
+                name,
+                CALLED_PORT,
+                json!({ROUTED_SETTING: true, "protocol": "tcp"}),
+            ),
+            Self::Service(route) => (
+                &route.port.service,
+                route.port.named_port.as_str(),
+                json!({ROUTED_SETTING: true}),
+            ),
+        };
+        json!({"DestinationName": name, "DestinationPort": port, "LocalBindAddress": called.ip(), "LocalBindPort": called.port(), "Config": config})
+    }
+}
+
+/// For as long as the controller writes no routing, during an upgrade.
+fn upstream_by_catalog(address: IpAddr, port: &AddressPort) -> Value {
+    let config = if port.is_instance {
+        json!({"instance": address})
+    } else {
+        json!({})
+    };
+    json!({"DestinationName": port.service, "DestinationPort": port.named_port, "LocalBindAddress": address, "LocalBindPort": port.port, "Config": config})
+}
+
+pub(crate) const fn endpoint(address: SocketAddr, is_plaintext: bool) -> EndpointPlan {
+    EndpointPlan {
+        address,
+        weight: 1,
+        local_proxy_id: None,
+        instance: None,
+        is_plaintext,
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! Owns: which catalog data is read for a proxy, and what counts as unconfirmed by a server. Never: compiles a plan.
 
+mod pods;
 mod remote;
 #[cfg(test)]
 mod tests;
@@ -31,7 +32,7 @@ use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
 use super::container_upstreams;
-use super::pod_addresses::{self, CallerPlace};
+use super::pod_addresses::{CallerPlace, PodRoutes};
 use super::virtual_upstreams::ADDRESSES_MAX;
 use super::virtual_upstreams::RequestedVirtualAddresses;
 use crate::central_config::CentralConfig;
@@ -92,6 +93,7 @@ pub(crate) struct CatalogInputs {
 pub(crate) struct CatalogInputReader {
     pub(crate) catalog: CatalogReader,
     pub(crate) config: MeshConfig,
+    pub(crate) pods: PodRoutes,
 }
 
 impl CatalogInputReader {
@@ -102,7 +104,7 @@ impl CatalogInputReader {
         &self,
         service: &v1::Service,
         wanted: Option<&RequestedVirtualAddresses>,
-        place: CallerPlace<'_>,
+        place: CallerPlace,
     ) -> v1::Service {
         let is_container = !matches!(place, CallerPlace::Host);
         let merged = self.with_central(service);
@@ -115,11 +117,9 @@ impl CatalogInputReader {
         let mut more = Vec::new();
         let mut imported = None;
         for (address, name) in wanted.addresses(&service.id) {
-            if let CallerPlace::Pod(addresses) = place
-                && !is_virtual(address)
-            {
-                match addresses.get(&address) {
-                    Some(ports) => more.extend(pod_addresses::upstreams(address, ports)),
+            if matches!(place, CallerPlace::Pod) && !is_virtual(address) {
+                match self.pods.upstreams(address) {
+                    Some(upstreams) => more.extend(upstreams),
                     None => wanted.set_service(&service.id, address, None),
                 }
                 continue;
@@ -322,6 +322,7 @@ impl CatalogInputReader {
         proxies: &BTreeMap<&str, &v1::Service>,
     ) -> CatalogInputs {
         let mut index = 0;
+        self.prepare_first_calls();
         self.catalog.take_unconfirmed();
         let ca = self.catalog.read(&ViewTopic::MeshCa, |reader| {
             let answer = reader.mesh_ca();
@@ -434,6 +435,11 @@ impl CatalogInputReader {
         if key.place != ClusterPlace::Local {
             return self.remote_chain(service, key, index);
         }
+        if let Some(called) = key.called {
+            return self.routed_chain(service, called, || {
+                self.default_port_chain(service, key, index)
+            });
+        }
         if !key.instance.is_empty() {
             // Routes, subsets and failover would lead to other instances.
             let mut chain = resolver::direct_chain(service);
@@ -449,9 +455,16 @@ impl CatalogInputReader {
                 return DiscoveryChain::default();
             };
             if let Some(chain) = resolver::named_port_chain(service, &key.port, &ports) {
-                return chain;
+                return DiscoveryChain {
+                    protocol: self.port_protocol(service, &key.port),
+                    ..chain
+                };
             }
         }
+        self.default_port_chain(service, key, index)
+    }
+
+    fn default_port_chain(&self, service: &str, key: &ChainKey, index: &mut u64) -> DiscoveryChain {
         let datacenter = &self.config.datacenter;
         let mut fetch = |kind: Kind, name: &str| {
             let (at, entry) = self.entry(kind, name)?;
@@ -485,6 +498,9 @@ impl CatalogInputReader {
         if target.place != ClusterPlace::Local {
             return self.remote_endpoints(target);
         }
+        if let Some(called) = target.called {
+            return Some((0, self.routed_endpoints(target, called)?));
+        }
         let is_ours = |id: &str| proxies.contains_key(id);
         let topic = ViewTopic::connect(&target.service.to_ascii_lowercase());
         self.catalog.read(&topic, |reader| {
@@ -510,7 +526,7 @@ impl CatalogInputReader {
         kind: Kind,
         name: &str,
     ) -> Option<(u64, Option<Arc<ParsedConfigEntry>>)> {
-        let topic = ViewTopic::config_entry(kind, name);
+        let topic = self.entry_topic(kind, name);
         self.catalog.read(&topic, |reader| {
             let answer = reader.config_entry(kind, name);
             (answer.index.get(), answer.rows.cloned())

@@ -14,8 +14,8 @@ use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proxy::plan::{ContainerPlan, FormerAddress, PodPlan, ProjectPlan, ServicePlan};
 
-use super::MeshReconciler;
 use super::warming::{self, PendingParts};
+use super::{MeshReconciler, pod_calls};
 use crate::chain::remote_cluster::upstream_label;
 use crate::compile::compiled_mesh::CompiledMesh;
 use crate::compile::proxy::{self, ProxyInputs};
@@ -58,6 +58,11 @@ impl MeshReconciler {
                 .collect(),
         };
         let before = self.plan_in_force(&plan.id);
+        if plan.container.is_some() {
+            let in_force = before.as_ref().map_or(&[][..], |before| &before.upstreams);
+            pod_calls::complete(&mut plan, in_force, &self.inputs.pods);
+            pod_calls::keep_names(&mut plan.upstreams, in_force);
+        }
         let waits = (&mut self.warming, self.clock.monotonic());
         problems.extend(warming::hold_back(
             &mut plan,
@@ -183,7 +188,9 @@ impl MeshReconciler {
                 services: project.services,
                 is_shared: project.is_shared,
             }),
-            pod: network.pod.map(|pod| PodPlan {
+            pod: network.pod.clone().map(|pod| PodPlan {
+                second_address: pod.second_address,
+                name: pod.name,
                 address: pod.address,
                 is_caller: pod.is_caller,
             }),
@@ -191,7 +198,7 @@ impl MeshReconciler {
         if let Some(inbound) = plan
             .inbound
             .as_mut()
-            .filter(|_| network.pod.is_some_and(|pod| pod.is_permissive))
+            .filter(|_| network.pod.as_ref().is_some_and(|pod| pod.is_permissive))
         {
             inbound.plaintext = weft_proxy::config::PlaintextPolicy::Accept;
         }

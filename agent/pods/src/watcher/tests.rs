@@ -42,7 +42,7 @@ struct NodeFacts {
     lacks_helper: bool,
     lacks_proxy: bool,
     lacks_nat: bool,
-    probes: Vec<SocketAddrV4>,
+    probes: Vec<SocketAddr>,
     /// What the helper has changed.
     changes: Vec<String>,
 }
@@ -79,11 +79,11 @@ impl PodRuleWriter for FakeNode {
     async fn namespaces(&self) -> io::Result<NamespaceAddresses> {
         let namespace = self.facts.lock().namespace;
         Ok(Vec::from_iter(
-            namespace.map(|path| (path.into(), vec![ADDRESS])),
+            namespace.map(|path| (path.into(), vec![ADDRESS.into()])),
         ))
     }
 
-    async fn set_probes(&self, targets: Vec<SocketAddrV4>) -> io::Result<()> {
+    async fn set_probes(&self, targets: Vec<SocketAddr>) -> io::Result<()> {
         let mut facts = self.facts.lock();
         if facts.lacks_nat {
             return Err(io::Error::other("no NAT"));

@@ -119,6 +119,7 @@ fn target(service: &str, subset: &str, port: u16) -> TargetPlan {
             weight: 1,
             local_proxy_id: None,
             instance: None,
+            is_plaintext: false,
         }],
         policy: BalancingPolicy::LeastLoad,
         outlier: OutlierDetection::default(),

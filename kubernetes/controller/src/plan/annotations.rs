@@ -55,6 +55,13 @@ pub(super) fn mesh_mode(object: &ObjectMetadata) -> Result<Option<MeshMode>, Obj
     }
 }
 
+/// Whether consul-k8s has given the pod a sidecar, and no label of weft asks for the mesh nevertheless.
+pub(super) fn belongs_to_consul(pod: &ObjectMetadata, namespace: &ObjectMetadata) -> bool {
+    pod.annotation("connect-inject-status").is_some()
+        && !pod.labels.contains_key(MESH_LABEL)
+        && !namespace.labels.contains_key(MESH_LABEL)
+}
+
 /// The annotations of consul-k8s that weft ignores.
 pub(super) fn without_effect(pod: &ObjectMetadata) -> Vec<&str> {
     let names = pod

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::annotations::{MeshMode, mesh_mode};
+use super::annotations::{MeshMode, belongs_to_consul, mesh_mode};
 use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod};
 use crate::options::ControllerOptions;
 
@@ -53,7 +53,7 @@ impl<'a> MeshMembership<'a> {
     /// The pod or its namespace, whichever puts the pod into the mesh.
     fn labelled_object<'b>(&'b self, pod: &'b WatchedPod) -> Option<&'b ObjectMetadata> {
         let namespace = *self.namespaces.get(pod.metadata.namespace.as_str())?;
-        if pod.spec.host_network {
+        if pod.spec.host_network || belongs_to_consul(&pod.metadata, namespace) {
             return None;
         }
         [&pod.metadata, namespace]

@@ -9,8 +9,10 @@ mod instance;
 mod membership;
 mod names;
 mod pods;
+mod ports;
 mod references;
 mod resources;
+mod routing;
 mod services;
 mod status;
 mod synced_services;
@@ -138,6 +140,7 @@ struct ClusterPlanner<'a> {
     settings: ClusterSettings,
     /// By the part of the keys that they are stored in.
     addresses: BTreeMap<String, ClusterAddresses>,
+    routing: routing::PlannedRouting,
     gateways: GatewayApi<'a>,
     /// The name in the mesh of each port that routes can lead to, by namespace, Service and port.
     port_names: BTreeMap<(String, String, u16), String>,
@@ -173,6 +176,7 @@ pub(crate) fn plan(
             ..ClusterSettings::default()
         },
         addresses: BTreeMap::new(),
+        routing: routing::PlannedRouting::default(),
         gateways: GatewayApi::read(objects),
         port_names: BTreeMap::new(),
         plan: ClusterPlan {

@@ -5,16 +5,16 @@ use std::net::IpAddr;
 
 use serde_json::json;
 use weft_pod_records::{
-    AddressPort, CALLERS_PORT, CaptureExceptions, ClusterKeys, MeshPod, POD_META, POD_NODE_SUFFIX,
-    PodPort, PodRecord, PodService,
+    AddressPort, CALLERS_PORT, CaptureExceptions, ClusterKeys, MeshPod, NAMESPACE_META, POD_META,
+    POD_NODE_SUFFIX, PodRecord,
 };
 use weft_proto::service_name::ServiceName;
 
 use super::annotations::{self, MeshMode};
-use super::instance::{PlannedServicePort, PlannedSidecar};
+use super::instance::{PlannedAddress, PlannedServicePort, PlannedSidecar};
 use super::names::FINALIZE_HINT;
+use super::ports::{PodNames, destination};
 use super::references::{DEFAULT_ACCOUNT_PREFIX, WrittenName};
-use super::services::port_name;
 use super::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, PlannedService};
 use crate::objects::{ClusterObjects, ObjectMetadata, WatchedPod, WatchedService};
 
@@ -25,12 +25,13 @@ const RECORD_BYTES_MAX: usize = 32 << 10;
 pub(super) struct PlannedPod<'a> {
     pub(super) pod: &'a WatchedPod,
     pub(super) mesh: MeshPod,
-    /// Its name in the mesh for each port of the Services that select it.
+    /// Its name in the mesh for each port of the Services that select it; port 0 for a Service without ports.
     pub(super) names: BTreeMap<(&'a str, u16), String>,
 }
 
 impl ClusterPlanner<'_> {
     pub(super) fn add_workloads(&mut self, objects: &ClusterObjects) {
+        self.check_node_versions(objects);
         let mut services: BTreeMap<&str, Vec<&WatchedService>> = BTreeMap::new();
         for service in &objects.services {
             services
@@ -76,12 +77,12 @@ impl ClusterPlanner<'_> {
                     service.id = format!("{}-{}", service.id, pod.metadata.uid);
                 }
             }
-            let address = addresses(pod)
-                .find(IpAddr::is_ipv4)
-                .filter(|_| !pod.spec.host_network);
+            let address = main_address(pod).filter(|_| !pod.spec.host_network);
             let record = PodRecord {
                 name: pod.metadata.path(),
                 address,
+                second_address: address
+                    .and_then(|main| addresses(pod).find(|other| *other != main)),
                 is_terminating: pod.metadata.deletion_timestamp.is_some(),
                 is_labelled_from_start: membership.is_labelled_from_start(pod),
                 mesh: gateway.or_else(|| Some(one.as_ref()?.mesh.clone())),
@@ -127,6 +128,7 @@ impl ClusterPlanner<'_> {
                 outside.get(namespace).map_or(&[], Vec::as_slice),
             );
         }
+        self.add_routing_keys(objects);
     }
 
     /// Runs when all names are placed, which decides what the upstreams mean.
@@ -184,6 +186,11 @@ impl ClusterPlanner<'_> {
         }
         if pod.spec.host_network || self.is_excluded(&namespace.name) {
             self.plan.warn(&object, ("NotCaptured", "pods on the host's network, in weft's namespace or in kube-system stay outside the mesh".to_owned()));
+            return None;
+        }
+        if annotations::belongs_to_consul(&pod.metadata, namespace) {
+            let why = "it has a sidecar of consul-k8s, and stays outside weft's mesh";
+            self.plan.warn(&object, ("NotCaptured", why.to_owned()));
             return None;
         }
         self.settings.mesh_namespaces.insert(namespace.name.clone());
@@ -244,15 +251,8 @@ impl ClusterPlanner<'_> {
                 account => account.to_owned(),
             });
         }
-        let new = |name: String| PodService {
-            id: format!("{}-{}", pod.metadata.name, ServiceName::parse(&name).name()),
-            name,
-            ..PodService::default()
-        };
-        let mut called = chosen
-            .iter()
-            .map(|name| self.mesh_name(namespace, name).map(new))
-            .collect::<Result<Vec<_>, _>>()?;
+        let own = chosen.iter().map(|name| self.mesh_name(namespace, name));
+        let mut called = PodNames::new(pod, &own.collect::<Result<Vec<_>, _>>()?);
         let mut names = BTreeMap::new();
         for service in services.iter().filter(|service| service.selects(pod)) {
             // The Service gets the Event if its name is taken.
@@ -266,48 +266,24 @@ impl ClusterPlanner<'_> {
             ) else {
                 continue;
             };
+            if service.spec.ports.is_empty() {
+                called.add_all_ports(&name);
+                names.insert((service.metadata.name.as_str(), 0), name.clone());
+            }
             for port in service.tcp_ports() {
                 let Ok(name) = self.port_service(&name, service, port) else {
                     continue;
                 };
-                let at = called
-                    .iter()
-                    .position(|one| one.name == name)
-                    .unwrap_or_else(|| {
-                        called.push(new(name.clone()));
-                        called.len() - 1
-                    });
-                add_port(
-                    &mut called[at],
-                    pod.port(&port.target_port),
-                    port_name(port),
-                );
+                called.add_service_port(&name, service, port);
                 names.insert((service.metadata.name.as_str(), port.port), name);
             }
         }
-        let main = called
-            .iter()
-            .position(|one| !one.ports.is_empty())
-            .unwrap_or_default();
         for (nth, port) in chosen_ports.iter().enumerate() {
-            let Some(service) = called.get_mut(if chosen.len() > 1 { nth } else { main }) else {
-                break;
-            };
-            add_port(service, Some(*port), format!("pod-{port}"));
-            service.ports.sort_by_key(|known| known.port != *port);
-        }
-        for port in pod.tcp_ports().map(|port| port.container_port) {
-            if !called
-                .iter()
-                .flat_map(|one| &one.ports)
-                .any(|known| known.port == port)
-            {
-                add_port(&mut called[main], Some(port), format!("pod-{port}"));
-            }
+            called.choose_default_port((chosen.len() > 1).then_some(nth), *port);
         }
         let mesh = MeshPod {
             refusal: None,
-            services: called,
+            services: called.finish(self.routing.is_on),
             is_permissive: mode == MeshMode::Permissive,
             upstreams,
             exceptions,
@@ -335,13 +311,18 @@ impl ClusterPlanner<'_> {
             allowed.extend(mesh.services.iter().map(|service| service.name.clone()));
         }
         // A pod that only calls as the name of a Service is no instance of it.
-        let registered: Vec<_> = mesh
+        let mut registered: Vec<_> = mesh
             .services
             .iter()
             .filter(|one| {
                 !of_services.contains(&one.name) || names.values().any(|name| *name == one.name)
             })
             .collect();
+        // Calls to the pod's address are counted under the first name with the port, whichever Service is older.
+        if self.routing.is_on {
+            registered.sort_by_key(|one| &one.name);
+        }
+        self.routing.add_mesh_pod(planned);
         let ports = registered.iter().flat_map(|service| {
             service.ports.iter().map(|port| AddressPort {
                 port: port.port,
@@ -357,7 +338,7 @@ impl ClusterPlanner<'_> {
                 .or_default()
                 .insert(address, ports.clone());
         }
-        let Some(address) = addresses(pod).find(IpAddr::is_ipv4) else {
+        let Some(address) = main_address(pod) else {
             return;
         };
         for called in registered {
@@ -377,7 +358,7 @@ impl ClusterPlanner<'_> {
             let own = [
                 (POD_META, &pod.metadata.name),
                 ("pod-uid", &pod.metadata.uid),
-                ("k8s-namespace", &pod.metadata.namespace),
+                (NAMESPACE_META, &pod.metadata.namespace),
             ];
             meta.extend(
                 own.into_iter()
@@ -412,8 +393,23 @@ impl ClusterPlanner<'_> {
                 application.ports = ports.collect();
                 application.port = 0;
             }
-            if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
-                proxy.port = CALLERS_PORT;
+            // An excluded port bypasses the proxy.
+            let of_proxy = |port: u16| {
+                if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
+                    CALLERS_PORT
+                } else {
+                    port
+                }
+            };
+            proxy.port = of_proxy(port);
+            for further in called.ports.iter().skip(1) {
+                let tagged = PlannedAddress {
+                    address: address.to_string(),
+                    port: of_proxy(further.port),
+                };
+                proxy
+                    .tagged_addresses
+                    .insert(further.protocol.address_tag(&further.name), tagged);
             }
             for (suffix, mut service) in [("", application), ("-sidecar-proxy", proxy)] {
                 let [name, id] = [&called.name, &called.id].map(|text| format!("{text}{suffix}"));
@@ -432,33 +428,9 @@ impl ClusterPlanner<'_> {
     }
 }
 
-/// Where a call to a port of a pod leads.
-pub(super) fn destination(service: &PodService, port: u16) -> AddressPort {
-    let named = service
-        .ports
-        .iter()
-        .skip(1)
-        .find(|known| known.port == port);
-    AddressPort {
-        service: service.name.clone(),
-        named_port: named.map(|port| port.name.clone()).unwrap_or_default(),
-        ..AddressPort::default()
-    }
-}
-
-fn add_port(service: &mut PodService, port: Option<u16>, name: String) {
-    if let Some(port) = port.filter(|port| !service.ports.iter().any(|known| known.port == *port)) {
-        let name = if service.ports.iter().any(|known| known.name == name) {
-            format!("pod-{port}")
-        } else {
-            name
-        };
-        service.ports.push(PodPort {
-            name,
-            port,
-            ..PodPort::default()
-        });
-    }
+/// The IPv4 address, if the pod has one.
+fn main_address(pod: &WatchedPod) -> Option<IpAddr> {
+    addresses(pod).min()
 }
 
 pub(super) fn addresses(pod: &WatchedPod) -> impl Iterator<Item = IpAddr> {

@@ -6,7 +6,8 @@ use weft_catalog::config_entry::service::ServiceDefaults;
 use weft_pod_records::AddressPort;
 use weft_proto::service_name::ServiceName;
 
-use super::pods::{PlannedPod, destination};
+use super::pods::PlannedPod;
+use super::ports::{destination, http_protocol, port_name};
 use super::{ClusterPlanner, ObjectProblem, ObjectReference};
 use crate::objects::{OfferedPort, WatchedPod, WatchedService};
 
@@ -65,6 +66,8 @@ impl ClusterPlanner<'_> {
                 Err(problem) => self.plan.warn(&origin, problem),
             }
         }
+        self.routing
+            .add_service(service, &ports, &selected, &others);
         for address in service
             .spec
             .cluster_ips
@@ -77,7 +80,7 @@ impl ClusterPlanner<'_> {
                 .insert(address, ports.clone());
         }
         for (name, ports) in protocols {
-            // A service of the mesh has one protocol, so its ports must agree.
+            // Machines of earlier versions apply the service's protocol to all its ports, so these must agree.
             let declared = protocol(ports[0]).filter(|_| {
                 ports
                     .iter()
@@ -161,19 +164,6 @@ impl ClusterPlanner<'_> {
     }
 }
 
-pub(super) fn port_name(port: &OfferedPort) -> String {
-    if port.name.is_empty() {
-        format!("port-{}", port.port)
-    } else {
-        port.name.clone()
-    }
-}
-
 fn protocol(port: &OfferedPort) -> Option<&'static str> {
-    match port.app_protocol.to_lowercase().as_str() {
-        "http" | "kubernetes.io/ws" => Some("http"),
-        "http2" | "h2c" | "kubernetes.io/h2c" => Some("http2"),
-        "grpc" => Some("grpc"),
-        _ => None,
-    }
+    http_protocol(&port.app_protocol)
 }

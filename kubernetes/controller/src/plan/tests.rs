@@ -1,4 +1,5 @@
 mod namespaces;
+mod ports;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -161,7 +162,7 @@ fn a_pod_calls_as_its_account_and_is_called_as_each_service() {
         addresses(&plan, "services/shop")["10.96.0.2"],
         json!([{"Port": 80, "Service": "admin"}])
     );
-    let of_pod = json!([{"Port": 8080, "Service": "front", "IsInstance": true}, {"Port": 9090, "Service": "front", "NamedPort": "pod-9090", "IsInstance": true}]);
+    let of_pod = json!([{"Port": 8080, "Service": "admin", "IsInstance": true}, {"Port": 9090, "Service": "web", "IsInstance": true}]);
     assert_eq!(addresses(&plan, "nodes/n1")["10.244.1.1"], of_pod);
     assert_eq!(
         plan.instances[&("n1-virtual".to_owned(), "a-front-sidecar-proxy".to_owned())]

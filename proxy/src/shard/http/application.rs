@@ -1,7 +1,7 @@
 //! Connections for requests to the application of a service, or to an instance outside the mesh.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,10 +25,10 @@ use crate::http::parsed_heads::ForwardedResponse;
 use crate::http::route::hash_request;
 use crate::relay::RelayStream;
 use crate::shard::external::tls_key;
-use crate::shard::inbound::dial;
+use crate::shard::inbound::dial_from;
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::pools::{PoolKey, PooledConnection};
-use crate::shard::{ProxyShard, RefusalCause};
+use crate::shard::{AuthenticatedCaller, ProxyShard, RefusalCause};
 
 /// The instance outside the mesh that a request goes to.
 pub(super) struct CalledInstance {
@@ -65,7 +65,7 @@ impl ProxyShard {
         service: &MeshService,
         inbound: &InboundListener,
         address: &TcpOrUnixAddress,
-        (request, caller): (&ParsedRequest, Option<SocketAddr>),
+        (request, caller): (&ParsedRequest, &AuthenticatedCaller),
         needs_new: bool,
     ) -> Result<(PooledConnection, Option<CalledInstance>), RefusalCause> {
         let (limit, uses_http2) = (
@@ -73,15 +73,30 @@ impl ProxyShard {
             inbound.http.is_some_and(|http| http.uses_http2),
         );
         let Some(external) = &inbound.external else {
+            let uses_http2 = match address {
+                TcpOrUnixAddress::Tcp(at) => service
+                    .protocol_at(at.port())
+                    .uses_http2(uses_http2)
+                    .unwrap_or(uses_http2),
+                TcpOrUnixAddress::Unix(..) => uses_http2,
+            };
             return Ok((
-                connect_local(self, Some(service), address, limit, (uses_http2, needs_new)).await?,
+                connect_local(
+                    self,
+                    Some(service),
+                    caller.source_in_pod(),
+                    address,
+                    limit,
+                    (uses_http2, needs_new),
+                )
+                .await?,
                 None,
             ));
         };
         let called = (&service.name, external);
         let hash = request.with_view(|seen| {
             let (source, rng) = (
-                caller.map(|address| address.ip()),
+                caller.address.map(|address| address.ip()),
                 &mut *self.context.rng.borrow_mut(),
             );
             hash_request(&external.hash, seen, source, &mut Vec::new(), rng)
@@ -143,6 +158,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
     loop {
         let mut open = connect_local(
             shard,
+            None,
             None,
             &address,
             limit,
@@ -207,22 +223,23 @@ pub(super) async fn forward_to_port<A: RelayStream>(
 async fn connect_local(
     shard: &ProxyShard,
     service: Option<&MeshService>,
+    source: Option<IpAddr>,
     address: &TcpOrUnixAddress,
     limit: Duration,
     (uses_http2, needs_new): (bool, bool),
 ) -> Result<PooledConnection, RefusalCause> {
-    let key = PoolKey::Application(address);
+    let key = PoolKey::of_application(address, source);
     if let Some(open) = shard.pools.take(key, needs_new, uses_http2).await {
         return Ok(open);
     }
-    let socket = dial(service, address, limit).await?;
+    let socket = dial_from(source, service, address, limit).await?;
     match uses_http2 {
         true => start_http2(shard, socket, (address, key), limit).await,
         false => Ok(HttpTransport::Local(socket).into()),
     }
 }
 
-async fn start_http2(
+pub(super) async fn start_http2(
     shard: &ProxyShard,
     socket: AppSocket,
     (address, key): (&TcpOrUnixAddress, PoolKey<'_>),

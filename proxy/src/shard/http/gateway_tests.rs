@@ -86,6 +86,7 @@ impl TestGateway {
                 weight: 1,
                 local_proxy_id: None,
                 instance: None,
+                is_plaintext: false,
             }],
             policy: BalancingPolicy::RoundRobin,
             outlier: OutlierDetection::default(),

@@ -228,10 +228,11 @@ impl From<ExchangeFailure> for ApplicationOutcome {
 }
 
 impl ProxyShard {
-    /// Serves HTTP/1 or HTTP/2 on a connection from a proxy without tunnel support.
+    /// Serves HTTP/1 or HTTP/2 on a connection from a proxy without tunnel support, or on a stream to a pod's address.
     pub(in super::super) async fn serve_direct_http<A: RelayStream>(
         self: &Rc<Self>,
         service: &Arc<MeshService>,
+        port: Option<Arc<str>>,
         caller: &Rc<AuthenticatedCaller>,
         io: A,
     ) {
@@ -246,14 +247,17 @@ impl ProxyShard {
         let serving = pin!(async {
             let mut downstream = HttpConnection::new(io);
             if !is_http2(&mut downstream, idle.unwrap_or_default()).await {
-                let answering = self.answer_requests((service, None), caller, downstream);
+                let answering =
+                    self.answer_requests((service, port.as_deref()), caller, downstream);
                 return answering.await;
             }
             let open = |between| {
                 let (shard, caller, service) = (self.clone(), caller.clone(), service.clone());
+                let port = port.clone();
                 spawn_boxed(async move {
                     let downstream = HttpConnection::new(between);
-                    let answering = shard.answer_requests((&service, None), &caller, downstream);
+                    let answering =
+                        shard.answer_requests((&service, port.as_deref()), &caller, downstream);
                     answering.await;
                 });
             };
@@ -487,7 +491,7 @@ impl ProxyShard {
         let (set, removed) = call.header_changes(inbound, &context, tokens);
         let mut attempts = ConnectionAttempts::default();
         loop {
-            let from = (request, call.caller.address);
+            let from = (request, &**call.caller);
             let connecting =
                 self.connect_application(service, inbound, address, from, attempts.needs_new);
             let (mut application, instance) = match connecting.await {
@@ -531,9 +535,10 @@ impl ProxyShard {
                         self.relay_upgraded(call, downstream, application.connection)
                             .await;
                     } else if done.upstream_reusable {
-                        let key = instance
-                            .as_ref()
-                            .map_or(PoolKey::Application(address), CalledInstance::pool_key);
+                        let key = instance.as_ref().map_or(
+                            PoolKey::of_application(address, call.caller.source_in_pod()),
+                            CalledInstance::pool_key,
+                        );
                         self.pools.keep(key, application.connection);
                     }
                     return ApplicationOutcome::Done(done, response_began);

@@ -16,6 +16,7 @@ use weft_catalog::exported_routes::PEER_CALLER;
 
 use super::super::inbound::pair;
 use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause};
+use super::application::start_http2;
 use super::authorization::DENIED;
 use super::inbound::{InboundOutcome, InboundRequest, dropped};
 use super::request_retries::{AttemptOutcome, RequestOutcome, RoutedRequest};
@@ -26,7 +27,7 @@ use super::{
 };
 use crate::balance::Endpoint;
 use crate::byte_counter::ByteCounter;
-use crate::config::{MeshService, UpstreamTarget};
+use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
 use crate::filter::retry::AttemptFailure;
 use crate::http::exchange::{
     ExchangeError, HttpConnection, MessageTransfer, ReceivedResponse, exchange,
@@ -346,6 +347,17 @@ impl ProxyShard {
                 return Ok(self.pools.share_http2(PoolKey::Upstream(key), open));
             }
             UpstreamConnection::Direct(stream) => HttpTransport::Direct(stream),
+            UpstreamConnection::Plaintext(stream) if call.http.uses_http2 => {
+                let address = TcpOrUnixAddress::Tcp(endpoint.address);
+                return Box::pin(start_http2(
+                    self,
+                    stream.into(),
+                    (&address, PoolKey::Upstream(key)),
+                    limit,
+                ))
+                .await;
+            }
+            UpstreamConnection::Plaintext(stream) => HttpTransport::Local(stream.into()),
             // Services of this node are called without a connection.
             UpstreamConnection::SameNode(_) => return Err(RefusalCause::new("proxy.no_endpoint")),
         };

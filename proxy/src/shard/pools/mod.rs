@@ -5,6 +5,7 @@ pub(super) mod tunnels;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +47,8 @@ pub(super) enum UpstreamConnection {
     Tunnel(Tunnel),
     Direct(Box<DirectTlsStream<TcpStream>>),
     SameNode(Arc<MeshService>),
+    /// To a pod without a proxy at this port.
+    Plaintext(TcpStream),
 }
 
 /// Identifies the HTTP connections that a request may use.
@@ -53,8 +56,32 @@ pub(super) enum UpstreamConnection {
 pub(super) enum PoolKey<'a> {
     /// Without TLS.
     Application(&'a TcpOrUnixAddress),
+    Pod(PodConnectionKey),
     /// With TLS: to another proxy, or to an instance outside the mesh.
     Upstream(&'a TunnelKey),
+}
+
+/// The application of a pod sees its caller's address, so callers share no connection.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct PodConnectionKey {
+    caller: IpAddr,
+    application: SocketAddr,
+}
+
+impl<'a> PoolKey<'a> {
+    /// `source`: the address that the application sees.
+    pub(super) const fn of_application(
+        address: &'a TcpOrUnixAddress,
+        source: Option<IpAddr>,
+    ) -> Self {
+        match (address, source) {
+            (&TcpOrUnixAddress::Tcp(application), Some(caller)) => Self::Pod(PodConnectionKey {
+                caller,
+                application,
+            }),
+            _ => Self::Application(address),
+        }
+    }
 }
 
 /// A connection for one request.
@@ -82,6 +109,8 @@ pub(super) struct ConnectionPools {
     configured: RefCell<HashMap<TunnelKey, Duration>>,
     application_http1: RefCell<IdleConnections<TcpOrUnixAddress>>,
     application_http2: Http2Pool<TcpOrUnixAddress>,
+    pod_http1: RefCell<IdleConnections<PodConnectionKey>>,
+    pod_http2: Http2Pool<PodConnectionKey>,
     upstream_http1: RefCell<IdleConnections<TunnelKey>>,
     upstream_http2: Http2Pool<TunnelKey>,
     /// Applications that have answered an HTTP/1 request.
@@ -96,6 +125,8 @@ impl ConnectionPools {
             configured: RefCell::default(),
             application_http1: RefCell::default(),
             application_http2: RefCell::default(),
+            pod_http1: RefCell::default(),
+            pod_http2: RefCell::default(),
             upstream_http1: RefCell::default(),
             upstream_http2: RefCell::default(),
             answering: RefCell::default(),
@@ -112,6 +143,7 @@ impl ConnectionPools {
         let idle = match key {
             _ if needs_new => None,
             PoolKey::Application(key) => IdleConnections::take(&self.application_http1, key).await,
+            PoolKey::Pod(key) => IdleConnections::take(&self.pod_http1, &key).await,
             PoolKey::Upstream(key) => IdleConnections::take(&self.upstream_http1, key).await,
         };
         if let Some(connection) = idle {
@@ -123,6 +155,7 @@ impl ConnectionPools {
         let open = match key {
             _ if !uses_http2 => None,
             PoolKey::Application(key) => find_open(&self.application_http2, key).await,
+            PoolKey::Pod(key) => find_open(&self.pod_http2, &key).await,
             PoolKey::Upstream(key) => find_open(&self.upstream_http2, key).await,
         };
         open.map(|open| HttpTransport::Http2(open.connection()).into())
@@ -136,6 +169,7 @@ impl ConnectionPools {
                 .application_http1
                 .borrow_mut()
                 .put(key, connection, now),
+            PoolKey::Pod(key) => self.pod_http1.borrow_mut().put(&key, connection, now),
             PoolKey::Upstream(key) => self.upstream_http1.borrow_mut().put(key, connection, now),
         }
     }
@@ -148,6 +182,12 @@ impl ConnectionPools {
                 .application_http2
                 .borrow_mut()
                 .entry(key.clone())
+                .or_default()
+                .push(open),
+            PoolKey::Pod(key) => self
+                .pod_http2
+                .borrow_mut()
+                .entry(key)
                 .or_default()
                 .push(open),
             PoolKey::Upstream(key) => self
@@ -183,6 +223,14 @@ impl ConnectionPools {
         self.upstream_http2
             .borrow_mut()
             .retain(|key, _| configured.contains_key(key));
+        self.pod_http1
+            .borrow_mut()
+            .sweep(now, APPLICATION_IDLE_SECONDS, |_| true);
+        // Callers come and go, so none keeps a connection that it does not use.
+        self.pod_http2
+            .borrow_mut()
+            .retain(|_, open| !open.iter().all(Http2Connection::is_unused));
+        close_spare(&self.pod_http2);
         close_spare(&self.application_http2);
         close_spare(&self.upstream_http2);
     }
@@ -218,6 +266,9 @@ impl ConnectionPools {
     ) -> Result<UpstreamConnection, RefusalCause> {
         if let Some(here) = self.context.service_here(endpoint) {
             return Ok(UpstreamConnection::SameNode(here));
+        }
+        if endpoint.is_plaintext {
+            return connect_plaintext(service, endpoint.address, limit).await;
         }
         let key = TunnelKey::new(target, endpoint);
         if let Some(tunnel) = self.tunnels.borrow().get(&key) {
@@ -335,6 +386,18 @@ fn configured_keys(config: &RunningConfig) -> HashMap<TunnelKey, Duration> {
     });
     keys.chain(outside_mesh.map(|key| (key, Duration::ZERO)))
         .collect()
+}
+
+async fn connect_plaintext(
+    service: &MeshService,
+    to: SocketAddr,
+    limit: Duration,
+) -> Result<UpstreamConnection, RefusalCause> {
+    match timeout(limit, service.connect(to)).await {
+        Ok(Ok(stream)) => Ok(UpstreamConnection::Plaintext(stream)),
+        Ok(Err(error)) => Err(super::egress::outside_failure(to, &error)),
+        Err(_) => Err(RefusalCause::new("proxy.connect_timeout")),
+    }
 }
 
 /// `is_reached` is set once the address has accepted the connection.

@@ -25,6 +25,8 @@ pub(in crate::shard) struct TunnelKey {
     pub(in crate::shard) endpoint: EndpointKey,
     /// Named port that is called; `None`: the default port.
     pub(in crate::shard) port: Option<Arc<str>>,
+    /// Keeps the idle connections from before a pod joined the mesh out of use.
+    pub(in crate::shard) is_plaintext: bool,
 }
 
 impl PartialEq for TunnelKey {
@@ -32,6 +34,7 @@ impl PartialEq for TunnelKey {
         Arc::ptr_eq(&self.client, &other.client)
             && self.endpoint == other.endpoint
             && self.port == other.port
+            && self.is_plaintext == other.is_plaintext
     }
 }
 
@@ -44,7 +47,15 @@ impl TunnelKey {
             client: target.client.clone(),
             endpoint: endpoint.key(),
             port: target.port.clone(),
+            is_plaintext: endpoint.is_plaintext,
         }
+    }
+
+    /// The key of the endpoint that stands for all undeclared ports of a pod.
+    fn without_port(&self) -> Self {
+        let mut key = self.clone();
+        key.endpoint.address.set_port(0);
+        key
     }
 }
 
@@ -124,7 +135,10 @@ impl TunnelPool {
         let mut live = Vec::new();
         self.by_key.retain(|key, entry| {
             entry.tunnels.retain(|tunnel| tunnel.ended().is_none());
-            let current = outage_timeout(key);
+            // A tunnel to an undeclared port is kept only while it is used, because there may be one for each number.
+            let is_used = || entry.tunnels.iter().any(|tunnel| tunnel.streams() > 0);
+            let current = outage_timeout(key)
+                .or_else(|| outage_timeout(&key.without_port()).filter(|_| is_used()));
             for tunnel in &entry.tunnels {
                 match current {
                     Some(timeout) => tunnel.set_outage_timeout(seconds(timeout)),

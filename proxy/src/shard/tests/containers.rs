@@ -43,6 +43,7 @@ impl TwoServices {
             local_proxy_id: Some((*id).into()),
             state: Arc::default(),
             behind: None,
+            is_plaintext: false,
         });
         UpstreamTarget {
             server_name: ServerName::try_from(server_name).unwrap(),
@@ -101,7 +102,7 @@ fn plan(address: &str) -> ContainerPlan {
     }
 }
 
-fn in_container(service: &MeshService, plan: ContainerPlan) -> Arc<MeshService> {
+pub(super) fn in_container(service: &MeshService, plan: ContainerPlan) -> Arc<MeshService> {
     let namespace = Arc::new(weft_capture::NetworkNamespace::new(
         plan.helper.clone(),
         plan.namespace.clone(),
@@ -225,9 +226,8 @@ async fn a_numbered_port_leads_only_into_a_container_and_never_past_its_http_rul
         assert_eq!(at(&container, port), None, "{port}");
     }
     assert_eq!(at(&machine, "@22"), None);
-    let inbound = container.inbound.as_ref().unwrap();
     assert_eq!(
-        ["@22", "@5432", "@172.18.0.2:05432"].map(|port| inbound.is_http_at(Some(port))),
+        ["@22", "@5432", "@172.18.0.2:05432"].map(|port| container.is_http_at(Some(port))),
         [false, true, true]
     );
 }

@@ -242,6 +242,7 @@ impl Node {
             local_proxy_id: here.map(Arc::from),
             state: Arc::new(EndpointState::default()),
             behind: None,
+            is_plaintext: false,
         });
         let client = self.tls.client_of(&leaf, vec![expected], self.peer.clone());
         let client = client.unwrap();

@@ -372,6 +372,7 @@ impl CatalogInputReader {
                 weight: 1,
                 local_proxy_id: None,
                 instance: None,
+                is_plaintext: false,
             };
             known.endpoints = Vec::from_iter(is_available.then_some(LocatedEndpoint {
                 plan,

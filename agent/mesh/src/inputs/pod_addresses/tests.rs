@@ -1,0 +1,280 @@
+//! The upstreams of a pod on the node `n1`, from the controller's records. `n1` and `n2` are in one zone.
+
+use weft_catalog::Catalog;
+use weft_catalog::mesh::CONNECT_PROXY;
+use weft_catalog::mesh::registration::ProxyRegistration;
+use weft_identity::ca::TrustDomain;
+use weft_proxy::plan::{ContainerPlan, PodPlan, UpstreamPlan};
+
+use super::*;
+use crate::compile::proxy::{self, ProxyInputs};
+use crate::inputs::virtual_upstreams::RequestedVirtualAddresses;
+use crate::reconciler::pod_calls;
+use crate::testing::input_reader;
+
+const SERVICE: &str = "10.96.0.1:80";
+
+#[derive(Default)]
+struct CallingPod {
+    catalog: Catalog,
+    routing: ClusterRouting,
+    requested: RequestedVirtualAddresses,
+    in_force: Vec<UpstreamPlan>,
+}
+
+impl CallingPod {
+    /// The Service `db` has the pod `10.0.0.N` on each node `nN`.
+    fn new() -> Self {
+        let pods = [1, 2, 3].map(|n| json!({"Addresses": [format!("10.0.0.{n}"), format!("fd00::{n}")], "Node": format!("n{n}"), "Name": "account",
+            "Services": {"shop/db": {"Ports": {"80": 8080, "81": 7000 + n}}}}));
+        let ports = json!([{"Port": 80, "NodePort": 30080, "Service": "db"}, {"Port": 81, "Service": "db", "NamedPort": "raw", "Protocol": "Tcp"}]);
+        let routing = json!({
+            "Nodes": {"n1": {"Zone": "a", "Addresses": ["192.0.2.1"]}, "n2": {"Zone": "a", "Addresses": ["192.0.2.2"]}, "n3": {"Zone": "b"}},
+            "Services": {"shop/db": {"ClusterAddresses": ["10.96.0.1", "fd96::1"], "ExternalAddresses": ["192.0.2.9"], "Ports": ports}},
+            "Pods": pods,
+        });
+        Self {
+            routing: serde_json::from_value(routing).unwrap(),
+            ..Self::default()
+        }
+    }
+
+    fn service(&mut self) -> &mut RoutedService {
+        self.routing.services.get_mut("shop/db").unwrap()
+    }
+
+    /// `None`: the call passes outside the mesh.
+    fn upstream(&mut self, called: &str) -> Option<UpstreamPlan> {
+        let address: SocketAddr = called.parse().unwrap();
+        let of_pod = json!([{"Port": 8080, "Service": "db", "IsInstance": true}]);
+        let addresses = json!({"10.96.0.1": [{"Port": 80, "Service": "db"}], "fd96::1": [], "10.0.0.1": of_pod, "10.0.0.2": of_pod});
+        let mut inputs = input_reader(&mut self.catalog, "n1");
+        inputs.pods.follow(&NodePods {
+            addresses: Arc::new(serde_json::from_value(addresses).unwrap()),
+            routing: Arc::new(self.routing.clone()),
+            ..NodePods::default()
+        });
+        if !inputs
+            .pods
+            .with_mesh_addresses(Arc::default())
+            .leads_to_pods(address)
+        {
+            return None;
+        }
+        self.requested
+            .add_lines("web", address.ip().to_string().as_bytes());
+        let registered = v1::Service {
+            id: "web".to_owned(),
+            kind: CONNECT_PROXY.to_owned(),
+            proxy_json: json!({"DestinationServiceName": "web", "Mode": "transparent"}).to_string(),
+            ..v1::Service::default()
+        };
+        let service =
+            inputs.with_requested_upstreams(&registered, Some(&self.requested), CallerPlace::Pod);
+        let registration = ProxyRegistration::from_service(&service).unwrap();
+        let mut seen =
+            inputs.read_catalog(&[(service.clone(), registration.clone())], &BTreeMap::new());
+        seen.node.domain = Some(TrustDomain::parse("test.consul").unwrap());
+        let known = ProxyInputs {
+            service: &service,
+            registration: &registration,
+            leaf: None,
+            intentions: inputs.intentions("web"),
+            rates: None,
+            chains: &seen.chains,
+            endpoints: &seen.endpoints,
+        };
+        let (mut plan, _) = proxy::plan(known, &seen.node);
+        let pod = PodPlan {
+            address: [10, 0, 0, 1].into(),
+            second_address: None,
+            name: Default::default(),
+            is_caller: true,
+        };
+        plan.container = Some(ContainerPlan {
+            pod: Some(pod),
+            ..ContainerPlan::default()
+        });
+        pod_calls::complete(&mut plan, &self.in_force, &inputs.pods);
+        pod_calls::keep_names(&mut plan.upstreams, &self.in_force);
+        self.in_force = plan.upstreams;
+        Some(
+            self.in_force
+                .iter()
+                .find(|one| one.bind.to_string() == called)
+                .unwrap()
+                .clone(),
+        )
+    }
+
+    fn reaches(&mut self, called: &str) -> String {
+        let Some(upstream) = self.upstream(called) else {
+            return "outside".to_owned();
+        };
+        let endpoints = upstream.branches[0].targets[0].endpoints.iter();
+        let texts = endpoints.map(|one| {
+            format!(
+                "{}{}",
+                one.address,
+                if one.is_plaintext { "(plain)" } else { "" }
+            )
+        });
+        texts.collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[test]
+fn each_address_of_a_service_leads_to_the_target_port_of_each_pod() {
+    let mut caller = CallingPod::new();
+    let all = "10.0.0.1:8080 10.0.0.2:8080 10.0.0.3:8080";
+    for (called, expected) in [
+        (SERVICE, all),
+        ("192.0.2.9:80", all),
+        ("192.0.2.2:30080", all),
+        (
+            "[fd96::1]:81",
+            "[fd00::1]:7001 [fd00::2]:7002 [fd00::3]:7003",
+        ),
+        ("192.0.2.2:22", "outside"),
+        ("192.0.2.9:30080", "outside"),
+    ] {
+        assert_eq!(caller.reaches(called), expected, "{called}");
+    }
+}
+
+#[test]
+fn a_port_without_a_proxy_is_called_without_tls_unless_the_mesh_is_closed() {
+    let mut caller = CallingPod::new();
+    caller.routing.pods[1].open_ports = vec![8080];
+    caller.routing.pods[2].name = None;
+    assert_eq!(
+        caller.reaches(SERVICE),
+        "10.0.0.1:8080 10.0.0.2:8080(plain) 10.0.0.3:8080(plain)"
+    );
+    assert_eq!(caller.reaches("10.0.0.2:8080"), "outside");
+    caller.catalog.write_config_entry(
+        &json!({"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true}}),
+    );
+    assert_eq!(
+        caller.reaches(SERVICE),
+        "10.0.0.1:8080 10.0.0.2:8080(plain)"
+    );
+}
+
+#[test]
+fn the_nearest_ready_pods_are_called_and_terminating_ones_last() {
+    let mut caller = CallingPod::new();
+    caller.service().distribution = TrafficDistribution::PreferSameZone;
+    assert_eq!(caller.reaches(SERVICE), "10.0.0.1:8080 10.0.0.2:8080");
+    caller.service().distribution = TrafficDistribution::PreferSameNode;
+    for (at, then) in [
+        PodReadiness::NotReady,
+        PodReadiness::Terminating,
+        PodReadiness::NotReady,
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        assert_eq!(caller.reaches(SERVICE), format!("10.0.0.{}:8080", at + 1));
+        caller.routing.pods[at].readiness = then;
+    }
+    assert_eq!(caller.reaches(SERVICE), "10.0.0.2:8080");
+}
+
+#[test]
+fn a_local_policy_applies_to_the_cluster_address_alone() {
+    let mut caller = CallingPod::new();
+    caller.service().is_node_local = true;
+    assert_eq!(caller.reaches(SERVICE), "10.0.0.1:8080");
+    caller.routing.pods.remove(0);
+    assert_eq!(caller.reaches(SERVICE), "");
+    assert_eq!(
+        caller.reaches("192.0.2.9:80"),
+        "10.0.0.2:8080 10.0.0.3:8080"
+    );
+}
+
+#[test]
+fn with_affinity_a_caller_keeps_its_pod_when_others_are_added() {
+    for first in 0..3 {
+        let mut caller = CallingPod::new();
+        caller.service().has_affinity = true;
+        let all = caller.routing.pods.clone();
+        caller.routing.pods = vec![all[first].clone()];
+        let chosen = caller.reaches(SERVICE);
+        caller.routing.pods = all;
+        assert_eq!(caller.reaches(SERVICE), chosen);
+        assert_eq!(caller.reaches("192.0.2.9:80"), chosen);
+        caller.routing.pods.remove(first);
+        assert_ne!(
+            caller
+                .reaches(SERVICE)
+                .parse::<SocketAddr>()
+                .unwrap()
+                .to_string(),
+            chosen
+        );
+    }
+}
+
+#[test]
+fn the_address_and_host_port_of_a_pod_lead_to_it_in_any_state() {
+    let mut caller = CallingPod::new();
+    for pod in &mut caller.routing.pods {
+        pod.readiness = PodReadiness::NotReady;
+        pod.host_ports =
+            serde_json::from_value(json!([{"Port": 4318, "ContainerPort": 8080}])).unwrap();
+    }
+    assert_eq!(caller.reaches("10.0.0.2:8080"), "10.0.0.2:8080");
+    assert_eq!(caller.reaches("192.0.2.2:4318"), "10.0.0.2:8080");
+    assert_eq!(caller.reaches("192.0.2.1:4318"), "10.0.0.1:8080(plain)");
+    let others = caller.upstream("10.0.0.2:0").unwrap();
+    assert_eq!(
+        others.branches[0].targets[0].server_name,
+        "0000000000000000.instance.account.default.dc1.internal.test.consul"
+    );
+}
+
+#[test]
+fn config_entries_apply_to_the_first_port_of_a_service_alone() {
+    let mut caller = CallingPod::new();
+    caller.catalog.write_config_entry(
+        &json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}),
+    );
+    caller.catalog.write_config_entry(
+        &json!({"Kind": "service-resolver", "Name": "db", "Redirect": {"Service": "other"}}),
+    );
+    for (called, is_http, service) in [
+        (SERVICE, true, "other"),
+        ("10.96.0.1:81", false, "db"),
+        ("10.0.0.2:8080", false, "db"),
+    ] {
+        let upstream = caller.upstream(called).unwrap();
+        assert_eq!(
+            (
+                upstream.http.is_some(),
+                &*upstream.branches[0].targets[0].service
+            ),
+            (is_http, service),
+            "{called}"
+        );
+    }
+}
+
+#[test]
+fn an_upstream_keeps_its_name_when_another_address_is_called() {
+    let mut caller = CallingPod::new();
+    let name = caller.upstream(SERVICE).unwrap().name;
+    assert_ne!(caller.upstream("10.0.0.2:8080").unwrap().name, name);
+    assert_eq!(caller.upstream(SERVICE).unwrap().name, name);
+}
+
+#[test]
+fn without_routing_the_catalog_has_the_instances() {
+    let mut caller = CallingPod::default();
+    assert_eq!(&*caller.upstream(SERVICE).unwrap().service(), "db");
+    assert_eq!(
+        caller.upstream("10.0.0.2:8080").unwrap().branches[0].targets[0].port,
+        None
+    );
+}

@@ -1,0 +1,191 @@
+//! The discovery chains and endpoints for the Kubernetes addresses that pods call.
+//!
+//! Owns: what an agent keeps at hand, so that a first call needs no server.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use weft_catalog::config_entry::{ConfigEntryBody, Kind};
+use weft_catalog::view::ViewTopic;
+use weft_pod_records::PortProtocol;
+use weft_pod_records::routing::PodReadiness;
+
+use super::{CatalogInputReader, MESH_ENTRY};
+use crate::chain::cluster_place::ClusterPlace;
+use crate::chain::locality::{KnownEndpoints, LocatedEndpoint};
+use crate::chain::resolver::{self, DiscoveryChain, DiscoveryTarget};
+use crate::compile::proxy;
+use crate::inputs::pod_addresses::{AddressRoute, ServiceCaller, ServiceRoute, endpoint};
+
+/// The kinds of config entries that decide where a call goes.
+const ROUTING_KINDS: [Kind; 3] = [
+    Kind::ServiceRouter,
+    Kind::ServiceSplitter,
+    Kind::ServiceResolver,
+];
+/// Maximum number of services with such entries whose targets are followed before a pod calls them.
+const PREPARED_MAX: usize = 128;
+
+impl CatalogInputReader {
+    /// Opens the views that a first call would have to wait for. The pods of Services are known without any.
+    pub(super) fn prepare_first_calls(&self) {
+        if self.pods.is_empty() {
+            return;
+        }
+        self.catalog
+            .has_view(&ViewTopic::config_kind(Kind::ServiceDefaults));
+        let mut services = BTreeSet::new();
+        for kind in ROUTING_KINDS {
+            self.catalog
+                .read_if_known(&ViewTopic::config_kind(kind), |reader| {
+                    services.extend(
+                        reader
+                            .config_entries(kind)
+                            .rows
+                            .into_iter()
+                            .map(|entry| entry.name.clone()),
+                    );
+                });
+        }
+        let mut fetch = |kind: Kind, name: &str| {
+            self.catalog
+                .read_if_known(&ViewTopic::config_kind(kind), |reader| {
+                    reader.config_entry(kind, name).rows.cloned()
+                })
+        };
+        for service in services.iter().take(PREPARED_MAX) {
+            let chain = resolver::resolve(service, "http", &self.config.datacenter, &mut fetch);
+            for target in chain
+                .targets()
+                .filter(|target| target.place == ClusterPlace::Local)
+            {
+                self.catalog.has_view(&ViewTopic::connect(&target.service));
+            }
+        }
+    }
+
+    /// The view from which to read a config entry: its own, or until that has arrived the prepared one of its kind.
+    pub(super) fn entry_topic(&self, kind: Kind, name: &str) -> ViewTopic {
+        let own = ViewTopic::config_entry(kind, name);
+        let is_prepared = !self.pods.is_empty()
+            && (kind == Kind::ServiceDefaults || ROUTING_KINDS.contains(&kind));
+        if is_prepared
+            && !self.catalog.has_view(&own)
+            && self.catalog.has_view(&ViewTopic::config_kind(kind))
+        {
+            return ViewTopic::config_kind(kind);
+        }
+        own
+    }
+
+    /// The chain for an address that a pod has called. `of_default_port` resolves that of the service's config entries.
+    pub(super) fn routed_chain(
+        &self,
+        service: &str,
+        called: SocketAddr,
+        of_default_port: impl FnOnce() -> DiscoveryChain,
+    ) -> DiscoveryChain {
+        let mut chain = match self.pods.route(called) {
+            Some(AddressRoute::Service(route)) if route.port.named_port.is_empty() => {
+                of_default_port()
+            }
+            Some(AddressRoute::Service(route)) => DiscoveryChain {
+                protocol: route.port.protocol,
+                ..resolver::port_chain(service, &route.port.named_port)
+            },
+            _ => resolver::direct_chain(service),
+        };
+        for target in chain
+            .branches
+            .iter_mut()
+            .flat_map(|branch| &mut branch.targets)
+        {
+            if target.service == service
+                && target.subset.is_empty()
+                && target.place == ClusterPlace::Local
+            {
+                target.called = Some(called);
+            }
+        }
+        chain
+    }
+
+    /// The protocol that the catalog has for a named port of pods.
+    pub(super) fn port_protocol(&self, service: &str, port: &str) -> PortProtocol {
+        let tag = PortProtocol::Tcp.address_tag(port);
+        let is_tcp = self.catalog.read(&ViewTopic::connect(service), |reader| {
+            reader
+                .connect_instances(service)
+                .rows
+                .iter()
+                .any(|row| row.service.tagged_addresses.contains_key(&tag))
+        });
+        if is_tcp == Some(true) {
+            PortProtocol::Tcp
+        } else {
+            PortProtocol::OfService
+        }
+    }
+
+    /// `None`: not known yet.
+    pub(super) fn routed_endpoints(
+        &self,
+        target: &DiscoveryTarget,
+        called: SocketAddr,
+    ) -> Option<KnownEndpoints> {
+        let endpoints = match self.pods.route(called)? {
+            AddressRoute::Pod { to, .. } => vec![LocatedEndpoint {
+                plan: endpoint(*to, false),
+                locality: None,
+            }],
+            AddressRoute::Service(route) => self.service_endpoints(target, route, called)?,
+        };
+        Some(KnownEndpoints {
+            endpoints,
+            ..KnownEndpoints::default()
+        })
+    }
+
+    /// The Service's own pods, and the machines and the pods of others that share its name.
+    fn service_endpoints(
+        &self,
+        target: &DiscoveryTarget,
+        route: &ServiceRoute,
+        called: SocketAddr,
+    ) -> Option<Vec<LocatedEndpoint>> {
+        let (_, mesh) = self.entry(Kind::Mesh, MESH_ENTRY)?;
+        let is_closed = mesh.is_some_and(|entry| matches!(&entry.body, ConfigEntryBody::Mesh(mesh) if mesh.transparent_proxy.mesh_destinations_only));
+        let caller = ServiceCaller {
+            node: &self.config.node_name,
+            uses_ipv4: called.is_ipv4(),
+            may_leave_mesh: !is_closed,
+        };
+        let pods = |readiness| {
+            self.pods
+                .endpoints(route, &caller, readiness)
+                .into_iter()
+                .map(|plan| LocatedEndpoint {
+                    plan,
+                    locality: None,
+                })
+        };
+        let others = self
+            .catalog
+            .read_if_known(&ViewTopic::connect(&target.service), |reader| {
+                let mut rows = reader.connect_instances(&target.service).rows;
+                rows.retain(|row| {
+                    !route.is_node_local
+                        && !proxy::is_gateway(row)
+                        && !self.pods.is_of_namespace(row.service, route)
+                });
+                proxy::endpoints(target, &rows, ("", &|_| false))
+            });
+        let mut found: Vec<_> = pods(PodReadiness::Ready)
+            .chain(others.iter().flatten().cloned())
+            .collect();
+        if found.is_empty() {
+            found.extend(pods(PodReadiness::Terminating));
+        }
+        (others.is_some() || !found.is_empty()).then_some(found)
+    }
+}

@@ -1,0 +1,106 @@
+//! The parts of a pod's upstreams that depend on the pod itself, or on its plan in force. Pure functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use weft_proxy::balance::BalancingPolicy;
+use weft_proxy::config::TcpOrUnixAddress;
+use weft_proxy::plan::{PodPlan, ServicePlan, TargetPlan, UpstreamPlan};
+
+use crate::inputs::pod_addresses::{AddressRoute, PodRoutes};
+
+/// Completes the upstreams for the Kubernetes addresses that a pod has called. `before`: its upstreams in force.
+pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: &PodRoutes) {
+    let Some(pod) = plan
+        .container
+        .as_ref()
+        .and_then(|container| container.pod.as_ref())
+    else {
+        return;
+    };
+    for upstream in &mut plan.upstreams {
+        let TcpOrUnixAddress::Tcp(called) = upstream.bind else {
+            continue;
+        };
+        for target in upstream
+            .branches
+            .iter_mut()
+            .flat_map(|branch| &mut branch.targets)
+        {
+            match routes.route(called) {
+                Some(AddressRoute::Pod { .. }) => {
+                    target.server_name =
+                        format!("{}.instance.{}", PodPlan::ADDRESS_LABEL, target.server_name);
+                    // A pod may call its own ports, also through a host port.
+                    for endpoint in &mut target.endpoints {
+                        endpoint.is_plaintext = pod.has_address(endpoint.address.ip());
+                    }
+                }
+                // A config entry has chosen the policy.
+                _ if target.policy != BalancingPolicy::default() => {}
+                Some(AddressRoute::Service(route)) if route.service.has_affinity => {
+                    let of_service = |was: &&UpstreamPlan| match was.bind {
+                        TcpOrUnixAddress::Tcp(at) => {
+                            matches!(routes.route(at), Some(AddressRoute::Service(other)) if other.service.path == route.service.path)
+                        }
+                        TcpOrUnixAddress::Unix(..) => false,
+                    };
+                    keep_one_endpoint(target, pod, before.iter().filter(of_service));
+                }
+                // Pods without a proxy would seem faster.
+                _ if target
+                    .endpoints
+                    .iter()
+                    .any(|endpoint| endpoint.is_plaintext) =>
+                {
+                    target.policy = BalancingPolicy::Random
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Session affinity: the caller stays with its endpoint for as long as that is one, whatever others are added.
+fn keep_one_endpoint<'a>(
+    target: &mut TargetPlan,
+    caller: &PodPlan,
+    before: impl Iterator<Item = &'a UpstreamPlan>,
+) {
+    let targets = before
+        .flat_map(|upstream| &upstream.branches)
+        .flat_map(|branch| &branch.targets);
+    let used: BTreeSet<_> = targets
+        .flat_map(|target| &target.endpoints)
+        .map(|endpoint| endpoint.address.ip())
+        .collect();
+    let chosen = target.endpoints.drain(..).max_by_key(|endpoint| {
+        let mut hasher = DefaultHasher::new();
+        (caller.address, endpoint.address.ip()).hash(&mut hasher);
+        (used.contains(&endpoint.address.ip()), hasher.finish())
+    });
+    target.endpoints.extend(chosen);
+}
+
+/// Gives each upstream the name that it had. An open HTTP connection finds its upstream by name, and the numbers in the names would
+/// shift whenever the application calls a further address of the same service.
+pub(crate) fn keep_names(upstreams: &mut [UpstreamPlan], before: &[UpstreamPlan]) {
+    let mut taken: BTreeSet<_> = before.iter().map(|was| was.name.clone()).collect();
+    let mut names: BTreeMap<_, _> = before
+        .iter()
+        .map(|was| ((was.service(), was.bind.clone()), was.name.clone()))
+        .collect();
+    for upstream in upstreams {
+        let service = upstream.service();
+        let kept = names.remove(&(service.clone(), upstream.bind.clone()));
+        let numbered = (2..usize::MAX).map(|nth| UpstreamPlan::numbered(&service, nth));
+        let free = || {
+            std::iter::once(service.clone())
+                .chain(numbered)
+                .find(|name| taken.insert(name.clone()))
+        };
+        if let Some(name) = kept.or_else(free) {
+            upstream.name = name;
+        }
+    }
+}

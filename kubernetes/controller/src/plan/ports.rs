@@ -1,0 +1,192 @@
+//! Which of a pod's names has each of its ports, and with which protocol (ADR 66).
+
+use std::collections::BTreeSet;
+
+use weft_pod_records::{AddressPort, PodPort, PodService, PortProtocol};
+use weft_proto::service_name::ServiceName;
+
+use crate::objects::{OfferedPort, WatchedPod, WatchedService};
+
+/// Collects the names of a pod. The first is its own.
+pub(super) struct PodNames<'a> {
+    pod: &'a WatchedPod,
+    names: Vec<PodService>,
+    /// The ports behind a cluster IP or an annotation. The pod's own name does not open them.
+    reserved: BTreeSet<u16>,
+}
+
+impl<'a> PodNames<'a> {
+    pub(super) fn new(pod: &'a WatchedPod, own: &[String]) -> Self {
+        let mut names = Self {
+            pod,
+            names: Vec::new(),
+            reserved: BTreeSet::new(),
+        };
+        for key in own {
+            names.name(key);
+        }
+        names
+    }
+
+    fn name(&mut self, key: &str) -> &mut PodService {
+        let at = self
+            .names
+            .iter()
+            .position(|one| one.name == key)
+            .unwrap_or(self.names.len());
+        if at == self.names.len() {
+            let id = format!(
+                "{}-{}",
+                self.pod.metadata.name,
+                ServiceName::parse(key).name()
+            );
+            self.names.push(PodService {
+                id,
+                name: key.to_owned(),
+                ..PodService::default()
+            });
+        }
+        &mut self.names[at]
+    }
+
+    pub(super) fn add_service_port(
+        &mut self,
+        key: &str,
+        service: &WatchedService,
+        port: &OfferedPort,
+    ) {
+        let target = self.pod.port(&port.target_port);
+        self.reserved
+            .extend(target.filter(|_| !service.is_headless()));
+        let name = self.name(key);
+        if let Some(target) = target {
+            add_port(name, target, &port_name(port), further_protocol(port));
+        }
+    }
+
+    /// A headless Service without ports stands for the whole pod.
+    pub(super) fn add_all_ports(&mut self, key: &str) {
+        self.name(key).all_ports_except = Some(Vec::new());
+    }
+
+    /// Makes a port the default one of the `nth` name, or of the first that has ports.
+    pub(super) fn choose_default_port(&mut self, nth: Option<usize>, port: u16) {
+        let at = nth.or(self.first_with_ports()).unwrap_or_default();
+        if let Some(name) = self.names.get_mut(at) {
+            add_port(name, port, "", PortProtocol::Tcp);
+            name.ports.sort_by_key(|known| known.port != port);
+            self.reserved.insert(port);
+        }
+    }
+
+    fn first_with_ports(&self) -> Option<usize> {
+        self.names.iter().position(|one| !one.ports.is_empty())
+    }
+
+    /// Gives the remaining ports to the pod's own name. Without `has_routing`, the ports stay as earlier versions have them.
+    pub(super) fn finish(mut self, has_routing: bool) -> Vec<PodService> {
+        let first = self.first_with_ports();
+        for default in self
+            .names
+            .iter_mut()
+            .filter_map(|name| name.ports.first_mut())
+        {
+            default.protocol = PortProtocol::OfService;
+        }
+        let owner = first.filter(|_| !has_routing).unwrap_or_default();
+        for (nth, port) in self
+            .pod
+            .tcp_ports()
+            .map(|port| port.container_port)
+            .enumerate()
+        {
+            if self.names.iter().all(|name| name.port(port).is_none()) {
+                let is_default = first.is_none() && nth == 0;
+                add_port(
+                    &mut self.names[owner],
+                    port,
+                    "",
+                    if is_default {
+                        PortProtocol::OfService
+                    } else {
+                        PortProtocol::Tcp
+                    },
+                );
+            }
+        }
+        self.names[0]
+            .all_ports_except
+            .get_or_insert(Vec::from_iter(self.reserved));
+        for port in self
+            .names
+            .iter_mut()
+            .flat_map(|name| &mut name.ports)
+            .filter(|_| !has_routing)
+        {
+            port.protocol = PortProtocol::OfService;
+        }
+        self.names
+    }
+}
+
+fn add_port(service: &mut PodService, port: u16, name: &str, protocol: PortProtocol) {
+    if service.port(port).is_none() {
+        let is_free = !name.is_empty() && service.ports.iter().all(|known| known.name != name);
+        let name = if is_free {
+            name.to_owned()
+        } else {
+            format!("pod-{port}")
+        };
+        service.ports.push(PodPort {
+            name,
+            port,
+            protocol,
+        });
+    }
+}
+
+/// Where a call to a port of a pod leads.
+pub(super) fn destination(service: &PodService, port: u16) -> AddressPort {
+    let named = service
+        .ports
+        .iter()
+        .skip(1)
+        .find(|known| known.port == port);
+    AddressPort {
+        service: service.name.clone(),
+        named_port: named.map(|port| port.name.clone()).unwrap_or_default(),
+        ..AddressPort::default()
+    }
+}
+
+pub(super) fn port_name(port: &OfferedPort) -> String {
+    if port.name.is_empty() {
+        format!("port-{}", port.port)
+    } else {
+        port.name.clone()
+    }
+}
+
+/// Consul's name for the HTTP protocol that an `appProtocol` stands for.
+pub(super) fn http_protocol(app_protocol: &str) -> Option<&'static str> {
+    match app_protocol.to_lowercase().as_str() {
+        "http" | "kubernetes.io/ws" => Some("http"),
+        "http2" | "h2c" | "kubernetes.io/h2c" => Some("http2"),
+        "grpc" => Some("grpc"),
+        _ => None,
+    }
+}
+
+/// The protocol of a port that is not the first of its Service. Without an `appProtocol`, a name such as `http-admin` has it.
+fn further_protocol(port: &OfferedPort) -> PortProtocol {
+    let declared = match port.app_protocol.as_str() {
+        "" if port.name.starts_with("grpc-web") => "http",
+        "" => port.name.split('-').next().unwrap_or_default(),
+        declared => declared,
+    };
+    match http_protocol(declared) {
+        None => PortProtocol::Tcp,
+        Some("http") => PortProtocol::Http1,
+        Some(_) => PortProtocol::Http2,
+    }
+}

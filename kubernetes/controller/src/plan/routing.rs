@@ -1,0 +1,316 @@
+//! The records by which agents choose the pods for a call (ADR 66).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::json;
+use weft_pod_records::routing::{
+    ClusterRouting, PodReadiness, RoutedHostPort, RoutedNode, RoutedPod, RoutedPort, RoutedService,
+    ServiceEndpoint, TrafficDistribution,
+};
+use weft_pod_records::{AddressPort, ClusterKeys};
+
+use super::pods::{PlannedPod, addresses};
+use super::{ClusterPlanner, ObjectReference, PORTS_MAX};
+use crate::objects::{ClusterObjects, OfferedPort, WatchedNode, WatchedPod, WatchedService};
+
+/// The chart gives it to the agents and proxies that understand these records.
+const VERSION_ANNOTATION: &str = "weft/records-version";
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// Keeps a value far below the limit of the key/value store.
+const BYTES_IN_A_KEY: usize = 64 << 10;
+
+#[derive(Default)]
+pub(super) struct PlannedRouting {
+    /// Whether all nodes can use it.
+    pub(super) is_on: bool,
+    /// By uid.
+    pods: BTreeMap<String, RoutedPod>,
+    /// The single records, by the part of the keys that they are stored in.
+    parts: BTreeMap<String, Vec<ClusterRouting>>,
+}
+
+impl ClusterPlanner<'_> {
+    /// Callers and called pods must agree on names and protocols, so all nodes change at once, at the end of an upgrade.
+    pub(super) fn check_node_versions(&mut self, objects: &ClusterObjects) {
+        let ready: BTreeSet<_> = objects
+            .nodes
+            .iter()
+            .filter(|node| is_ready(node))
+            .map(|node| &node.metadata.name)
+            .collect();
+        let earlier = objects.pods.iter().find(|pod| {
+            let object = &pod.metadata;
+            let program = object
+                .labels
+                .get("app.kubernetes.io/name")
+                .map(String::as_str);
+            object.namespace == self.options.namespace
+                && matches!(program, Some("weft-agent" | "weft-proxy"))
+                && object.deletion_timestamp.is_none()
+                && !object.annotations.contains_key(VERSION_ANNOTATION)
+                && ready.contains(&pod.spec.node_name)
+        });
+        self.routing.is_on = earlier.is_none();
+        if let Some(pod) = earlier {
+            let why = "all pods keep the ports and routing of the earlier version until this pod is upgraded";
+            self.plan.warn(
+                &ObjectReference::new("Pod", &pod.metadata),
+                ("EarlierVersion", why.to_owned()),
+            );
+        }
+    }
+
+    pub(super) fn add_routing_keys(&mut self, objects: &ClusterObjects) {
+        let mut routing = std::mem::take(&mut self.routing);
+        if !routing.is_on {
+            return;
+        }
+        for node in &objects.nodes {
+            let routed = RoutedNode {
+                addresses: parsed(node.status.addresses.iter().map(|one| &one.address)),
+                zone: node
+                    .metadata
+                    .labels
+                    .get(ZONE_LABEL)
+                    .cloned()
+                    .unwrap_or_default(),
+            };
+            routing
+                .record("nodes", &node.metadata.name)
+                .nodes
+                .insert(node.metadata.name.clone(), routed);
+        }
+        // The newest pod comes last, and so has an address or a host port that two pods claim.
+        for pod in &objects.pods {
+            if let Some(routed) = routing
+                .pods
+                .remove(&pod.metadata.uid)
+                .filter(|routed| !routed.addresses.is_empty())
+            {
+                routing
+                    .record("nodes", &pod.spec.node_name)
+                    .pods
+                    .push(routed);
+            }
+        }
+        for (part, records) in routing.parts {
+            let mut values = BTreeMap::<usize, ClusterRouting>::new();
+            let mut bytes = 0;
+            for record in records {
+                let value = values.entry(bytes / BYTES_IN_A_KEY).or_default();
+                bytes += json!(record).to_string().len();
+                value.append(record);
+            }
+            for (number, value) in values {
+                let key = ClusterKeys(&self.options.cluster).routing(&format!("{part}/{number}"));
+                self.plan.keys.insert(key, json!(value).to_string());
+            }
+        }
+    }
+}
+
+impl PlannedRouting {
+    fn record(&mut self, kind: &str, name: &str) -> &mut ClusterRouting {
+        let records = self.parts.entry(format!("{kind}/{name}")).or_default();
+        let at = records.len();
+        records.push(ClusterRouting::default());
+        &mut records[at]
+    }
+
+    fn pod(&mut self, pod: &WatchedPod) -> &mut RoutedPod {
+        self.pods
+            .entry(pod.metadata.uid.clone())
+            .or_insert_with(|| RoutedPod {
+                addresses: addresses(pod).collect(),
+                node: pod.spec.node_name.clone(),
+                readiness: match pod.metadata.deletion_timestamp {
+                    _ if !pod.is_ready() => PodReadiness::NotReady,
+                    Some(_) => PodReadiness::Terminating,
+                    None => PodReadiness::Ready,
+                },
+                ..RoutedPod::default()
+            })
+    }
+
+    pub(super) fn add_mesh_pod(&mut self, PlannedPod { pod, mesh, .. }: &PlannedPod<'_>) {
+        // A refused pod has no name, and nothing leads to it.
+        let Some((own, others)) = mesh.services.split_first() else {
+            return;
+        };
+        let headless = others
+            .iter()
+            .filter(|name| name.all_ports_except.is_some())
+            .map(|name| &name.name)
+            .min();
+        let mapped = pod
+            .tcp_ports()
+            .filter(|port| port.host_port != 0)
+            .take(PORTS_MAX);
+        let routed = self.pod(pod);
+        routed.name = Some(headless.unwrap_or(&own.name).clone());
+        routed.open_ports.clone_from(&mesh.exceptions.inbound_ports);
+        routed.host_ports.extend(mapped.map(|port| {
+            RoutedHostPort {
+                address: port
+                    .host_ip
+                    .parse()
+                    .ok()
+                    .filter(|address: &IpAddr| !address.is_unspecified()),
+                port: port.host_port,
+                container_port: port.container_port,
+            }
+        }));
+    }
+
+    /// `destinations`: where its ports lead. `in_mesh`, `outside`: the pods that it selects.
+    pub(super) fn add_service(
+        &mut self,
+        service: &WatchedService,
+        destinations: &[AddressPort],
+        in_mesh: &[&PlannedPod<'_>],
+        outside: &[&WatchedPod],
+    ) {
+        if service.is_headless() {
+            return;
+        }
+        let mut routed = routed_service(service);
+        for offered in service.tcp_ports() {
+            let Some(to) = destinations.iter().find(|to| to.port == offered.port) else {
+                continue;
+            };
+            let key = (service.metadata.name.as_str(), offered.port);
+            let named = in_mesh
+                .iter()
+                .filter(|planned| planned.names.get(&key) == Some(&to.service));
+            for pod in named
+                .clone()
+                .map(|planned| planned.pod)
+                .chain(outside.iter().copied())
+            {
+                self.add_endpoint(service, offered, pod);
+            }
+            let names = named
+                .rev()
+                .flat_map(|planned| &planned.mesh.services)
+                .filter(|name| name.name == to.service);
+            let of_newest = names
+                .flat_map(|name| &name.ports)
+                .find(|port| port.name == to.named_port);
+            routed.ports.push(RoutedPort {
+                port: offered.port,
+                node_port: Some(offered.node_port).filter(|port| *port != 0),
+                service: to.service.clone(),
+                named_port: to.named_port.clone(),
+                protocol: of_newest.map(|port| port.protocol).unwrap_or_default(),
+            });
+        }
+        self.record("services", &service.metadata.namespace)
+            .services
+            .insert(service.metadata.path(), routed);
+        let pods = in_mesh
+            .iter()
+            .map(|planned| planned.pod)
+            .chain(outside.iter().copied());
+        self.add_listed_hosts(service, &pods.flat_map(addresses).collect());
+    }
+
+    fn add_endpoint(&mut self, service: &WatchedService, port: &OfferedPort, pod: &WatchedPod) {
+        // Without a selector, the owner of the EndpointSlices decides what is ready.
+        let listed = pod
+            .status
+            .pod_ips
+            .iter()
+            .find_map(|address| service.spec.listed_addresses.get(&address.ip));
+        if let Some(target) = pod
+            .port(&port.target_port)
+            .filter(|_| listed != Some(&false))
+        {
+            let endpoint = self
+                .pod(pod)
+                .services
+                .entry(service.metadata.path())
+                .or_default();
+            endpoint.is_always_ready = service.spec.publish_not_ready_addresses || listed.is_some();
+            endpoint.ports.insert(port.port, target);
+        }
+    }
+
+    /// Adds the addresses in the EndpointSlices of a Service that are not those of its pods.
+    fn add_listed_hosts(&mut self, service: &WatchedService, of_pods: &BTreeSet<IpAddr>) {
+        let ready = service
+            .spec
+            .listed_addresses
+            .iter()
+            .filter(|(_, is_ready)| **is_ready);
+        for address in parsed(ready.map(|(address, _)| address))
+            .into_iter()
+            .filter(|address| !of_pods.contains(address))
+        {
+            let ports =
+                service
+                    .tcp_ports()
+                    .take(PORTS_MAX)
+                    .filter_map(|port| match port.target_port {
+                        IntOrString::Int(target @ 1..) => {
+                            Some((port.port, target.try_into().ok()?))
+                        }
+                        _ => None,
+                    });
+            let endpoint = ServiceEndpoint {
+                ports: ports.collect(),
+                is_always_ready: true,
+            };
+            self.record("services", &service.metadata.namespace)
+                .pods
+                .push(RoutedPod {
+                    addresses: vec![address],
+                    services: [(service.metadata.path(), endpoint)].into(),
+                    ..RoutedPod::default()
+                });
+        }
+    }
+}
+
+fn routed_service(service: &WatchedService) -> RoutedService {
+    let spec = &service.spec;
+    // With `Proxy`, calls have to pass the load balancer, which may end TLS or add a PROXY header.
+    let balancers = service
+        .status
+        .load_balancer
+        .ingress
+        .iter()
+        .filter(|one| one.ip_mode != "Proxy");
+    RoutedService {
+        cluster_addresses: parsed(spec.cluster_ips.iter()),
+        external_addresses: parsed(
+            balancers
+                .map(|one| &one.ip)
+                .chain(&spec.external_ips)
+                .take(PORTS_MAX),
+        ),
+        ports: Vec::new(),
+        has_affinity: spec.session_affinity == "ClientIP",
+        is_node_local: spec.internal_traffic_policy == "Local",
+        distribution: match spec.traffic_distribution.as_str() {
+            "PreferClose" | "PreferSameZone" => TrafficDistribution::PreferSameZone,
+            "PreferSameNode" => TrafficDistribution::PreferSameNode,
+            _ => TrafficDistribution::Anywhere,
+        },
+    }
+}
+
+/// Leaves out host names.
+fn parsed<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<IpAddr> {
+    addresses
+        .filter_map(|address| address.parse().ok())
+        .collect()
+}
+
+fn is_ready(node: &WatchedNode) -> bool {
+    node.status
+        .conditions
+        .iter()
+        .any(|condition| condition.r#type == "Ready" && condition.status == "True")
+}
